@@ -25,6 +25,12 @@ pub(crate) enum Bug {
     UnsyncedVote,
     /// A leader treats a missing response as success, and commits entries without a quorum.
     CommitWithoutQuorum,
+    /// A peer call times out although its bytes are still in transit, and is sent again.
+    FixedTransferTimeout,
+    /// Writes are proposed regardless of the bytes that are already in flight.
+    UnlimitedWriteWindow,
+    /// A heartbeat response is ignored once openraft has stopped waiting for it.
+    IgnoredLateHeartbeat,
     /// A write with an unknown outcome is retried without a request id.
     BlindRetry,
     /// Retries with the same request id are applied again.
@@ -128,6 +134,12 @@ pub(crate) enum Bug {
     DeepSleep,
     /// Nodes do not monitor their health, so a degraded node keeps its leaderships.
     UnmonitoredHealth,
+    /// Nodes do not compare their links, so a badly connected node keeps or regains its leaderships.
+    UncomparedLinks,
+    /// Every degraded node turns its clients away, however mild its fault and however few remain.
+    EagerWithdrawal,
+    /// A leadership transfer starts although entries are still on their way to the successor.
+    UndrainedTransfer,
     /// A leader expires leases without checking that it could have committed their renewals.
     ExpiryDuringStall,
     /// Every restore of a backup starts assigning key versions at the same number, so two restores

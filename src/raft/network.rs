@@ -2,9 +2,11 @@
 //! owns the sockets.
 //!
 //! AppendEntries is pipelined: up to [`WINDOW`] requests are in flight, and replies arrive in
-//! order. If the first request of a stream is large, an empty probe first checks that the follower
-//! has the preceding entry. openraft may still be searching for the point where the logs diverge,
-//! so most large requests would otherwise be wasted.
+//! order. A request does not time out while it is in transit (`delivery.rs`).
+//!
+//! If a stream starts with a large request, empty probes first check that the follower needs it.
+//! openraft may still be searching for the point where the logs diverge, or an earlier stream may
+//! already have sent the entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, ready};
@@ -16,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{Stream, StreamExt as _, stream};
+use futures::{FutureExt as _, Stream, StreamExt as _, stream};
 use openraft::RaftNetworkFactory;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkV2};
@@ -31,10 +33,12 @@ use uuid::Uuid;
 
 use super::blocking::blocking;
 use super::commits::{CommitDemand, delay_commit_only};
+use super::delivery::{PeerLane, TRANSFER_MAX};
 use super::encoding::entry_bytes;
 use super::files::remove_files;
 use super::guards::{Acknowledgements, drop_later_commit};
 use super::health::HealthTable;
+use super::late_heartbeats::PendingHeartbeats;
 use super::message::{Envelope, Rejection, Reply, Request};
 use super::state::SnapshotData;
 use super::types::{
@@ -55,7 +59,7 @@ const WINDOW: usize = 16;
 const PROBE_FIRST_BYTES: usize = 64 << 10;
 
 type CallError = RPCError<TypeConfig>;
-type AppendResult = Result<StreamAppendResult<TypeConfig>, CallError>;
+pub(super) type AppendResult = Result<StreamAppendResult<TypeConfig>, CallError>;
 
 /// Creates the clients that one replica uses to reach its peers.
 #[derive(Clone)]
@@ -64,8 +68,7 @@ pub(super) struct Network {
     pub(super) group: GroupId,
     pub(super) replica: ReplicaId,
     pub(super) transport: Arc<dyn Transport>,
-    /// Timeout for AppendEntries requests that carry entries. openraft would use its heartbeat
-    /// timeout, which is so short that replication would stall on slow networks.
+    /// How long a follower may take to respond to an AppendEntries request that it has received.
     pub(super) append_timeout: Duration,
     /// The nodes' health reports, which extend that timeout for followers with slow disks.
     pub(super) health: Arc<OnceLock<Arc<HealthTable>>>,
@@ -89,7 +92,13 @@ impl Network {
     fn client(&self, target: ReplicaId, node: &NodeName, lane: Lane) -> Peer {
         let Self { cluster, group, replica: from, .. } = *self;
         let envelope = Envelope { cluster, group, from, to: target };
-        Peer { envelope, node: node.clone(), lane, network: self.clone() }
+        Peer {
+            envelope,
+            node: node.clone(),
+            lane,
+            network: self.clone(),
+            heartbeats: Mutex::default(),
+        }
     }
 }
 
@@ -111,6 +120,8 @@ pub(super) struct Peer {
     node: NodeName,
     lane: Lane,
     network: Network,
+    /// The mutex only makes the client `Sync`.
+    heartbeats: Mutex<PendingHeartbeats>,
 }
 
 impl Peer {
@@ -165,32 +176,76 @@ impl Peer {
         async move { reply.await.map(|reply| stream_result(reply, previous, last)) }
     }
 
+    /// Like [`Self::append`], but `timeout` excludes the time in transit.
+    fn replicate(
+        &self,
+        request: AppendRequest,
+        timeout: Duration,
+    ) -> impl Future<Output = AppendResult> + Send {
+        let call = self.append(request, TRANSFER_MAX);
+        let lane =
+            PeerLane { transport: &*self.network.transport, node: &self.node, lane: self.lane };
+        let reply = lane.reply(call, timeout, |rounds| rounds < 2);
+        reply.map(|reply| reply.map_err(|failure| unreachable(&failure))?)
+    }
+
+    /// Returns the result of a large `request` if empty requests can determine it: the follower
+    /// lacks the preceding entry, or already has the last entry.
+    async fn probe(&self, request: &AppendRequest, timeout: Duration) -> Option<AppendResult> {
+        if request.entries.iter().map(entry_bytes).sum::<usize>() < PROBE_FIRST_BYTES {
+            return None;
+        }
+
+        // Omit the commit index, because the follower may have conflicting entries after `prev_log_id`.
+        let has_entry = |prev_log_id| {
+            let vote = request.vote;
+            self.replicate(
+                AppendRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None },
+                timeout,
+            )
+        };
+        let preceding = has_entry(request.prev_log_id).await;
+        if !matches!(preceding, Ok(Ok(_))) {
+            return Some(preceding);
+        }
+
+        if injected_bugs::is(Bug::FixedTransferTimeout) {
+            return None;
+        }
+        let last = has_entry(Some(request.entries.last()?.log_id)).await;
+        let is_missing = matches!(last, Ok(Err(StreamAppendError::Conflict(_))));
+        (!is_missing).then_some(last)
+    }
+
+    async fn heartbeat(&mut self, request: AppendRequest) -> AppendResult {
+        debug_assert!(request.entries.is_empty(), "entries need their own acknowledgement");
+        let call = self.append(request, self.network.append_timeout);
+        if injected_bugs::is(Bug::IgnoredLateHeartbeat) {
+            return call.await;
+        }
+        self.heartbeats.get_mut().next_response(call).await
+    }
+
     /// Pipelines `requests` and returns their results in order.
     fn answers<'s>(
         &'s self,
-        mut requests: BoxStream<'static, AppendRequest>,
+        requests: BoxStream<'static, AppendRequest>,
         timeout: Duration,
     ) -> impl Stream<Item = AppendResult> + Send + 's {
-        let answers = async move {
-            let Some(first) = requests.next().await else { return stream::empty().boxed() };
-
-            let bytes: usize = first.entries.iter().map(entry_bytes).sum();
-            if bytes >= PROBE_FIRST_BYTES {
-                // Omit the commit index from the empty request that checks whether the logs match,
-                // because the follower may have conflicting entries after `prev_log_id`.
-                let AppendRequest { vote, prev_log_id, .. } = first;
-                let question =
-                    AppendRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
-                let answer = self.append(question, timeout).await;
-                if !matches!(answer, Ok(Ok(_))) {
-                    return stream::once(ready(answer)).boxed();
-                }
+        // Probe one request at a time until the follower needs one, and pipeline the rest.
+        let parts = stream::unfold(Some(requests), move |requests| async move {
+            let mut requests = requests?;
+            let first = requests.next().await?;
+            if let Some(result) = self.probe(&first, timeout).await {
+                let rest = matches!(result, Ok(Ok(_))).then_some(requests);
+                return Some((stream::once(ready(result)).boxed(), rest));
             }
 
             let requests = stream::once(ready(first)).chain(requests);
-            requests.map(move |request| self.append(request, timeout)).buffered(WINDOW).boxed()
-        };
-        stream::once(answers).flatten()
+            let replies = requests.map(move |request| self.replicate(request, timeout));
+            Some((replies.buffered(WINDOW).boxed(), None))
+        });
+        parts.flatten()
     }
 
     /// Returns how long the follower may need to sync an entry. An entry can wait for two syncs,
@@ -227,23 +282,21 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, CallError>>
     where
         S: Stream<Item = AppendRequest> + Send + Unpin + 'static,
     {
-        let timeout = match self.lane {
-            Lane::Entries => self.network.append_timeout + self.sync_allowance(),
-            // openraft abandons the heartbeat after this timeout anyway.
-            Lane::Control | Lane::Callers => option.hard_ttl(),
-        };
-        let requests: BoxStream<'static, _> = match self.lane {
-            Lane::Entries => {
-                delay_commit_only(input, Arc::clone(&self.network.commit_wanted)).boxed()
-            }
-            Lane::Control | Lane::Callers => input.boxed(),
-        };
+        if self.lane == Lane::Control {
+            let replies = stream::unfold((self, input), |(peer, mut input)| async move {
+                let reply = peer.heartbeat(input.next().await?).await;
+                Some((reply, (peer, input)))
+            });
+            return Box::pin(ready(Ok(replies.boxed())));
+        }
 
+        let timeout = self.network.append_timeout + self.sync_allowance();
+        let requests = delay_commit_only(input, Arc::clone(&self.network.commit_wanted)).boxed();
         let replies = self
             .answers(requests, timeout)
             // The first failure ends the stream, because later replies are meaningless.
@@ -470,9 +523,9 @@ mod tests {
     use crate::raft::log::tests::entry;
     use crate::util::fs::RealFileSystem;
 
-    /// A mock transport that records all requests and gives each the same reply.
+    /// A mock transport that records all requests, and responds like a follower.
     struct Replies {
-        with: AppendReply,
+        last_index: Mutex<u64>,
         sent: Mutex<Vec<AppendRequest>>,
     }
 
@@ -486,8 +539,17 @@ mod tests {
         ) -> BoxFuture<'static, Result<Bytes, Failure>> {
             let (_, request) = Request::decode(&message).expect("a request");
             let Request::Append(request) = request else { panic!("only appends are sent") };
+            let previous = request.prev_log_id.expect("the log is not empty").index;
+            let mut last_index = self.last_index.lock();
+            let reply = if previous <= *last_index {
+                *last_index = (*last_index).max(previous + request.entries.len() as u64);
+                AppendReply::Success
+            } else {
+                AppendReply::Conflict
+            };
+
             self.sent.lock().push(request);
-            Box::pin(ready(Ok(Reply::Append(self.with.clone()).encode())))
+            Box::pin(ready(Ok(Reply::Append(reply).encode())))
         }
 
         fn send_files(
@@ -512,8 +574,9 @@ mod tests {
     }
 
     /// Streams `requests` to a peer. Returns the requests on the wire and the number of responses.
-    async fn send(with: AppendReply, requests: Vec<AppendRequest>) -> (Vec<AppendRequest>, usize) {
-        let replies = Arc::new(Replies { with, sent: Mutex::default() });
+    async fn send(last_index: u64, requests: Vec<AppendRequest>) -> (Vec<AppendRequest>, usize) {
+        let replies =
+            Arc::new(Replies { last_index: Mutex::new(last_index), sent: Mutex::default() });
         let network = Network {
             cluster: Uuid::nil(),
             group: GroupId(0),
@@ -539,26 +602,28 @@ mod tests {
 
     /// Streams `requests` to a peer. Returns the previous log index and entry count of each request
     /// on the wire, and the number of responses.
-    async fn sent(with: AppendReply, requests: Vec<AppendRequest>) -> (Vec<(u64, usize)>, usize) {
-        let (sent, answers) = send(with, requests).await;
+    async fn sent(last_index: u64, requests: Vec<AppendRequest>) -> (Vec<(u64, usize)>, usize) {
+        let (sent, answers) = send(last_index, requests).await;
         let before = |request: &AppendRequest| request.prev_log_id.expect("there is one").index;
         let sent = sent.iter().map(|request| (before(request), request.entries.len())).collect();
         (sent, answers)
     }
 
     #[tokio::test]
-    async fn large_request_waits_until_the_replica_has_earlier_entries() {
+    async fn large_request_is_sent_only_if_the_follower_needs_it() {
         let large = || vec![request(5, PROBE_FIRST_BYTES), request(6, PROBE_FIRST_BYTES)];
-        let (asked, answers) = sent(AppendReply::Conflict, large()).await;
+        let (asked, answers) = sent(3, large()).await;
         assert_eq!((asked, answers), (vec![(4, 0)], 1));
-        let (asked, answers) = sent(AppendReply::Success, large()).await;
-        assert_eq!((asked, answers), (vec![(4, 0), (4, 1), (5, 1)], 2));
+        let (asked, answers) = sent(4, large()).await;
+        assert_eq!((asked, answers), (vec![(4, 0), (5, 0), (4, 1), (5, 1)], 2));
+        let (asked, answers) = sent(5, large()).await;
+        assert_eq!((asked, answers), (vec![(4, 0), (5, 0), (5, 0), (6, 0), (5, 1)], 2));
     }
 
     #[tokio::test]
     async fn commit_index_of_a_later_leader_is_not_sent() {
         let later = AppendRequest { leader_commit: Some(entry(3, 9, 0).log_id), ..request(6, 10) };
-        let (sent, _) = send(AppendReply::Success, vec![request(5, 10), later]).await;
+        let (sent, _) = send(4, vec![request(5, 10), later]).await;
         let commits: Vec<_> = sent.iter().map(|request| request.leader_commit).collect();
         assert_eq!(commits, [Some(entry(1, 5, 0).log_id), None]);
     }
@@ -566,7 +631,7 @@ mod tests {
     #[tokio::test]
     async fn small_request_is_sent_at_once() {
         let requests = vec![request(5, 100), request(6, PROBE_FIRST_BYTES)];
-        let (asked, answers) = sent(AppendReply::Success, requests).await;
+        let (asked, answers) = sent(4, requests).await;
         assert_eq!((asked, answers), (vec![(4, 1), (5, 1)], 2));
     }
 }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::disk_space::DiskSpace;
 use super::message::{Rejection, Reply, rejection_for};
-use crate::command::{Change, Command, Commit, Outcome, Prepare, TxnStep};
+use crate::command::{Change, Command, Commit, LeaseCommand, Outcome, Prepare, TxnStep};
 use crate::error::{Error, Reason, Result};
 use crate::state_machine::indexes::{self, ShardCatalog};
 use crate::state_machine::{disk_cost, write_too_large};
@@ -36,6 +36,30 @@ const CLOSED: &str = "the shard is being split or restored";
 /// The error message that a client receives for [`Outcome::RetryTooLarge`].
 const RETRY_TOO_LARGE: &str = "an earlier attempt with this request id applied the transaction, but its result cannot be returned because the documents that the transaction reads have grown too large; do not resend the transaction with another id";
 
+/// The size from which a command is [`SizeClass::Large`].
+const LARGE_BYTES_MIN: usize = 8 << 10;
+
+/// The largest Commit of a cross-shard transaction that is urgent.
+const URGENT_COMMIT_BYTES_MAX: usize = 2 << 20;
+
+/// 1/`BUDGET_RESERVE_DIVISOR` of the [`Budget`] is kept for small commands.
+const BUDGET_RESERVE_DIVISOR: usize = 8;
+
+/// The classes of commands that are admitted separately (`node/route/window.rs`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum SizeClass {
+    Small,
+    Large,
+}
+
+impl SizeClass {
+    pub(crate) const ALL: [Self; 2] = [Self::Small, Self::Large];
+
+    const fn of(bytes: usize) -> Self {
+        if bytes < LARGE_BYTES_MIN { Self::Small } else { Self::Large }
+    }
+}
+
 /// Limits the total size of in-flight commands across all groups of a node.
 #[derive(Debug, Clone)]
 pub struct Budget {
@@ -49,12 +73,21 @@ impl Budget {
         Self { bytes_max, kibibytes: Arc::new(Semaphore::new(bytes_max / 1024)) }
     }
 
-    /// Reserves `bytes`, rounded up to KiB. A command larger than the budget reserves the whole
-    /// budget.
+    /// Reserves `bytes`, rounded up to KiB. Large commands leave a reserve for small ones. A command
+    /// that is larger than the rest of the budget reserves all of that rest.
     pub(crate) fn take(&self, bytes: usize) -> Result<OwnedSemaphorePermit> {
-        let wanted = bytes.div_ceil(1024).min(self.bytes_max / 1024);
-        let wanted = u32::try_from(wanted).unwrap_or(u32::MAX);
-        Arc::clone(&self.kibibytes).try_acquire_many_owned(wanted).map_err(|_| {
+        let total = self.bytes_max / 1024;
+        let reserve = match SizeClass::of(bytes) {
+            SizeClass::Small => 0,
+            SizeClass::Large => total / BUDGET_RESERVE_DIVISOR,
+        };
+        let wanted = bytes.div_ceil(1024).min(total - reserve);
+
+        let fits = reserve == 0 || wanted + reserve <= self.kibibytes.available_permits();
+        let wanted = u32::try_from(wanted).ok().filter(|_| fits);
+        let permit =
+            wanted.and_then(|it| Arc::clone(&self.kibibytes).try_acquire_many_owned(it).ok());
+        permit.ok_or_else(|| {
             let got = self.bytes_max - self.kibibytes.available_permits() * 1024;
             let message = format!(
                 "{got} bytes of writes are already in flight; the limit is {}",
@@ -74,6 +107,12 @@ impl Budget {
 pub(crate) struct QueuedCommands {
     pub(crate) origin: Origin,
     pub(crate) since: Instant,
+    /// When the local client stops waiting, if that is known.
+    pub(crate) deadline: Option<Instant>,
+    /// The class of the largest command.
+    pub(crate) size_class: SizeClass,
+    /// The size of the commands, once they have had to wait for admission.
+    pub(crate) held_back_bytes: Option<usize>,
     /// The trace context of the local client's request, if it is traced.
     pub(crate) traced: Option<Arc<TraceContext>>,
     /// True if the leader has already deferred the command, or found one of its keys locked. Such a
@@ -101,8 +140,16 @@ impl QueuedCommands {
     /// Creates a queue item that holds the memory reservation `bytes`, and starts measuring the
     /// item's time in the queue.
     pub(crate) fn new(origin: Origin, bytes: OwnedSemaphorePermit) -> Self {
+        let largest = match &origin {
+            Origin::Caller { command, .. } => size_bytes(command),
+            Origin::Node { commands, .. } => commands.iter().map(size_bytes).max().unwrap_or(0),
+        };
+
         Self {
             origin,
+            deadline: None,
+            size_class: SizeClass::of(largest),
+            held_back_bytes: None,
             since: Instant::now(),
             traced: current::traced(),
             was_delayed: false,
@@ -122,6 +169,20 @@ impl QueuedCommands {
     /// Returns true if all commands are deletes, which only free space.
     pub(crate) fn is_delete(&self) -> bool {
         self.commands().iter().all(Command::is_delete)
+    }
+
+    /// Returns true if the commands do not wait for admission, because the delay would expire a
+    /// lease, keep an expired key, or prolong the locks of a transaction that was already admitted.
+    pub(crate) fn is_urgent(&self) -> bool {
+        self.commands().iter().all(|command| match &command.change {
+            Change::Tick | Change::Lease(LeaseCommand::Renew { .. }) => true,
+            Change::TxnStep(step) => match **step {
+                TxnStep::Prepare(_) => false,
+                TxnStep::Commit(_) => size_bytes(command) <= URGENT_COMMIT_BYTES_MAX,
+                TxnStep::Finish { .. } | TxnStep::Settle { .. } | TxnStep::Forget { .. } => true,
+            },
+            _ => false,
+        })
     }
 
     /// Returns the number of bytes that the commands count against the node's memory budget.

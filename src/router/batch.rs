@@ -156,6 +156,10 @@ impl Router {
             parts
         };
 
+        // Rejecting one of several parts early would leave the batch's outcome unknown.
+        let is_one_part = parts.iter().filter(|entries| !entries.is_empty()).count() == 1;
+        let admission_deadline = is_one_part.then_some(deadline);
+
         let shards = &self.all[slices.first as usize..];
         let parts = shards.iter().zip(parts).filter(|(_, entries)| !entries.is_empty());
         let mut proposed = Vec::new();
@@ -168,7 +172,8 @@ impl Router {
             }
 
             let change = Change::PutMany { entries, ttl };
-            match shard.propose(Command { change, request_id: request_id.clone() }) {
+            let command = Command { change, request_id: request_id.clone() };
+            match shard.route().propose_until(command, admission_deadline) {
                 Ok(ticket) => proposed.push((keys, Ok(ticket))),
                 Err(error) if proposed.is_empty() => return Err(error),
                 Err(error) => {

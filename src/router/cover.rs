@@ -55,7 +55,9 @@ impl CoverCache {
 
             let hosts_of = |shard: &Shard| {
                 let is_usable = |node: &&NodeName| {
-                    !state.avoided_until.contains_key(*node) && !shard.route().avoids(node)
+                    !state.avoided_until.contains_key(*node)
+                        && !shard.route().avoids(node)
+                        && !shard.route().has_link_fault(node)
                 };
                 shard.route().replicas().values().filter(is_usable).cloned().collect()
             };

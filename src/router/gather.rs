@@ -21,6 +21,7 @@
 //! the client's page. A read keeps all responses in memory until it completes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,6 +43,7 @@ use super::validate_response::validate_response;
 use crate::cluster::NodeName;
 use crate::error::{Error, Kind, Reason, Result};
 use crate::peers::transport::IN_FLIGHT_BYTES_MAX;
+use crate::raft::delivery::TRANSFER_MAX;
 use crate::shard::Freshness;
 use crate::types::ShardId;
 
@@ -275,28 +277,39 @@ impl ScatterGather<'_> {
         // The timeout grows with each round, in case the read is slow on every node.
         let left = self.deadline.saturating_duration_since(Instant::now());
         let mut limit = left.min(route.ask_timeout()? * self.round);
-        if self.round == 1
-            && matches!(
-                *self.request,
-                ReadRequest::Figures | ReadRequest::Counts | ReadRequest::Indexes
-            )
-        {
+        let is_statistics = matches!(
+            *self.request,
+            ReadRequest::Figures | ReadRequest::Counts | ReadRequest::Indexes
+        );
+        if self.round == 1 && is_statistics {
             // Statistics have a short deadline, so leave time for a second replica.
             limit = limit.min(left / 2);
         }
 
         let question = self.encode_request(shards, limit);
-        let answer = match &*self.request {
-            // A selection may examine many rows, which would delay the other reads of a batch.
-            ReadRequest::Page { query, .. } if query.selection().is_some() => {
-                route.ask(node, question, limit)?.await
-            }
-            ReadRequest::Documents(_) | ReadRequest::Page { .. } => {
-                route.ask_batched(node, question, limit).await?
-            }
-            _ => route.ask(node, question, limit)?.await,
+        let call = async {
+            Ok::<_, Error>(match &*self.request {
+                // A selection may examine many rows, which would delay the other reads of a batch.
+                ReadRequest::Page { query, .. } if query.selection().is_some() => {
+                    route.ask(node, question, left)?.await
+                }
+                ReadRequest::Documents(_) | ReadRequest::Page { .. } => {
+                    route.ask_batched(node, question, left).await?
+                }
+                // A watch would request the same changes again, and never get past them.
+                ReadRequest::Changes { from: Some(_), .. } => {
+                    route.ask(node, question, TRANSFER_MAX)?.await
+                }
+                _ if is_statistics => route.ask(node, question, limit)?.await,
+                _ => route.ask(node, question, left)?.await,
+            })
         };
 
+        // After `limit`, try another node, unless the response is in transit.
+        let answer = match route.lane_to(node)?.reply(pin!(call), limit, |_| false).await {
+            Ok(answer) => answer?,
+            Err(failure) => Err(failure),
+        };
         let answer = answer.map_err(|failure| silent(&failure.to_string()))?;
         let answer =
             decode_response(&answer).ok_or_else(|| silent("its response is malformed"))??;

@@ -227,7 +227,7 @@ impl Router {
         let change = Change::Put { key, value, ttl, if_version };
         self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
         let id = request_id.clone();
-        let ticket = shard.propose(Command { change, request_id })?;
+        let ticket = shard.route().propose_until(Command { change, request_id }, Some(deadline))?;
         Ok(async move {
             match wait(ticket, deadline).await? {
                 Outcome::Put { version } => Ok(version),

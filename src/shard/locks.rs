@@ -20,6 +20,11 @@ const LEFT_MAX: usize = 1_000;
 const LOCK_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 const LOCK_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
+/// While large writes are congested, the timeout grows by this multiple of their latency, because a
+/// live coordinator still has to replicate its other Prepares and its Commit.
+const CONGESTION_FACTOR: u32 = 8;
+const CONGESTION_ALLOWANCE_MAX: Duration = Duration::from_secs(30);
+
 /// Upper bound on how long a coordinator retries a transaction. If a transaction appears to have
 /// been retried for longer, the cause is clock skew.
 const TRIED_MAX: Duration = Duration::from_mins(1);
@@ -96,7 +101,11 @@ impl Shard {
     pub(crate) fn overdue(&self) -> Result<Vec<(TxnId, PreparedTxn)>> {
         self.left(|replica| {
             let has_any = replica.state().unfinished().held > 0;
-            has_any.then(|| overdue(replica, self.route.wall_clock()?))
+            has_any.then(|| {
+                let latency = self.route.congested_latency(CONGESTION_ALLOWANCE_MAX);
+                let allowance = (latency * CONGESTION_FACTOR).min(CONGESTION_ALLOWANCE_MAX);
+                overdue(replica, self.route.wall_clock()?, allowance)
+            })
         })
     }
 
@@ -123,7 +132,11 @@ impl Shard {
     }
 }
 
-fn overdue(replica: &Replica, wall: Timestamp) -> Result<Vec<(TxnId, PreparedTxn)>> {
+fn overdue(
+    replica: &Replica,
+    wall: Timestamp,
+    allowance: Duration,
+) -> Result<Vec<(TxnId, PreparedTxn)>> {
     let (engine, now) = (replica.state().engine(), replica.now());
     let mut overdue = Vec::new();
     for (id, held) in prepared_before(&*engine, before(replica, LOCK_TIMEOUT_MIN), LEFT_MAX)? {
@@ -131,7 +144,7 @@ fn overdue(replica: &Replica, wall: Timestamp) -> Result<Vec<(TxnId, PreparedTxn
         let first_try = lock.flatten().map_or(wall, |lock| lock.first_try());
         let held_for = now.saturating_since(held.since);
         let tried_for = wall.saturating_since(first_try).saturating_sub(held_for);
-        if held_for >= lock_timeout(held.keys.len(), tried_for) {
+        if held_for >= lock_timeout(held.keys.len(), tried_for) + allowance {
             overdue.push((id, held));
         }
     }

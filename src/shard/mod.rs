@@ -196,7 +196,9 @@ impl Shard {
         &self.route
     }
 
-    /// Queues a command. The ticket resolves to its outcome. Commands apply in call order.
+    /// Queues a command. The ticket resolves to its outcome. Commands apply in call order, except
+    /// that small commands overtake the large ones that an overloaded shard holds back. A put or
+    /// delete is never overtaken by a write of the same key.
     ///
     /// # Errors
     ///

@@ -2,6 +2,7 @@
 //!
 //! The leader queues, delays and answers a message as a unit. Commands that may wait for a lock
 //! therefore must not share a message with the steps that release locks, or with unaffected writes.
+//! Likewise, small or urgent commands must not wait for the admission of others (`window.rs`).
 //! All messages of a batch are sent at once, so they still share a socket write and a log entry.
 
 use crate::raft::queued::QueuedCommands;
@@ -21,5 +22,10 @@ pub(super) fn into_messages(batch: Vec<QueuedCommands>) -> Vec<Vec<QueuedCommand
 fn may_share_message(first: &QueuedCommands, next: &QueuedCommands) -> bool {
     // Wait-die decides by the age of a single Prepare or Commit.
     let takes_locks = first.age().is_some() || next.age().is_some();
-    !takes_locks && first.is_step() == next.is_step() && first.was_delayed == next.was_delayed
+    let is_admitted_alike =
+        first.size_class == next.size_class && first.is_urgent() == next.is_urgent();
+    !takes_locks
+        && is_admitted_alike
+        && first.is_step() == next.is_step()
+        && first.was_delayed == next.was_delayed
 }

@@ -32,6 +32,7 @@ mod pacer;
 mod queue;
 mod reads;
 mod steps;
+mod window;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,7 +57,7 @@ use crate::command::Command;
 use crate::error::{Error, Reason, Result};
 use crate::peers::transport::Lane;
 use crate::raft::Committers;
-use crate::raft::health::HealthTable;
+use crate::raft::health::{HealthTable, LinkFault};
 use crate::raft::lock_queue::LockWaitQueue;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::queued::QueuedCommands;
@@ -141,9 +142,11 @@ impl ShardRoute {
         self.health.get_or_init(|| Arc::clone(table));
     }
 
-    /// Returns true if the peer `node` reports that it is degraded.
-    pub(crate) fn is_peer_degraded(&self, node: &NodeName) -> bool {
-        self.health.get().is_some_and(|table| table.is_peer_degraded(node))
+    /// Returns true if the peer `node` reports that it is degraded, or only other nodes reach it.
+    fn is_peer_impaired(&self, node: &NodeName) -> bool {
+        self.health.get().is_some_and(|table| {
+            table.is_peer_degraded(node) || table.link_fault(node) == Some(LinkFault::Severed)
+        })
     }
 
     /// Sets or clears the local replica.
@@ -313,11 +316,27 @@ impl ShardRoute {
     ///
     /// OVERLOADED, NOT_SERVING or NO_QUORUM. The command was definitely not applied.
     pub fn propose(&self, command: Command) -> Result<Ticket> {
+        self.propose_until(command, None)
+    }
+
+    /// Like [`Self::propose`]. Under overload, a large command that might not commit before
+    /// `deadline` is rejected instead of being proposed.
+    pub(crate) fn propose_until(
+        &self,
+        command: Command,
+        deadline: Option<Instant>,
+    ) -> Result<Ticket> {
         let active = self.active()?;
         if !self.was_split() {
             self.check_majority()?;
         }
-        active.queue.push(command)
+        active.queue.push_until(command, deadline)
+    }
+
+    /// Returns the latency of this node's large writes to any shard, if they were congested less than
+    /// `age_max` ago. Otherwise returns zero.
+    pub(crate) fn congested_latency(&self, age_max: Duration) -> Duration {
+        self.active.get().map_or(Duration::ZERO, |active| active.pacers.congested_latency(age_max))
     }
 
     /// Asks the leader to transfer leadership to the replica on `node`.
@@ -432,7 +451,7 @@ impl ShardRoute {
 
         let candidates = self.leader_candidates(active);
         let mut hint = active.leader_hint.lock();
-        hint.expire(active.settings.election_timeout, |node| self.is_peer_degraded(node));
+        hint.expire(active.settings.election_timeout, |node| self.is_peer_impaired(node));
         let node = hint.next_to_ask(believed.as_ref(), &candidates);
         let nobody = || failed.unwrap_or_else(|| self.no_leader());
         node.map(Target::There).ok_or_else(nobody)
@@ -447,14 +466,14 @@ impl ShardRoute {
         active.leader_hint.lock().not_leading(node, hint, &candidates)
     }
 
-    /// The nodes to try while the leader is unknown. A degraded node is tried only if no other node
+    /// The nodes to try while the leader is unknown. An impaired node is tried only if no other node
     /// is up, or if one names it as the leader.
     fn leader_candidates(&self, active: &ActiveRoute) -> Vec<NodeName> {
         let mut others = self.others(active);
         if let Some(table) = self.health.get()
-            && others.iter().filter_map(|node| table.peer(node)).any(|it| it.degradation.is_none())
+            && others.iter().any(|node| table.peer(node).is_some() && !self.is_peer_impaired(node))
         {
-            others.retain(|node| !self.is_peer_degraded(node));
+            others.retain(|node| !self.is_peer_impaired(node));
         }
         others
     }

@@ -26,6 +26,7 @@ use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
+use super::window::WriteWindows;
 use crate::raft::types::NodeName;
 
 /// The longest time for which an unfinished round delays the next round.
@@ -66,6 +67,16 @@ impl Pacers {
         }
         Arc::clone(pacers.entry(node.clone()).or_default())
     }
+
+    /// Returns the highest [`WriteWindows::congested_latency`], or zero.
+    pub(super) fn congested_latency(&self, age_max: Duration) -> Duration {
+        let pacers = self.0.lock();
+        pacers
+            .values()
+            .filter_map(|it| it.windows.congested_latency(age_max))
+            .max()
+            .unwrap_or_default()
+    }
 }
 
 /// Schedules the rounds in which commands are sent to one node.
@@ -74,6 +85,8 @@ pub(super) struct Pacer {
     state: Mutex<State>,
     /// Notified when a round starts or completes.
     changed: Notify,
+    /// Limits the bytes of the rounds.
+    pub(super) windows: Arc<WriteWindows>,
 }
 
 #[derive(Default)]

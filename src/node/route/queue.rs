@@ -3,7 +3,8 @@
 //!
 //! Local clients add single commands, and other nodes forward batches, which are never split. The
 //! queued commands become one entry, either here or on the leader. They enter the log in queue
-//! order, except for retries.
+//! order, except for retries and for commands that wait for admission (`window.rs`). A waiting put or
+//! delete is never overtaken by a write of the same key, because sessions rely on that order.
 //!
 //! # After a failure
 //!
@@ -26,15 +27,18 @@
 //! committer ([`CommandQueue::divert`]). After a split, they go to the child shards
 //! ([`CommandQueue::redirect_to_children`]).
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::child_routes::ChildRoutes;
-use crate::command::{Command, Proposal};
+use super::window::Allowance;
+use crate::command::{Change, Command, Proposal};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::IN_FLIGHT_BYTES_MAX;
@@ -74,9 +78,34 @@ struct QueueState {
     children: Option<ChildRoutes>,
     /// True if commands that wait for a lock should be rechecked.
     is_woken: bool,
+    /// True if all queued commands wait for admission.
+    is_held_back: bool,
+}
+
+/// Hashes of the keys of the puts and deletes that wait for admission.
+#[derive(Default)]
+struct HeldBackKeys(HashSet<u64>);
+
+impl HeldBackKeys {
+    fn add(&mut self, queued: &QueuedCommands) {
+        for command in queued.commands() {
+            if let Change::Put { key, .. } | Change::Delete { key, .. } = &command.change {
+                self.0.insert(xxh3_64(key.as_bytes()));
+            }
+        }
+    }
+
+    fn conflict_with(&self, queued: &QueuedCommands) -> bool {
+        let mut keys = queued.commands().iter().flat_map(|command| command.change.keys());
+        !self.0.is_empty() && keys.any(|key| self.0.contains(&xxh3_64(key.as_bytes())))
+    }
 }
 
 impl QueueState {
+    fn has_candidates(&self) -> bool {
+        !self.queue.is_empty() && !self.is_held_back
+    }
+
     /// Moves all queued commands to the child shards if the shard was split, or to the local
     /// replica's writer if the replica is standalone.
     fn pass_on(&mut self) {
@@ -93,15 +122,15 @@ impl CommandQueue {
         Self { waiting: Mutex::default(), arrived: Notify::new(), budget, retry_timeout: patience }
     }
 
-    /// Queues a command.
+    /// Queues a command whose client waits until `deadline`.
     ///
     /// # Errors
     ///
     /// OVERLOADED or NOT_SERVING. The command was definitely not applied.
-    pub(super) fn push(&self, command: Command) -> Result<Ticket> {
+    pub(super) fn push_until(&self, command: Command, deadline: Option<Instant>) -> Result<Ticket> {
         let bytes = self.budget.take(size_bytes(&command))?;
         let (caller, ticket) = ticket();
-        self.enqueue(Origin::Caller { command, caller, maybe_applied: false }, bytes)?;
+        self.enqueue(Origin::Caller { command, caller, maybe_applied: false }, bytes, deadline)?;
         Ok(ticket)
     }
 
@@ -116,12 +145,19 @@ impl CommandQueue {
     ) -> Result<oneshot::Receiver<Reply>> {
         let bytes = self.budget.take(commands.iter().map(size_bytes).sum())?;
         let (reply, answer) = oneshot::channel();
-        self.enqueue(Origin::Node { commands, reply }, bytes)?;
+        self.enqueue(Origin::Node { commands, reply }, bytes, None)?;
         Ok(answer)
     }
 
-    fn enqueue(&self, origin: Origin, bytes: OwnedSemaphorePermit) -> Result<()> {
-        self.add(QueuedCommands::new(origin, bytes)).map_or(Ok(()), |_refused| Err(stopping()))
+    fn enqueue(
+        &self,
+        origin: Origin,
+        bytes: OwnedSemaphorePermit,
+        deadline: Option<Instant>,
+    ) -> Result<()> {
+        let mut queued = QueuedCommands::new(origin, bytes);
+        queued.deadline = deadline;
+        self.add(queued).map_or(Ok(()), |_refused| Err(stopping()))
     }
 
     /// Queues commands that were redirected from another queue.
@@ -150,6 +186,7 @@ impl CommandQueue {
         }
 
         waiting.queue.push_back(queued);
+        waiting.is_held_back = false;
         drop(waiting);
         self.arrived.notify_one();
         None
@@ -176,7 +213,7 @@ impl CommandQueue {
             let arrived = self.arrived.notified();
             {
                 let mut waiting = self.waiting.lock();
-                if !waiting.queue.is_empty() || std::mem::take(&mut waiting.is_woken) {
+                if waiting.has_candidates() || std::mem::take(&mut waiting.is_woken) {
                     return true;
                 }
                 if waiting.closed {
@@ -187,41 +224,77 @@ impl CommandQueue {
         }
     }
 
-    /// True if no command is waiting to be proposed.
-    pub(super) fn is_empty(&self) -> bool {
-        self.waiting.lock().queue.is_empty()
+    /// True if a queued command may be ready for the next batch.
+    pub(super) fn has_candidates(&self) -> bool {
+        self.waiting.lock().has_candidates()
     }
 
-    /// Wakes [`Self::wait`] even if the queue is empty, so that commands that wait for a lock are
-    /// rechecked.
+    /// True if there are queued commands, and all of them wait for admission.
+    pub(super) fn is_held_back(&self) -> bool {
+        let waiting = self.waiting.lock();
+        waiting.is_held_back && !waiting.queue.is_empty()
+    }
+
+    /// Wakes [`Self::wait`] even if the queue is empty, so that commands that wait for a lock or
+    /// for admission are rechecked.
     pub(super) fn wake(&self) {
         self.waiting.lock().is_woken = true;
         self.arrived.notify_one();
     }
 
-    /// Takes the batch for the next log entry. The batch is empty if all its clients have
-    /// cancelled. If this node is not the leader (`leads` is false), forwarded commands are
-    /// rejected.
-    pub(super) fn take(&self, leads: bool) -> Vec<QueuedCommands> {
+    /// Takes the batch for the next log entry, which may be empty. If this node is not the leader
+    /// (`leads` is false), forwarded commands are rejected.
+    pub(super) fn take_within(
+        &self,
+        mut allowance: Allowance<'_>,
+        leads: bool,
+    ) -> Vec<QueuedCommands> {
         let mut waiting = self.waiting.lock();
         let mut taken = Vec::new();
+        let mut held_back = Vec::new();
+        let mut held_back_keys = HeldBackKeys::default();
         let mut bytes = 0;
         let mut index_bytes = 0;
-        while let Some(next) = waiting.queue.front() {
-            bytes += next.size_bytes();
+
+        while let Some(mut next) = waiting.queue.pop_front() {
+            let rejection = if !leads && next.is_forwarded() {
+                Some(not_leading())
+            } else {
+                allowance.rejection(&next)
+            };
+            if let Some(error) = rejection {
+                next.refuse(error);
+                continue;
+            }
+
+            let size = next.held_back_bytes.unwrap_or_else(|| next.size_bytes());
+            if !allowance.admits(&next) || held_back_keys.conflict_with(&next) {
+                if !next.is_cancelled() {
+                    next.held_back_bytes = Some(size);
+                    held_back_keys.add(&next);
+                    held_back.push(next);
+                }
+                continue;
+            }
+
+            bytes += size;
             index_bytes += next.index_bytes_max();
             if !taken.is_empty() && (bytes > ENTRY_BYTES_MAX || index_bytes > BATCHED_BYTES_MAX) {
+                waiting.queue.push_front(next);
                 break;
             }
 
-            let next = waiting.queue.pop_front().expect("the queue is not empty");
-            if !leads && matches!(next.origin, Origin::Node { .. }) {
-                next.refuse(not_leading());
-            } else if let Err(error) = check_message_size(&next) {
+            if let Err(error) = check_message_size(&next) {
                 next.refuse(error);
             } else if next.take() {
+                allowance.deduct(next.size_class, size);
                 taken.push(next);
             }
+        }
+
+        waiting.is_held_back = waiting.queue.is_empty();
+        for queued in held_back.into_iter().rev() {
+            waiting.queue.push_front(queued);
         }
         taken
     }
@@ -275,6 +348,7 @@ impl CommandQueue {
                         caller.set_leaderless(why.reason() == Reason::NoLeader);
                     }
                     waiting.queue.push_front(queued);
+                    waiting.is_held_back = false;
                 }
                 _ => late.push(queued),
             }

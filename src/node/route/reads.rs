@@ -9,7 +9,8 @@ use bytes::Bytes;
 use super::{ActiveRoute, ShardRoute};
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
-use crate::peers::transport::Failure;
+use crate::peers::transport::{Failure, Lane};
+use crate::raft::delivery::PeerLane;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::replica::{Leader, ReadScheduler, Replica, Settings};
 use crate::raft::types::{GroupId, NodeName};
@@ -95,19 +96,24 @@ impl ShardRoute {
             holders.insert(0, leader);
         }
 
-        holders.sort_by_cached_key(|node| self.avoids(node));
+        holders.sort_by_cached_key(|node| (self.avoids(node), self.has_link_fault(node)));
         Ok(holders)
     }
 
-    /// Returns true if `node`, which may be this node, is degraded, and should therefore get only
-    /// the work that no other node can do.
+    /// Returns true if `node`, which may be this node, is degraded or behind a severed link, and
+    /// should therefore get only the work that no other node can do.
     pub(crate) fn avoids(&self, node: &NodeName) -> bool {
-        let is_degraded = if self.node_settings().is_some_and(|settings| settings.node == *node) {
+        let is_impaired = if self.node_settings().is_some_and(|settings| settings.node == *node) {
             self.health.get().is_some_and(|table| table.degradation().is_some())
         } else {
-            self.is_peer_degraded(node)
+            self.is_peer_impaired(node)
         };
-        is_degraded && !injected_bugs::is(Bug::DegradedNodeInUse)
+        is_impaired && !injected_bugs::is(Bug::DegradedNodeInUse)
+    }
+
+    /// Returns true if the link to the peer `node` is slow or severed.
+    pub(crate) fn has_link_fault(&self, node: &NodeName) -> bool {
+        self.health.get().is_some_and(|table| table.link_fault(node).is_some())
     }
 
     /// Waits until [`Self::avoids`] is true for `node`.
@@ -149,6 +155,25 @@ impl ShardRoute {
         let ActiveRoute { settings, .. } = &**self.active()?;
         let (message, traced) = encode_ask(settings, question);
         let reply = settings.transport.call_for(node, message, traced, limit);
+        Ok(async move { decode_reply(&reply.await?) })
+    }
+
+    /// Returns the lane that carries the requests of [`Self::ask`] to `node`.
+    pub(crate) fn lane_to<'a>(&'a self, node: &'a NodeName) -> Result<PeerLane<'a>> {
+        Ok(PeerLane { transport: &*self.active()?.settings.transport, node, lane: Lane::Callers })
+    }
+
+    /// Like [`Self::ask`], for a small response that `node` has in memory. Uses the control lane,
+    /// which is already connected and has no backlog of client requests.
+    pub(crate) fn ask_control(
+        &self,
+        node: &NodeName,
+        request: Bytes,
+        limit: Duration,
+    ) -> Result<impl Future<Output = Result<Bytes, Failure>> + Send + use<>> {
+        let ActiveRoute { settings, .. } = &**self.active()?;
+        let (message, _) = encode_ask(settings, request);
+        let reply = settings.transport.call(node, Lane::Control, message, limit);
         Ok(async move { decode_reply(&reply.await?) })
     }
 

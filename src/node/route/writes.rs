@@ -10,12 +10,16 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::forwarding::into_messages;
 use super::pacer::Pacer;
+use super::window::{RECHECK_INTERVAL, Reservation};
 use super::{ActiveRoute, ShardRoute, Target};
 use crate::command::{Outcome, Proposal};
 use crate::error::{Error, Reason};
-use crate::peers::transport::Failure;
+use crate::peers::transport::{Failure, Lane};
+use crate::raft::delivery::{PeerLane, TRANSFER_MAX};
 use crate::raft::message::{ASKS_FOR_STAGES, Rejection, Reply, Request, rejection_for};
-use crate::raft::queued::{QueuedCommands, count_stages, keep_deletes, reject_if_disk_full};
+use crate::raft::queued::{
+    QueuedCommands, SizeClass, count_stages, keep_deletes, reject_if_disk_full,
+};
 use crate::raft::replica::{AppendFailure, RETRY_PAUSE, Replica};
 use crate::raft::state::long_entries;
 use crate::raft::types::{GroupId, NodeName, Outcomes, spawn};
@@ -29,9 +33,9 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// child shards take the queued commands immediately.
 const CLOSED_PAUSE: Duration = Duration::from_millis(50);
 
-/// Interval for rechecking commands that wait for a lock. An applied entry triggers an earlier
-/// recheck.
-const LOCK_RECHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// How often a node extends its wait for a forwarded write. With the default timeouts, that covers
+/// the longest deadline of a client.
+const FORWARD_ROUNDS_MAX: u32 = 15;
 
 impl ShardRoute {
     /// Commits commands that another node forwarded, batched with those of local clients. Rejects
@@ -49,20 +53,32 @@ impl ShardRoute {
             Err(error) => return Reply::Refused(Rejection::NotHere(error.to_string())),
         };
 
-        let queued = replica.check_alive().and_then(|()| self.active());
-        match queued.and_then(|active| active.queue.push_forwarded(commands)) {
-            Ok(answer) => match answer.await {
-                Ok(Reply::Applied(outcomes, _)) if !asks_for_stages => {
-                    Reply::Applied(outcomes, None)
+        let queued = replica.check_alive().and_then(|()| {
+            let active = self.active()?;
+            Ok((active.queue.push_forwarded(commands)?, active.settings.patience()))
+        });
+        let (mut response, check_interval) = match queued {
+            Ok(queued) => queued,
+            Err(error) => return Reply::Refused(rejection_for(&error)),
+        };
+
+        // The sender cannot distinguish a slow commit from a lost quorum, so report the latter.
+        let why = loop {
+            match timeout(check_interval, &mut response).await {
+                Ok(Ok(Reply::Applied(outcomes, _))) if !asks_for_stages => {
+                    return Reply::Applied(outcomes, None);
                 }
-                Ok(reply) => reply,
-                Err(_) => Reply::Refused(Rejection::Unknown(
-                    "the shard's replica stopped on the node that received the forwarded write"
-                        .to_owned(),
-                )),
-            },
-            Err(error) => Reply::Refused(rejection_for(&error)),
-        }
+                Ok(Ok(reply)) => return reply,
+                Ok(Err(_)) => {
+                    break "the shard's replica stopped on the node that received the forwarded write";
+                }
+                Err(_) if replica.serving_term().is_some() => {}
+                Err(_) => {
+                    break "the node that received the forwarded write no longer leads a quorum";
+                }
+            }
+        };
+        Reply::Refused(Rejection::Unknown(why.to_owned()))
     }
 
     /// Sends queued commands to the leader, one entry at a time, until the route is closed.
@@ -84,10 +100,11 @@ impl ShardRoute {
                 active.queue.put_back(active.lock_waiters.take_all(), &self.no_leader());
             }
 
-            let commands = active.queue.take(matches!(leader, Target::Here(_)));
-            // Commands that did not fit into this batch belong to the same round.
-            has_backlog = !active.queue.is_empty();
             let pacer = active.pacer(&leader);
+            let allowance = pacer.windows.allowance(self.id);
+            let commands = active.queue.take_within(allowance, matches!(leader, Target::Here(_)));
+            // Commands that did not fit into this batch belong to the same round.
+            has_backlog = active.queue.has_candidates();
             match leader {
                 Target::Here(replica) => {
                     let commands = active.admit_by_space(&replica, commands);
@@ -99,11 +116,15 @@ impl ShardRoute {
                     replica.expect_next_entry_within(pacer.next_round_within());
                     let count = commands.iter().map(|queued| queued.commands().len()).sum();
                     let bytes = commands.iter().map(QueuedCommands::size_bytes).sum();
+                    let reservation = pacer.windows.reserve(self.id, &commands);
                     let slot = (slot, pacer.track_entry(count, bytes));
                     let outcome = replica.submit(&mut commands).await;
                     let active = Arc::clone(&active);
                     spawn(async move {
-                        active.finish(commands, outcome, &replica).await;
+                        let outcome = outcome.await;
+                        let is_committed = outcome.is_ok();
+                        active.finish(commands, outcome, &replica);
+                        active.release(reservation, is_committed);
                         drop(slot);
                     });
                 }
@@ -112,10 +133,12 @@ impl ShardRoute {
                         continue;
                     }
 
-                    let slot = (slot, pacer.track());
+                    let slot = (slot, Arc::clone(&pacer).track());
                     let messages = into_messages(commands).into_iter();
                     let mut replies: FuturesUnordered<_> = messages
-                        .map(|commands| self.forward_and_respond(&active, commands, node.clone()))
+                        .map(|commands| {
+                            self.forward_and_respond(&active, &pacer, commands, node.clone())
+                        })
                         .collect();
 
                     spawn(async move {
@@ -152,21 +175,49 @@ impl ShardRoute {
     fn forward_and_respond(
         self: &Arc<Self>,
         active: &Arc<ActiveRoute>,
+        pacer: &Pacer,
         mut commands: Vec<QueuedCommands>,
         node: NodeName,
     ) -> impl Future<Output = ()> + Send + use<> {
-        let reply = self.forward(active, &commands, &node);
+        let reservation = pacer.windows.reserve(self.id, &commands);
+        let call = self.forward(active, &commands, &node);
         let route = Arc::clone(self);
         let active = Arc::clone(active);
 
         async move {
-            let mut reply = reply.await;
+            let mut reply = route.await_forwarded(&active, &commands, &node, call).await;
             if let Some(full) = rejected_with_deletes(&commands, &reply) {
                 commands = keep_deletes(commands, &full);
-                reply = route.forward(&active, &commands, &node).await;
+                let call = route.forward(&active, &commands, &node);
+                reply = route.await_forwarded(&active, &commands, &node, call).await;
             }
+
+            let reply = reply.map(|bytes| Reply::decode(&bytes));
+            let is_committed = matches!(reply, Ok(Some(Reply::Applied(..))));
             route.finish_forwarded(&active, commands, &node, reply);
+            active.release(reservation, is_committed);
         }
+    }
+
+    /// Waits for the reply to forwarded commands for as long as `node` leads and responds, because
+    /// the commands may wait there for admission or behind a large entry.
+    async fn await_forwarded(
+        &self,
+        active: &ActiveRoute,
+        commands: &[QueuedCommands],
+        node: &NodeName,
+        call: impl Future<Output = Result<Bytes, Failure>>,
+    ) -> Result<Bytes, Failure> {
+        // A large write occupies the window even after its client has left.
+        let matters = |it: &QueuedCommands| it.size_class == SizeClass::Large || !it.is_cancelled();
+        let should_continue = |rounds| {
+            rounds < FORWARD_ROUNDS_MAX
+                && commands.iter().any(matters)
+                && matches!(self.target(active), Ok(Target::There(leader)) if leader == *node)
+        };
+
+        let lane = PeerLane { transport: &*active.settings.transport, node, lane: Lane::Callers };
+        lane.reply(call, active.settings.patience(), should_continue).await?
     }
 
     /// Forwards commands to the leader's node. Batches are sent in the order in which this function
@@ -182,8 +233,7 @@ impl ShardRoute {
         let commands = commands.iter().flat_map(QueuedCommands::commands);
         let proposal = Proposal::encode(ASKS_FOR_STAGES, commands);
         let message = Request::Propose(proposal).encode(&self.envelope(active));
-        let settings = &active.settings;
-        settings.transport.call_for(node, message, traced, settings.patience())
+        active.settings.transport.call_for(node, message, traced, TRANSFER_MAX)
     }
 
     fn finish_forwarded(
@@ -191,10 +241,10 @@ impl ShardRoute {
         active: &ActiveRoute,
         commands: Vec<QueuedCommands>,
         node: &NodeName,
-        reply: Result<Bytes, Failure>,
+        reply: Result<Option<Reply>, Failure>,
     ) {
         let reply = match reply {
-            Ok(bytes) => Reply::decode(&bytes),
+            Ok(reply) => reply,
             Err(Failure::Unreachable(why)) => {
                 let why = format!("{}: the leader cannot be reached: {why}", self.id);
                 return self.try_another(active, commands, node, None, why);
@@ -222,6 +272,10 @@ impl ShardRoute {
                     Rejection::NoQuorum(why) => Error::new(Reason::NoQuorum, why),
                     Rejection::Overloaded(why) => Error::overloaded(why, RETRY_AFTER),
                     Rejection::DiskFull(why) => Error::new(Reason::DiskFull, why),
+                    Rejection::Unknown(why) => {
+                        self.not_leading(active, node, None);
+                        return active.lose(commands, &why);
+                    }
                     other => return active.lose(commands, &format!("{other:?}")),
                 };
                 for queued in commands {
@@ -298,27 +352,37 @@ impl ActiveRoute {
         })
     }
 
-    /// Waits until there may be a command to propose. Returns false once the route is closed.
-    async fn wait(&self) -> bool {
-        if self.lock_waiters.is_empty() {
-            return self.queue.wait().await;
-        }
-        timeout(LOCK_RECHECK_INTERVAL, self.queue.wait()).await.unwrap_or(true)
+    /// True if commands wait for a lock or for admission.
+    fn has_waiters(&self) -> bool {
+        !self.lock_waiters.is_empty() || self.queue.is_held_back()
     }
 
-    async fn finish(
+    /// Frees the window of a finished batch, and rechecks the commands that may have waited for it.
+    fn release(&self, reservation: Reservation, is_committed: bool) {
+        reservation.release(is_committed);
+        if self.has_waiters() {
+            self.queue.wake();
+        }
+    }
+
+    /// Waits until there may be a command to propose. Returns false once the route is closed.
+    async fn wait(&self) -> bool {
+        if !self.has_waiters() {
+            return self.queue.wait().await;
+        }
+        timeout(RECHECK_INTERVAL, self.queue.wait()).await.unwrap_or(true)
+    }
+
+    fn finish(
         &self,
         commands: Vec<QueuedCommands>,
-        outcome: impl Future<Output = Result<(Outcomes, EntryTimings), AppendFailure>>,
+        outcome: Result<(Outcomes, EntryTimings), AppendFailure>,
         replica: &Replica,
     ) {
-        match outcome.await {
+        match outcome {
             Ok((Outcomes(outcomes), passage)) => {
                 count_stages(&self.settings.metrics.stages, &commands, &passage);
                 self.answer(commands, outcomes, Some(&passage));
-                if !self.lock_waiters.is_empty() {
-                    self.queue.wake();
-                }
             }
             Err(AppendFailure::NotAppended) => {
                 // Ignore the error's leader hint, because during a leadership transfer it names the

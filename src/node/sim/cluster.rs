@@ -490,7 +490,7 @@ impl Cluster {
             log_sent_bytes: LOG_SENT_BYTES,
             stale_max: Some(STALE_MAX),
             follower_reads: self.shape.follower_reads,
-            budget: Budget::new(1 << 20),
+            budget: Budget::new(64 << 20),
             room: Arc::new(DiskSpace::new(shared.clone(), "/node".into(), self.disk_free_min())),
             safety: Level::Sync,
             committers: Arc::new(Committers::new(CommitterRuntime::Tasks)),

@@ -7,6 +7,7 @@
 //! Higher layers use these nodes to test multi-node operations (`router/tests`).
 
 mod access;
+mod bandwidth;
 mod batched_reads;
 mod check;
 mod clients;
@@ -39,7 +40,7 @@ mod users;
 mod wiped;
 
 pub(crate) use self::cluster::{Cluster, Shape, newcomer};
-pub(crate) use self::gray_faults::GrayFault;
+pub(crate) use self::gray_faults::{GrayFault, LinkFailure};
 pub(crate) use self::invariants::Invariants;
 pub(crate) use self::nemesis::{Appetite, Nemesis, disturb};
 pub(crate) use self::network::{NodeIndex, Weather};

@@ -1,8 +1,9 @@
 //! The fault injector (a nemesis, as in Jepsen), which derives a run's faults from its seed.
 //!
 //! Nodes crash individually or together, at any file system call, even during startup. Links
-//! between nodes fail in one or both directions. Messages are dropped or delayed, disks are slow or
-//! fail, and clocks jump. Meanwhile operators take snapshots and transfer leadership.
+//! between nodes fail in one or both directions, or become narrow and long. Messages are dropped or
+//! delayed, disks are slow or fail, and clocks jump. Meanwhile operators take snapshots and
+//! transfer leadership.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -162,6 +163,9 @@ impl Nemesis {
             9..16 if self.appetite.network => self.cut().await,
             16..18 if self.appetite.network => {
                 let weather = self.some_weather();
+                if weather.lost_of_1000 <= 10 {
+                    self.slow_down_links();
+                }
                 self.cluster.network.set_weather(weather);
             }
             18 => {
@@ -190,6 +194,16 @@ impl Nemesis {
         let slowest = self.random.random_range(1..60);
         let lost_of_1000 = [0, 10, 100, 300][self.random.random_range(0..4)];
         Weather { delay_ms: 0..=slowest, lost_of_1000 }
+    }
+
+    /// Limits the bandwidth of one node, and delays one of its links.
+    fn slow_down_links(&mut self) {
+        let node = self.victim();
+        let peer = self.some_node();
+        let delay = Duration::from_millis(self.random.random_range(1..150));
+
+        self.cluster.network.set_bandwidth(node, Some(self.random.random_range(20_000..500_000)));
+        self.cluster.network.set_delay(node, peer, delay);
     }
 
     pub(crate) fn turn_clock(&mut self, node: NodeIndex) {

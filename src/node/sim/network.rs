@@ -1,5 +1,5 @@
 //! The simulated network. Every request and reply is delayed and may be dropped. Links can be cut
-//! separately in each direction.
+//! or delayed separately in each direction, and nodes can have a finite bandwidth (`bandwidth`).
 //!
 //! It upholds the contract of [`Transport`]: messages on one channel arrive in order and at most
 //! once. As on a real network, a lost message shows up as a timeout or a broken connection, and a
@@ -13,14 +13,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::bandwidth::{Bandwidth, Flow, Payload};
 use crate::peers::Progress;
 use crate::peers::transport::{Failure, Lane, Receiver, Transport};
 use crate::raft::files::{directory_bytes, remove_files};
@@ -32,6 +34,9 @@ use crate::util::fs::{FileSystem as _, read_file};
 
 /// Maximum number of in-flight messages per channel.
 const LANE_MESSAGES_MAX: usize = 4096;
+
+/// The time after which a real transport closes a connection that drops its packets.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// Maximum size of a snapshot file.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -79,6 +84,9 @@ struct State {
     random: StdRng,
     weather: Weather,
     cuts: BTreeSet<(NodeIndex, NodeIndex)>,
+    link_delays: BTreeMap<(NodeIndex, NodeIndex), Duration>,
+    /// The size of the completed calls, by sender and receiver.
+    delivered_bytes: BTreeMap<(NodeIndex, NodeIndex), u64>,
     endpoints: BTreeMap<NodeIndex, Endpoint>,
     reports_crashes: bool,
     transfer_time: Option<Duration>,
@@ -90,6 +98,7 @@ struct State {
 pub(crate) struct SimNetwork {
     names: Vec<NodeName>,
     start: Instant,
+    bandwidth: Bandwidth,
     state: Mutex<State>,
 }
 
@@ -108,13 +117,20 @@ impl SimNetwork {
             random: StdRng::seed_from_u64(seed),
             weather: Weather::FINE,
             cuts: BTreeSet::new(),
+            link_delays: BTreeMap::new(),
+            delivered_bytes: BTreeMap::new(),
             endpoints: BTreeMap::new(),
             reports_crashes: false,
             transfer_time: None,
             traffic: Traffic::default(),
             trace: Xxh3::new(),
         };
-        Arc::new(Self { names, start: Instant::now(), state: Mutex::new(state) })
+        Arc::new(Self {
+            names,
+            start: Instant::now(),
+            bandwidth: Bandwidth::default(),
+            state: Mutex::new(state),
+        })
     }
 
     pub(crate) fn set_weather(&self, weather: Weather) {
@@ -144,8 +160,30 @@ impl SimNetwork {
         }
     }
 
-    /// Repairs all links.
+    /// Adds a one-way delay to the link from `from` to `to`.
+    pub(crate) fn set_delay(&self, from: NodeIndex, to: NodeIndex, delay: Duration) {
+        self.state.lock().link_delays.insert((from, to), delay);
+    }
+
+    /// Limits each direction of the interface of `node`, or removes the limit.
+    pub(crate) fn set_bandwidth(&self, node: NodeIndex, bytes_per_second: Option<u64>) {
+        self.bandwidth.set_limit(node, bytes_per_second);
+    }
+
+    /// Sets how long a message waits in the queue of a saturated interface.
+    pub(crate) fn set_queue_delay(&self, delay: Duration) {
+        self.bandwidth.set_queue_delay(delay);
+    }
+
+    /// Returns the size of all requests, replies and files that `node` has sent or queued.
+    pub(crate) fn sent_bytes(&self, node: NodeIndex) -> u64 {
+        self.bandwidth.sent_bytes(node)
+    }
+
+    /// Removes all cuts, link delays and bandwidth limits.
     pub(crate) fn heal(&self) {
+        self.bandwidth.remove_limits();
+        self.state.lock().link_delays.clear();
         self.state.lock().cuts.clear();
     }
 
@@ -186,6 +224,18 @@ impl SimNetwork {
         let mut state = self.state.lock();
         let range = state.weather.delay_ms.clone();
         Duration::from_millis(state.random.random_range(range))
+    }
+
+    /// Starts sending `bytes`. If the link is narrow or long, returns a task that ends at their arrival.
+    fn transmit(&self, flow: Flow, bytes: usize) -> Option<JoinHandle<()>> {
+        let transmission = self.bandwidth.send(flow, bytes);
+        let delay = self.state.lock().link_delays.get(&(flow.from, flow.to)).copied();
+        (transmission.is_some() || delay.is_some()).then(|| {
+            tokio::spawn(async move {
+                OptionFuture::from(transmission).await;
+                OptionFuture::from(delay.map(sleep)).await;
+            })
+        })
     }
 
     fn index(&self, name: &NodeName) -> NodeIndex {
@@ -240,6 +290,7 @@ impl SimNetwork {
 /// An in-flight message.
 struct Parcel {
     at: Instant,
+    transit: Option<JoinHandle<()>>,
     message: Bytes,
     answer: oneshot::Sender<Result<Bytes, Failure>>,
 }
@@ -300,7 +351,9 @@ impl SimTransport {
         });
         way.last = way.last.max(arrives);
         self.network.trace(self.own, to, way.last, &message);
-        let parcel = Parcel { at: way.last, message, answer };
+        let flow = Flow { from: self.own, to, payload: Payload::Requests(lane as u8) };
+        let transit = self.network.transmit(flow, message.len());
+        let parcel = Parcel { at: way.last, transit, message, answer };
         let full = |_| Failure::Unreachable("too many messages are in flight".to_owned());
         way.parcels.try_send(parcel).map_err(full)
     }
@@ -314,8 +367,10 @@ async fn deliver_all(
     lane: Lane,
     mut waiting: mpsc::Receiver<Parcel>,
 ) {
-    while let Some(Parcel { at, message, answer }) = waiting.recv().await {
+    while let Some(Parcel { at, transit, message, answer }) = waiting.recv().await {
         sleep_until(at).await;
+        OptionFuture::from(transit).await;
+        let request_bytes = message.len();
         let endpoint = match network.fate(from, to) {
             Fate::Arrives(endpoint) => endpoint,
             Fate::Vanishes => continue,
@@ -344,12 +399,16 @@ async fn deliver_all(
                 std::task::Poll::Pending => work.await,
             };
             sleep(network.delay()).await;
+            let flow = Flow { from: to, to: from, payload: Payload::Replies(lane as u8) };
+            OptionFuture::from(network.transmit(flow, reply.len())).await;
             network.trace(to, from, Instant::now(), &reply);
             match network.reply_fate(to, from, incarnation) {
                 Ok(true) => {
                     if is_for_shard && matches!(Reply::decode(&reply), Some(Reply::Applied(..))) {
                         network.state.lock().traffic.forwarded += 1;
                     }
+                    let bytes = (request_bytes + reply.len()) as u64;
+                    *network.state.lock().delivered_bytes.entry((from, to)).or_default() += bytes;
                     let _ = answer.send(Ok(reply));
                 }
                 Ok(false) => {}
@@ -363,6 +422,11 @@ impl Transport for SimTransport {
     fn reaches(&self, node: &NodeName) -> bool {
         let state = self.network.state.lock();
         !state.reports_crashes || state.endpoints.contains_key(&self.network.index(node))
+    }
+
+    fn delivered_bytes(&self, node: &NodeName) -> u64 {
+        let link = (self.own, self.network.index(node));
+        self.network.state.lock().delivered_bytes.get(&link).copied().unwrap_or(0)
     }
 
     fn call(
@@ -381,8 +445,8 @@ impl Transport for SimTransport {
             match timeout(limit, answered).await {
                 Ok(Ok(reply)) => reply,
                 Ok(Err(_)) => {
-                    // The message was dropped silently, so the sender fails only at its timeout.
-                    sleep_until(deadline).await;
+                    // The message was dropped silently, so the sender fails only at a timeout.
+                    sleep_until(deadline.min(Instant::now() + SILENCE_MAX)).await;
                     Err(late())
                 }
                 Err(_) => Err(late()),
@@ -439,6 +503,8 @@ impl SimNetwork {
             let bytes = read_file(fs, &directory.join(name), FILE_BYTES_MAX);
             let bytes = bytes.map_err(|error| lost(&error))?;
             self.trace(from, to, Instant::now(), &bytes);
+            let flow = Flow { from, to, payload: Payload::Files };
+            OptionFuture::from(self.transmit(flow, bytes.len())).await;
             let endpoint = self.pass(from, to).await?;
             if endpoint.incarnation != incarnation {
                 return Err(Failure::Lost("the other node has restarted".to_owned()));

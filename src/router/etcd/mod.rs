@@ -163,7 +163,8 @@ impl Router {
         command: EtcdCommand,
         deadline: Instant,
     ) -> EtcdResult<(Revision, EtcdResponse)> {
-        let outcome = wait(self.etcd_shard().propose(command.into())?, deadline).await?;
+        let ticket = self.etcd_shard().route().propose_until(command.into(), Some(deadline))?;
+        let outcome = wait(ticket, deadline).await?;
         let EtcdOutcome { revision, result } =
             outcome.into_etcd().map_err(|other| rejection_error(other, None))?;
         Ok((revision, result?))

@@ -56,6 +56,12 @@ const COMMIT_WITHIN: Duration = Duration::from_secs(10);
 /// Timeout for the prepare phase.
 const PREPARE_WITHIN: Duration = Duration::from_secs(5);
 
+/// Both timeouts grow with the size of the transaction, by its transfer time at about 1 Mbit/s.
+const BYTES_PER_MILLISECOND: usize = 128;
+
+/// Limits that growth, because a primary shard rejects a commit time that is over a minute ahead.
+const TRANSFER_TIME_MAX: Duration = Duration::from_secs(40);
+
 /// Timeout for sending the decision to the participants. After that, their leaders query the
 /// primary shard themselves.
 const FINISH_WITHIN: Duration = Duration::from_secs(10);
@@ -110,6 +116,12 @@ pub(super) struct TxnRequest {
 }
 
 impl TxnRequest {
+    /// Returns the time that the transaction's data may need on a narrow link.
+    fn transfer_time(&self) -> Duration {
+        let millis = self.txn.size_bytes() / BYTES_PER_MILLISECOND;
+        Duration::from_millis(millis as u64).min(TRANSFER_TIME_MAX)
+    }
+
     /// True if this may be a retry of a batch that stored `count` values in one shard.
     fn is_batch_of(&self, count: u32) -> bool {
         self.batch_fingerprint.is_some() && count as usize == self.txn.operations.len()
@@ -176,7 +188,8 @@ impl Coordinator {
                 // Random low bits break ties between transactions of the same millisecond.
                 age = Some((millis << AGE_RANDOM_BITS) | u64::from(bits(id, 0)));
             }
-            let not_after = self.router.clock_of(home)?.saturating_add(COMMIT_WITHIN);
+            let commit_within = COMMIT_WITHIN + self.request.transfer_time();
+            let not_after = self.router.clock_of(home)?.saturating_add(commit_within);
             let this = Attempt { id, age: age.unwrap_or_default(), home, not_after };
             if let Some(outcome) = self.try_once(this, part, parts).await? {
                 return Ok(outcome);
@@ -272,7 +285,8 @@ impl Coordinator {
         this: Attempt,
         parts: BTreeMap<ShardId, SubTxn>,
     ) -> Result<Option<Vec<PreparedSubTxn>>> {
-        let until = self.deadline.min(Instant::now() + PREPARE_WITHIN);
+        let until =
+            self.deadline.min(Instant::now() + PREPARE_WITHIN + self.request.transfer_time());
         let Attempt { id, age, home, not_after } = this;
         let asked = parts.into_iter().map(async |(shard, part)| {
             let prepare = Prepare { id, age, home, not_after, part: part.txn.clone() };
@@ -449,7 +463,8 @@ impl Router {
         deadline: Instant,
     ) -> Result<Outcome> {
         let command = Command { change: Change::TxnStep(Box::new(step)), request_id: None };
-        wait(self.shard_of_id(shard)?.propose(command)?, deadline).await
+        let ticket = self.shard_of_id(shard)?.route().propose_until(command, Some(deadline))?;
+        wait(ticket, deadline).await
     }
 
     /// Estimates the current time on a shard's clock.

@@ -78,7 +78,7 @@ impl Router {
         self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
         let id = request_id.clone();
         let shard = &self.all[slices.first as usize + shard];
-        let ticket = shard.propose(Command { change, request_id })?;
+        let ticket = shard.route().propose_until(Command { change, request_id }, Some(deadline))?;
 
         Ok(Either::Right(async move {
             match wait(ticket, deadline).await? {

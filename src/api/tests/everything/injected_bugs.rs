@@ -192,3 +192,9 @@ fn etcd_progress_that_overtakes_events_is_found() {
 fn etcd_keys_that_vanish_with_their_history_are_found() {
     assert_found_by(Bug::TrimmedLiveKeys, run_etcd, 2, &["differs from the state at its revision"]);
 }
+
+#[test]
+#[ignore = "long"]
+fn fixed_timeout_of_a_large_append_is_found() {
+    assert_found(Bug::FixedTransferTimeout, Full, 0, &["the overload"]);
+}

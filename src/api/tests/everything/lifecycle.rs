@@ -44,6 +44,7 @@ enum Phase {
     Renew,
     Upgrade,
     GrayFailure,
+    Overload,
 }
 
 impl Phase {
@@ -57,6 +58,7 @@ impl Phase {
             Self::Renew => "phase: renew",
             Self::Upgrade => "phase: upgrade",
             Self::GrayFailure => "phase: gray failure",
+            Self::Overload => "phase: overload",
         }
     }
 }
@@ -103,7 +105,7 @@ impl<'a> Operator<'a> {
 
         // Runs with random clock jumps do not count downtime, so only the others can miscount it.
         let wrong_clocks_after = self.cluster.counts_downtime().then(|| self.world.pick(&phases));
-        for phase in phases {
+        for phase in phases.into_iter().chain([Phase::Overload]) {
             self.run_phase(phase).await?;
             if wrong_clocks_after == Some(phase) || extent == Extent::WrongClocks {
                 Box::pin(self.restart_with_wrong_clocks()).await?;
@@ -143,6 +145,7 @@ impl<'a> Operator<'a> {
             Phase::Renew => self.renew().await?,
             Phase::Upgrade => self.upgrade().await?,
             Phase::GrayFailure => self.degrade_one().await?,
+            Phase::Overload => self.overload().await?,
         }
         eventually(|| self.cluster.check_converged()).await?;
         self.world.count(phase.name());

@@ -2,7 +2,7 @@
 //!
 //! Clients run all operations together through [`Api`](crate::api::Api). Meanwhile the cluster
 //! grows from 1 to 3 to 5 nodes, splits, shrinks, renews a wiped node and is upgraded from cluster
-//! version 2 to 4, under crashes, pauses, partitions, disk errors and clock skew. At the end a
+//! version 2 to 5, under crashes, pauses, partitions, disk errors and clock skew. At the end a
 //! backup is restored into new clusters.
 //!
 //! | file | purpose |
@@ -12,6 +12,7 @@
 //! | `client` | sends requests to random nodes, and retries them |
 //! | `deployment` | a simulated cluster (`node/sim`) with the API on each node |
 //! | `lifecycle`, `split`, `wrong_clocks` | the operator's phases, and the faults |
+//! | `overload` | large writes on narrow links |
 //! | `run` | one run from start to verdict |
 //! | `degraded_node` | separate scenarios in which clients and peers avoid a degraded node |
 //! | `injected_bugs` | shows that the checks find known bugs |
@@ -22,13 +23,16 @@
 //! KVSTORE_SIM_SEEDS=500 cargo test --lib -- --include-ignored --nocapture everything::all_features
 //! ```
 
+mod bad_links;
 mod client;
 mod degraded_node;
 mod deployment;
 mod injected_bugs;
 mod lifecycle;
 mod liveness;
+mod overload;
 mod run;
+mod slow_disks;
 mod split;
 mod workloads;
 mod world;

@@ -1,6 +1,8 @@
 //! Tests of the proposal queue. The key property is that a client never gets "not applied" for a
 //! command that may have been applied, or may still be.
 
+mod admission;
+
 use std::future::Future;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
@@ -11,8 +13,10 @@ use tokio::time::{advance, timeout};
 use super::*;
 use crate::command::{Change, Outcome, Prepare, Txn, TxnId, TxnStep};
 use crate::node::route::forwarding::into_messages;
+use crate::node::route::window::WriteWindows;
 use crate::raft::message::Rejection;
 use crate::raft::queued::{COMMAND_OVERHEAD_BYTES, RETRY_AFTER};
+use crate::raft::types::GroupId;
 use crate::types::{Key, RequestId, ShardId, Value, Version};
 
 const PATIENCE: Duration = Duration::from_secs(4);
@@ -22,6 +26,17 @@ const ALMOST: Duration = Duration::from_millis(3_999);
 
 /// How long a test waits for an expected event.
 const DEADLINE: Duration = Duration::from_secs(20);
+
+impl CommandQueue {
+    fn push(&self, command: Command) -> Result<Ticket> {
+        self.push_until(command, None)
+    }
+
+    /// Takes a batch while nothing is in flight.
+    fn take(&self, leads: bool) -> Vec<QueuedCommands> {
+        self.take_within(WriteWindows::default().allowance(GroupId(0)), leads)
+    }
+}
 
 fn queue() -> CommandQueue {
     CommandQueue::new(Budget::new(64 << 20), PATIENCE)
@@ -99,7 +114,7 @@ fn no_quorum() -> Error {
 
 #[test]
 fn command_that_no_peer_message_can_carry_is_rejected() {
-    let queue = queue();
+    let queue = CommandQueue::new(Budget::new(128 << 20), PATIENCE);
     let mut too_large = queue.push(put_bytes("large", PROPOSAL_BYTES_MAX)).expect("queued");
     let mut fitting = queue.push(put_bytes("fits", PROPOSAL_BYTES_MAX - 100)).expect("queued");
     let entry = queue.take(true);
