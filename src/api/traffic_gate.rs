@@ -1,4 +1,4 @@
-//! Turns clients away while this node is degraded, so that they use a healthy node.
+//! Turns clients away while this node is severely degraded, so that they use a healthy node.
 //!
 //! The node behaves as it does during a shutdown, which every client handles: key/value calls fail
 //! with NOT_SERVING before they have any effect, and watches, scans and sessions end. Forwarding the
@@ -20,7 +20,7 @@ use crate::injected_bugs::{self, Bug};
 /// How often the gate is compared with the node's health.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Admits client traffic unless the node is degraded.
+/// Admits client traffic unless the node has withdrawn from service.
 #[derive(Debug)]
 pub(crate) struct TrafficGate {
     /// Mirrors `State::degradation`, so that calls on a healthy node take no lock.

@@ -162,6 +162,8 @@ impl Inbound {
             }
             Some(AskKind::ConsistencyCheck) => respond(node.respond_to_check(&payload)),
             Some(AskKind::Health) => respond(node.respond_to_report(from, &payload)),
+            Some(AskKind::Links) => respond(node.respond_with_links()),
+            Some(AskKind::LinkProbe) => respond(Bytes::new()),
             Some(AskKind::SplitSpace) if payload == SPLIT_SPACE_REQUEST => {
                 respond(node.respond_with_split_space())
             }

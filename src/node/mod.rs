@@ -14,8 +14,8 @@
 //! | heartbeats for quiesced groups | `coalesced_heartbeats` |
 //! | log compaction | `log_retention` |
 //! | reacting to a nearly full disk | `disk_pressure`, `space_recovery` |
-//! | detecting that this node is degraded | `health/` |
-//! | balancing and evacuating leaders | `leader_placement` |
+//! | detecting that this node is degraded or badly connected | `health/` |
+//! | balancing and evacuating leaders | `leader_placement`, `leader_transfer` |
 //! | keeping peer connections open | `maintenance` |
 //! | measuring downtime for TTLs | `saved_clocks` |
 //! | the replicated cluster state | `meta` |
@@ -38,17 +38,19 @@
 //!   on disk.
 //! * Each group should be led by its **preferred** node: the first voting node of its placement.
 //!   All nodes compute the same preferred node, so leadership is balanced without counting each
-//!   node's leaders. A degraded or cordoned node is skipped.
+//!   node's leaders. A degraded, badly connected or cordoned node is skipped.
 
 pub(crate) mod check;
 mod coalesced_heartbeats;
 mod controller;
 mod corruption;
+mod diagnostics;
 mod disk_pressure;
 pub(crate) mod events;
 mod health;
 mod inbound;
 mod leader_placement;
+mod leader_transfer;
 mod log_retention;
 mod maintenance;
 mod meta;
@@ -90,6 +92,7 @@ pub(crate) use self::controller::{Countdown, SplitPolicy};
 use self::corruption::CorruptReplicas;
 pub use self::corruption::{RESTORE, check_meta, lose_log, lost_meta};
 use self::events::EventQueue;
+use self::health::LinkMonitor;
 pub use self::inbound::Inbound;
 pub(crate) use self::inbound::PeerHandlers;
 pub use self::meta::Meta;
@@ -200,6 +203,7 @@ pub struct Node {
     corrupt_replicas: Mutex<CorruptReplicas>,
     checks: Checks,
     health: Arc<HealthTable>,
+    links: Mutex<LinkMonitor>,
     split_policy: OnceLock<SplitPolicy>,
     /// The countdown of the automatic split, while this node leads the meta group.
     split_countdown: Mutex<Option<PublishedCountdown>>,
@@ -274,6 +278,7 @@ impl Node {
             corrupt_replicas: Mutex::default(),
             checks: Checks::default(),
             health: Arc::default(),
+            links: Mutex::default(),
             split_policy: OnceLock::new(),
             split_countdown: Mutex::default(),
             split_predictions: Arc::new(Semaphore::new(1)),
@@ -320,6 +325,7 @@ impl Node {
             run(Box::pin(Arc::clone(self).recover_blocked_replicas())),
             run(Box::pin(Arc::clone(self).keep_clocks_saved())),
             run(Box::pin(Arc::clone(self).monitor_health())),
+            run(Box::pin(Arc::clone(self).monitor_throughput())),
             run(Box::pin(Arc::clone(self).evacuate_leaders())),
             run(Box::pin(Arc::clone(self).balance_leaders())),
             run(Box::pin(Arc::clone(self).maintain_connections())),

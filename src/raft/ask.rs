@@ -17,6 +17,8 @@ pub(crate) enum AskKind {
     ReplicaSize = 19,
     SplitCountdown = 20,
     SplitPrediction = 21,
+    LinkProbe = 24,
+    Links = 27,
 }
 
 impl AskKind {
@@ -37,6 +39,8 @@ impl AskKind {
             Self::ReplicaSize,
             Self::SplitCountdown,
             Self::SplitPrediction,
+            Self::LinkProbe,
+            Self::Links,
         ];
         all.into_iter().find(|kind| *kind as u8 == first)
     }
@@ -62,6 +66,8 @@ mod tests {
             (19, AskKind::ReplicaSize),
             (20, AskKind::SplitCountdown),
             (21, AskKind::SplitPrediction),
+            (24, AskKind::LinkProbe),
+            (27, AskKind::Links),
         ] {
             assert_eq!(AskKind::of(&[byte, 0]), Some(kind));
         }

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 
+use super::health::HealthReport;
 use super::message::{Reply, Request};
 use crate::command::{Proposal, decode_outcomes, encode_outcomes};
 
@@ -18,6 +19,12 @@ pub fn raft_request(data: &[u8]) {
 pub fn raft_reply(data: &[u8]) {
     let Some(reply) = Reply::decode(&Bytes::copy_from_slice(data)) else { return };
     assert_eq!(Reply::decode(&reply.encode()), Some(reply));
+}
+
+/// Fuzzes the decoder of the health reports that nodes exchange.
+pub fn health_report(data: &[u8]) {
+    let Some(report) = HealthReport::decode(data) else { return };
+    assert_eq!(HealthReport::decode(&report.encode()), Some(report));
 }
 
 /// Fuzzes the decoder of a log entry's commands.
@@ -55,6 +62,7 @@ mod tests {
         let targets: &[(&str, Target)] = &[
             ("raft_request", super::raft_request),
             ("raft_reply", super::raft_reply),
+            ("health_report", super::health_report),
             ("proposal", super::proposal),
             ("outcomes", super::outcomes),
         ];

@@ -4,27 +4,81 @@
 //! Health affects only liveness. A wrong or stale value can move a leader, but no guarantee depends
 //! on it. No function here waits for the disk.
 
+mod report;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+pub(crate) use self::report::{
+    Connectivity, HealthReport, LinkReport, NetworkReport, REPORTED_LINKS_MAX,
+};
 use super::types::NodeName;
 
 /// How long a report is valid. A node without a valid report counts as down.
-const REPORT_TTL: Duration = Duration::from_secs(3);
+pub(crate) const REPORT_TTL: Duration = Duration::from_secs(3);
 
 /// A node is slower than a peer if one of its delays is at least this many times the peer's.
-const SLOWDOWN_FACTOR: u32 = 5;
+pub(crate) const SLOWDOWN_FACTOR: u32 = 5;
 
 /// Delays below these floors are always acceptable, because healthy machines often differ by more
 /// than [`SLOWDOWN_FACTOR`] at that scale.
 const SYNC_LATENCY_FLOOR: Duration = Duration::from_millis(100);
 const SCHEDULING_DELAY_FLOOR: Duration = Duration::from_millis(100);
 const APPLY_DELAY_FLOOR: Duration = Duration::from_secs(2);
+
+/// With shorter delays, a node that leads nothing is still useful to its clients.
+const SYNC_LATENCY_SEVERE: Duration = Duration::from_millis(500);
+const SCHEDULING_DELAY_SEVERE: Duration = Duration::from_millis(250);
+
+/// The state of the link from this node to another member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LinkState {
+    Up,
+    /// The link, or the whole network of one of its ends, is much slower than the other links.
+    Slow,
+    /// The link is up, but has failed repeatedly while both ends were running.
+    Flapping,
+    /// The peer does not respond, either because of the link or because the peer is down.
+    Down,
+}
+
+impl LinkState {
+    pub(crate) const ALL: [Self; 4] = [Self::Up, Self::Slow, Self::Flapping, Self::Down];
+
+    /// Returns the stable name for logs, metrics and the API.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Up => "up",
+            Self::Slow => "slow",
+            Self::Flapping => "flapping",
+            Self::Down => "down",
+        }
+    }
+}
+
+/// This node's view of its link to another member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LinkHealth {
+    pub(crate) state: LinkState,
+    /// The shortest recent round trip. Missing while the link is down or not yet measured.
+    pub(crate) round_trip: Option<Duration>,
+}
+
+/// A reason to route requests around a live peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LinkFault {
+    /// Other peers respond much faster.
+    Slow,
+    /// The link is down, although other nodes reach the peer.
+    Severed,
+}
 
 /// The reason why a node is degraded. The discriminants are part of the peer protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,6 +149,13 @@ impl HealthSample {
         Degradation::ALL.into_iter().any(|respect| self.is_worse_in(respect, peer))
     }
 
+    /// Returns true if a delay is so long that even a follower cannot serve its clients well.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.sync_latency >= SYNC_LATENCY_SEVERE
+            || self.scheduling_delay >= SCHEDULING_DELAY_SEVERE
+            || self.apply_delay >= APPLY_DELAY_FLOOR
+    }
+
     /// Returns true if the sample would count as degraded beside faultless peers.
     pub(crate) fn is_suspect(&self) -> bool {
         self.is_worse_than(&Self::default())
@@ -107,6 +168,8 @@ pub(crate) struct NodeHealth {
     pub(crate) sample: HealthSample,
     /// Set while the node is much worse than most of its peers, and for a stable period afterwards.
     pub(crate) degradation: Option<Degradation>,
+    /// True if the degradation is so severe that the node is not ready and turns clients away.
+    pub(crate) is_withdrawn: bool,
 }
 
 /// The latest health reports of this node and its peers. Empty on a standalone node and below
@@ -117,6 +180,7 @@ pub(crate) struct HealthTable {
     /// Mirrors `own`, so that requests on a healthy node take no lock.
     is_degraded: AtomicBool,
     peers: Mutex<BTreeMap<NodeName, (NodeHealth, Instant)>>,
+    link_faults: ArcSwap<BTreeMap<NodeName, LinkFault>>,
 }
 
 impl HealthTable {
@@ -155,6 +219,17 @@ impl HealthTable {
 
     pub(crate) fn is_peer_degraded(&self, node: &NodeName) -> bool {
         self.peer(node).is_some_and(|health| health.degradation.is_some())
+    }
+
+    pub(crate) fn set_link_faults(&self, faults: BTreeMap<NodeName, LinkFault>) {
+        if **self.link_faults.load() != faults {
+            self.link_faults.store(Arc::new(faults));
+        }
+    }
+
+    /// Returns the fault of the link to the peer `node`, if it has one. Takes no lock.
+    pub(crate) fn link_fault(&self, node: &NodeName) -> Option<LinkFault> {
+        self.link_faults.load().get(node).copied()
     }
 
     /// Returns true if most of `voters` are up and not degraded. `own` is this node's name.

@@ -58,13 +58,13 @@ pub(super) fn by_state(node: &Node) -> Vec<(&'static str, usize)> {
     ]
 }
 
-/// Explains why `node` is degraded, if it is.
+/// Explains why `node` is so degraded that it has withdrawn from service, if it has.
 pub(super) fn why_degraded(node: &Node) -> Option<String> {
-    let reason = node.degradation()?;
+    let reason = node.withdrawal()?;
     Some(format!("this node is degraded, because {reason}; it serves again after a stable period"))
 }
 
-/// Returns the health of every shard on `node`, by name, and of the meta group. A degraded node
+/// Returns the health of every shard on `node`, by name, and of the meta group. A withdrawn node
 /// reports only the reason, because its view of the shards may be outdated.
 pub(super) fn health(node: &Node, state: &ClusterState) -> ComponentHealth {
     if let Some(why) = why_degraded(node) {

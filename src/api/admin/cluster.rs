@@ -89,7 +89,7 @@ pub trait ClusterAdmin: Send + Sync + 'static {
         None
     }
 
-    /// Returns why this node is degraded, if it is.
+    /// Returns why this node is degraded, if the fault is so severe that it turns clients away.
     #[doc(hidden)]
     fn degradation(&self) -> Option<String> {
         None

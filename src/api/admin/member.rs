@@ -147,7 +147,7 @@ impl ClusterAdmin for Member {
     }
 
     fn degradation(&self) -> Option<String> {
-        Some(self.node.get()?.degradation()?.to_string())
+        Some(self.node.get()?.withdrawal()?.to_string())
     }
 
     fn damage(&self) -> Vec<String> {

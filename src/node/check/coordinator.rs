@@ -158,7 +158,7 @@ impl Node {
             && self.meta.route().avoids(&to.node)
         {
             // The replica may never finish, and reading all of its data would slow it down further.
-            return Ok(Outcome::Error("the node is degraded".to_owned()).into());
+            return Ok(Outcome::Error("the node is degraded or unreachable".to_owned()).into());
         }
 
         let request = CheckRequest {

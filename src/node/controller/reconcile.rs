@@ -12,6 +12,7 @@ use super::split_policy::{SplitAnnouncer, SplitSpaceGate, SplitTimer};
 use crate::cluster::{ClusterState, NodeLifecycle, NodeName};
 use crate::error::Result;
 use crate::node::Node;
+use crate::raft::health::LinkFault;
 use crate::raft::replica::{Replica, TargetMembership};
 
 /// The interval between reconciliation passes while no change is pending.
@@ -160,7 +161,12 @@ async fn reconcile_once(
     let answering = replica.answering(election_timeout * REACHED_TIMEOUTS);
     let answers = state.members.iter().filter(|(_, member)| answering.contains(&member.meta));
     let reached: BTreeSet<NodeName> = answers.map(|(name, _)| name.clone()).collect();
-    watch.note(state, &reached);
+
+    // A node that only other members can reach is alive, so it is neither absent nor replaced.
+    let is_alive = |name: &&NodeName| {
+        reached.contains(*name) || node.health.link_fault(name) == Some(LinkFault::Severed)
+    };
+    watch.note(state, &state.members.keys().filter(is_alive).cloned().collect());
 
     let absent = watch.silent_for(election_timeout * ABSENT_TIMEOUTS);
     // Try each change on a copy first, so that a pass without changes proposes nothing.
@@ -255,13 +261,17 @@ async fn give_up(
     }
 
     for name in watch.replaceable_for(patience) {
-        match state.clone().give_up(&name) {
+        let replace = |state: &mut ClusterState| {
+            state.check_zone_diversity(&name, reached)?;
+            state.give_up(&name)
+        };
+        match replace(&mut state.clone()) {
             Ok(()) if is_lost(&&name) => {}
             Ok(()) => {
                 tracing::warn!(
                     "node {name} was unreachable for {patience:?}: rebuilding its replicas on other nodes"
                 );
-                node.meta().change(|state| state.give_up(&name)).await?;
+                node.meta().change(replace).await?;
             }
             Err(refused) => {
                 let before = watch.logged_reasons.insert(name.clone(), refused.0.clone());

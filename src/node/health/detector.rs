@@ -5,31 +5,34 @@
 //! sample and its recent median, but reports the worse of the two. When all nodes slow down or
 //! recover together, each therefore looks better to itself than to its peers, even if their samples
 //! are a second apart.
+//!
+//! A degraded node withdraws from service only if its fault is severe and a healthy majority remains.
+//! It reports its degradation first, so that nodes which degrade together do not count on each other.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::probation::Probation;
+use crate::injected_bugs::{self, Bug};
 use crate::raft::health::{Degradation, HealthSample, NodeHealth};
 
 /// The number of samples in the median. A fault must show in more than half of them.
 const WINDOW: usize = 9;
 
-/// How long a node stays degraded after its last bad assessment. The period doubles with each
-/// relapse, so that an intermittent fault does not keep attracting leaders.
-const STABLE_PERIOD_MIN: Duration = Duration::from_secs(15);
-const STABLE_PERIOD_MAX: Duration = Duration::from_mins(4);
-
-/// A fault is a relapse if the previous fault was observed less than this long ago.
-const RELAPSE_WINDOW: Duration = Duration::from_mins(10);
+/// A node reports its degradation for this many samples before it may withdraw.
+const NOTICE_SAMPLES: usize = 2;
 
 /// This node's recent samples and faults.
 pub(super) struct Detector {
     samples: VecDeque<HealthSample>,
     degradation: Option<Degradation>,
-    last_fault: Option<Instant>,
-    stable_period: Duration,
+    is_withdrawn: bool,
+    faults: Probation,
+    severe_faults: Probation,
+    /// The number of consecutive samples at which this node was degraded.
+    degraded_samples: usize,
     /// The number of consecutive samples at which the peers had no healthy majority.
     needed_samples: usize,
 }
@@ -39,8 +42,10 @@ impl Default for Detector {
         Self {
             samples: VecDeque::from([HealthSample::default(); WINDOW]),
             degradation: None,
-            last_fault: None,
-            stable_period: STABLE_PERIOD_MIN,
+            is_withdrawn: false,
+            faults: Probation::default(),
+            severe_faults: Probation::default(),
+            degraded_samples: 0,
             needed_samples: 0,
         }
     }
@@ -48,11 +53,13 @@ impl Default for Detector {
 
 impl Detector {
     /// Adds a sample and returns this node's report. `peers` has one element for each peer, which is
-    /// `None` if the peer has not reported recently.
+    /// `None` if the peer has not reported recently. `may_withdraw` is false if too many members of
+    /// the whole cluster are degraded.
     pub(super) fn assess(
         &mut self,
         latest: HealthSample,
         peers: &[Option<NodeHealth>],
+        may_withdraw: bool,
         now: Instant,
     ) -> NodeHealth {
         self.samples.pop_front();
@@ -64,7 +71,6 @@ impl Detector {
                 own.is_worse_in(*respect, &peer.sample) && !peer.sample.is_worse_than(&own)
             })
         });
-        let since_fault = self.last_fault.map_or(Duration::MAX, |at| now.duration_since(at));
 
         // A degraded node is better than none, so it serves again if its peers need it. One sample
         // does not prove that, because a stalling node also receives their reports late.
@@ -72,21 +78,31 @@ impl Detector {
             is_majority(peers, |peer| peer.degradation.is_none() && !peer.sample.is_disk_full);
         self.needed_samples =
             if is_dispensable { 0 } else { self.needed_samples.saturating_add(1) };
+        let is_needed = self.needed_samples > WINDOW / 2;
 
         if fault.is_some() {
-            if since_fault >= RELAPSE_WINDOW {
-                self.stable_period = STABLE_PERIOD_MIN;
-            } else if since_fault >= self.stable_period {
-                self.stable_period = (self.stable_period * 2).min(STABLE_PERIOD_MAX);
-            }
+            self.faults.record_fault(now);
             self.degradation = fault;
-            self.last_fault = Some(now);
-        } else if since_fault >= self.stable_period || self.needed_samples > WINDOW / 2 {
+        } else if is_needed || !self.faults.is_active(now) {
             self.degradation = None;
         }
+        let is_degraded = self.degradation.is_some();
+        self.degraded_samples =
+            if is_degraded { self.degraded_samples.saturating_add(1) } else { 0 };
 
-        let sample = self.smoothed(latest, Duration::max, bool::max);
-        NodeHealth { sample, degradation: self.degradation }
+        if fault == Some(Degradation::DiskFull) || fault.is_some() && own.is_stalled() {
+            self.severe_faults.record_fault(now);
+            self.is_withdrawn |=
+                is_dispensable && may_withdraw && self.degraded_samples > NOTICE_SAMPLES;
+        }
+        self.is_withdrawn &= is_degraded && !is_needed && self.severe_faults.is_active(now);
+
+        NodeHealth {
+            sample: self.smoothed(latest, Duration::max, bool::max),
+            degradation: self.degradation,
+            is_withdrawn: self.is_withdrawn
+                || is_degraded && injected_bugs::is(Bug::EagerWithdrawal),
+        }
     }
 
     /// Combines the median of each measurement with its value in `latest`.
@@ -119,33 +135,42 @@ fn is_majority(peers: &[Option<NodeHealth>], condition: impl Fn(&NodeHealth) -> 
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::super::SAMPLE_INTERVAL;
     use super::*;
 
-    /// Three detectors that exchange their reports after each sample.
-    struct Trio {
-        detectors: [Detector; 3],
-        reports: [Option<NodeHealth>; 3],
+    /// Detectors that exchange their reports after each sample.
+    struct Detectors<const N: usize> {
+        nodes: [Detector; N],
+        reports: [Option<NodeHealth>; N],
         now: Instant,
     }
 
-    impl Trio {
+    type Trio = Detectors<3>;
+
+    impl<const N: usize> Detectors<N> {
         fn new() -> Self {
-            Self { detectors: Default::default(), reports: [None; 3], now: Instant::now() }
+            let nodes = std::array::from_fn(|_| Detector::default());
+            Self { nodes, reports: [None; N], now: Instant::now() }
+        }
+
+        fn withdrawn(&self) -> usize {
+            self.reports.iter().flatten().filter(|report| report.is_withdrawn).count()
         }
 
         /// Feeds `rounds` samples with these sync latencies, where 0 means that the node is down.
         /// Returns for each node in how many rounds it was degraded.
-        fn run(&mut self, sync_ms: [u64; 3], rounds: usize) -> [usize; 3] {
-            let mut degraded = [0; 3];
+        fn run(&mut self, sync_ms: [u64; N], rounds: usize) -> [usize; N] {
+            let mut degraded = [0; N];
             for _ in 0..rounds {
                 self.now += SAMPLE_INTERVAL;
                 let reports = self.reports;
-                for (node, detector) in self.detectors.iter_mut().enumerate() {
+                for (node, detector) in self.nodes.iter_mut().enumerate() {
                     let sync_latency = Duration::from_millis(sync_ms[node]);
                     let sample = HealthSample { sync_latency, ..HealthSample::default() };
-                    let peers = [reports[(node + 1) % 3], reports[(node + 2) % 3]];
-                    let report = detector.assess(sample, &peers, self.now);
+                    let peers: Vec<_> = (1..N).map(|step| reports[(node + step) % N]).collect();
+                    let report = detector.assess(sample, &peers, true, self.now);
                     degraded[node] += usize::from(report.degradation.is_some());
                     self.reports[node] = (sync_ms[node] > 0).then_some(report);
                 }
@@ -183,6 +208,42 @@ mod tests {
         trio.run([1; 3], 1_000);
         trio.run([700, 1, 1], 10);
         assert_eq!(trio.run([1; 3], 1_000)[0] + 1, 50);
+    }
+
+    #[test]
+    fn node_is_withdrawn_only_while_its_fault_is_severe() {
+        let mut trio = Trio::new();
+        for (sync_ms, withdrawn) in [(300, 0), (700, 1), (300, 0)] {
+            trio.run([sync_ms, 1, 1], 60);
+            assert_eq!(trio.run([sync_ms, 1, 1], 1), [1, 0, 0]);
+            assert_eq!(trio.withdrawn(), withdrawn, "{sync_ms}");
+        }
+    }
+
+    /// Generates periods, each with the nodes' sync latencies and a number of samples.
+    fn periods<const N: usize>() -> impl Strategy<Value = Vec<([u64; N], usize)>> {
+        let sync_ms = prop::sample::select(vec![1, 1, 1, 1, 150, 700, 5_000]);
+        prop::collection::vec((prop::array::uniform(sync_ms), 1..15_usize), 1..12)
+    }
+
+    fn most_withdrawn<const N: usize>(periods: &[([u64; N], usize)]) -> usize {
+        let mut detectors = Detectors::new();
+        let mut most = 0;
+        for &(sync_ms, rounds) in periods {
+            for _ in 0..rounds {
+                detectors.run(sync_ms, 1);
+                most = most.max(detectors.withdrawn());
+            }
+        }
+        most
+    }
+
+    proptest! {
+        #[test]
+        fn majority_always_stays_in_service(three in periods::<3>(), five in periods::<5>()) {
+            prop_assert!(most_withdrawn(&three) <= 1);
+            prop_assert!(most_withdrawn(&five) <= 2);
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Faults that leave a simulated node alive but degraded.
+//! Faults that leave a simulated node alive but degraded or badly connected.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::cluster::{Cluster, DISK_FREE_MIN};
 use super::network::NodeIndex;
-use crate::raft::health::Degradation;
+use crate::raft::health::{Degradation, LinkState};
 
 /// A fault with which a node still sends heartbeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,6 +75,40 @@ impl GrayFault {
                 (Self::FullDisk, true) => cluster.fs(node).set_capacity(DISK_FREE_MIN / 32),
                 (Self::FullDisk, false) => cluster.set_disk_full(node, false),
             }
+        }
+    }
+}
+
+/// A fault of the link between two nodes that all other nodes still reach.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LinkFailure {
+    Cut,
+    /// Only the messages from the first node to the second are lost.
+    OneWayCut,
+    /// A round trip takes 300 ms.
+    Delay,
+}
+
+impl LinkFailure {
+    pub(crate) const ALL: [Self; 3] = [Self::Cut, Self::OneWayCut, Self::Delay];
+
+    /// Returns what both ends of the link should report.
+    pub(crate) const fn state(self) -> LinkState {
+        match self {
+            Self::Cut | Self::OneWayCut => LinkState::Down,
+            Self::Delay => LinkState::Slow,
+        }
+    }
+
+    /// Starts the fault, which lasts until the network is healed.
+    pub(crate) fn begin(self, cluster: &Cluster, [first, second]: [NodeIndex; 2]) {
+        match self {
+            Self::Cut => {
+                cluster.network.cut(first, second);
+                cluster.network.cut(second, first);
+            }
+            Self::OneWayCut => cluster.network.cut(first, second),
+            Self::Delay => cluster.network.set_delay(first, second, Duration::from_millis(300)),
         }
     }
 }

@@ -78,6 +78,16 @@ impl Replica {
         })
     }
 
+    /// Returns true if this leader has replicated its log up to `index` to the replica on `node`.
+    pub(crate) fn has_replicated(&self, node: &NodeName, index: u64) -> bool {
+        self.with_metrics(|metrics| {
+            let membership = metrics.membership_config.membership();
+            metrics.replication.iter().flatten().any(|(id, matched)| {
+                membership.get_node(id) == Some(node) && matched.is_some_and(|it| it.index >= index)
+            })
+        })
+    }
+
     /// Returns the reachable voters that could take over from this leader, most up-to-date first.
     pub(crate) fn transfer_candidates(&self) -> Vec<NodeName> {
         let status = self.status();

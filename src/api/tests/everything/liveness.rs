@@ -1,5 +1,6 @@
 //! Liveness under gray failures: while a minority of the nodes is degraded, requests at the other
-//! nodes succeed within a bound. The check is a phase of every run, and has its own scenarios.
+//! nodes succeed within a bound. While one link is cut, requests at all nodes do. The checks are a
+//! phase of every run, and have their own scenarios.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use crate::access::Caller;
 use crate::api::call::Call;
 use crate::injected_bugs::{self, Bug};
 use crate::node::sim::seeds::sized_test;
-use crate::node::sim::{Cluster, GrayFault, NodeIndex, Shape, seeds, shape, simulate};
+use crate::node::sim::{Cluster, GrayFault, LinkFailure, NodeIndex, Shape, seeds, shape, simulate};
 use crate::proto::v1::{self, Consistency, put_request};
 use crate::raft::Leadership;
 use crate::raft::types::GroupId;
@@ -44,7 +45,19 @@ impl Operator<'_> {
         eventually(|| check_healthy(self.cluster)).await?;
         self.world.slowdown.set(slowdown);
         self.world.burst();
-        Ok(())
+
+        if self.world.one_in(2) { Box::pin(self.cut_one_link()).await } else { Ok(()) }
+    }
+
+    /// Cuts one link under load, and checks that all nodes keep serving.
+    async fn cut_one_link(&mut self) -> Check {
+        let first = self.nemesis.victim();
+        let ends = [first, self.world.pick(&healthy_nodes(self.cluster, &[first]))];
+        self.world.pick(&[LinkFailure::Cut, LinkFailure::OneWayCut]).begin(self.cluster, ends);
+
+        let result = await_rerouting(self.client, ends, RECOVERY_MAX).await;
+        self.cluster.network.heal();
+        result
     }
 }
 
@@ -74,7 +87,7 @@ fn check_members_known(cluster: &Cluster) -> Check {
 }
 
 /// Returns the leader of every group, including the meta group.
-fn leaders(cluster: &Cluster) -> Vec<NodeIndex> {
+pub(super) fn leaders(cluster: &Cluster) -> Vec<NodeIndex> {
     cluster.groups().chain([GroupId::META]).filter_map(|group| cluster.leader(group)).collect()
 }
 
@@ -91,7 +104,7 @@ async fn send<R: Request>(client: &Client<'_>, node: NodeIndex, request: R) -> C
 }
 
 /// Writes and reads one key of every shard through `node`.
-async fn probe(client: &Client<'_>, node: NodeIndex) -> Check {
+pub(super) async fn probe(client: &Client<'_>, node: NodeIndex) -> Check {
     let layout = client.deployment.cluster.state().expect("a node is running").layout();
     let probes = (0..layout.shards).map(async |shard| {
         let mut keys = (0..1_000).map(|number| format!("liveness/{node}-{number}"));
@@ -132,16 +145,48 @@ async fn await_recovery(client: &Client<'_>, fault: GrayFault, victims: &[NodeIn
     Ok(())
 }
 
+/// Waits up to `limit` until all nodes serve, and the `ends` of a bad link lead nothing.
+pub(super) async fn await_rerouting(
+    client: &Client<'_>,
+    ends: [NodeIndex; 2],
+    limit: Duration,
+) -> Check {
+    let cluster = &client.deployment.cluster;
+    let check = async || {
+        if leaders(cluster).iter().any(|leader| ends.contains(leader)) {
+            return Err(format!("leaders are {:?}", leaders(cluster)));
+        }
+        try_join_all(cluster.present().into_iter().map(|node| probe(client, node))).await
+    };
+
+    let deadline = Instant::now() + limit;
+    while let Err(why) = check().await {
+        if Instant::now() >= deadline {
+            return Err(format!("bad link between {ends:?}, after {limit:?}: {why}"));
+        }
+        sleep(Duration::from_millis(200)).await;
+    }
+    Ok(())
+}
+
 /// Runs `scenario` on an idle cluster with three shards and the default timeouts.
 fn on_cluster(
     (founders, replication_factor): (usize, u32),
     seed: u64,
     scenario: impl AsyncFn(&Client<'_>, &Cluster) -> Check,
 ) -> Check {
+    on_shape(Shape { founders, replication_factor, groups: 3, ..shape() }, seed, scenario)
+}
+
+/// Runs `scenario` on an idle cluster whose leaders are balanced.
+pub(super) fn on_shape(
+    shape: Shape,
+    seed: u64,
+    scenario: impl AsyncFn(&Client<'_>, &Cluster) -> Check,
+) -> Check {
     simulate(seed, async || {
         let history = ChangeLogLimits { time: Duration::from_mins(10), bytes: 1 << 20 };
-        let shape =
-            Shape { founders, replication_factor, groups: 3, large_memtables: true, ..shape() };
+        let shape = Shape { large_memtables: true, ..shape };
         let deployment = Deployment::new(shape, history, seed);
         let world = World::new(seed);
         deployment.cluster.start_all().await.expect("empty disks that work");
@@ -258,14 +303,21 @@ sized_test!(
     full = &GrayFault::ALL
 );
 
-/// Checks that puts succeed within the clients' default deadline.
+/// Writes a value of `bytes` to a random shard through `node`, with the clients' default deadline.
+pub(super) async fn put(client: &Client<'_>, node: NodeIndex, bytes: usize) -> Check {
+    let api = client.deployment.services(node).api;
+    let key = format!("patient/{}", client.world.random(0..100));
+    let content = Some(put_request::Content::Value(format!("\"{}\"", "x".repeat(bytes))));
+    let request = v1::PutRequest { key, content, ..Default::default() };
+
+    let call = Call::within(Caller::OPEN, Some(Duration::from_secs(5)), api.limits());
+    request.send(&api, call).await.map(drop).map_err(|error| format!("node {node}: {error}"))
+}
+
+/// Checks that a put succeeds at every node.
 async fn write_patiently(client: &Client<'_>) -> Check {
     for node in client.deployment.cluster.present() {
-        let api = client.deployment.services(node).api;
-        let content = Some(put_request::Content::Value("1".to_owned()));
-        let put = v1::PutRequest { key: "patient".to_owned(), content, ..Default::default() };
-        let call = Call::within(Caller::OPEN, Some(Duration::from_secs(5)), api.limits());
-        put.send(&api, call).await.map_err(|error| format!("node {node}: {error}"))?;
+        put(client, node, 1).await?;
     }
     Ok(())
 }
