@@ -61,9 +61,11 @@ def free_port() -> int:
     raise Failure("no free port")
 
 
-def run(*command: str | Path) -> None:
+def run(*command: str | Path) -> str:
+    """Runs a command to its end and returns its output."""
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     require(result.returncode == 0, f"{command[0]} failed: {result.stderr.strip()}")
+    return result.stdout
 
 
 @contextmanager
@@ -79,12 +81,13 @@ def child(command: list[str], **options: Any) -> Iterator[subprocess.Popen[str]]
 
 
 class Node:
-    """A server process with its own directory, log and loopback ports, which all outlast a restart."""
+    """A server process with its own directory, log and ports, which all outlast a restart."""
 
     process: subprocess.Popen[str]
 
-    def __init__(self, name: str, home: Path, logs: Path) -> None:
+    def __init__(self, name: str, home: Path, logs: Path, host: str = "127.0.0.1") -> None:
         self.name = name
+        self.host = host
         self.directory = home / name
         self.log = logs / f"{name}.log"
         self.http_port = free_port()
@@ -121,7 +124,7 @@ class Node:
 
     def request(self, path: str, body: object = None) -> tuple[int, bytes]:
         """Sends a GET, or a POST if there is a body. The status is 0 if the node does not respond."""
-        with closing(http.client.HTTPConnection("127.0.0.1", self.http_port, timeout=PROBE_TIMEOUT)) as connection:
+        with closing(http.client.HTTPConnection(self.host, self.http_port, timeout=PROBE_TIMEOUT)) as connection:
             try:
                 if body is None:
                     connection.request("GET", path)
@@ -147,7 +150,7 @@ class Node:
 
 def serve_command(binary: str, node: Node, members: Sequence[Node], settings: Sequence[str] = ()) -> list[str]:
     """Returns the command for a kvstore node, which is standalone if it is the only member. A setting is KEY=VALUE."""
-    addresses = ",".join(f"{member.name}=127.0.0.1:{member.peer_port}" for member in members)
+    addresses = ",".join(f"{member.name}={member.host}:{member.peer_port}" for member in members)
     return [
         os.path.abspath(binary),
         "serve",
