@@ -23,6 +23,7 @@ const EXTENSIBLE: &[&str] = &[
     "RevokeLeasesRequest",
     "RevokeLeasesResponse",
     "NodeHealth",
+    "PeerLink",
     "ContinuousBackup",
     "GetContinuousBackupRequest",
     "GetContinuousBackupResponse",

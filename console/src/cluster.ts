@@ -3,6 +3,7 @@
 import { useRef } from "preact/hooks";
 
 import { admin, errorOf, type KvError, maintenance } from "./api.js";
+import { reachedByOthers } from "./links.js";
 import { usePolled } from "./load.js";
 import { type Cluster, judge, type Verdict } from "./verdict.js";
 
@@ -39,7 +40,7 @@ async function fetchCluster(signal: AbortSignal): Promise<Cluster> {
     admin.status({}, limit),
     admin.listNodes({}, limit),
     admin.listShards({}, limit),
-    maintenance.getClusterHealth({}, limit).catch((thrown: unknown) => {
+    maintenance.getClusterHealth({ allLinks: true }, limit).catch((thrown: unknown) => {
       // During an upgrade, a load balancer may send the call to a node of an older release.
       if (!["UNIMPLEMENTED", "PERMISSION_DENIED"].includes(errorOf(thrown).code)) {
         throw thrown;
@@ -54,9 +55,17 @@ async function fetchCluster(signal: AbortSignal): Promise<Cluster> {
   ]);
 
   const reports = new Map(health?.nodes.map((report) => [report.id, report]));
+  const reached = reachedByOthers(health?.nodes ?? [], status.node);
   const members = nodes.map((node) => {
-    const { reachable = true, cordoned = false, degradationText = "" } = reports.get(node.id) ?? {};
-    return { ...node, reachable, cordoned, degradationText };
+    const report = reports.get(node.id);
+    const { reachable = true, cordoned = false, degradationText = "", links = [] } = report ?? {};
+    const member = { ...node, reachable, cordoned, degradationText, links };
+    if (reachable || !reached.has(node.id)) {
+      return member;
+    }
+    // Only the link to the responding node is down.
+    const state = node.state === "down" ? "up" : node.state;
+    return { ...member, state, reachable: true, detail: `No link to ${status.node}` };
   });
   const etcdUrls = health?.etcdMode
     ? health.nodes.map(({ etcdUrl }) => etcdUrl).filter((url) => url !== "")

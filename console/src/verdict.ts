@@ -9,10 +9,12 @@ import type {
   Shard,
   StatusResponse,
 } from "../gen/kvstore/admin/v1/admin_pb.js";
+import { badLinks } from "./links.js";
 import { count, listed, several, span } from "./text.js";
 
 /** A node and, if it is known, its health. */
-export type Member = Node & Partial<Pick<NodeHealth, "reachable" | "cordoned" | "degradationText">>;
+export type Member = Node &
+  Partial<Pick<NodeHealth, "reachable" | "cordoned" | "degradationText" | "links">>;
 
 /** The combined responses of one poll of the node. */
 export interface Cluster {
@@ -119,9 +121,23 @@ function degradedProblem({ id, degradationText }: Member): Problem {
   return {
     id: `degraded ${id}`,
     what: `${id} is degraded, because ${degradationText}.`,
-    todo: "Check its disk and CPU. It gets its leaderships back after a stable period.",
+    todo: "Check its disk, CPU and network. It gets its leaderships back after a stable period.",
     node: id,
   };
+}
+
+/** Describes the bad links between running nodes, with one problem for each state. */
+function linkProblems(nodes: readonly Member[]): Problem[] {
+  const links = badLinks(nodes.filter((node) => !isAway(node)));
+  return [...new Set(links.map(({ state }) => state))].map((state) => {
+    const names = links.filter((link) => link.state === state).map(({ ends }) => ends.join(" ↔ "));
+    const subject = names.length === 1 ? `link ${names[0]} is` : `links ${listed(names)} are`;
+    return {
+      id: `links ${state}`,
+      what: `The ${subject} ${state}.`,
+      todo: "Check the firewalls, routes and bandwidth between the nodes. The cluster map shows all links.",
+    };
+  });
 }
 
 /** Describes the shards that are unavailable for this reason, if there are any. */
@@ -170,6 +186,7 @@ export function judge(cluster: Cluster): Verdict {
   const impairments = [
     ...away.map((node) => awayProblem(node, cluster)),
     ...degraded.map(degradedProblem),
+    ...linkProblems(nodes),
   ];
   const noMajority = shardProblem("no majority", cluster);
   // A degraded node may not have applied recent changes, so its view of the shards is unreliable.
@@ -193,7 +210,7 @@ export function judge(cluster: Cluster): Verdict {
 }
 
 /** Alarms that the verdict already covers, and detects sooner. */
-export const COVERED_ALARMS = new Set(["no_leader", "at_risk", "degraded"]);
+export const COVERED_ALARMS = new Set(["no_leader", "at_risk", "degraded", "bad_link"]);
 
 /** Formats an alarm as a problem with its remedy. */
 export function alarmProblem({ name, text, remedy, nodes }: Alarm): Problem {
@@ -263,6 +280,10 @@ function sentence({ nodes, shards, status }: Cluster, away: readonly Node[]): st
   const degraded = nodes.filter(isDegraded).map(({ id }) => id);
   if (degraded.length > 0) {
     return `All nodes are up, but ${listed(degraded)} ${degraded.length === 1 ? "is" : "are"} degraded.`;
+  }
+  const links = badLinks(nodes).length;
+  if (links > 0) {
+    return `All nodes are up, but the network has ${several(links, "bad link")}.`;
   }
   const all = nodes.length === 1 ? "The node is" : `All ${several(nodes.length, "node")} are`;
   return `Healthy. ${all} up.`;

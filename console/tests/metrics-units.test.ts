@@ -8,6 +8,7 @@ import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import {
   AlarmSchema,
   NodeSchema,
+  PeerLinkSchema,
   ShardSchema,
   StatusResponseSchema,
 } from "../gen/kvstore/admin/v1/admin_pb.js";
@@ -56,6 +57,20 @@ test("the verdict says what is wrong", () => {
   }
   assert.equal(judge(cluster([])).outlook, "Any one node can fail without loss of availability.");
   assert.match(judge(cluster(["n2"])).outlook, /one more node fails/);
+});
+
+test("the verdict names a bad link once, and no link to a node that is down", () => {
+  const reported = [[{ peer: "n2", state: "down" }], [{ peer: "n1", state: "slow" }]];
+  const problems = (base: Cluster) => {
+    const nodes = base.nodes.map((node, index) => ({
+      ...node,
+      links: reported[index]?.map((link) => create(PeerLinkSchema, link)) ?? [],
+    }));
+    return judge({ ...base, nodes }).problems.map(({ what }) => what);
+  };
+
+  assert.deepEqual(problems(cluster([])), ["The link n1 ↔ n2 is down."]);
+  assert.deepEqual(problems(cluster(["n2"])), ["n2 is not responding."]);
 });
 
 test("the verdict does not count on a node that is degraded, slow, or down while draining", () => {

@@ -9,6 +9,7 @@ import type { Page } from "playwright-core";
 
 import {
   GetCheckResponseSchema,
+  GetClusterHealthResponseSchema,
   InspectNodeResponseSchema,
   ListNodesResponseSchema,
   ListShardsResponseSchema,
@@ -78,6 +79,29 @@ test("the map shows a move and the split", () =>
     await assertAccessible(page, "move");
     await stubCluster(page, 4, 1, { change: { step: "splitting", progress: 0.5 } });
     await page.getByRole("progressbar", { name: "Split" }).waitFor();
+  }));
+
+test("the map shows each link, and a node behind a broken link is not down", () =>
+  cluster.visit("#/cluster", async (page) => {
+    const up = (peer: string) => ({ peer, state: "up", roundTripSeconds: 0.002 });
+    const slow = { peer: "n2", state: "slow", roundTripSeconds: 0.3 };
+    const nodes = [
+      { id: "n1", reachable: true, links: [{ peer: "n2", state: "down" }, up("n3")] },
+      { id: "n2", reachable: false },
+      { id: "n3", reachable: true, links: [up("n1"), slow] },
+    ];
+    const health = create(GetClusterHealthResponseSchema, { nodes });
+    await stub(page, GetClusterHealthResponseSchema, health);
+    await stubCluster(page, 3, 4);
+
+    for (const name of [/^n1 – down 2.*ms$/, /^n2 not reported/, /^n3 .* slow, 300\sms –$/]) {
+      await page.getByRole("row", { name }).waitFor();
+    }
+    await assertAccessible(page, "links");
+
+    await page.goto(`${cluster.url}#/`);
+    await page.getByText("The link n1 ↔ n2 is down.").waitFor();
+    assert.equal(await page.getByText("n2 is not responding").count(), 0);
   }));
 
 test("with 50 nodes and 1,024 shards, chips, tab stops and rows are bounded", () =>

@@ -63,6 +63,20 @@ tests:
               summary: "a shard has not passed a consistency check for too long"
               description: "`kvstore cluster check` shows which shard, and why."
 
+  - name: a broken link, and a link to a node that is gone
+    interval: 1m
+    input_series:
+      - { series: 'kvstore_peer_link_state{job="kvstore",instance="n1",peer="n2",state="down"}', values: "1x5" }
+      - { series: 'kvstore_peer_link_state{job="kvstore",instance="n1",peer="n3",state="up"}', values: "1x5" }
+      - { series: 'kvstore_alarms{job="kvstore",instance="n1",name="bad_link",severity="warn"}', values: "0 0 0 1 1 1" }
+    alert_rule_test:
+      - { eval_time: 2m, alertname: KvstoreLinkBad }
+      - eval_time: 5m
+        alertname: KvstoreLinkBad
+        exp_alerts:
+          - exp_labels: { job: kvstore, instance: n1, peer: n2, severity: warn }
+            exp_annotations: { summary: "the link from n1 to n2 is slow, flapping or down" }
+
   - name: alarms of the nodes
     interval: 1m
     input_series:

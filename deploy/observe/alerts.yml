@@ -1,4 +1,4 @@
-# Prometheus alert rules. The first four cover conditions for which nodes raise no alarm. The last two forward
+# Prometheus alert rules. The first five report what the nodes' alarms do not. The last two forward
 # the nodes' own alarms (`kvstore_alarms`), with one rule for each severity.
 
 groups:
@@ -40,6 +40,16 @@ groups:
         annotations:
           summary: "a shard has not passed a consistency check for too long"
           description: "`kvstore cluster check` shows which shard, and why."
+
+      # Names the other end of the link, for which the bad_link alarm has no label.
+      - alert: KvstoreLinkBad
+        expr: |
+          max by (job, instance, peer) (kvstore_peer_link_state{state!="up"}) > 0
+            and on (job, instance) kvstore_alarms{name="bad_link"} > 0
+        for: 1m
+        labels: { severity: warn }
+        annotations:
+          summary: "the link from {{ $labels.instance }} to {{ $labels.peer }} is slow, flapping or down"
 
       - alert: KvstoreAlarmPage
         expr: max by (job, instance, name) (kvstore_alarms{severity="page"}) > 0

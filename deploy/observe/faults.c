@@ -5,6 +5,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <linux/futex.h>
+#include <netinet/in.h>
 #include <stdarg.h>
 #include <stdint.h>
 #include <stdlib.h>
@@ -17,6 +18,7 @@ static volatile struct {
     int64_t wall_seconds;   // added to the time of day
     int64_t steady_seconds; // added to the monotonic clock
     int64_t sync_ms;        // added to each sync; below 0 syncs fail
+    int64_t blocked_port;   // connections to this IPv4 port fail
 } none, *faults = &none;
 
 __attribute__((constructor)) static void map_faults(void) {
@@ -32,6 +34,14 @@ int fdatasync(int file) {
     for (int64_t waited = 0; waited < faults->sync_ms; waited += 10) usleep(10000);
     if (faults->sync_ms >= 0) return real(file);
     errno = EIO;
+    return -1;
+}
+
+int connect(int socket, const struct sockaddr *address, socklen_t length) {
+    REAL(connect);
+    int port = address->sa_family == AF_INET ? ntohs(((const struct sockaddr_in *)address)->sin_port) : 0;
+    if (port == 0 || port != faults->blocked_port) return real(socket, address, length);
+    errno = EHOSTUNREACH;
     return -1;
 }
 

@@ -60,7 +60,7 @@ class Node:
         subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={disk_mib}m", "none", self.disk], check=True)
         stage.callback(subprocess.run, ["umount", "--lazy", str(self.disk)])
         self.environment = {"NODE_ID": name, "LD_PRELOAD": str(stage.library), "FAULTS": str(self.home / "faults")}
-        self.wall = self.steady = self.sync_ms = 0
+        self.wall = self.steady = self.sync_ms = self.blocked_port = 0
         (self.home / "faults").touch()
         self.leap(0)
 
@@ -83,11 +83,16 @@ class Node:
         self.wall += seconds
         self.steady += seconds * steady
         with open(self.home / "faults", "r+b") as faults:
-            faults.write(struct.pack("3q", self.wall, self.steady, self.sync_ms))
+            faults.write(struct.pack("4q", self.wall, self.steady, self.sync_ms, self.blocked_port))
 
     def delay_syncs(self, milliseconds: int) -> None:
         """Makes the disk slow. With -1 it fails."""
         self.sync_ms = milliseconds
+        self.leap(0)
+
+    def block_port(self, port: int) -> None:
+        """Makes the node's new connections to a port fail. With 0, none do."""
+        self.blocked_port = port
         self.leap(0)
 
     def fill(self, name: str, size: int) -> None:
@@ -241,11 +246,15 @@ def slow_and_full_disks(stage: Stage) -> None:
     well.clears("degraded", well.put)
 
 
+def leader_last(nodes: list[Node]) -> list[Node]:
+    """Returns the followers of the only shard, and then its leader."""
+    leads = re.compile(r"^kvstore_raft_is_leader\S* 1", re.MULTILINE)
+    return sorted(nodes, key=lambda node: bool(leads.search(node.ask("/actuator/prometheus"))))
+
+
 def stalled_follower(stage: Stage) -> None:
     """Stops the disk of a follower while the others go on."""
-    nodes = stage.three()
-    leads = re.compile(r"^kvstore_raft_is_leader\S* 1", re.MULTILINE)
-    follower, _, leader = sorted(nodes, key=lambda node: bool(leads.search(node.ask("/actuator/prometheus"))))
+    follower, _, leader = leader_last(stage.three())
     follower.delay_syncs(1_000 * HOUR)
     connection = http.client.HTTPConnection(leader.instance)
     for _ in range(10_500):
@@ -254,6 +263,35 @@ def stalled_follower(stage: Stage) -> None:
     leader.raises("behind")
     follower.delay_syncs(0)
     leader.clears("behind")
+
+
+def stalled_quorum(stage: Stage) -> None:
+    """Stops the disk of one follower, and then that of the other."""
+    first, second, leader = leader_last(stage.three())
+    first.delay_syncs(1_000 * HOUR)
+    leader.raises("replica_stalled", leader.put)
+    assert leader.has("commits_stalled") is False
+
+    second.delay_syncs(1_000 * HOUR)
+    leader.raises("commits_stalled", leader.put)
+
+    first.delay_syncs(0)
+    second.delay_syncs(0)
+    leader.clears("commits_stalled")
+    leader.clears("replica_stalled")
+
+
+def blocked_link(stage: Stage) -> None:
+    """Blocks the connections from one node to another, as a wrong firewall rule would."""
+    first, second, third = stage.three()
+    second.kill()
+    first.block_port(second.grpc)
+    second.start()
+    first.raises("bad_link")
+    assert third.has("bad_link") is False
+
+    first.block_port(0)
+    first.clears("bad_link")
 
 
 def filling_disk(stage: Stage) -> None:
@@ -478,7 +516,7 @@ def leaked_leases(stage: Stage) -> None:
 STORIES = [
     *(killed_nodes, slow_and_full_disks, stalled_follower, filling_disk, failed_disk, flipped_bit, bad_memory),
     *(blocked_backups, unfinished_upgrade, wrong_clock, old_certificate, few_files, open_address, large_key_group),
-    *(blocked_restore_points, stale_index),
+    *(blocked_restore_points, stale_index, stalled_quorum, blocked_link),
 ]
 #: Stories that need minutes of CPU in a debug build, by their alarm. They run only when named.
 LONG_STORIES = {"many_leases": leaked_leases}

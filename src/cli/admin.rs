@@ -95,7 +95,23 @@ impl InspectArgs {
 
 /// Returns the health of all members, which is empty if the node runs an older release.
 pub(super) async fn cluster_health(client: &Client) -> Result<GetClusterHealthResponse, Failure> {
-    match client.get_cluster_health(GetClusterHealthRequest::default()).await {
+    request_health(client, GetClusterHealthRequest::default()).await
+}
+
+/// Like [`cluster_health`], with the links of all members.
+pub(super) async fn cluster_health_with_links(
+    client: &Client,
+) -> Result<GetClusterHealthResponse, Failure> {
+    let mut request = GetClusterHealthRequest::default();
+    request.all_links = true;
+    request_health(client, request).await
+}
+
+async fn request_health(
+    client: &Client,
+    request: GetClusterHealthRequest,
+) -> Result<GetClusterHealthResponse, Failure> {
+    match client.get_cluster_health(request).await {
         // An older release treats an unknown method as one that needs the admin permission.
         Err(failure) if matches!(failure.code, Code::Unimplemented | Code::PermissionDenied) => {
             Ok(GetClusterHealthResponse::default())

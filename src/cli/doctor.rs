@@ -1,21 +1,22 @@
 //! `doctor`: diagnoses a cluster. Collects the nodes' alarms and adds problems that only a client
 //! can detect: nodes that are unreachable from this machine, host names that resolve to the wrong
 //! node, clock skew, and problems with a local data directory (`local`, `modes`). Also reports
-//! quorums that depend on a single zone (`zones`).
+//! quorums that depend on a single zone (`zones`), and bad links between nodes (`network`).
 
 mod local;
 mod modes;
+mod network;
 mod zones;
 
-use std::collections::BTreeSet;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use serde_json::{Value, json};
 use tonic::Code;
 
-use super::admin::{InspectArgs, cluster_health};
+use self::network::Network;
+use super::admin::{InspectArgs, cluster_health, cluster_health_with_links};
 use super::args::{ConfigArgs, Connection};
 use super::error::{Error, Result};
 use super::findings::Finding;
@@ -23,13 +24,13 @@ use super::output::{Output, count};
 use super::pending_split;
 use crate::net::Endpoint;
 use crate::proto::admin::{
-    ListNodesRequest, ListShardsRequest, Node, ObserveRequest, ObserveResponse, SilentNode,
+    Alarm, ListNodesRequest, ListShardsRequest, Node, NodeHealth, ObserveRequest, ObserveResponse,
     StatusRequest,
 };
 use crate::util::time::{Clock as _, SystemClock};
 
 pub(super) const HELP: &str =
-    "Collects alarms from all nodes and checks that each is reachable from this machine. On a node's
+    "Collects alarms from all nodes, and checks their links to each other and to this machine. On a node's
 machine, also checks the data directory that `kvstore serve` would use with the same options.
 Exit codes: 0 no problems, 1 problems found.";
 
@@ -56,6 +57,15 @@ struct Offset {
     ahead: f64,
     /// Measurement uncertainty in seconds: half the round-trip time.
     error: f64,
+}
+
+/// A node's responses to this machine.
+struct Probe {
+    /// `None` if the node does not report its time.
+    clock: Option<Offset>,
+    alarms: Vec<Alarm>,
+    /// The health of all members, as the node sees it.
+    view: Vec<NodeHealth>,
 }
 
 impl Doctor {
@@ -108,10 +118,12 @@ async fn check_cluster(connection: &Connection) -> Result<(Vec<Finding>, usize)>
         Err(failure) => return Err(failure.into()),
     };
     let nodes = client.list_nodes(ListNodesRequest {}).await?.nodes;
-    let silent: BTreeSet<String> = observed.silent.iter().map(|node| node.id.clone()).collect();
+    let probes = join_all(nodes.iter().map(|node| probe_node(connection, node)));
+    let (health, probes) = join(cluster_health_with_links(&client), probes).await;
+    let health = health?;
+
     let answered = observed.nodes.len();
-    let mut findings = of_nodes(observed);
-    let health = cluster_health(&client).await?;
+    let mut findings = check_nodes(observed, &health.nodes, nodes.iter().zip(probes));
     if let Some(split) = &health.pending_split {
         let members: Vec<_> = nodes.iter().map(|node| node.id.as_str()).collect();
         findings.push(pending_split::finding(split, &members));
@@ -130,35 +142,46 @@ async fn check_cluster(connection: &Connection) -> Result<(Vec<Finding>, usize)>
         }
         findings.extend(zones::check(&nodes, &listed.unwrap_or_default().shards));
     }
-    let visits = nodes.iter().filter(|node| !silent.contains(&node.id));
-    let mut clocks = vec![Offset { node: "this machine".to_owned(), ahead: 0.0, error: 0.0 }];
-    for visited in join_all(visits.map(|node| probe_node(connection, node))).await {
-        match visited {
-            Ok(clock) => clocks.extend(clock),
-            Err(finding) => findings.push(finding),
-        }
-    }
-    findings.extend(compare(&clocks));
     Ok((findings, answered))
 }
 
-/// Returns findings for all alarms, followed by findings for unresponsive nodes.
-fn of_nodes(observed: ObserveResponse) -> Vec<Finding> {
-    let silent = |SilentNode { id, reason }: SilentNode| {
-        let text = format!("does not respond to the other nodes: {reason}");
-        Finding::warn(
-            "silent",
-            &[&id],
-            text,
-            "start the node, or upgrade it if it runs an older release",
-        )
-    };
-    let alarms = observed.alarms.into_iter().map(Finding::from);
-    alarms.chain(observed.silent.into_iter().map(silent)).collect()
+/// Returns findings for all alarms, followed by those for links, unresponsive nodes and clocks.
+fn check_nodes<'a>(
+    observed: ObserveResponse,
+    health: &[NodeHealth],
+    probes: impl Iterator<Item = (&'a Node, Result<Probe, Finding>)>,
+) -> Vec<Finding> {
+    let ObserveResponse { mut alarms, silent, .. } = observed;
+    let mut network = Network::default();
+    network.add_reports(health);
+
+    let mut clocks = vec![Offset { node: "this machine".to_owned(), ahead: 0.0, error: 0.0 }];
+    let mut unreachable = Vec::new();
+    for (node, probe) in probes {
+        let is_silent = silent.iter().any(|silent| silent.id == node.id);
+        match probe {
+            Ok(probe) => {
+                clocks.extend(probe.clock);
+                network.add_view(&node.id, &probe.view);
+                // The contacted node could not collect the alarms of a node behind a broken link.
+                if is_silent {
+                    alarms.extend(probe.alarms);
+                }
+            }
+            Err(_) if is_silent => {}
+            Err(finding) => unreachable.push(finding),
+        }
+    }
+
+    alarms.sort_by_key(|alarm| alarm.severity != "page");
+    let mut findings = network.diagnose(alarms.into_iter().map(Finding::from).collect(), &silent);
+    findings.extend(unreachable);
+    findings.extend(compare(&clocks));
+    findings
 }
 
-/// Contacts a node at its advertised address. Returns its clock offset, if it reports its time.
-async fn probe_node(connection: &Connection, node: &Node) -> Result<Option<Offset>, Finding> {
+/// Contacts a node at its advertised address.
+async fn probe_node(connection: &Connection, node: &Node) -> Result<Probe, Finding> {
     let Node { id, address, .. } = node;
     let trouble = |text: String| {
         let remedy = "clients that connect directly to shard leaders must reach every node; see kvstore.node.host";
@@ -188,7 +211,10 @@ async fn probe_node(connection: &Connection, node: &Node) -> Result<Option<Offse
         let ahead = seconds(status.now_ms) - seconds(before.as_millis()) - error;
         Offset { node: id.clone(), ahead, error }
     });
-    Ok(clock)
+
+    // Without this view, the diagnosis relies on the reports of the other nodes.
+    let view = cluster_health(&client).await.unwrap_or_default().nodes;
+    Ok(Probe { clock, alarms: status.alarms, view })
 }
 
 #[expect(clippy::cast_precision_loss, reason = "milliseconds of this century are below 2^53")]
@@ -214,6 +240,7 @@ fn compare(clocks: &[Offset]) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proto::admin::SilentNode;
 
     #[test]
     fn clock_skew_beyond_the_uncertainty_is_reported() {
@@ -231,13 +258,14 @@ mod tests {
     #[test]
     fn unresponsive_nodes_are_listed_after_alarms() {
         let silent = SilentNode { id: "n3".to_owned(), reason: "it is off".to_owned() };
-        let alarm = crate::proto::admin::Alarm { name: "at_risk".to_owned(), ..Default::default() };
+        let alarm = Alarm { name: "at_risk".to_owned(), ..Default::default() };
         let observed = ObserveResponse {
             alarms: vec![alarm],
             silent: vec![silent],
             ..ObserveResponse::default()
         };
-        let names: Vec<_> = of_nodes(observed).into_iter().map(|finding| finding.name).collect();
+        let findings = check_nodes(observed, &[], std::iter::empty());
+        let names: Vec<_> = findings.into_iter().map(|finding| finding.name).collect();
         assert_eq!(names, ["at_risk", "silent"]);
     }
 }

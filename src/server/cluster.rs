@@ -280,6 +280,11 @@ impl Cluster {
         self.transport.round_trips()
     }
 
+    /// Returns the total size of the calls that `peer` has answered.
+    pub(super) fn delivered_bytes(&self, peer: &NodeName) -> u64 {
+        self.transport.delivered_bytes(peer)
+    }
+
     /// Returns each peer's clock offset in seconds, positive if its clock is ahead.
     pub(super) fn clock_offsets(&self) -> Vec<(NodeName, f64)> {
         self.transport.clock_offsets()

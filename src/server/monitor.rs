@@ -8,7 +8,9 @@ mod alarm_events;
 mod disk;
 mod leaderless;
 mod leases;
+mod links;
 mod node_health;
+mod progress;
 mod recorder;
 mod shards;
 mod skew;
@@ -25,6 +27,8 @@ use tokio_util::sync::CancellationToken;
 use self::alarm_events::AlarmEvents;
 use self::leaderless::LeaderlessGroups;
 use self::leases::LeaseSampler;
+use self::links::BadLinks;
+use self::progress::ProgressTracker;
 use self::recorder::{Recorder, follower_lags};
 use self::skew::SkewDetector;
 use self::stalls::StallMeter;
@@ -68,6 +72,8 @@ pub(super) struct Monitor {
     alarm_events: AlarmEvents,
     trend: Trend,
     leaderless: LeaderlessGroups,
+    progress: ProgressTracker,
+    bad_links: BadLinks,
     skew: SkewDetector,
     leases: LeaseSampler,
     recorder: Recorder,
@@ -86,6 +92,7 @@ impl Monitor {
     ) -> Self {
         let observer = storage.cluster.observer();
         expose_alarms(&observer, health, metrics);
+        links::expose(Arc::clone(&storage.cluster), metrics);
         node_health::expose(Arc::clone(&storage.cluster), metrics);
 
         Self {
@@ -103,6 +110,8 @@ impl Monitor {
             alarm_events: AlarmEvents::default(),
             trend: Trend::default(),
             leaderless: LeaderlessGroups::default(),
+            progress: ProgressTracker::default(),
+            bad_links: BadLinks::default(),
             skew: SkewDetector::new(storage.router.clone()),
             leases: LeaseSampler::new(storage.router.clone()),
             recorder: Recorder::default(),
@@ -239,6 +248,13 @@ impl Monitor {
         let is_up = |name: &NodeName| self.cluster.is_up(name);
         let leads = shards::describe(&mut figures, node, &state, &is_up);
         self.leaderless.retain_persistent(&mut figures.leaderless, now);
+
+        let is_severed = |peer: &NodeName| node.is_severed_from(peer);
+        figures.bad_links = self.bad_links.sample(&node.links(), is_severed, now);
+
+        let peers = state.members.keys().filter(|name| *name != node.name() && is_up(name));
+        let delivered = peers.map(|peer| (peer.clone(), self.cluster.delivered_bytes(peer)));
+        self.progress.sample(&mut figures, node, delivered.collect(), now);
         (figures, leads)
     }
 }

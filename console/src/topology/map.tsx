@@ -1,4 +1,4 @@
-// The cluster map: nodes by zone, with their shard replicas.
+// The cluster map: nodes by zone, with their shard replicas and network links.
 
 import { Crown, MapPin, X } from "lucide";
 import { useMemo, useState } from "preact/hooks";
@@ -11,6 +11,7 @@ import { Button, CliHint, Icon, PageHeader } from "../ui/index.js";
 import { CheckButton, CheckCard } from "./check.js";
 import { Legend, ShardReplicas } from "./chips.js";
 import { MoveLeader } from "./leader.js";
+import { Links } from "./links.js";
 import { Moves } from "./moves.js";
 import { NodeCard } from "./node-card.js";
 import { type ClusterProps, clusterPage, ShardState, sizeOf, UnknownShard } from "./parts.js";
@@ -72,6 +73,7 @@ function ClusterMap(props: ClusterProps) {
       </div>
       {selected && <Selection {...props} shard={selected} onClear={() => toggle(selected.id)} />}
       <Moves shards={shards} />
+      <Links nodes={nodes} />
       {nodes.length === 1 && (
         <p class="muted small">
           The data is not replicated. To add a node, start it with{" "}

@@ -1,5 +1,7 @@
 //! The maintenance service: node health, cordons, split cancellation and bulk lease revocation.
 
+use futures::future::{OptionFuture, join};
+
 use super::handlers::Handler;
 use super::member::Member;
 use super::{AdminApi, CLUSTER, pending_split};
@@ -10,8 +12,8 @@ use crate::cluster::{Feature, NodeName};
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::{
     CancelSplitRequest, CancelSplitResponse, CordonNodeRequest, CordonNodeResponse,
-    GetClusterHealthResponse, NodeHealth, RevokeLeasesRequest, RevokeLeasesResponse,
-    UncordonNodeRequest, UncordonNodeResponse,
+    GetClusterHealthRequest, GetClusterHealthResponse, NodeHealth, RevokeLeasesRequest,
+    RevokeLeasesResponse, UncordonNodeRequest, UncordonNodeResponse,
 };
 
 impl Handler<'_> {
@@ -78,11 +80,23 @@ impl Handler<'_> {
     }
 }
 
-/// Like [`cluster_health`], and adds the pending split, which may need a request to another node.
-pub(super) async fn cluster_health_with_split(admin: &AdminApi) -> GetClusterHealthResponse {
+/// Like [`cluster_health`], and adds the pending split and the links, which may need requests to
+/// other nodes.
+pub(super) async fn collect_cluster_health(
+    admin: &AdminApi,
+    request: GetClusterHealthRequest,
+) -> GetClusterHealthResponse {
     let mut response = cluster_health(admin).unwrap_or_default();
-    if let Some(Ok(node)) = admin.cluster().as_member().map(Member::node) {
-        response.pending_split = pending_split::describe(node).await;
+    let Some(Ok(node)) = admin.cluster().as_member().map(Member::node) else { return response };
+
+    let links = OptionFuture::from(request.all_links.then(|| node.collect_links()));
+    let (split, links) = join(pending_split::describe(node), links).await;
+    response.pending_split = split;
+
+    let mut links = links.unwrap_or_default();
+    links.insert(node.name().0.clone(), node.describe_links());
+    for health in &mut response.nodes {
+        health.links = links.remove(&health.id).unwrap_or_default();
     }
     response
 }

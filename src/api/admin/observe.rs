@@ -1,7 +1,8 @@
 //! The `Observe` RPC: the receiving node collects the alarms and current metrics of all nodes
 //! (scatter-gather).
 //!
-//! The node sends one request to each peer ([`PeerNodes`]) and waits up to [`COLLECT_WITHIN`].
+//! The node sends one request to each peer ([`PeerNodes`]) and waits up to [`COLLECT_WITHIN`], or
+//! longer for a distant peer.
 //! Calls that arrive during or shortly after a collection share its result, so many open consoles
 //! put no more load on the cluster than one.
 //!
@@ -16,7 +17,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all, ready};
+use futures::future::{BoxFuture, Either, join_all, ready};
 use prost::Message as _;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
@@ -33,7 +34,7 @@ use crate::telemetry::{self, Observation};
 /// First byte of peer requests and responses.
 const KIND: u8 = AskKind::Observe as u8;
 
-/// How long to wait for peers, so that the whole call takes at most a second.
+/// How long to wait for nearby peers, so that the whole call takes at most a second.
 const COLLECT_WITHIN: Duration = Duration::from_millis(900);
 
 /// How long a collected response is cached.
@@ -61,6 +62,11 @@ pub trait PeerNodes: Send + Sync + 'static {
         question: Bytes,
         limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, String>>;
+
+    /// Returns the time to add to the timeout of a request to a peer, because of its distance.
+    fn round_trip_allowance(&self, _node: &NodeName) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// The other members of the node's cluster. Empty until the node has joined.
@@ -81,10 +87,21 @@ impl PeerNodes for Arc<OnceLock<Arc<Node>>> {
         let Some(here) = self.get() else {
             return Box::pin(ready(Err("this node has not joined its cluster yet".to_owned())));
         };
-        match here.meta().route().ask(node, question, limit) {
+
+        let route = here.meta().route();
+        let sent = if AskKind::of(&question) == Some(AskKind::Observe) {
+            route.ask_control(node, question, limit).map(Either::Left)
+        } else {
+            route.ask(node, question, limit).map(Either::Right)
+        };
+        match sent {
             Ok(asked) => Box::pin(async move { asked.await.map_err(|why| why.to_string()) }),
             Err(error) => Box::pin(ready(Err(error.to_string()))),
         }
+    }
+
+    fn round_trip_allowance(&self, node: &NodeName) -> Duration {
+        self.get().map_or(Duration::ZERO, |here| here.round_trip_allowance(node))
     }
 }
 
@@ -174,10 +191,11 @@ impl Observer {
     async fn collect(&self) -> ObserveResponse {
         let others = self.others.names();
         let asked = others.into_iter().map(async |node: NodeName| {
-            let answer = self.others.ask(&node, Bytes::from_static(&[KIND]), COLLECT_WITHIN);
-            let answer = match timeout(COLLECT_WITHIN, answer).await {
+            let limit = COLLECT_WITHIN + self.others.round_trip_allowance(&node);
+            let answer = self.others.ask(&node, Bytes::from_static(&[KIND]), limit);
+            let answer = match timeout(limit, answer).await {
                 Ok(answer) => answer.and_then(|answer| decode(&answer)),
-                Err(_) => Err(format!("no answer within {COLLECT_WITHIN:?}")),
+                Err(_) => Err(format!("no answer within {limit:.0?}")),
             };
             answer.map_err(|why| SilentNode {
                 id: node.0,

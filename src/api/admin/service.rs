@@ -99,7 +99,7 @@ admin_services! {
     service maintenance_service_server::MaintenanceService {
         forwarded {
             GetClusterHealth get_cluster_health(GetClusterHealthRequest) -> GetClusterHealthResponse [Observe]
-                |admin, _, _| Ok(maintenance::cluster_health_with_split(admin).await);
+                |admin, request, _| Ok(maintenance::collect_cluster_health(admin, request).await);
             GetContinuousBackup get_continuous_backup(GetContinuousBackupRequest) -> GetContinuousBackupResponse [Admin]
                 |admin, request, _| admin.continuous_backup(request).await;
             GetEtcdMode get_etcd_mode(GetEtcdModeRequest) -> GetEtcdModeResponse [Observe]

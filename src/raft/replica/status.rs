@@ -82,6 +82,11 @@ impl Replica {
         }
     }
 
+    /// Returns the index of the last entry that has been removed from the log.
+    pub(crate) fn purged_index(&self) -> Option<u64> {
+        self.with_metrics(|metrics| metrics.purged.map(|log_id| log_id.index))
+    }
+
     /// Returns the error that made the group fail on this node. A normal stop does not count.
     pub fn failure(&self) -> Option<String> {
         let why = match &self.consensus {

@@ -4,6 +4,7 @@ mod check;
 mod counts;
 mod events;
 pub(crate) mod inspect;
+mod links;
 pub(crate) mod readiness;
 mod revocation;
 pub(crate) mod upgrade;

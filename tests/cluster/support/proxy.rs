@@ -10,7 +10,7 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -56,6 +56,8 @@ struct Shared {
     resets: watch::Sender<u64>,
     /// Number of chunks and connections that partitions have blocked.
     held: AtomicU64,
+    /// True if processes other than the nodes may connect.
+    admits_clients: AtomicBool,
 }
 
 impl Network {
@@ -67,6 +69,7 @@ impl Network {
             pids: Mutex::new(vec![None; nodes.len()]),
             resets: watch::Sender::new(0),
             held: AtomicU64::new(0),
+            admits_clients: AtomicBool::new(false),
         });
         let mut proxies = JoinSet::new();
         let mut addresses = Vec::new();
@@ -81,6 +84,12 @@ impl Network {
     /// Records the process id of a node, so that the proxies can identify its connections.
     pub(crate) fn set_pid(&self, node: usize, pid: Option<u32>) {
         self.shared.pids.lock().unwrap_or_else(PoisonError::into_inner)[node] = pid;
+    }
+
+    /// Lets clients use the nodes' advertised addresses, over the link from each node to itself. No
+    /// node may start afterwards, because it would count as a client until its process id is known.
+    pub(crate) fn admit_clients(&self) {
+        self.shared.admits_clients.store(true, Ordering::SeqCst);
     }
 
     /// Changes one direction of one link.
@@ -111,8 +120,10 @@ async fn serve(listener: TcpListener, to: usize, node: SocketAddr, shared: Arc<S
     loop {
         let Ok((stream, peer)) = listener.accept().await else { continue };
         let pids = shared.pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let Some(from) = pids.iter().position(|pid| pid.is_some_and(|pid| owns(pid, peer.port())))
-        else {
+        let Some(inode) = connected_inode(peer.port()) else { continue };
+        let owner = pids.iter().position(|pid| pid.is_some_and(|pid| owns(pid, inode)));
+        let client = shared.admits_clients.load(Ordering::SeqCst).then_some(to);
+        let Some(from) = owner.or(client) else {
             // The process that opened this connection has already exited.
             continue;
         };
@@ -200,9 +211,8 @@ async fn pump(
     tokio::join!(read, write);
 }
 
-/// True if a process has the connected socket that is bound to a port of 127.0.0.1.
-fn owns(pid: u32, port: u16) -> bool {
-    let Some(inode) = connected_inode(port) else { return false };
+/// True if a process has the socket with this inode.
+fn owns(pid: u32, inode: u64) -> bool {
     let wanted = format!("socket:[{inode}]");
     let Ok(files) = std::fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
     files.flatten().any(|file| {

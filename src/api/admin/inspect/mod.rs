@@ -32,7 +32,7 @@ use crate::proto::raft::HistoryQuery;
 use crate::proto::raft::inspect_request::Query;
 use crate::util::time::{Clock as _, SystemClock};
 
-/// How long to wait for a peer.
+/// How long to wait for a nearby peer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long to wait for a peer that only reports another node's lag. Short, so that a stalled node
@@ -148,9 +148,10 @@ impl AdminApi {
             self.clone().serve_query(query).await?
         } else {
             self.cluster().check_feature(Feature::NodeInspection)?;
-            let sent =
-                self.operations.observer.peers().ask(node, peer::encode_request(query), limit);
-            let timed_out = |_| Err(format!("no response within {limit:?}"));
+            let peers = self.operations.observer.peers();
+            let limit = limit + peers.round_trip_allowance(node);
+            let sent = peers.ask(node, peer::encode_request(query), limit);
+            let timed_out = |_| Err(format!("no response within {limit:.0?}"));
             let response = timeout(limit, sent).await.unwrap_or_else(timed_out);
             response.and_then(|it| peer::decode_response(&it)).map_err(unavailable)?
         };

@@ -18,7 +18,7 @@ impl RequestHandler for Older {
 }
 
 /// Fake peers whose name selects their behavior: `silent` never responds, `older` does not support
-/// the request, `away` is unreachable, and all others respond normally.
+/// the request, `away` is unreachable, `distant` responds late, and all others respond normally.
 struct Nodes {
     names: Vec<&'static str>,
     observed: Observation,
@@ -48,7 +48,16 @@ impl PeerNodes for Nodes {
                 observer.answering(Older).answer(&from, question)
             }
         };
-        Box::pin(async move { Ok(answer.await) })
+
+        let delay = self.round_trip_allowance(node);
+        Box::pin(async move {
+            tokio::time::sleep(delay).await;
+            Ok(answer.await)
+        })
+    }
+
+    fn round_trip_allowance(&self, node: &NodeName) -> Duration {
+        if node.0 == "distant" { 2 * COLLECT_WITHIN } else { Duration::ZERO }
     }
 }
 
@@ -91,6 +100,14 @@ async fn observe_queries_all_nodes_and_lists_unresponsive_ones() {
     tokio::time::advance(CACHE_TTL).await;
     observer.observe().await;
     assert_eq!(asked.load(Ordering::Relaxed), 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn distant_node_gets_more_time() {
+    let others =
+        Nodes { names: vec!["distant"], observed: Observation::default(), asked: Arc::default() };
+    let response = Observer::new("n1".to_owned(), others).observe().await;
+    assert_eq!(response.nodes.len(), 2, "{:?}", response.silent);
 }
 
 #[test]

@@ -99,6 +99,12 @@ pub struct ExtendedInputs {
     /// Indexes that did not match their documents in a consistency check, each with its shard. They
     /// stay listed until a later check passes.
     pub faulty_indexes: Vec<String>,
+    /// Groups that this node leads, and that have stopped committing their entries.
+    pub stalled_commits: Vec<String>,
+    /// Replicas that have stopped receiving or applying entries.
+    pub stalled_replicas: Vec<String>,
+    /// Running nodes to which this node has a bad link, each with the link's state.
+    pub bad_links: Vec<String>,
 }
 
 impl From<AlarmInputs> for ExtendedInputs {
@@ -161,7 +167,7 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
             let shards = list_names(&inputs.leaderless)?;
             Some(format!("no leader for {shards}: reads and writes are rejected"))
         },
-        remedy: "start the nodes that kvstore node list shows as down; if they are permanently lost, run kvstore cluster recover",
+        remedy: "start the nodes or repair the links that kvstore doctor reports; only if nodes are permanently lost, run kvstore cluster recover",
     },
     AlarmDefinition {
         name: "at_risk",
@@ -172,7 +178,7 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
             let shards = list_names(&inputs.at_risk)?;
             Some(format!("one more node failure would stop reads and writes of {shards}"))
         },
-        remedy: "start or repair the node that kvstore node list shows as down or degraded; if it is permanently lost, run kvstore node remove --force",
+        remedy: "start or repair the node or link that kvstore doctor reports; only if a node is permanently lost, run kvstore node remove --force",
     },
     AlarmDefinition {
         name: "degraded",
@@ -420,6 +426,39 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
             Some(format!("queries may return wrong results because of faulty indexes: {indexes}"))
         },
         remedy: "run kvstore cluster check, rebuild the index with the commands that it prints, and run the check again to clear this alarm",
+    },
+    AlarmDefinition {
+        name: "commits_stalled",
+        description: "A group's leader has uncommitted entries, and has committed none for 15 seconds, or for a minute while data is being transferred.",
+        severity: Page,
+        after: Duration::from_secs(3),
+        condition: |inputs, _| {
+            let groups = list_names(&inputs.stalled_commits)?;
+            Some(format!("commits have stopped in {groups}: writes do not complete"))
+        },
+        remedy: "check the disks of the group's replicas, and their links with kvstore node links",
+    },
+    AlarmDefinition {
+        name: "replica_stalled",
+        description: "A replica on a running node has entries to receive or apply, and has not advanced for 15 seconds. Transfers and snapshots get more time.",
+        severity: Warn,
+        after: Duration::from_secs(3),
+        condition: |inputs, _| {
+            let replicas = list_names(&inputs.stalled_replicas)?;
+            Some(format!("replicas have stopped advancing: {replicas}"))
+        },
+        remedy: "check the disk and the log of the replica's node, and its links with kvstore node links",
+    },
+    AlarmDefinition {
+        name: "bad_link",
+        description: "The link to another node is slow or flapping, or is down although other nodes reach that node.",
+        severity: Warn,
+        after: Duration::from_secs(10),
+        condition: |inputs, _| {
+            let peers = list_names(&inputs.bad_links)?;
+            Some(format!("bad network link to {peers}"))
+        },
+        remedy: "check the firewalls, routes and bandwidth between the nodes; kvstore node links shows all links",
     },
 ];
 

@@ -150,6 +150,17 @@ fn alarm_cases() -> Vec<(&'static str, &'static str, ExtendedInputs)> {
             "faulty indexes: by-status in shard-3",
             healthy_except(|it| it.faulty_indexes = some(&["by-status in shard-3"])),
         ),
+        (
+            "commits_stalled",
+            "stopped in shard-3",
+            healthy_except(|it| it.stalled_commits = some(&["shard-3"])),
+        ),
+        (
+            "replica_stalled",
+            "advancing: shard-3 on n2",
+            healthy_except(|it| it.stalled_replicas = some(&["shard-3 on n2"])),
+        ),
+        ("bad_link", "link to n2 (slow)", healthy_except(|it| it.bad_links = some(&["n2 (slow)"]))),
     ]
 }
 

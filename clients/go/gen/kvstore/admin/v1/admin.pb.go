@@ -252,7 +252,8 @@ type Alarm struct {
 	// A stable identifier: no_leader, at_risk, read_only, disk_full, disk_filling, slow_disk, behind,
 	// damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
 	// certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded,
-	// many_leases, restore_point_late or index_mismatch. Later releases may add more.
+	// many_leases, restore_point_late, index_mismatch, commits_stalled, replica_stalled or bad_link.
+	// Later releases may add more.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// "page" (act now) or "warn" (act within days).
 	Severity string `protobuf:"bytes,2,opt,name=severity,proto3" json:"severity,omitempty"`
@@ -7834,7 +7835,9 @@ func (x *DeleteTokenResponse) GetPending() []string {
 
 // Requests the health of all members.
 type GetClusterHealthRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether to return the links of all members. By default, only the responding node's are returned.
+	AllLinks      bool `protobuf:"varint,1,opt,name=all_links,json=allLinks,proto3" json:"all_links,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7867,6 +7870,13 @@ func (x *GetClusterHealthRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use GetClusterHealthRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterHealthRequest) Descriptor() ([]byte, []int) {
 	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{123}
+}
+
+func (x *GetClusterHealthRequest) GetAllLinks() bool {
+	if x != nil {
+		return x.AllLinks
+	}
+	return false
 }
 
 // The health of all members.
@@ -7966,7 +7976,10 @@ type NodeHealth struct {
 	// Whether the node reports that it has no space for puts.
 	DiskFull bool `protobuf:"varint,9,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`
 	// The URL of the node's etcd port. Empty outside etcd mode, and until the node has published it.
-	EtcdUrl       string `protobuf:"bytes,10,opt,name=etcd_url,json=etcdUrl,proto3" json:"etcd_url,omitempty"`
+	EtcdUrl string `protobuf:"bytes,10,opt,name=etcd_url,json=etcdUrl,proto3" json:"etcd_url,omitempty"`
+	// The node's links to the other members, ordered by peer. For a node other than the responding
+	// one, empty without all_links, if the node is unreachable, and below cluster version 5.
+	Links         []*PeerLink `protobuf:"bytes,11,rep,name=links,proto3" json:"links,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8071,6 +8084,77 @@ func (x *NodeHealth) GetEtcdUrl() string {
 	return ""
 }
 
+func (x *NodeHealth) GetLinks() []*PeerLink {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
+// The network link from a node to another member, as that node measures it.
+type PeerLink struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The other member's id.
+	Peer string `protobuf:"bytes,1,opt,name=peer,proto3" json:"peer,omitempty"`
+	// up, slow, flapping or down. Later releases may add more.
+	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
+	// The recent round-trip time, in seconds. Absent if the link is down or has not been measured.
+	RoundTripSeconds *float64 `protobuf:"fixed64,3,opt,name=round_trip_seconds,json=roundTripSeconds,proto3,oneof" json:"round_trip_seconds,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
+}
+
+func (x *PeerLink) Reset() {
+	*x = PeerLink{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[126]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerLink) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerLink) ProtoMessage() {}
+
+func (x *PeerLink) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[126]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerLink.ProtoReflect.Descriptor instead.
+func (*PeerLink) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{126}
+}
+
+func (x *PeerLink) GetPeer() string {
+	if x != nil {
+		return x.Peer
+	}
+	return ""
+}
+
+func (x *PeerLink) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *PeerLink) GetRoundTripSeconds() float64 {
+	if x != nil && x.RoundTripSeconds != nil {
+		return *x.RoundTripSeconds
+	}
+	return 0
+}
+
 // Identifies a node to cordon.
 type CordonNodeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -8082,7 +8166,7 @@ type CordonNodeRequest struct {
 
 func (x *CordonNodeRequest) Reset() {
 	*x = CordonNodeRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8094,7 +8178,7 @@ func (x *CordonNodeRequest) String() string {
 func (*CordonNodeRequest) ProtoMessage() {}
 
 func (x *CordonNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8107,7 +8191,7 @@ func (x *CordonNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonNodeRequest.ProtoReflect.Descriptor instead.
 func (*CordonNodeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *CordonNodeRequest) GetId() string {
@@ -8126,7 +8210,7 @@ type CordonNodeResponse struct {
 
 func (x *CordonNodeResponse) Reset() {
 	*x = CordonNodeResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8138,7 +8222,7 @@ func (x *CordonNodeResponse) String() string {
 func (*CordonNodeResponse) ProtoMessage() {}
 
 func (x *CordonNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8151,7 +8235,7 @@ func (x *CordonNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonNodeResponse.ProtoReflect.Descriptor instead.
 func (*CordonNodeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 // Identifies a node to uncordon.
@@ -8165,7 +8249,7 @@ type UncordonNodeRequest struct {
 
 func (x *UncordonNodeRequest) Reset() {
 	*x = UncordonNodeRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8177,7 +8261,7 @@ func (x *UncordonNodeRequest) String() string {
 func (*UncordonNodeRequest) ProtoMessage() {}
 
 func (x *UncordonNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8190,7 +8274,7 @@ func (x *UncordonNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UncordonNodeRequest.ProtoReflect.Descriptor instead.
 func (*UncordonNodeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *UncordonNodeRequest) GetId() string {
@@ -8209,7 +8293,7 @@ type UncordonNodeResponse struct {
 
 func (x *UncordonNodeResponse) Reset() {
 	*x = UncordonNodeResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8221,7 +8305,7 @@ func (x *UncordonNodeResponse) String() string {
 func (*UncordonNodeResponse) ProtoMessage() {}
 
 func (x *UncordonNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8234,7 +8318,7 @@ func (x *UncordonNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UncordonNodeResponse.ProtoReflect.Descriptor instead.
 func (*UncordonNodeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 // Cancels the running split.
@@ -8246,7 +8330,7 @@ type CancelSplitRequest struct {
 
 func (x *CancelSplitRequest) Reset() {
 	*x = CancelSplitRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8258,7 +8342,7 @@ func (x *CancelSplitRequest) String() string {
 func (*CancelSplitRequest) ProtoMessage() {}
 
 func (x *CancelSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8271,7 +8355,7 @@ func (x *CancelSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSplitRequest.ProtoReflect.Descriptor instead.
 func (*CancelSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 // The cluster is unsplit, and no split is running.
@@ -8285,7 +8369,7 @@ type CancelSplitResponse struct {
 
 func (x *CancelSplitResponse) Reset() {
 	*x = CancelSplitResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8297,7 +8381,7 @@ func (x *CancelSplitResponse) String() string {
 func (*CancelSplitResponse) ProtoMessage() {}
 
 func (x *CancelSplitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8310,7 +8394,7 @@ func (x *CancelSplitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSplitResponse.ProtoReflect.Descriptor instead.
 func (*CancelSplitResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *CancelSplitResponse) GetCancelled() bool {
@@ -8336,7 +8420,7 @@ type RevokeLeasesRequest struct {
 
 func (x *RevokeLeasesRequest) Reset() {
 	*x = RevokeLeasesRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8348,7 +8432,7 @@ func (x *RevokeLeasesRequest) String() string {
 func (*RevokeLeasesRequest) ProtoMessage() {}
 
 func (x *RevokeLeasesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8361,7 +8445,7 @@ func (x *RevokeLeasesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeLeasesRequest.ProtoReflect.Descriptor instead.
 func (*RevokeLeasesRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *RevokeLeasesRequest) GetOwner() string {
@@ -8398,7 +8482,7 @@ type RevokeLeasesResponse struct {
 
 func (x *RevokeLeasesResponse) Reset() {
 	*x = RevokeLeasesResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8410,7 +8494,7 @@ func (x *RevokeLeasesResponse) String() string {
 func (*RevokeLeasesResponse) ProtoMessage() {}
 
 func (x *RevokeLeasesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8423,7 +8507,7 @@ func (x *RevokeLeasesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeLeasesResponse.ProtoReflect.Descriptor instead.
 func (*RevokeLeasesResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *RevokeLeasesResponse) GetLeases() uint64 {
@@ -8453,7 +8537,7 @@ type ContinuousBackup struct {
 
 func (x *ContinuousBackup) Reset() {
 	*x = ContinuousBackup{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8465,7 +8549,7 @@ func (x *ContinuousBackup) String() string {
 func (*ContinuousBackup) ProtoMessage() {}
 
 func (x *ContinuousBackup) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8478,7 +8562,7 @@ func (x *ContinuousBackup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContinuousBackup.ProtoReflect.Descriptor instead.
 func (*ContinuousBackup) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *ContinuousBackup) GetRetentionSeconds() uint32 {
@@ -8506,7 +8590,7 @@ type GetContinuousBackupRequest struct {
 
 func (x *GetContinuousBackupRequest) Reset() {
 	*x = GetContinuousBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8518,7 +8602,7 @@ func (x *GetContinuousBackupRequest) String() string {
 func (*GetContinuousBackupRequest) ProtoMessage() {}
 
 func (x *GetContinuousBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8531,7 +8615,7 @@ func (x *GetContinuousBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetContinuousBackupRequest.ProtoReflect.Descriptor instead.
 func (*GetContinuousBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *GetContinuousBackupRequest) GetSettingsOnly() bool {
@@ -8559,7 +8643,7 @@ type GetContinuousBackupResponse struct {
 
 func (x *GetContinuousBackupResponse) Reset() {
 	*x = GetContinuousBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8571,7 +8655,7 @@ func (x *GetContinuousBackupResponse) String() string {
 func (*GetContinuousBackupResponse) ProtoMessage() {}
 
 func (x *GetContinuousBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8584,7 +8668,7 @@ func (x *GetContinuousBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetContinuousBackupResponse.ProtoReflect.Descriptor instead.
 func (*GetContinuousBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *GetContinuousBackupResponse) GetSettings() *ContinuousBackup {
@@ -8630,7 +8714,7 @@ type RestorableWindow struct {
 
 func (x *RestorableWindow) Reset() {
 	*x = RestorableWindow{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8642,7 +8726,7 @@ func (x *RestorableWindow) String() string {
 func (*RestorableWindow) ProtoMessage() {}
 
 func (x *RestorableWindow) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8655,7 +8739,7 @@ func (x *RestorableWindow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestorableWindow.ProtoReflect.Descriptor instead.
 func (*RestorableWindow) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *RestorableWindow) GetFirstMs() uint64 {
@@ -8690,7 +8774,7 @@ type SetContinuousBackupRequest struct {
 
 func (x *SetContinuousBackupRequest) Reset() {
 	*x = SetContinuousBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8702,7 +8786,7 @@ func (x *SetContinuousBackupRequest) String() string {
 func (*SetContinuousBackupRequest) ProtoMessage() {}
 
 func (x *SetContinuousBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8715,7 +8799,7 @@ func (x *SetContinuousBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetContinuousBackupRequest.ProtoReflect.Descriptor instead.
 func (*SetContinuousBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *SetContinuousBackupRequest) GetSettings() *ContinuousBackup {
@@ -8734,7 +8818,7 @@ type SetContinuousBackupResponse struct {
 
 func (x *SetContinuousBackupResponse) Reset() {
 	*x = SetContinuousBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8746,7 +8830,7 @@ func (x *SetContinuousBackupResponse) String() string {
 func (*SetContinuousBackupResponse) ProtoMessage() {}
 
 func (x *SetContinuousBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8759,7 +8843,7 @@ func (x *SetContinuousBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetContinuousBackupResponse.ProtoReflect.Descriptor instead.
 func (*SetContinuousBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 // Selects events.
@@ -8777,7 +8861,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8789,7 +8873,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8802,7 +8886,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *ListEventsRequest) GetLimit() uint32 {
@@ -8841,7 +8925,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8853,7 +8937,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8866,7 +8950,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *ListEventsResponse) GetEvents() []*ClusterEvent {
@@ -8913,7 +8997,7 @@ type ClusterEvent struct {
 
 func (x *ClusterEvent) Reset() {
 	*x = ClusterEvent{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8925,7 +9009,7 @@ func (x *ClusterEvent) String() string {
 func (*ClusterEvent) ProtoMessage() {}
 
 func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8938,7 +9022,7 @@ func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterEvent.ProtoReflect.Descriptor instead.
 func (*ClusterEvent) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *ClusterEvent) GetTimeMs() uint64 {
@@ -9002,7 +9086,7 @@ type RecordRestoreRequest struct {
 
 func (x *RecordRestoreRequest) Reset() {
 	*x = RecordRestoreRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9014,7 +9098,7 @@ func (x *RecordRestoreRequest) String() string {
 func (*RecordRestoreRequest) ProtoMessage() {}
 
 func (x *RecordRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9027,7 +9111,7 @@ func (x *RecordRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordRestoreRequest.ProtoReflect.Descriptor instead.
 func (*RecordRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *RecordRestoreRequest) GetSource() string {
@@ -9074,7 +9158,7 @@ type RecordRestoreResponse struct {
 
 func (x *RecordRestoreResponse) Reset() {
 	*x = RecordRestoreResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9086,7 +9170,7 @@ func (x *RecordRestoreResponse) String() string {
 func (*RecordRestoreResponse) ProtoMessage() {}
 
 func (x *RecordRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9099,7 +9183,7 @@ func (x *RecordRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordRestoreResponse.ProtoReflect.Descriptor instead.
 func (*RecordRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 // An automatic split that has not begun.
@@ -9123,7 +9207,7 @@ type PendingSplit struct {
 
 func (x *PendingSplit) Reset() {
 	*x = PendingSplit{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9135,7 +9219,7 @@ func (x *PendingSplit) String() string {
 func (*PendingSplit) ProtoMessage() {}
 
 func (x *PendingSplit) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9148,7 +9232,7 @@ func (x *PendingSplit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingSplit.ProtoReflect.Descriptor instead.
 func (*PendingSplit) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *PendingSplit) GetShards() uint32 {
@@ -9205,7 +9289,7 @@ type PostponeSplitRequest struct {
 
 func (x *PostponeSplitRequest) Reset() {
 	*x = PostponeSplitRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9217,7 +9301,7 @@ func (x *PostponeSplitRequest) String() string {
 func (*PostponeSplitRequest) ProtoMessage() {}
 
 func (x *PostponeSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9230,7 +9314,7 @@ func (x *PostponeSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PostponeSplitRequest.ProtoReflect.Descriptor instead.
 func (*PostponeSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *PostponeSplitRequest) GetSeconds() uint32 {
@@ -9251,7 +9335,7 @@ type PostponeSplitResponse struct {
 
 func (x *PostponeSplitResponse) Reset() {
 	*x = PostponeSplitResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9263,7 +9347,7 @@ func (x *PostponeSplitResponse) String() string {
 func (*PostponeSplitResponse) ProtoMessage() {}
 
 func (x *PostponeSplitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9276,7 +9360,7 @@ func (x *PostponeSplitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PostponeSplitResponse.ProtoReflect.Descriptor instead.
 func (*PostponeSplitResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *PostponeSplitResponse) GetUntilMs() uint64 {
@@ -9299,7 +9383,7 @@ type PredictSplitRequest struct {
 
 func (x *PredictSplitRequest) Reset() {
 	*x = PredictSplitRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9311,7 +9395,7 @@ func (x *PredictSplitRequest) String() string {
 func (*PredictSplitRequest) ProtoMessage() {}
 
 func (x *PredictSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9324,7 +9408,7 @@ func (x *PredictSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredictSplitRequest.ProtoReflect.Descriptor instead.
 func (*PredictSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{148}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *PredictSplitRequest) GetShards() uint32 {
@@ -9356,7 +9440,7 @@ type PredictSplitResponse struct {
 
 func (x *PredictSplitResponse) Reset() {
 	*x = PredictSplitResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9368,7 +9452,7 @@ func (x *PredictSplitResponse) String() string {
 func (*PredictSplitResponse) ProtoMessage() {}
 
 func (x *PredictSplitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9381,7 +9465,7 @@ func (x *PredictSplitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredictSplitResponse.ProtoReflect.Descriptor instead.
 func (*PredictSplitResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{149}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *PredictSplitResponse) GetShards() []*PredictedShard {
@@ -9418,7 +9502,7 @@ type PredictedShard struct {
 
 func (x *PredictedShard) Reset() {
 	*x = PredictedShard{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9430,7 +9514,7 @@ func (x *PredictedShard) String() string {
 func (*PredictedShard) ProtoMessage() {}
 
 func (x *PredictedShard) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9443,7 +9527,7 @@ func (x *PredictedShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredictedShard.ProtoReflect.Descriptor instead.
 func (*PredictedShard) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{150}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *PredictedShard) GetKeys() uint64 {
@@ -9469,7 +9553,7 @@ type GetEtcdModeRequest struct {
 
 func (x *GetEtcdModeRequest) Reset() {
 	*x = GetEtcdModeRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9481,7 +9565,7 @@ func (x *GetEtcdModeRequest) String() string {
 func (*GetEtcdModeRequest) ProtoMessage() {}
 
 func (x *GetEtcdModeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9494,7 +9578,7 @@ func (x *GetEtcdModeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEtcdModeRequest.ProtoReflect.Descriptor instead.
 func (*GetEtcdModeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{151}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{152}
 }
 
 // The cluster's mode. In an ordinary cluster, all fields have their default values.
@@ -9518,7 +9602,7 @@ type GetEtcdModeResponse struct {
 
 func (x *GetEtcdModeResponse) Reset() {
 	*x = GetEtcdModeResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9530,7 +9614,7 @@ func (x *GetEtcdModeResponse) String() string {
 func (*GetEtcdModeResponse) ProtoMessage() {}
 
 func (x *GetEtcdModeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9543,7 +9627,7 @@ func (x *GetEtcdModeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEtcdModeResponse.ProtoReflect.Descriptor instead.
 func (*GetEtcdModeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{152}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *GetEtcdModeResponse) GetEnabled() bool {
@@ -9605,7 +9689,7 @@ type LoadEtcdRowsRequest struct {
 
 func (x *LoadEtcdRowsRequest) Reset() {
 	*x = LoadEtcdRowsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9617,7 +9701,7 @@ func (x *LoadEtcdRowsRequest) String() string {
 func (*LoadEtcdRowsRequest) ProtoMessage() {}
 
 func (x *LoadEtcdRowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9630,7 +9714,7 @@ func (x *LoadEtcdRowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadEtcdRowsRequest.ProtoReflect.Descriptor instead.
 func (*LoadEtcdRowsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{153}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *LoadEtcdRowsRequest) GetRun() uint64 {
@@ -9677,7 +9761,7 @@ type LoadedEtcdRow struct {
 
 func (x *LoadedEtcdRow) Reset() {
 	*x = LoadedEtcdRow{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9689,7 +9773,7 @@ func (x *LoadedEtcdRow) String() string {
 func (*LoadedEtcdRow) ProtoMessage() {}
 
 func (x *LoadedEtcdRow) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9702,7 +9786,7 @@ func (x *LoadedEtcdRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedEtcdRow.ProtoReflect.Descriptor instead.
 func (*LoadedEtcdRow) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{154}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *LoadedEtcdRow) GetRow() *LoadedRow {
@@ -9735,7 +9819,7 @@ type LoadEtcdRowsResponse struct {
 
 func (x *LoadEtcdRowsResponse) Reset() {
 	*x = LoadEtcdRowsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9747,7 +9831,7 @@ func (x *LoadEtcdRowsResponse) String() string {
 func (*LoadEtcdRowsResponse) ProtoMessage() {}
 
 func (x *LoadEtcdRowsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9760,7 +9844,7 @@ func (x *LoadEtcdRowsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadEtcdRowsResponse.ProtoReflect.Descriptor instead.
 func (*LoadEtcdRowsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{155}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{156}
 }
 
 // Describes the source of a migration.
@@ -9778,7 +9862,7 @@ type VerifyMigrationRequest struct {
 
 func (x *VerifyMigrationRequest) Reset() {
 	*x = VerifyMigrationRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9790,7 +9874,7 @@ func (x *VerifyMigrationRequest) String() string {
 func (*VerifyMigrationRequest) ProtoMessage() {}
 
 func (x *VerifyMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9803,7 +9887,7 @@ func (x *VerifyMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyMigrationRequest.ProtoReflect.Descriptor instead.
 func (*VerifyMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{156}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *VerifyMigrationRequest) GetRun() uint64 {
@@ -9838,7 +9922,7 @@ type VerifyMigrationResponse struct {
 
 func (x *VerifyMigrationResponse) Reset() {
 	*x = VerifyMigrationResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9850,7 +9934,7 @@ func (x *VerifyMigrationResponse) String() string {
 func (*VerifyMigrationResponse) ProtoMessage() {}
 
 func (x *VerifyMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9863,7 +9947,7 @@ func (x *VerifyMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyMigrationResponse.ProtoReflect.Descriptor instead.
 func (*VerifyMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{157}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *VerifyMigrationResponse) GetDifference() string {
@@ -9889,7 +9973,7 @@ type EndMigrationRequest struct {
 
 func (x *EndMigrationRequest) Reset() {
 	*x = EndMigrationRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9901,7 +9985,7 @@ func (x *EndMigrationRequest) String() string {
 func (*EndMigrationRequest) ProtoMessage() {}
 
 func (x *EndMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9914,7 +9998,7 @@ func (x *EndMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMigrationRequest.ProtoReflect.Descriptor instead.
 func (*EndMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{158}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *EndMigrationRequest) GetRun() uint64 {
@@ -9947,7 +10031,7 @@ type EndMigrationResponse struct {
 
 func (x *EndMigrationResponse) Reset() {
 	*x = EndMigrationResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9959,7 +10043,7 @@ func (x *EndMigrationResponse) String() string {
 func (*EndMigrationResponse) ProtoMessage() {}
 
 func (x *EndMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9972,7 +10056,7 @@ func (x *EndMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMigrationResponse.ProtoReflect.Descriptor instead.
 func (*EndMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{159}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{160}
 }
 
 var File_kvstore_admin_v1_admin_proto protoreflect.FileDescriptor
@@ -10527,13 +10611,14 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"I\n" +
 	"\x13DeleteTokenResponse\x12\x18\n" +
 	"\adeleted\x18\x01 \x01(\bR\adeleted\x12\x18\n" +
-	"\apending\x18\x02 \x03(\tR\apending\"\x19\n" +
-	"\x17GetClusterHealthRequest\"\xdf\x01\n" +
+	"\apending\x18\x02 \x03(\tR\apending\"6\n" +
+	"\x17GetClusterHealthRequest\x12\x1b\n" +
+	"\tall_links\x18\x01 \x01(\bR\ballLinks\"\xdf\x01\n" +
 	"\x18GetClusterHealthResponse\x122\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x1c.kvstore.admin.v1.NodeHealthR\x05nodes\x12-\n" +
 	"\x12split_cancellation\x18\x02 \x01(\tR\x11splitCancellation\x12C\n" +
 	"\rpending_split\x18\x03 \x01(\v2\x1e.kvstore.admin.v1.PendingSplitR\fpendingSplit\x12\x1b\n" +
-	"\tetcd_mode\x18\x04 \x01(\bR\betcdMode\"\xbd\x03\n" +
+	"\tetcd_mode\x18\x04 \x01(\bR\betcdMode\"\xef\x03\n" +
 	"\n" +
 	"NodeHealth\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
@@ -10546,10 +10631,16 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x18scheduling_delay_seconds\x18\b \x01(\x01H\x02R\x16schedulingDelaySeconds\x88\x01\x01\x12\x1b\n" +
 	"\tdisk_full\x18\t \x01(\bR\bdiskFull\x12\x19\n" +
 	"\betcd_url\x18\n" +
-	" \x01(\tR\aetcdUrlB\x0f\n" +
+	" \x01(\tR\aetcdUrl\x120\n" +
+	"\x05links\x18\v \x03(\v2\x1a.kvstore.admin.v1.PeerLinkR\x05linksB\x0f\n" +
 	"\r_sync_secondsB\x16\n" +
 	"\x14_apply_delay_secondsB\x1b\n" +
-	"\x19_scheduling_delay_seconds\"#\n" +
+	"\x19_scheduling_delay_seconds\"~\n" +
+	"\bPeerLink\x12\x12\n" +
+	"\x04peer\x18\x01 \x01(\tR\x04peer\x12\x14\n" +
+	"\x05state\x18\x02 \x01(\tR\x05state\x121\n" +
+	"\x12round_trip_seconds\x18\x03 \x01(\x01H\x00R\x10roundTripSeconds\x88\x01\x01B\x15\n" +
+	"\x13_round_trip_seconds\"#\n" +
 	"\x11CordonNodeRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"\x14\n" +
 	"\x12CordonNodeResponse\"%\n" +
@@ -10756,7 +10847,7 @@ func file_kvstore_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_kvstore_admin_v1_admin_proto_rawDescData
 }
 
-var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 162)
+var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 163)
 var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*StatusRequest)(nil),                 // 0: kvstore.admin.v1.StatusRequest
 	(*StatusResponse)(nil),                // 1: kvstore.admin.v1.StatusResponse
@@ -10884,45 +10975,46 @@ var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*GetClusterHealthRequest)(nil),       // 123: kvstore.admin.v1.GetClusterHealthRequest
 	(*GetClusterHealthResponse)(nil),      // 124: kvstore.admin.v1.GetClusterHealthResponse
 	(*NodeHealth)(nil),                    // 125: kvstore.admin.v1.NodeHealth
-	(*CordonNodeRequest)(nil),             // 126: kvstore.admin.v1.CordonNodeRequest
-	(*CordonNodeResponse)(nil),            // 127: kvstore.admin.v1.CordonNodeResponse
-	(*UncordonNodeRequest)(nil),           // 128: kvstore.admin.v1.UncordonNodeRequest
-	(*UncordonNodeResponse)(nil),          // 129: kvstore.admin.v1.UncordonNodeResponse
-	(*CancelSplitRequest)(nil),            // 130: kvstore.admin.v1.CancelSplitRequest
-	(*CancelSplitResponse)(nil),           // 131: kvstore.admin.v1.CancelSplitResponse
-	(*RevokeLeasesRequest)(nil),           // 132: kvstore.admin.v1.RevokeLeasesRequest
-	(*RevokeLeasesResponse)(nil),          // 133: kvstore.admin.v1.RevokeLeasesResponse
-	(*ContinuousBackup)(nil),              // 134: kvstore.admin.v1.ContinuousBackup
-	(*GetContinuousBackupRequest)(nil),    // 135: kvstore.admin.v1.GetContinuousBackupRequest
-	(*GetContinuousBackupResponse)(nil),   // 136: kvstore.admin.v1.GetContinuousBackupResponse
-	(*RestorableWindow)(nil),              // 137: kvstore.admin.v1.RestorableWindow
-	(*SetContinuousBackupRequest)(nil),    // 138: kvstore.admin.v1.SetContinuousBackupRequest
-	(*SetContinuousBackupResponse)(nil),   // 139: kvstore.admin.v1.SetContinuousBackupResponse
-	(*ListEventsRequest)(nil),             // 140: kvstore.admin.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),            // 141: kvstore.admin.v1.ListEventsResponse
-	(*ClusterEvent)(nil),                  // 142: kvstore.admin.v1.ClusterEvent
-	(*RecordRestoreRequest)(nil),          // 143: kvstore.admin.v1.RecordRestoreRequest
-	(*RecordRestoreResponse)(nil),         // 144: kvstore.admin.v1.RecordRestoreResponse
-	(*PendingSplit)(nil),                  // 145: kvstore.admin.v1.PendingSplit
-	(*PostponeSplitRequest)(nil),          // 146: kvstore.admin.v1.PostponeSplitRequest
-	(*PostponeSplitResponse)(nil),         // 147: kvstore.admin.v1.PostponeSplitResponse
-	(*PredictSplitRequest)(nil),           // 148: kvstore.admin.v1.PredictSplitRequest
-	(*PredictSplitResponse)(nil),          // 149: kvstore.admin.v1.PredictSplitResponse
-	(*PredictedShard)(nil),                // 150: kvstore.admin.v1.PredictedShard
-	(*GetEtcdModeRequest)(nil),            // 151: kvstore.admin.v1.GetEtcdModeRequest
-	(*GetEtcdModeResponse)(nil),           // 152: kvstore.admin.v1.GetEtcdModeResponse
-	(*LoadEtcdRowsRequest)(nil),           // 153: kvstore.admin.v1.LoadEtcdRowsRequest
-	(*LoadedEtcdRow)(nil),                 // 154: kvstore.admin.v1.LoadedEtcdRow
-	(*LoadEtcdRowsResponse)(nil),          // 155: kvstore.admin.v1.LoadEtcdRowsResponse
-	(*VerifyMigrationRequest)(nil),        // 156: kvstore.admin.v1.VerifyMigrationRequest
-	(*VerifyMigrationResponse)(nil),       // 157: kvstore.admin.v1.VerifyMigrationResponse
-	(*EndMigrationRequest)(nil),           // 158: kvstore.admin.v1.EndMigrationRequest
-	(*EndMigrationResponse)(nil),          // 159: kvstore.admin.v1.EndMigrationResponse
-	nil,                                   // 160: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
-	nil,                                   // 161: kvstore.admin.v1.ClusterEvent.DetailsEntry
+	(*PeerLink)(nil),                      // 126: kvstore.admin.v1.PeerLink
+	(*CordonNodeRequest)(nil),             // 127: kvstore.admin.v1.CordonNodeRequest
+	(*CordonNodeResponse)(nil),            // 128: kvstore.admin.v1.CordonNodeResponse
+	(*UncordonNodeRequest)(nil),           // 129: kvstore.admin.v1.UncordonNodeRequest
+	(*UncordonNodeResponse)(nil),          // 130: kvstore.admin.v1.UncordonNodeResponse
+	(*CancelSplitRequest)(nil),            // 131: kvstore.admin.v1.CancelSplitRequest
+	(*CancelSplitResponse)(nil),           // 132: kvstore.admin.v1.CancelSplitResponse
+	(*RevokeLeasesRequest)(nil),           // 133: kvstore.admin.v1.RevokeLeasesRequest
+	(*RevokeLeasesResponse)(nil),          // 134: kvstore.admin.v1.RevokeLeasesResponse
+	(*ContinuousBackup)(nil),              // 135: kvstore.admin.v1.ContinuousBackup
+	(*GetContinuousBackupRequest)(nil),    // 136: kvstore.admin.v1.GetContinuousBackupRequest
+	(*GetContinuousBackupResponse)(nil),   // 137: kvstore.admin.v1.GetContinuousBackupResponse
+	(*RestorableWindow)(nil),              // 138: kvstore.admin.v1.RestorableWindow
+	(*SetContinuousBackupRequest)(nil),    // 139: kvstore.admin.v1.SetContinuousBackupRequest
+	(*SetContinuousBackupResponse)(nil),   // 140: kvstore.admin.v1.SetContinuousBackupResponse
+	(*ListEventsRequest)(nil),             // 141: kvstore.admin.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),            // 142: kvstore.admin.v1.ListEventsResponse
+	(*ClusterEvent)(nil),                  // 143: kvstore.admin.v1.ClusterEvent
+	(*RecordRestoreRequest)(nil),          // 144: kvstore.admin.v1.RecordRestoreRequest
+	(*RecordRestoreResponse)(nil),         // 145: kvstore.admin.v1.RecordRestoreResponse
+	(*PendingSplit)(nil),                  // 146: kvstore.admin.v1.PendingSplit
+	(*PostponeSplitRequest)(nil),          // 147: kvstore.admin.v1.PostponeSplitRequest
+	(*PostponeSplitResponse)(nil),         // 148: kvstore.admin.v1.PostponeSplitResponse
+	(*PredictSplitRequest)(nil),           // 149: kvstore.admin.v1.PredictSplitRequest
+	(*PredictSplitResponse)(nil),          // 150: kvstore.admin.v1.PredictSplitResponse
+	(*PredictedShard)(nil),                // 151: kvstore.admin.v1.PredictedShard
+	(*GetEtcdModeRequest)(nil),            // 152: kvstore.admin.v1.GetEtcdModeRequest
+	(*GetEtcdModeResponse)(nil),           // 153: kvstore.admin.v1.GetEtcdModeResponse
+	(*LoadEtcdRowsRequest)(nil),           // 154: kvstore.admin.v1.LoadEtcdRowsRequest
+	(*LoadedEtcdRow)(nil),                 // 155: kvstore.admin.v1.LoadedEtcdRow
+	(*LoadEtcdRowsResponse)(nil),          // 156: kvstore.admin.v1.LoadEtcdRowsResponse
+	(*VerifyMigrationRequest)(nil),        // 157: kvstore.admin.v1.VerifyMigrationRequest
+	(*VerifyMigrationResponse)(nil),       // 158: kvstore.admin.v1.VerifyMigrationResponse
+	(*EndMigrationRequest)(nil),           // 159: kvstore.admin.v1.EndMigrationRequest
+	(*EndMigrationResponse)(nil),          // 160: kvstore.admin.v1.EndMigrationResponse
+	nil,                                   // 161: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	nil,                                   // 162: kvstore.admin.v1.ClusterEvent.DetailsEntry
 }
 var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
-	160, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	161, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
 	2,   // 1: kvstore.admin.v1.StatusResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	2,   // 2: kvstore.admin.v1.ObserveResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	5,   // 3: kvstore.admin.v1.ObserveResponse.nodes:type_name -> kvstore.admin.v1.NodeFigures
@@ -10975,144 +11067,145 @@ var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
 	114, // 50: kvstore.admin.v1.SetUserRequest.roles:type_name -> kvstore.admin.v1.Names
 	114, // 51: kvstore.admin.v1.SetUserRequest.certificates:type_name -> kvstore.admin.v1.Names
 	125, // 52: kvstore.admin.v1.GetClusterHealthResponse.nodes:type_name -> kvstore.admin.v1.NodeHealth
-	145, // 53: kvstore.admin.v1.GetClusterHealthResponse.pending_split:type_name -> kvstore.admin.v1.PendingSplit
-	134, // 54: kvstore.admin.v1.GetContinuousBackupResponse.settings:type_name -> kvstore.admin.v1.ContinuousBackup
-	137, // 55: kvstore.admin.v1.GetContinuousBackupResponse.windows:type_name -> kvstore.admin.v1.RestorableWindow
-	134, // 56: kvstore.admin.v1.SetContinuousBackupRequest.settings:type_name -> kvstore.admin.v1.ContinuousBackup
-	142, // 57: kvstore.admin.v1.ListEventsResponse.events:type_name -> kvstore.admin.v1.ClusterEvent
-	161, // 58: kvstore.admin.v1.ClusterEvent.details:type_name -> kvstore.admin.v1.ClusterEvent.DetailsEntry
-	38,  // 59: kvstore.admin.v1.PendingSplit.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	38,  // 60: kvstore.admin.v1.PredictSplitRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	150, // 61: kvstore.admin.v1.PredictSplitResponse.shards:type_name -> kvstore.admin.v1.PredictedShard
-	154, // 62: kvstore.admin.v1.LoadEtcdRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedEtcdRow
-	85,  // 63: kvstore.admin.v1.LoadedEtcdRow.row:type_name -> kvstore.admin.v1.LoadedRow
-	0,   // 64: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
-	3,   // 65: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
-	7,   // 66: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
-	11,  // 67: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
-	14,  // 68: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
-	16,  // 69: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
-	18,  // 70: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
-	21,  // 71: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
-	23,  // 72: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
-	25,  // 73: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
-	27,  // 74: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
-	29,  // 75: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
-	48,  // 76: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
-	52,  // 77: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
-	31,  // 78: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
-	35,  // 79: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
-	36,  // 80: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
-	39,  // 81: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
-	41,  // 82: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
-	43,  // 83: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
-	54,  // 84: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
-	56,  // 85: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
-	58,  // 86: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
-	61,  // 87: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
-	63,  // 88: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
-	68,  // 89: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
-	70,  // 90: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
-	74,  // 91: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
-	76,  // 92: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
-	78,  // 93: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
-	80,  // 94: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
-	83,  // 95: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
-	87,  // 96: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
-	90,  // 97: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
-	92,  // 98: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
-	94,  // 99: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
-	98,  // 100: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
-	100, // 101: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
-	102, // 102: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
-	104, // 103: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
-	110, // 104: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
-	112, // 105: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
-	115, // 106: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
-	117, // 107: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
-	119, // 108: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
-	121, // 109: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
-	123, // 110: kvstore.admin.v1.MaintenanceService.GetClusterHealth:input_type -> kvstore.admin.v1.GetClusterHealthRequest
-	126, // 111: kvstore.admin.v1.MaintenanceService.CordonNode:input_type -> kvstore.admin.v1.CordonNodeRequest
-	128, // 112: kvstore.admin.v1.MaintenanceService.UncordonNode:input_type -> kvstore.admin.v1.UncordonNodeRequest
-	130, // 113: kvstore.admin.v1.MaintenanceService.CancelSplit:input_type -> kvstore.admin.v1.CancelSplitRequest
-	132, // 114: kvstore.admin.v1.MaintenanceService.RevokeLeases:input_type -> kvstore.admin.v1.RevokeLeasesRequest
-	135, // 115: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:input_type -> kvstore.admin.v1.GetContinuousBackupRequest
-	138, // 116: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:input_type -> kvstore.admin.v1.SetContinuousBackupRequest
-	140, // 117: kvstore.admin.v1.MaintenanceService.ListEvents:input_type -> kvstore.admin.v1.ListEventsRequest
-	143, // 118: kvstore.admin.v1.MaintenanceService.RecordRestore:input_type -> kvstore.admin.v1.RecordRestoreRequest
-	146, // 119: kvstore.admin.v1.MaintenanceService.PostponeSplit:input_type -> kvstore.admin.v1.PostponeSplitRequest
-	148, // 120: kvstore.admin.v1.MaintenanceService.PredictSplit:input_type -> kvstore.admin.v1.PredictSplitRequest
-	151, // 121: kvstore.admin.v1.MaintenanceService.GetEtcdMode:input_type -> kvstore.admin.v1.GetEtcdModeRequest
-	153, // 122: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:input_type -> kvstore.admin.v1.LoadEtcdRowsRequest
-	156, // 123: kvstore.admin.v1.MaintenanceService.VerifyMigration:input_type -> kvstore.admin.v1.VerifyMigrationRequest
-	158, // 124: kvstore.admin.v1.MaintenanceService.EndMigration:input_type -> kvstore.admin.v1.EndMigrationRequest
-	1,   // 125: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
-	4,   // 126: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
-	8,   // 127: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
-	12,  // 128: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
-	15,  // 129: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
-	17,  // 130: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
-	19,  // 131: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
-	22,  // 132: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
-	24,  // 133: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
-	26,  // 134: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
-	28,  // 135: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
-	30,  // 136: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
-	49,  // 137: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
-	53,  // 138: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
-	32,  // 139: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
-	47,  // 140: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
-	37,  // 141: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
-	40,  // 142: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
-	42,  // 143: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
-	44,  // 144: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
-	55,  // 145: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
-	57,  // 146: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
-	59,  // 147: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
-	62,  // 148: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
-	64,  // 149: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
-	69,  // 150: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
-	71,  // 151: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
-	75,  // 152: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
-	77,  // 153: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
-	79,  // 154: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
-	81,  // 155: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
-	86,  // 156: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
-	89,  // 157: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
-	91,  // 158: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
-	93,  // 159: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
-	95,  // 160: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
-	99,  // 161: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
-	101, // 162: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
-	103, // 163: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
-	105, // 164: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
-	111, // 165: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
-	113, // 166: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
-	116, // 167: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
-	118, // 168: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
-	120, // 169: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
-	122, // 170: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
-	124, // 171: kvstore.admin.v1.MaintenanceService.GetClusterHealth:output_type -> kvstore.admin.v1.GetClusterHealthResponse
-	127, // 172: kvstore.admin.v1.MaintenanceService.CordonNode:output_type -> kvstore.admin.v1.CordonNodeResponse
-	129, // 173: kvstore.admin.v1.MaintenanceService.UncordonNode:output_type -> kvstore.admin.v1.UncordonNodeResponse
-	131, // 174: kvstore.admin.v1.MaintenanceService.CancelSplit:output_type -> kvstore.admin.v1.CancelSplitResponse
-	133, // 175: kvstore.admin.v1.MaintenanceService.RevokeLeases:output_type -> kvstore.admin.v1.RevokeLeasesResponse
-	136, // 176: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:output_type -> kvstore.admin.v1.GetContinuousBackupResponse
-	139, // 177: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:output_type -> kvstore.admin.v1.SetContinuousBackupResponse
-	141, // 178: kvstore.admin.v1.MaintenanceService.ListEvents:output_type -> kvstore.admin.v1.ListEventsResponse
-	144, // 179: kvstore.admin.v1.MaintenanceService.RecordRestore:output_type -> kvstore.admin.v1.RecordRestoreResponse
-	147, // 180: kvstore.admin.v1.MaintenanceService.PostponeSplit:output_type -> kvstore.admin.v1.PostponeSplitResponse
-	149, // 181: kvstore.admin.v1.MaintenanceService.PredictSplit:output_type -> kvstore.admin.v1.PredictSplitResponse
-	152, // 182: kvstore.admin.v1.MaintenanceService.GetEtcdMode:output_type -> kvstore.admin.v1.GetEtcdModeResponse
-	155, // 183: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:output_type -> kvstore.admin.v1.LoadEtcdRowsResponse
-	157, // 184: kvstore.admin.v1.MaintenanceService.VerifyMigration:output_type -> kvstore.admin.v1.VerifyMigrationResponse
-	159, // 185: kvstore.admin.v1.MaintenanceService.EndMigration:output_type -> kvstore.admin.v1.EndMigrationResponse
-	125, // [125:186] is the sub-list for method output_type
-	64,  // [64:125] is the sub-list for method input_type
-	64,  // [64:64] is the sub-list for extension type_name
-	64,  // [64:64] is the sub-list for extension extendee
-	0,   // [0:64] is the sub-list for field type_name
+	146, // 53: kvstore.admin.v1.GetClusterHealthResponse.pending_split:type_name -> kvstore.admin.v1.PendingSplit
+	126, // 54: kvstore.admin.v1.NodeHealth.links:type_name -> kvstore.admin.v1.PeerLink
+	135, // 55: kvstore.admin.v1.GetContinuousBackupResponse.settings:type_name -> kvstore.admin.v1.ContinuousBackup
+	138, // 56: kvstore.admin.v1.GetContinuousBackupResponse.windows:type_name -> kvstore.admin.v1.RestorableWindow
+	135, // 57: kvstore.admin.v1.SetContinuousBackupRequest.settings:type_name -> kvstore.admin.v1.ContinuousBackup
+	143, // 58: kvstore.admin.v1.ListEventsResponse.events:type_name -> kvstore.admin.v1.ClusterEvent
+	162, // 59: kvstore.admin.v1.ClusterEvent.details:type_name -> kvstore.admin.v1.ClusterEvent.DetailsEntry
+	38,  // 60: kvstore.admin.v1.PendingSplit.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	38,  // 61: kvstore.admin.v1.PredictSplitRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	151, // 62: kvstore.admin.v1.PredictSplitResponse.shards:type_name -> kvstore.admin.v1.PredictedShard
+	155, // 63: kvstore.admin.v1.LoadEtcdRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedEtcdRow
+	85,  // 64: kvstore.admin.v1.LoadedEtcdRow.row:type_name -> kvstore.admin.v1.LoadedRow
+	0,   // 65: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
+	3,   // 66: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
+	7,   // 67: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
+	11,  // 68: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
+	14,  // 69: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
+	16,  // 70: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
+	18,  // 71: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
+	21,  // 72: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
+	23,  // 73: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
+	25,  // 74: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
+	27,  // 75: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
+	29,  // 76: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
+	48,  // 77: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
+	52,  // 78: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
+	31,  // 79: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
+	35,  // 80: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
+	36,  // 81: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
+	39,  // 82: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
+	41,  // 83: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
+	43,  // 84: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
+	54,  // 85: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
+	56,  // 86: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
+	58,  // 87: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
+	61,  // 88: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
+	63,  // 89: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
+	68,  // 90: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
+	70,  // 91: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
+	74,  // 92: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
+	76,  // 93: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
+	78,  // 94: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
+	80,  // 95: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
+	83,  // 96: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
+	87,  // 97: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
+	90,  // 98: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
+	92,  // 99: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
+	94,  // 100: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
+	98,  // 101: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
+	100, // 102: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
+	102, // 103: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
+	104, // 104: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
+	110, // 105: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
+	112, // 106: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
+	115, // 107: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
+	117, // 108: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
+	119, // 109: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
+	121, // 110: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
+	123, // 111: kvstore.admin.v1.MaintenanceService.GetClusterHealth:input_type -> kvstore.admin.v1.GetClusterHealthRequest
+	127, // 112: kvstore.admin.v1.MaintenanceService.CordonNode:input_type -> kvstore.admin.v1.CordonNodeRequest
+	129, // 113: kvstore.admin.v1.MaintenanceService.UncordonNode:input_type -> kvstore.admin.v1.UncordonNodeRequest
+	131, // 114: kvstore.admin.v1.MaintenanceService.CancelSplit:input_type -> kvstore.admin.v1.CancelSplitRequest
+	133, // 115: kvstore.admin.v1.MaintenanceService.RevokeLeases:input_type -> kvstore.admin.v1.RevokeLeasesRequest
+	136, // 116: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:input_type -> kvstore.admin.v1.GetContinuousBackupRequest
+	139, // 117: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:input_type -> kvstore.admin.v1.SetContinuousBackupRequest
+	141, // 118: kvstore.admin.v1.MaintenanceService.ListEvents:input_type -> kvstore.admin.v1.ListEventsRequest
+	144, // 119: kvstore.admin.v1.MaintenanceService.RecordRestore:input_type -> kvstore.admin.v1.RecordRestoreRequest
+	147, // 120: kvstore.admin.v1.MaintenanceService.PostponeSplit:input_type -> kvstore.admin.v1.PostponeSplitRequest
+	149, // 121: kvstore.admin.v1.MaintenanceService.PredictSplit:input_type -> kvstore.admin.v1.PredictSplitRequest
+	152, // 122: kvstore.admin.v1.MaintenanceService.GetEtcdMode:input_type -> kvstore.admin.v1.GetEtcdModeRequest
+	154, // 123: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:input_type -> kvstore.admin.v1.LoadEtcdRowsRequest
+	157, // 124: kvstore.admin.v1.MaintenanceService.VerifyMigration:input_type -> kvstore.admin.v1.VerifyMigrationRequest
+	159, // 125: kvstore.admin.v1.MaintenanceService.EndMigration:input_type -> kvstore.admin.v1.EndMigrationRequest
+	1,   // 126: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
+	4,   // 127: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
+	8,   // 128: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
+	12,  // 129: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
+	15,  // 130: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
+	17,  // 131: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
+	19,  // 132: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
+	22,  // 133: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
+	24,  // 134: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
+	26,  // 135: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
+	28,  // 136: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
+	30,  // 137: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
+	49,  // 138: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
+	53,  // 139: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
+	32,  // 140: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
+	47,  // 141: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
+	37,  // 142: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
+	40,  // 143: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
+	42,  // 144: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
+	44,  // 145: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
+	55,  // 146: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
+	57,  // 147: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
+	59,  // 148: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
+	62,  // 149: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
+	64,  // 150: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
+	69,  // 151: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
+	71,  // 152: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
+	75,  // 153: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
+	77,  // 154: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
+	79,  // 155: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
+	81,  // 156: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
+	86,  // 157: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
+	89,  // 158: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
+	91,  // 159: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
+	93,  // 160: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
+	95,  // 161: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
+	99,  // 162: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
+	101, // 163: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
+	103, // 164: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
+	105, // 165: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
+	111, // 166: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
+	113, // 167: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
+	116, // 168: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
+	118, // 169: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
+	120, // 170: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
+	122, // 171: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
+	124, // 172: kvstore.admin.v1.MaintenanceService.GetClusterHealth:output_type -> kvstore.admin.v1.GetClusterHealthResponse
+	128, // 173: kvstore.admin.v1.MaintenanceService.CordonNode:output_type -> kvstore.admin.v1.CordonNodeResponse
+	130, // 174: kvstore.admin.v1.MaintenanceService.UncordonNode:output_type -> kvstore.admin.v1.UncordonNodeResponse
+	132, // 175: kvstore.admin.v1.MaintenanceService.CancelSplit:output_type -> kvstore.admin.v1.CancelSplitResponse
+	134, // 176: kvstore.admin.v1.MaintenanceService.RevokeLeases:output_type -> kvstore.admin.v1.RevokeLeasesResponse
+	137, // 177: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:output_type -> kvstore.admin.v1.GetContinuousBackupResponse
+	140, // 178: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:output_type -> kvstore.admin.v1.SetContinuousBackupResponse
+	142, // 179: kvstore.admin.v1.MaintenanceService.ListEvents:output_type -> kvstore.admin.v1.ListEventsResponse
+	145, // 180: kvstore.admin.v1.MaintenanceService.RecordRestore:output_type -> kvstore.admin.v1.RecordRestoreResponse
+	148, // 181: kvstore.admin.v1.MaintenanceService.PostponeSplit:output_type -> kvstore.admin.v1.PostponeSplitResponse
+	150, // 182: kvstore.admin.v1.MaintenanceService.PredictSplit:output_type -> kvstore.admin.v1.PredictSplitResponse
+	153, // 183: kvstore.admin.v1.MaintenanceService.GetEtcdMode:output_type -> kvstore.admin.v1.GetEtcdModeResponse
+	156, // 184: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:output_type -> kvstore.admin.v1.LoadEtcdRowsResponse
+	158, // 185: kvstore.admin.v1.MaintenanceService.VerifyMigration:output_type -> kvstore.admin.v1.VerifyMigrationResponse
+	160, // 186: kvstore.admin.v1.MaintenanceService.EndMigration:output_type -> kvstore.admin.v1.EndMigrationResponse
+	126, // [126:187] is the sub-list for method output_type
+	65,  // [65:126] is the sub-list for method input_type
+	65,  // [65:65] is the sub-list for extension type_name
+	65,  // [65:65] is the sub-list for extension extendee
+	0,   // [0:65] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_admin_v1_admin_proto_init() }
@@ -11140,16 +11233,17 @@ func file_kvstore_admin_v1_admin_proto_init() {
 	file_kvstore_admin_v1_admin_proto_msgTypes[92].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[115].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[125].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[132].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[145].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[148].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[126].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[133].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[146].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[149].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_admin_v1_admin_proto_rawDesc), len(file_kvstore_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   162,
+			NumMessages:   163,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -78,7 +78,8 @@ type AdminServiceClient interface {
 	// Returns the status of this node.
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
 	// Returns the cluster's alarms and each node's current metrics. The responding node queries all
-	// other nodes and waits at most one second.
+	// other nodes and waits at most one second. Here and in the next two calls, a long round trip to
+	// a node extends the wait by up to two seconds.
 	Observe(ctx context.Context, in *ObserveRequest, opts ...grpc.CallOption) (*ObserveResponse, error)
 	// Returns up to an hour of metrics for the cluster and for each node. Each node keeps its own
 	// history in memory, so a restart clears it. Needs no quorum, and waits at most two seconds for
@@ -701,7 +702,8 @@ type AdminServiceServer interface {
 	// Returns the status of this node.
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
 	// Returns the cluster's alarms and each node's current metrics. The responding node queries all
-	// other nodes and waits at most one second.
+	// other nodes and waits at most one second. Here and in the next two calls, a long round trip to
+	// a node extends the wait by up to two seconds.
 	Observe(context.Context, *ObserveRequest) (*ObserveResponse, error)
 	// Returns up to an hour of metrics for the cluster and for each node. Each node keeps its own
 	// history in memory, so a restart clears it. Needs no quorum, and waits at most two seconds for

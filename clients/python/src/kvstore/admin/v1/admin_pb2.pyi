@@ -147,7 +147,8 @@ class Alarm(google.protobuf.message.Message):
     """A stable identifier: no_leader, at_risk, read_only, disk_full, disk_filling, slow_disk, behind,
     damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
     certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded,
-    many_leases, restore_point_late or index_mismatch. Later releases may add more.
+    many_leases, restore_point_late, index_mismatch, commits_stalled, replica_stalled or bad_link.
+    Later releases may add more.
     """
     severity: builtins.str
     """"page" (act now) or "warn" (act within days)."""
@@ -3467,9 +3468,15 @@ class GetClusterHealthRequest(google.protobuf.message.Message):
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
+    ALL_LINKS_FIELD_NUMBER: builtins.int
+    all_links: builtins.bool
+    """Whether to return the links of all members. By default, only the responding node's are returned."""
     def __init__(
         self,
+        *,
+        all_links: builtins.bool = ...,
     ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["all_links", b"all_links"]) -> None: ...
 
 global___GetClusterHealthRequest = GetClusterHealthRequest
 
@@ -3526,6 +3533,7 @@ class NodeHealth(google.protobuf.message.Message):
     SCHEDULING_DELAY_SECONDS_FIELD_NUMBER: builtins.int
     DISK_FULL_FIELD_NUMBER: builtins.int
     ETCD_URL_FIELD_NUMBER: builtins.int
+    LINKS_FIELD_NUMBER: builtins.int
     id: builtins.str
     """The node's id."""
     reachable: builtins.bool
@@ -3548,6 +3556,12 @@ class NodeHealth(google.protobuf.message.Message):
     """Whether the node reports that it has no space for puts."""
     etcd_url: builtins.str
     """The URL of the node's etcd port. Empty outside etcd mode, and until the node has published it."""
+    @property
+    def links(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PeerLink]:
+        """The node's links to the other members, ordered by peer. For a node other than the responding
+        one, empty without all_links, if the node is unreachable, and below cluster version 5.
+        """
+
     def __init__(
         self,
         *,
@@ -3561,9 +3575,10 @@ class NodeHealth(google.protobuf.message.Message):
         scheduling_delay_seconds: builtins.float | None = ...,
         disk_full: builtins.bool = ...,
         etcd_url: builtins.str = ...,
+        links: collections.abc.Iterable[global___PeerLink] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds", "_scheduling_delay_seconds", b"_scheduling_delay_seconds", "_sync_seconds", b"_sync_seconds", "apply_delay_seconds", b"apply_delay_seconds", "scheduling_delay_seconds", b"scheduling_delay_seconds", "sync_seconds", b"sync_seconds"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds", "_scheduling_delay_seconds", b"_scheduling_delay_seconds", "_sync_seconds", b"_sync_seconds", "apply_delay_seconds", b"apply_delay_seconds", "cordoned", b"cordoned", "degradation", b"degradation", "degradation_text", b"degradation_text", "disk_full", b"disk_full", "etcd_url", b"etcd_url", "id", b"id", "reachable", b"reachable", "scheduling_delay_seconds", b"scheduling_delay_seconds", "sync_seconds", b"sync_seconds"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds", "_scheduling_delay_seconds", b"_scheduling_delay_seconds", "_sync_seconds", b"_sync_seconds", "apply_delay_seconds", b"apply_delay_seconds", "cordoned", b"cordoned", "degradation", b"degradation", "degradation_text", b"degradation_text", "disk_full", b"disk_full", "etcd_url", b"etcd_url", "id", b"id", "links", b"links", "reachable", b"reachable", "scheduling_delay_seconds", b"scheduling_delay_seconds", "sync_seconds", b"sync_seconds"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds"]) -> typing.Literal["apply_delay_seconds"] | None: ...
     @typing.overload
@@ -3572,6 +3587,34 @@ class NodeHealth(google.protobuf.message.Message):
     def WhichOneof(self, oneof_group: typing.Literal["_sync_seconds", b"_sync_seconds"]) -> typing.Literal["sync_seconds"] | None: ...
 
 global___NodeHealth = NodeHealth
+
+@typing.final
+class PeerLink(google.protobuf.message.Message):
+    """The network link from a node to another member, as that node measures it."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PEER_FIELD_NUMBER: builtins.int
+    STATE_FIELD_NUMBER: builtins.int
+    ROUND_TRIP_SECONDS_FIELD_NUMBER: builtins.int
+    peer: builtins.str
+    """The other member's id."""
+    state: builtins.str
+    """up, slow, flapping or down. Later releases may add more."""
+    round_trip_seconds: builtins.float
+    """The recent round-trip time, in seconds. Absent if the link is down or has not been measured."""
+    def __init__(
+        self,
+        *,
+        peer: builtins.str = ...,
+        state: builtins.str = ...,
+        round_trip_seconds: builtins.float | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_round_trip_seconds", b"_round_trip_seconds", "round_trip_seconds", b"round_trip_seconds"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_round_trip_seconds", b"_round_trip_seconds", "peer", b"peer", "round_trip_seconds", b"round_trip_seconds", "state", b"state"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_round_trip_seconds", b"_round_trip_seconds"]) -> typing.Literal["round_trip_seconds"] | None: ...
+
+global___PeerLink = PeerLink
 
 @typing.final
 class CordonNodeRequest(google.protobuf.message.Message):

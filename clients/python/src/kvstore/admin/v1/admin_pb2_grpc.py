@@ -260,7 +260,8 @@ class AdminServiceServicer(object):
 
     def Observe(self, request, context):
         """Returns the cluster's alarms and each node's current metrics. The responding node queries all
-        other nodes and waits at most one second.
+        other nodes and waits at most one second. Here and in the next two calls, a long round trip to
+        a node extends the wait by up to two seconds.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -32,7 +32,8 @@ class AdminServiceStub:
         kvstore.admin.v1.admin_pb2.ObserveResponse,
     ]
     """Returns the cluster's alarms and each node's current metrics. The responding node queries all
-    other nodes and waits at most one second.
+    other nodes and waits at most one second. Here and in the next two calls, a long round trip to
+    a node extends the wait by up to two seconds.
     """
 
     GetMetricsHistory: grpc.UnaryUnaryMultiCallable[
@@ -381,7 +382,8 @@ class AdminServiceAsyncStub:
         kvstore.admin.v1.admin_pb2.ObserveResponse,
     ]
     """Returns the cluster's alarms and each node's current metrics. The responding node queries all
-    other nodes and waits at most one second.
+    other nodes and waits at most one second. Here and in the next two calls, a long round trip to
+    a node extends the wait by up to two seconds.
     """
 
     GetMetricsHistory: grpc.aio.UnaryUnaryMultiCallable[
@@ -734,7 +736,8 @@ class AdminServiceServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[kvstore.admin.v1.admin_pb2.ObserveResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.ObserveResponse]]:
         """Returns the cluster's alarms and each node's current metrics. The responding node queries all
-        other nodes and waits at most one second.
+        other nodes and waits at most one second. Here and in the next two calls, a long round trip to
+        a node extends the wait by up to two seconds.
         """
 
     @abc.abstractmethod
