@@ -31,9 +31,12 @@ pub(super) fn drop_later_commit(request: &mut AppendRequest) {
 /// leader. The request does not name the leader that started the transfer. That leader can be
 /// derived from the candidate's last log id, because a transfer begins only after the candidate has
 /// the leader's whole log.
+///
+/// The old leader can adopt the candidate's vote from a rejected append before the request arrives.
+/// It then has no lease left to protect.
 pub(super) fn drop_stale_transfer(request: &mut VoteRequest, local_vote: Option<Vote>) {
     let started_by = request.last_log_id.map(|last| last.leader_id);
-    if !injected_bugs::is(Bug::StaleTransfer) {
+    if local_vote != Some(request.vote) && !injected_bugs::is(Bug::StaleTransfer) {
         request.leadership_transfer &= started_by == local_vote.map(|vote| vote.leader_id);
     }
 }
