@@ -80,7 +80,7 @@ fn full_queue_rejects_commands_without_applying_them() {
     assert_eq!(refused.reason(), Reason::Overloaded);
     assert!(refused.retry_after().is_some());
     assert!(refused.message().contains(&BUDGET_BYTES.to_string()), "{refused}");
-    assert_eq!(tickets.len(), 63, "mebibytes with their overhead");
+    assert_eq!(tickets.len(), 55, "seven eighths of the budget, in mebibytes with their overhead");
     assert!(bench.shard().propose(delete("small").into()).is_ok(), "a small command still fits");
     bench.files.release();
     wait(parked).expect("is applied");
