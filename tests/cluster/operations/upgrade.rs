@@ -1,7 +1,7 @@
 //! Tests rolling upgrades and rollbacks of a cluster.
 //!
 //! `KVSTORE_TEST_EARLIER` names the binary of the previous release, which supports cluster version
-//! 3; `scripts/earlier-program` builds it. Without the variable, the current binary stands in with
+//! 4; `scripts/earlier-program` builds it. Without the variable, the current binary stands in with
 //! a limit on its cluster version.
 
 use std::path::{Path, PathBuf};
@@ -19,10 +19,10 @@ use crate::support::version_gates;
 pub(crate) const VERSION_MAX: &str = "KVSTORE_CLUSTER_VERSIONMAX";
 
 /// The newest cluster version of the current binary.
-const NEWEST: u64 = 4;
+const NEWEST: u64 = 5;
 
 /// The newest cluster version of the previous release, as a value of [`VERSION_MAX`].
-const PREVIOUS: &str = "3";
+const PREVIOUS: &str = "4";
 
 /// Three nodes with the older binary, at cluster version 1.
 pub(crate) fn earlier() -> Setup {
@@ -58,7 +58,9 @@ pub(crate) async fn upgrade_to_newest(cluster: &mut Cluster, mixed: &MixedLoad, 
         assert_eq!(version(cluster).await, from);
         swap_binary(cluster, node, None).await;
         if node == 0 {
-            version_gates::assert_queries_rejected(cluster).await;
+            if from < 4 {
+                version_gates::assert_queries_rejected(cluster).await;
+            }
             if from < 3 {
                 version_gates::assert_rejected(cluster).await;
             } else {
@@ -68,7 +70,9 @@ pub(crate) async fn upgrade_to_newest(cluster: &mut Cluster, mixed: &MixedLoad, 
     }
 
     mixed.wait_for_progress().await;
-    version_gates::assert_cordon_rejected(cluster).await;
+    if from < 4 {
+        version_gates::assert_cordon_rejected(cluster).await;
+    }
     // Retry, because a node reports its new version to the cluster shortly after it becomes ready.
     cluster.kvstore_until_ok(&["cluster", "upgrade", "--now"]).await;
     cluster.set_for_new_nodes(VERSION_MAX, "0");

@@ -14,7 +14,6 @@ use tonic::{Code, Status};
 use crate::WAIT_TIMEOUT;
 use crate::operations::inspect;
 use crate::support::cluster::Cluster;
-use crate::support::process::current_program;
 
 const KEY: &str = "gated";
 
@@ -144,8 +143,7 @@ pub(crate) async fn assert_accepted(cluster: &Cluster) {
     inspect::assert_all_nodes(cluster).await;
 }
 
-/// Asserts that no node of a cluster below version 4 serves `QueryService`. A node of an earlier
-/// release must return UNIMPLEMENTED, so that it cannot ignore an ordering.
+/// Asserts that no node of a cluster below version 4 serves `QueryService`.
 pub(crate) async fn assert_queries_rejected(cluster: &Cluster) {
     let mut create = v1::CreateIndexRequest::default();
     create.name = "gated".into();
@@ -154,10 +152,8 @@ pub(crate) async fn assert_queries_rejected(cluster: &Cluster) {
     remove.name = "gated".into();
 
     for node in &cluster.nodes {
-        let is_current = node.program == current_program();
-        let is_expected = |status: &Status| match status.code() {
-            Code::FailedPrecondition => is_current && status.message().contains("version 4"),
-            code => !is_current && code == Code::Unimplemented,
+        let is_expected = |status: &Status| {
+            status.code() == Code::FailedPrecondition && status.message().contains("version 4")
         };
         let address = format!("http://{}", node.grpc);
         let mut client = QueryServiceClient::connect(address).await.expect("the node listens");

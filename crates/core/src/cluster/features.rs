@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 const OLDEST: u32 = 1;
 
 /// The newest cluster version that this binary supports.
-pub(super) const NEWEST: u32 = 4;
+pub(super) const NEWEST: u32 = 5;
 
 /// A feature of cluster version 2 or 3, which older releases do not understand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -140,12 +140,26 @@ pub enum Capability {
     EtcdMode,
     /// Secondary indexes, ordered queries and membership tests.
     Indexes,
+    /// Nodes exchange the state of their links, and adapt transfers and leadership to it.
+    LinkHealth,
 }
 
 impl Capability {
     /// Returns the cluster version that introduces the capability.
     pub const fn since(self) -> u32 {
-        4
+        match self {
+            Self::NodeHealth
+            | Self::Cordons
+            | Self::MeteredConditions
+            | Self::SplitCancellation
+            | Self::LeaseShares
+            | Self::ContinuousBackup
+            | Self::Events
+            | Self::SplitPostponement
+            | Self::EtcdMode
+            | Self::Indexes => 4,
+            Self::LinkHealth => 5,
+        }
     }
 
     /// Returns the capability's name for use in messages.
@@ -161,6 +175,7 @@ impl Capability {
             Self::SplitPostponement => "postponed splits",
             Self::EtcdMode => "clusters in etcd mode",
             Self::Indexes => "indexes and queries",
+            Self::LinkHealth => "link health reports",
         }
     }
 }
