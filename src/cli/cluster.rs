@@ -7,10 +7,10 @@ use super::admin::{InspectArgs, cluster_health, mark_estimate, pair, row};
 use super::args::seconds;
 use super::error::Result;
 use super::output::{Output, age, print_message, size, to_count};
-use super::{check, pending_split, recover, split};
+use super::{check, cordon, links, pending_split, recover, split};
 use crate::api::SPLITTING;
 use crate::proto::admin::{
-    AddNodeRequest, ClusterSettings, CordonNodeRequest, DrainNodeRequest, FinishUpgradeRequest,
+    AddNodeRequest, ClusterSettings, DrainNodeRequest, FinishUpgradeRequest,
     GetClusterSettingsRequest, ListNodesRequest, ListShardsRequest, MoveLeaderRequest, Node,
     RemoveNodeRequest, RenewNodeRequest, ReplaceNodeRequest, Shard, ShardChange,
     UncordonNodeRequest, UpdateClusterSettingsRequest,
@@ -25,6 +25,10 @@ const DETAIL_CHARS_MAX: usize = 80;
 pub(super) enum NodeCommand {
     /// List the nodes of the cluster
     List(InspectArgs),
+    /// Show the state and round-trip time of the link between each pair of nodes
+    ///
+    /// A link is up, slow, flapping or down. Each node reports its own measurements, so a pair has two rows.
+    Links(InspectArgs),
     /// Register a new node, or undo a drain
     ///
     /// For a new node, prints the command that starts it.
@@ -57,7 +61,8 @@ pub(super) enum NodeCommand {
     /// Move all leaders off a node for maintenance; its data stays
     ///
     /// The node keeps its replicas and serves requests, and is not replaced automatically however
-    /// long it is down. `kvstore node list` shows when its leaders have left.
+    /// long it is down. `kvstore node list` shows when its leaders have left. Warns if stopping the
+    /// node would leave a shard or the meta group without a quorum.
     Cordon {
         /// Id of the node
         id: String,
@@ -96,35 +101,37 @@ impl NodeCommand {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         match self {
             Self::List(look) => list_nodes(&look, output).await,
+            Self::Links(look) => links::list(&look, output).await,
             Self::Add { id, address, look } => {
                 let request = AddNodeRequest { id: id.clone(), address };
-                let command = look.connection.client().add_node(request).await?.start_command;
+                let client = look.connection.client();
+                let command = client.add_node(request).await?.start_command;
                 let said = if command.is_empty() {
                     format!("{id} is already a member and remains in the cluster")
                 } else {
                     command.clone()
                 };
-                look.form.done(output, &said, &json!({ "node": id, "startCommand": command }))
+                look.form.done(output, &said, &json!({ "node": id, "startCommand": command }))?;
+
+                let joining = (!command.is_empty()).then_some(id.as_str());
+                pending_split::announce(&client, joining, output).await
             }
             Self::Remove { id, force, look } => {
                 let said = format!("{id} is being removed");
                 let request = RemoveNodeRequest { id: id.clone(), force };
-                look.connection.client().remove_node(request).await?;
-                look.form.done(output, &said, &json!({ "node": id }))
+                let client = look.connection.client();
+                client.remove_node(request).await?;
+                look.form.done(output, &said, &json!({ "node": id }))?;
+                pending_split::announce(&client, None, output).await
             }
             Self::Drain { id, look } => {
                 let said = format!("{id} is being drained");
-                look.connection.client().drain_node(DrainNodeRequest { id: id.clone() }).await?;
-                look.form.done(output, &said, &json!({ "node": id }))
+                let client = look.connection.client();
+                client.drain_node(DrainNodeRequest { id: id.clone() }).await?;
+                look.form.done(output, &said, &json!({ "node": id }))?;
+                pending_split::announce(&client, None, output).await
             }
-            Self::Cordon { id, look } => {
-                let mut request = CordonNodeRequest::default();
-                request.id.clone_from(&id);
-                look.connection.client().cordon_node(request).await?;
-
-                let text = format!("{id} is cordoned; its leaders are moving to other nodes");
-                look.form.done(output, &text, &json!({ "node": id, "cordoned": true }))
-            }
+            Self::Cordon { id, look } => cordon::run(&id, &look, output).await,
             Self::Uncordon { id, look } => {
                 let mut request = UncordonNodeRequest::default();
                 request.id.clone_from(&id);
@@ -136,13 +143,17 @@ impl NodeCommand {
             Self::Replace { id, by, look } => {
                 let said = format!("{id} is being replaced by {by}");
                 let object = json!({ "node": id, "by": by });
-                look.connection.client().replace_node(ReplaceNodeRequest { id, by }).await?;
-                look.form.done(output, &said, &object)
+                let client = look.connection.client();
+                client.replace_node(ReplaceNodeRequest { id, by }).await?;
+                look.form.done(output, &said, &object)?;
+                pending_split::announce(&client, None, output).await
             }
             Self::Renew { id, look } => {
                 let said = format!("{id} can now rejoin with an empty data directory");
-                look.connection.client().renew_node(RenewNodeRequest { id: id.clone() }).await?;
-                look.form.done(output, &said, &json!({ "node": id }))
+                let client = look.connection.client();
+                client.renew_node(RenewNodeRequest { id: id.clone() }).await?;
+                look.form.done(output, &said, &json!({ "node": id }))?;
+                pending_split::announce(&client, None, output).await
             }
         }
     }
@@ -412,12 +423,18 @@ async fn settings(
     output: &mut Output,
 ) -> Result<()> {
     let client = look.connection.client();
+    let may_schedule_split = change.replication_factor.is_some();
     let settings = if change == UpdateClusterSettingsRequest::default() {
         client.get_cluster_settings(GetClusterSettingsRequest {}).await?.settings
     } else {
         client.update_cluster_settings(change).await?.settings
     };
-    show_settings(look, &settings.unwrap_or_default(), output)
+    show_settings(look, &settings.unwrap_or_default(), output)?;
+
+    if may_schedule_split {
+        pending_split::announce(&client, None, output).await?;
+    }
+    Ok(())
 }
 
 /// Prints the versions of the cluster and its nodes or, if `now` is set, finalizes the upgrade.
@@ -426,7 +443,8 @@ async fn upgrade(look: &InspectArgs, now: bool, output: &mut Output) -> Result<(
     if now {
         let version = client.finish_upgrade(FinishUpgradeRequest {}).await?.version;
         let said = format!("the cluster has version {version}");
-        return look.form.done(output, &said, &json!({ "version": version }));
+        look.form.done(output, &said, &json!({ "version": version }))?;
+        return pending_split::announce(&client, None, output).await;
     }
     let found = client.list_nodes(ListNodesRequest {}).await?;
     if look.form.is_json() {

@@ -1,12 +1,19 @@
-//! Describes an upcoming automatic split for `status`, `doctor` and `node list`.
+//! Describes an upcoming automatic split for `status`, `doctor` and `node list`, and after every
+//! command that can schedule the split.
 
 use serde_json::{Value, json};
 
+use super::admin::cluster_health;
+use super::error::Result;
 use super::findings::Finding;
-use super::output::age;
+use super::output::{Output, age, print_message};
+use crate::api::SPLITTING;
 use crate::backup::key_group_rule;
 use crate::cluster::{KeyGroups, ShardLayout};
-use crate::proto::admin::PendingSplit;
+use crate::net::{Client, Failure};
+use crate::proto::admin::{
+    GetClusterSettingsRequest, GetConfigRequest, ListNodesRequest, ListShardsRequest, PendingSplit,
+};
 
 const POSTPONE_COMMAND: &str = "kvstore cluster split --postpone 24h";
 
@@ -34,6 +41,66 @@ fn describe(split: &PendingSplit) -> String {
 /// Returns one line with the countdown and the command that postpones it.
 pub(super) fn notice(split: &PendingSplit) -> String {
     format!("{}; to postpone it, run: {POSTPONE_COMMAND}", describe(split))
+}
+
+/// Finishes a command's output, and reports on standard error if the cluster is heading for a split.
+/// `joining` names a node that the command has invited to join.
+pub(super) async fn announce(
+    client: &Client,
+    joining: Option<&str>,
+    output: &mut Output,
+) -> Result<()> {
+    output.finish()?;
+
+    match Box::pin(outlook(client, joining)).await {
+        Ok(Some(text)) => print_message(&text),
+        Ok(None) => {}
+        // The command itself has succeeded.
+        Err(failure) => print_message(&format!(
+            "cannot check whether a split is pending ({failure}); run: kvstore status"
+        )),
+    }
+    Ok(())
+}
+
+async fn outlook(client: &Client, joining: Option<&str>) -> Result<Option<String>, Failure> {
+    let health = cluster_health(client).await?;
+    if let Some(split) = &health.pending_split {
+        return Ok(Some(notice(split)));
+    }
+
+    let shards = client.list_shards(ListShardsRequest {}).await?.shards;
+    let [shard] = &shards[..] else { return Ok(None) };
+    if shard.change.as_ref().is_some_and(|change| change.step == SPLITTING) {
+        let text = "the cluster is being split, which cannot be undone once it is complete; to cancel it, run: kvstore cluster split --cancel";
+        return Ok(Some(text.to_owned()));
+    }
+
+    match joining {
+        Some(id) if !health.etcd_mode && health.split_cancellation.is_empty() => {
+            outlook_after_join(client, id).await
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Predicts from the responding node's settings whether a join makes an unsplit cluster split.
+async fn outlook_after_join(client: &Client, id: &str) -> Result<Option<String>, Failure> {
+    let settings = client.get_cluster_settings(GetClusterSettingsRequest {}).await?.settings;
+    let mut nodes = client.list_nodes(ListNodesRequest {}).await?.nodes;
+    nodes.retain(|node| node.weight > 0 && matches!(node.state.as_str(), "up" | "down"));
+    if nodes.len() < settings.unwrap_or_default().replication_factor as usize {
+        return Ok(None);
+    }
+
+    let config = client.get_config(GetConfigRequest::default()).await?.values;
+    let setting = |key: &str| config.iter().find(|it| it.key == key).map(|it| it.value.as_str());
+    let is_automatic = setting("kvstore.hash-ring.split") != Some("manual")
+        && setting("kvstore.hash-ring.shards") != Some("1");
+
+    Ok(setting("kvstore.hash-ring.split-after").filter(|_| is_automatic).map(|delay| format!(
+        "unless {id} replaces another node, its join starts a countdown of {delay} to the cluster's split, which cannot be undone; to postpone it, run: {POSTPONE_COMMAND}"
+    )))
 }
 
 /// Returns the finding of `doctor`, which concerns all `nodes`.

@@ -131,7 +131,16 @@ impl SplitArgs {
             Some(until) => format!("the cluster does not split automatically before {until}"),
             None => "the automatic split is not postponed".to_owned(),
         };
-        self.look.form.done(output, &text, &json!({ "postponed": until.is_some(), "until": until }))
+        self.look.form.done(
+            output,
+            &text,
+            &json!({ "postponed": until.is_some(), "until": until }),
+        )?;
+
+        if seconds == 0 {
+            super::pending_split::announce(client, None, output).await?;
+        }
+        Ok(())
     }
 }
 

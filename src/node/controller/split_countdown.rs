@@ -123,8 +123,8 @@ impl Node {
     }
 
     fn own_countdown(&self) -> Option<Countdown> {
-        let postponement =
-            self.meta.state().filter(|_| self.meta.is_led_here())?.split_postponement();
+        let state = self.meta.state().filter(|_| self.meta.is_led_here())?;
+        let postponement = state.split_postponement();
         let published = self.split_countdown.lock();
         let published = published.as_ref()?;
         let Countdown::Running(remaining) = published.countdown else {
@@ -135,7 +135,10 @@ impl Node {
         if published.postponement_request == postponement.request {
             return Some(Countdown::Running(remaining));
         }
-        // The controller has not seen the latest postponement yet.
+        // The controller has not seen the latest postponement yet. A removal restarts the grace period.
+        if postponement.seconds == 0 {
+            return Some(Countdown::Running(self.split_policy().delay(&state)));
+        }
         Some(Countdown::Running(remaining.max(Duration::from_secs(postponement.seconds.into()))))
     }
 
@@ -149,7 +152,8 @@ impl Node {
             self.own_countdown()
         } else if state.supports(Capability::SplitPostponement) {
             let request = Bytes::from_static(SPLIT_COUNTDOWN_REQUEST);
-            let call = self.meta.route().ask(&leader, request, self.settings.election_timeout);
+            let limit = self.settings.election_timeout + self.round_trip_allowance(&leader);
+            let call = self.meta.route().ask_control(&leader, request, limit);
             async { serde_json::from_slice(&call.ok()?.await.ok()?).ok()? }.await
         } else {
             return Countdown::Waiting(format!(

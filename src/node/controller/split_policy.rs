@@ -74,10 +74,12 @@ impl SplitTimer {
 
         let missing = state.missing_for_split(reached);
         Countdown::Waiting(if missing.is_empty() {
-            "the countdown starts once no replicas are moving and no node is leaving".to_owned()
+            format!(
+                "the countdown of {delay:?} starts once no replicas are moving and no node is leaving"
+            )
         } else {
             format!(
-                "the countdown starts once all nodes are healthy; waiting for {}",
+                "the countdown of {delay:?} starts once all nodes are healthy; waiting for {}",
                 list(missing)
             )
         })

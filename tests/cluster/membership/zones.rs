@@ -1,5 +1,8 @@
 //! Tests that the meta group's voters follow the zones, so that a cluster survives a zone failure.
 
+use std::time::{Duration, Instant};
+
+use crate::WAIT_TIMEOUT;
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::operator::Seen;
 use crate::support::scenario::TURN;
@@ -11,6 +14,33 @@ fn voter_zones(seen: &Seen) -> Vec<&str> {
 fn doctor(cluster: &Cluster) -> String {
     let output = cluster.command(&["doctor"]).output().expect("the program is built");
     String::from_utf8(output.stdout).expect("text")
+}
+
+/// Stops n4, the only node of its zone, for longer than `replace-after`, and starts it again.
+async fn outlast_replacement_timer(cluster: &mut Cluster) {
+    cluster.kill_node(3);
+    cluster.kvstore_until_ok(&["cluster", "settings", "--replace-after", "1s"]).await;
+
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let decision = "node n4 was unreachable for 1s, but is not replaced";
+    loop {
+        let nodes = cluster.kvstore(&["node", "list"]).await.unwrap_or_default();
+        if nodes.contains("add a node in zone c or a new zone")
+            && cluster.nodes.iter().any(|node| node.has_logged(decision))
+        {
+            break;
+        }
+        assert!(Instant::now() < deadline, "{nodes}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    cluster.kvstore_until_ok(&["cluster", "settings", "--replace-after", "30m"]).await;
+
+    let cordoned = cluster.done(&["node", "cordon", "n3", "-o", "json"]).await;
+    assert!(cordoned.contains("2 of 2 shards without a quorum, because n4 is down"), "{cordoned}");
+    cluster.kvstore_until_ok(&["node", "uncordon", "n3"]).await;
+
+    cluster.start_node(3);
+    cluster.ready().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -33,6 +63,9 @@ async fn cluster_survives_a_zone_failure_once_a_third_zone_has_joined() {
     cluster.kvstore_until_ok(&["cluster", "settings", "--moves", "6"]).await;
     let report = doctor(&cluster);
     assert!(!report.contains("if zone"), "{report}");
+
+    outlast_replacement_timer(&mut cluster).await;
+    cluster.settles_when(&names, |seen| voter_zones(seen) == ["a", "b", "c"]).await;
 
     cluster.kill_node(0);
     cluster.kill_node(1);

@@ -4,6 +4,7 @@
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
+use crate::harness::ports::free_address;
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::operator::{POLL_INTERVAL, SETTLES_WITHIN};
 use crate::support::scenario::TURN;
@@ -98,4 +99,31 @@ async fn operator_sees_the_split_coming_and_what_happened_before() {
     until_listed(&cluster, leader, "the cluster was split into 4 shards").await;
     until(&cluster, leader, "status", |status| status["pendingSplit"].is_null()).await;
     cluster.is_refused(&words("cluster split --postpone 1h"), "already split").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn commands_that_schedule_the_split_say_so() {
+    let _turn = TURN.lock().await;
+    let setup = Setup::of(3).whole().with(&[("KVSTORE_HASHRING_SPLITAFTER", "30m")]);
+    let cluster = Cluster::start(&setup).await;
+    // This succeeds once the new cluster has decided its version.
+    cluster.kvstore_until_ok(&["cluster", "split", "--postpone", "0"]).await;
+
+    let unused = free_address();
+    for (line, is_announced) in [
+        ("cluster settings --replication-factor 3", false),
+        (format!("node add n4 {unused}").as_str(), true),
+        ("cluster settings --replication-factor 2", true),
+        ("cluster split --postpone 0", true),
+        ("node drain n3", false),
+        (format!("node add n3 {}", cluster.nodes[2].grpc).as_str(), true),
+    ] {
+        let arguments: Vec<_> = line.split(' ').collect();
+        let output = cluster.command(&arguments).output().expect("the program is built");
+        let notice = String::from_utf8_lossy(&output.stderr);
+        println!("{line}: {notice}");
+        assert!(output.status.success());
+        assert_eq!(notice.contains("kvstore cluster split --postpone 24h"), is_announced);
+    }
 }

@@ -65,6 +65,7 @@ mod transitions;
 mod unsplit;
 mod version;
 mod wiped;
+mod zone_diversity;
 
 #[doc(hidden)]
 pub use self::backup_jobs::{BackupJob, BackupJobs, FailedBackup};

@@ -38,6 +38,12 @@ impl Member {
                 "its data directory was wiped; to let it rejoin, run: kvstore node renew {name}"
             );
         }
+        if let Ok(node) = self.node()
+            && node.is_severed_from(name)
+        {
+            return format!("other nodes reach it, but its link to {} is broken", node.name());
+        }
+
         let is_stuck = |shard: &Shard| {
             let voters = shard.voters.values();
             let up = voters.clone().filter(|it| self.is_up(it) && shard.votes_on(it)).count();
@@ -48,6 +54,19 @@ impl Member {
             1 => "1 shard has no majority: it rejects writes and reads".to_owned(),
             stuck => format!("{stuck} shards have no majority: they reject writes and reads"),
         }
+    }
+
+    /// Explains why a node that is down remains a member beyond `replace-after`, if its zone is the
+    /// reason.
+    fn replacement_obstacle(&self, name: &NodeName, state: &ClusterState) -> Option<String> {
+        let is_exempt = state.settings.replace_after_seconds == 0 || state.is_cordoned(name);
+        if is_exempt || self.is_up(name) || (self.is_wiped)(name) {
+            return None;
+        }
+
+        let reached = state.members.keys().filter(|node| self.is_up(node)).cloned().collect();
+        let reason = state.check_zone_diversity(name, &reached).err()?;
+        Some(format!("it is not replaced automatically, because {reason}"))
     }
 
     fn replica_statuses(&self) -> BTreeMap<u32, Status> {
@@ -133,6 +152,7 @@ impl Member {
             state.is_cordoned(name).then(|| "cordoned".to_owned()),
             self.degradation(name).map(|reason| format!("degraded: {reason}")),
             Some(detail).filter(|detail| !detail.is_empty()),
+            self.replacement_obstacle(name, state),
         ];
         let detail = details.into_iter().flatten().collect::<Vec<_>>().join("; ");
 

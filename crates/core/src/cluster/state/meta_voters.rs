@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::{ClusterState, NodeLifecycle, NodeName, NodeRecord, ReplicaNumber, voters_of};
 
 /// The smallest number of voters that tolerates a failure.
-const FAULT_TOLERANT_MIN: usize = 3;
+pub(super) const FAULT_TOLERANT_MIN: usize = 3;
 
 impl ClusterState {
     /// Returns the replicas that should be voters in the meta group if all nodes are reachable.
