@@ -101,7 +101,8 @@ pub(super) struct Connection {
     #[arg(long, env = "KVSTORE_SECURITY_DIR", value_name = "DIR", value_parser = security)]
     security: Option<CallerSecurity>,
     /// Timeout including retries, such as 500ms, 5s, 2m or a number of seconds. Does not limit long
-    /// operations such as compact [default: 5s; 1s if no node accepts a connection]
+    /// operations such as compact [default: 5s, more for large transfers; 1s if no node accepts a
+    /// connection]
     #[arg(long, env = "KVSTORE_TIMEOUT", value_name = "TIME", value_parser = duration)]
     timeout: Option<Duration>,
 }
@@ -129,10 +130,10 @@ impl Connection {
     /// Returns a client for `endpoints` with this connection's credentials and timeouts.
     pub(super) fn client_of(&self, endpoints: impl IntoIterator<Item = Endpoint>) -> Client {
         let client = match self.timeout {
-            Some(timeout) => Client::new(endpoints, timeout),
-            None => {
-                Client::new(endpoints, Client::TIMEOUT).connects_within(DEFAULT_CONNECT_TIMEOUT)
-            }
+            Some(timeout) => Client::new(endpoints, timeout).with_send_window(),
+            None => Client::new(endpoints, Client::TIMEOUT)
+                .connects_within(DEFAULT_CONNECT_TIMEOUT)
+                .with_elastic_timeouts(),
         };
         match &self.security {
             Some(security) => client.secured(security),

@@ -8,6 +8,7 @@ pub(crate) mod documents;
 pub(crate) mod engine;
 mod indexes;
 pub(crate) mod lock;
+mod narrow_link;
 mod retries;
 mod terminal;
 mod usage;

@@ -1,9 +1,10 @@
 //! One attempt of a call at one node.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::{Extensions, Request, Status};
 use tonic_health::pb::HealthCheckRequest;
@@ -50,7 +51,12 @@ impl Attempt<'_> {
         let (shared, endpoint) = (&self.client.shared, &self.peer.endpoint);
         let slot = self.limit(async {
             let security = shared.security.current().await;
-            let dialer = Dialer { endpoint, security, closed: &shared.closed };
+            let dialer = Dialer {
+                endpoint,
+                security,
+                closed: &shared.closed,
+                received_bytes: &shared.received_bytes,
+            };
             if self.policy.is_stream {
                 self.peer.stream_slot(&dialer).await
             } else {
@@ -73,6 +79,7 @@ impl Attempt<'_> {
         if let Some(left) = self.time_left().filter(|_| self.policy.sends_deadline) {
             request.set_timeout(left);
         }
+        let received_before = client.received_bytes();
         let response = self.limit(send(Channel(slot.connection.clone()), request)).await;
         if let (Some(router), Some(response)) = (&client.shared.router, &response) {
             router.check_epoch(response.as_ref().unwrap_or_else(|status| status.metadata()));
@@ -86,6 +93,7 @@ impl Attempt<'_> {
         Err(match failure {
             Some(failure) if !failure.is_transport() || failure.is_unconnected() => failure,
             _ if client.is_closed() => Failure { maybe_applied: is_change, ..Failure::closed() },
+            Some(failure) if client.may_extend(received_before) => failure,
             // A proxy may cancel the call at the deadline, just before the client's timer fires.
             Some(failure) if self.time_left() != Some(Duration::ZERO) => failure,
             _ => Failure::timed_out(endpoint, self.policy.timeout.unwrap_or_default(), is_change),
@@ -98,9 +106,9 @@ impl Attempt<'_> {
 
     /// Awaits `work`. Returns `None` at the deadline, or when the client is closed.
     async fn limit<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        let work = self.client.shared.closed.run_until_cancelled(work);
+        let work = pin!(self.client.shared.closed.run_until_cancelled(work));
         match self.deadline {
-            Some(deadline) => timeout_at(deadline, work).await.ok()?,
+            Some(mut deadline) => self.client.until_stalled(&mut deadline, work).await?,
             None => work.await,
         }
     }

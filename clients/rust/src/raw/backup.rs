@@ -1,7 +1,9 @@
 //! Reads a backup file from a node as a single stream, resuming on a new connection if needed.
 
+use std::pin::pin;
+
 use bytes::Bytes;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use super::call::{Backoff, CallPolicy};
@@ -52,15 +54,17 @@ impl<'a> BackupFile<'a> {
         }
         let stream = self.stream.as_mut().expect("the stream was opened above");
         // Use a longer timeout, because the remote node's disk may be busy.
-        match timeout(client.timeout.max(Client::TIMEOUT) * 6, stream.message()).await {
-            Ok(Ok(Some(part))) if crc32c::crc32c(&part.data) != part.crc32c => {
+        let mut deadline = Instant::now() + client.timeout.max(Client::TIMEOUT) * 6;
+        let received = client.until_stalled(&mut deadline, pin!(stream.message())).await;
+        match received {
+            Some(Ok(Some(part))) if crc32c::crc32c(&part.data) != part.crc32c => {
                 let ReadBackupRequest { node, file, .. } = &self.request;
                 let message =
                     format!("checksum mismatch in a chunk of {file} received from {node}");
                 Err(Failure::new(Code::DataLoss, "CORRUPTION", message, false))
             }
-            Ok(part) => part,
-            Err(_) => {
+            Some(part) => part,
+            None => {
                 stream.fail_over();
                 Err(Failure::timed_out(stream.endpoint(), client.timeout, false))
             }

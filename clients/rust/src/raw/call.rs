@@ -6,11 +6,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use prost::Message;
 use tokio::time::{Instant, sleep};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
 use super::attempt::{Attempt, Sender};
+use super::bandwidth::SendWindow;
 use super::peer::{Peer, Slot};
 pub(crate) use super::policy::{Backoff, CallPolicy};
 use super::route::{Routable, Route};
@@ -68,7 +70,7 @@ impl Client {
         method: C,
     ) -> Result<A, Failure>
     where
-        M: Clone + Sync,
+        M: Message + Clone,
         A: Send,
         C: Fn(Channel, Request<M>) -> F + Sync,
         F: Future<Output = Result<Response<A>, Status>> + Send,
@@ -84,7 +86,7 @@ impl Client {
         method: C,
     ) -> Result<A, Failure>
     where
-        M: Routable + Clone + Sync,
+        M: Routable + Message + Clone,
         A: Send,
         C: Fn(Channel, Request<M>) -> F + Sync,
         F: Future<Output = Result<Response<A>, Status>> + Send,
@@ -101,7 +103,7 @@ impl Client {
         method: C,
     ) -> Result<(A, Target, Slot), Failure>
     where
-        M: Clone + Sync,
+        M: Message + Clone,
         A: Send,
         C: Fn(Channel, Request<M>) -> F + Sync,
         F: Future<Output = Result<Response<A>, Status>> + Send,
@@ -115,9 +117,39 @@ impl Client {
                 Ok(metadata)
             })
         };
-        let (target, slot) = self.start(policy, route, &send).await?;
+
+        let call = match &self.window {
+            Some(window) => {
+                let policy = CallPolicy { request_bytes: message.encoded_len(), ..policy };
+                self.start_paced(window, policy, route, &send)
+            }
+            None => self.start(policy, route, &send),
+        };
+        let (target, slot) = call.await?;
         let response = response.lock().take().expect("a successful attempt stores its response");
         Ok((response, target, slot))
+    }
+
+    /// Runs a call once the send window has capacity for it.
+    fn start_paced<'a>(
+        &'a self,
+        window: &'a SendWindow,
+        mut policy: CallPolicy,
+        route: Option<Route<'a>>,
+        send: &'a Sender<'_>,
+    ) -> BoxFuture<'a, Result<(Target, Slot), Failure>> {
+        Box::pin(async move {
+            let permit = window.acquire(policy.request_bytes).await;
+            if self.is_elastic {
+                policy.timeout = policy.timeout.map(|timeout| timeout + permit.transfer_time());
+            }
+
+            // The version check is a nested call, which must not wait for this call's permit.
+            let client = Self { window: None, ..self.clone() };
+            let result = client.start(policy, route, send).await;
+            permit.finish(result.as_ref().err());
+            result
+        })
     }
 
     /// Runs a call. It is boxed and not generic over the message type, so that all methods share
@@ -154,7 +186,7 @@ impl Client {
     async fn retry_loop(
         &self,
         policy: CallPolicy,
-        deadline: Option<Instant>,
+        mut deadline: Option<Instant>,
         mut plan: Plan<'_>,
         send: &Sender<'_>,
     ) -> Result<(Target, Slot), Failure> {
@@ -183,10 +215,15 @@ impl Client {
                 // Keep half of the time for the leader, so that a frozen follower fails no call.
                 attempt.deadline = deadline.map(|deadline| started + (deadline - started) / 2);
             }
+            let received_before = self.received_bytes();
             let failure = match attempt.run(send).await {
                 Ok(slot) => return Ok((target, slot)),
                 Err(failure) => failure,
             };
+            if failure.is_transport() && self.may_extend(received_before) {
+                // The connection broke during a slow transfer, which must leave time for a retry.
+                deadline = deadline.map(|deadline| deadline.max(Instant::now() + self.timeout));
+            }
             if policy.fails_over() {
                 self.record_failure(&target, &failure);
             }
@@ -194,7 +231,7 @@ impl Client {
                 retries.has_sent = true;
                 Some(Duration::ZERO)
             } else if policy.allows_retry(&failure) {
-                retries.delay(self, &target, &failure)
+                retries.delay(self, &target, &failure).or_else(|| policy.overload_delay(&failure))
             } else {
                 None
             };

@@ -6,7 +6,7 @@
 
 use std::future::poll_fn;
 use std::io::ErrorKind;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_util::either::Either;
+use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
@@ -42,8 +43,13 @@ const KEEP_ALIVE: Duration = Duration::from_secs(20);
 
 const AGENT: &str = concat!("kvstore-rust/", env!("CARGO_PKG_VERSION"));
 
+/// Counts the bytes that a connection has read.
+type ReadCounter = Box<dyn FnMut(&[u8]) + Send>;
+
+type Socket = InspectReader<Either<TcpStream, Box<dial::Stream>>, ReadCounter>;
+
 /// The future that performs a connection's I/O.
-type Driver = http2::Connection<TokioIo<Either<TcpStream, Box<dial::Stream>>>, Body, TokioExecutor>;
+type Driver = http2::Connection<TokioIo<Socket>, Body, TokioExecutor>;
 
 /// The connection closed before the request was sent.
 #[derive(Debug, thiserror::Error)]
@@ -56,6 +62,7 @@ pub(super) struct Dialer<'a> {
     pub(super) security: Option<Arc<CallerSecurity>>,
     /// Cancelled when the client is closed.
     pub(super) closed: &'a CancellationToken,
+    pub(super) received_bytes: &'a Arc<AtomicU64>,
 }
 
 /// An open connection. Once dropped, it closes after its last response.
@@ -88,12 +95,13 @@ impl Dialer<'_> {
         // HPACK table would have to guess the entire credential at once.
         let authorization = connected.authorization.map(HeaderValue::try_from).transpose();
         let authorization = authorization.map_err(|error| Failure::unconnected(endpoint, error))?;
+
         let (sender, driver) = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE)
             .initial_max_send_streams(initial_streams)
-            .handshake(TokioIo::new(connected.stream))
+            .handshake(TokioIo::new(InspectReader::new(connected.stream, self.read_counter())))
             .await
             .map_err(|error| Failure::unconnected(endpoint, error))?;
         let running = Arc::new(Mutex::new(driver));
@@ -102,6 +110,13 @@ impl Dialer<'_> {
         tokio::spawn(self.closed.clone().run_until_cancelled_owned(run));
         let (security, is_retired) = (self.security.clone(), AtomicBool::new(false));
         Ok(Arc::new(Connection { sender, driver, origin, security, authorization, is_retired }))
+    }
+
+    fn read_counter(&self) -> ReadCounter {
+        let received_bytes = Arc::clone(self.received_bytes);
+        Box::new(move |data| {
+            received_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
+        })
     }
 
     /// True if `connection` accepts new calls and has the current credential and certificates.

@@ -86,6 +86,7 @@ impl Shared {
             router: routing.then(|| Router::new(uses_tls)),
             has_version_3: AtomicBool::new(false),
             lock_ttl: AtomicU32::new(lock_ttl::MIN),
+            received_bytes: Arc::default(),
             closed: CancellationToken::new(),
         })
     }
@@ -111,6 +112,8 @@ impl Client {
             connects_within: None,
             first_limit: failover::FIRST_LIMIT_MAX,
             headers: Arc::default(),
+            window: None,
+            is_elastic: false,
         }
     }
 
@@ -179,7 +182,7 @@ impl Client {
     /// Returns a clone whose calls have another timeout.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
-        Self { timeout: timeout.min(TIMEOUT_MAX), ..self.clone() }
+        Self { timeout: timeout.min(TIMEOUT_MAX), is_elastic: false, ..self.clone() }
     }
 
     /// Returns a clone whose calls end at `deadline` at the latest, including calls that otherwise
@@ -188,6 +191,7 @@ impl Client {
     pub fn with_deadline(&self, deadline: Instant) -> Self {
         Self {
             deadline: Some(self.deadline.map_or(deadline, |own| own.min(deadline))),
+            is_elastic: false,
             ..self.clone()
         }
     }

@@ -15,6 +15,7 @@
 
 mod attempt;
 mod backup;
+mod bandwidth;
 pub(crate) mod call;
 mod channel;
 mod config;
@@ -41,7 +42,7 @@ mod watch;
 
 use std::borrow::Cow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -54,6 +55,7 @@ use tonic_health::pb::health_client::HealthClient;
 use uuid::Uuid;
 
 pub use self::backup::BackupFile;
+use self::bandwidth::SendWindow;
 use self::call::CallPolicy;
 pub(crate) use self::channel::Channel;
 pub(crate) use self::config::Config;
@@ -100,6 +102,9 @@ pub struct Client {
     /// The longest first wait for an endpoint that may be frozen; see [`failover`].
     first_limit: Duration,
     headers: Arc<MetadataMap>,
+    window: Option<Arc<SendWindow>>,
+    /// Whether timeouts grow with the data that is transferred; see [`bandwidth`].
+    is_elastic: bool,
 }
 
 /// The state that all clones of a client share.
@@ -115,6 +120,8 @@ struct Shared {
     has_version_3: AtomicBool,
     /// The default TTL of locks in seconds, from the last `GetRing` response.
     lock_ttl: AtomicU32,
+    /// The bytes that all connections have received.
+    received_bytes: Arc<AtomicU64>,
     closed: CancellationToken,
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::Failure;
+use super::bandwidth::BYTES_PER_SECOND_MIN;
 
 /// Maximum number of retries after the first attempt.
 const RETRIES_MAX: u32 = 10;
@@ -28,6 +29,8 @@ pub(crate) struct CallPolicy {
     /// Whether the call uses a connection for streams.
     pub(super) is_stream: bool,
     pub(super) needs_version_3: bool,
+    /// The size of the request, or 0 if the client has no send window.
+    pub(super) request_bytes: usize,
 }
 
 /// When a failed call may be retried.
@@ -44,7 +47,14 @@ pub(super) enum RetryCondition {
 
 impl CallPolicy {
     const fn new(repeat: RetryCondition, timeout: Option<Duration>) -> Self {
-        Self { repeat, timeout, sends_deadline: true, is_stream: false, needs_version_3: false }
+        Self {
+            repeat,
+            timeout,
+            sends_deadline: true,
+            is_stream: false,
+            needs_version_3: false,
+            request_bytes: 0,
+        }
     }
 
     pub(crate) const fn read(timeout: Duration) -> Self {
@@ -97,6 +107,15 @@ impl CallPolicy {
 
     pub(super) const fn is_change(self) -> bool {
         matches!(self.repeat, RetryCondition::Write | RetryCondition::Unsent)
+    }
+
+    /// Returns the delay before a large write is retried beyond [`RETRIES_MAX`], because a backlog on
+    /// a narrow link can outlast those retries. The write's timeout still applies.
+    pub(super) fn overload_delay(self, failure: &Failure) -> Option<Duration> {
+        let is_large_write =
+            self.repeat == RetryCondition::Write && self.request_bytes >= BYTES_PER_SECOND_MIN;
+        (is_large_write && failure.reason == "OVERLOADED")
+            .then(|| WAIT_MAX.max(failure.retry_after.unwrap_or_default()))
     }
 
     pub(super) fn allows_retry(self, failure: &Failure) -> bool {

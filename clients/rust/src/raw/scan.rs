@@ -6,9 +6,10 @@
 //! its stream.
 
 use std::borrow::Cow;
+use std::pin::pin;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use super::call::{Backoff, CallPolicy};
 use super::{Client, Failure, Stream, kv};
@@ -17,6 +18,10 @@ use crate::proto::v1::{Consistency, ScanRequest, ScanResponse};
 /// The longest wait for an item of a filtered scan, which is silent while no document matches.
 /// HTTP/2 pings detect a frozen node much earlier.
 const FILTERED_SILENCE_MAX: Duration = Duration::from_hours(24);
+
+/// The longest wait for an item with elastic timeouts. A node is silent while it gathers a page from
+/// other nodes, for which it allows this long.
+const ELASTIC_SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// An open scan.
 pub struct Scan<'a> {
@@ -46,7 +51,10 @@ impl<'a> Scan<'a> {
 
         for attempt in 0..attempts {
             let target = self.client.current_endpoint();
-            if let Ok(item) = timeout(self.limits[attempt], self.next_with_retries()).await {
+            let client = self.client.clone();
+            let mut deadline = Instant::now() + self.limits[attempt];
+            let item = client.until_stalled(&mut deadline, pin!(self.next_with_retries())).await;
+            if let Some(item) = item {
                 return item;
             }
 
@@ -65,7 +73,7 @@ impl<'a> Scan<'a> {
 
     /// Waits for the next item, and reopens a broken stream. Cancel safe.
     async fn next_with_retries(&mut self) -> Result<Option<ScanResponse>, Failure> {
-        let deadline = Instant::now() + self.silence_max();
+        let mut deadline = Instant::now() + self.silence_max();
         loop {
             if self.request.limit == Some(0) && self.last.is_some() {
                 return Ok(None);
@@ -73,7 +81,7 @@ impl<'a> Scan<'a> {
             if self.stream.is_none() {
                 self.stream = Some(self.open(deadline).await?);
             }
-            match self.step(deadline).await {
+            match self.step(&mut deadline).await {
                 Ok(Some(item)) if self.last.as_ref() == Some(&item.key) => {}
                 Ok(Some(item)) => {
                     self.waits = Backoff::default();
@@ -104,19 +112,28 @@ impl<'a> Scan<'a> {
             let client = &*self.client;
             client.with_failover(|| client.require_version_3()).await?;
         }
-        let policy = CallPolicy::stream(self.silence_max());
+        let is_filtered = !self.request.filter.is_empty();
+        let limit = if is_filtered { FILTERED_SILENCE_MAX } else { self.client.timeout };
+        let policy = CallPolicy::stream(limit);
         let scan = |channel, request| async move { kv(channel).scan(request).await };
         self.client.with_deadline(deadline).stream(policy, &self.rest(), scan).await
     }
 
     fn silence_max(&self) -> Duration {
-        if self.request.filter.is_empty() { self.client.timeout } else { FILTERED_SILENCE_MAX }
+        if !self.request.filter.is_empty() {
+            FILTERED_SILENCE_MAX
+        } else if self.client.is_elastic {
+            self.client.timeout.max(ELASTIC_SILENCE_MAX)
+        } else {
+            self.client.timeout
+        }
     }
 
-    async fn step(&mut self, deadline: Instant) -> Result<Option<ScanResponse>, Failure> {
+    async fn step(&mut self, deadline: &mut Instant) -> Result<Option<ScanResponse>, Failure> {
         let silence_max = self.silence_max();
         let stream = self.stream.as_mut().expect("the stream was opened above");
-        timeout_at(deadline, stream.message()).await.unwrap_or_else(|_| {
+        let received = self.client.until_stalled(deadline, pin!(stream.message())).await;
+        received.unwrap_or_else(|| {
             stream.fail_over();
             Err(Failure::timed_out(stream.endpoint(), silence_max, false))
         })

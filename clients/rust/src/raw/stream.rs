@@ -1,5 +1,6 @@
 //! An open response stream, with its slot in the connection pool.
 
+use prost::Message;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::call::{CallPolicy, Target};
@@ -25,7 +26,7 @@ impl Client {
         method: C,
     ) -> Result<Stream<T>, Failure>
     where
-        M: Clone + Sync,
+        M: Message + Clone,
         C: Fn(Channel, Request<M>) -> F + Sync,
         F: Future<Output = Result<Response<Streaming<T>>, Status>> + Send,
     {
