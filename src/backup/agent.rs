@@ -50,7 +50,7 @@ use crate::util::fs::FileSystem;
 pub const PART_BYTES: usize = 1 << 20;
 
 /// Idle time after which a run's checkpoints are removed.
-const IDLE_MAX: Duration = Duration::from_mins(10);
+pub(super) const IDLE_MAX: Duration = Duration::from_mins(10);
 
 /// How long a backup waits for writes on shard 0 to be paused. The shard's leader may delay the
 /// pause, because it limits the fraction of time for which writes are paused. This timeout is

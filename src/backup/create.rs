@@ -228,8 +228,15 @@ async fn reserve_and_store(
     progress: &dyn Progress,
 ) -> Result<BackupSummary, AttemptError> {
     let claim = Claim::reserve_name(place, &name, contents.cluster).await?;
-    let stored =
-        claim.keep(place, Box::pin(store(source, place, name, run, contents, progress))).await;
+
+    let shards = contents.shards.clone();
+    let transfer = Box::pin(store(source, place, name, run, contents, progress));
+    let stored = tokio::select! {
+        biased;
+        stored = claim.keep(place, transfer) => stored,
+        never = source.keep_alive(run, &shards) => match never {},
+    };
+
     claim.end(place).await;
     stored
 }
@@ -311,7 +318,7 @@ async fn transfer_file(
         Error::new(Reason::FailedPrecondition, message)
     };
     let mut written = private::create_file(to).map_err(broken)?;
-    let mut read = source.read(run, node.clone(), shard, file.name.clone());
+    let mut read = source.read(run, node.clone(), shard, file.name.clone(), 0);
     let panicked = |error: JoinError| Error::new(Reason::Internal, error.to_string());
     let (mut bytes, mut unsynced) = (0, 0);
     while let Some(part) = read.next().await.map_err(AttemptError::Unreadable)? {

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::agent::IDLE_MAX;
 use super::create::create_from;
 use super::source::Source;
 use super::tests::Play;
@@ -94,6 +95,29 @@ fn inconsistent_backup_is_stored_only_on_request() {
         let backup = create(Consistency::Preferred).await.expect("followers are reachable");
         assert!(!backup.contents.consistent);
         cluster.end().await;
+    });
+}
+
+#[test]
+fn checkpoints_expire_unless_their_backup_is_running() {
+    simulate(1, async || {
+        let play = Play::start(Shape { founders: 1, ..shape() }, 1).await;
+        sleep(SETTLE).await;
+        let agent = play.agents.lock()[&0].clone();
+        let source = Source::Node { agent: &agent, engine: "lsm", scheduled: true, anchor: None };
+        let running = source.begin(0).await.expect("no faults");
+        let abandoned = source.begin(0).await.expect("no faults");
+
+        let keep_alive = source.keep_alive(running.run, &running.contents.shards);
+        let _ = timeout(IDLE_MAX + SETTLE, keep_alive).await;
+
+        for (backup, is_kept) in [(running, true), (abandoned, false)] {
+            let shard = &backup.contents.shards[0];
+            let file = shard.files[0].name.clone();
+            let mut parts = source.read(backup.run, shard.node.clone(), shard.shard, file, 0);
+            assert_eq!(parts.next().await.is_ok(), is_kept);
+        }
+        play.cluster.end().await;
     });
 }
 

@@ -37,7 +37,7 @@ use crate::state_machine::record::{document_key, document_row};
 use crate::state_machine::{copied_leases, request_rows};
 use crate::types::{Key, LeaseId, Value, Version};
 
-/// Timeout of one step, which may include a leader election.
+/// Timeout of one step, which may include a leader election. The route adds time for its size.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a restore waits for a split that is due to begin. The split does not begin while a

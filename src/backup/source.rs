@@ -1,10 +1,15 @@
 //! Access to the cluster being backed up, either through a client or from one of its nodes, so that
 //! the command line and the scheduler share the same backup code.
 
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+
 use bytes::Bytes;
+use futures::future::join_all;
+use tokio::time::sleep;
 use uuid::Uuid;
 
-use super::agent::{Agent, FilePart, FileVerdict, PART_BYTES, ShardCheckpoint};
+use super::agent::{Agent, FilePart, FileVerdict, IDLE_MAX, PART_BYTES, ShardCheckpoint};
 use super::manifest::{BackupManifest, ManifestFile, ManifestShard};
 use super::points::PointName;
 use super::settings::SavedSettings;
@@ -114,16 +119,42 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Opens a checkpoint file on `node` for reading.
-    pub(super) fn read(&self, run: Uuid, node: String, shard: u32, file: String) -> Parts<'a> {
+    /// Keeps the checkpoints of `shards` from expiring while files of other nodes are transferred,
+    /// by periodically reading zero bytes from each node.
+    pub(super) async fn keep_alive(&self, run: Uuid, shards: &[ManifestShard]) -> Infallible {
+        let by_node: BTreeMap<_, _> = shards.iter().map(|shard| (&shard.node, shard)).collect();
+        loop {
+            sleep(IDLE_MAX / 5).await;
+
+            let mut reads = Vec::new();
+            for shard in by_node.values() {
+                let Some(file) = shard.files.first() else { continue };
+                let mut end =
+                    self.read(run, shard.node.clone(), shard.shard, file.name.clone(), file.bytes);
+                reads.push(async move { end.next().await });
+            }
+            // Errors are ignored, because the transfer reports them if it still needs the node.
+            join_all(reads).await;
+        }
+    }
+
+    /// Opens a checkpoint file on `node` for reading from `offset`.
+    pub(super) fn read(
+        &self,
+        run: Uuid,
+        node: String,
+        shard: u32,
+        file: String,
+        offset: u64,
+    ) -> Parts<'a> {
         match self {
             Self::Client(client) => {
                 let run = run.to_string();
-                let request = ReadBackupRequest { run, node, shard, file, offset: 0 };
+                let request = ReadBackupRequest { run, node, shard, file, offset };
                 Parts::Client(Box::new(client.read_backup(request)))
             }
             Self::Node { agent, .. } => {
-                Parts::Node { agent, run, node: NodeName(node), shard, file, offset: Some(0) }
+                Parts::Node { agent, run, node: NodeName(node), shard, file, offset: Some(offset) }
             }
         }
     }

@@ -23,6 +23,7 @@ use crate::backup::target::BackupTarget;
 use crate::cluster::IndexCatalog;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
+use crate::node::ShardRoute;
 use crate::raft::types::random_id;
 use crate::router::{Router, Snapshot};
 use crate::shard::export::{ExportOutcome, ExportPage, ExportRequest, ExportedRow, PAGE_BYTES};
@@ -35,7 +36,7 @@ const SEGMENT_BYTES: usize = 4 * PAGE_BYTES;
 /// Maximum number of pages that are read concurrently.
 const READS_MAX: usize = 4;
 
-/// Timeout for a snapshot, and for one page.
+/// Timeout for a snapshot, and for one page excluding its transfer.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// After this many consecutive rounds whose snapshot has expired, a new chain begins, because the
@@ -86,12 +87,14 @@ pub(super) struct Round {
 }
 
 impl Reads {
-    async fn run<T, F>(&self, read: impl FnOnce(Router, Instant) -> F) -> Result<T>
+    /// Runs a read whose response has up to about `bytes`.
+    async fn run<T, F>(&self, bytes: usize, read: impl FnOnce(Router, Instant) -> F) -> Result<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send + 'static,
     {
-        let read = Box::pin(read(self.router.clone(), Instant::now() + READ_TIMEOUT));
+        let deadline = Instant::now() + READ_TIMEOUT + ShardRoute::transfer_time(bytes);
+        let read = Box::pin(read(self.router.clone(), deadline));
         let Some(runtime) = &self.runtime else { return read.await };
 
         let result = AbortOnDropHandle::new(runtime.spawn(read)).await;
@@ -105,7 +108,7 @@ impl Round {
         let export = |router: Router, deadline| async move {
             router.export(&snapshot, ShardId(shard), request, deadline).await
         };
-        self.reads.run(export).await
+        self.reads.run(PAGE_BYTES, export).await
     }
 }
 
@@ -178,7 +181,7 @@ impl PointWriter {
         }
 
         let take = |router: Router, deadline| async move { router.snapshot(deadline).await };
-        let snapshot = self.reads.run(take).await?;
+        let snapshot = self.reads.run(0, take).await?;
         let indexes = self.index_catalog()?;
 
         // Read the clock afterwards, so that a point contains nothing later than its time.
@@ -244,7 +247,7 @@ impl PointWriter {
 
         let read = |router: Router, deadline| async move { router.change_log_ends(deadline).await };
         let archived = head.shards.iter().map(|it| (ShardId(it.shard), it.summary.position.next));
-        Ok(self.reads.run(read).await?.into_iter().eq(archived))
+        Ok(self.reads.run(0, read).await?.into_iter().eq(archived))
     }
 
     /// Returns the newest usable base, and the number of points after its anchor.

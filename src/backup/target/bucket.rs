@@ -37,8 +37,9 @@ const RETRIES_MAX: usize = 5;
 /// Total timeout of a request, including its retries.
 const RETRY_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// Timeout of one response, including a complete file download.
-const ANSWER_MAX: Duration = Duration::from_mins(10);
+/// The longest wait for a response to begin or to continue, so a download may take any time. The wait
+/// includes the upload, and a backup's concurrent parts need 9 minutes at 1 Mbit/s.
+const SILENCE_MAX: Duration = Duration::from_mins(15);
 
 /// Connect timeout.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
@@ -342,7 +343,8 @@ impl Kind {
         let options = ClientOptions::new()
             .with_allow_http(plain)
             .with_connect_timeout(CONNECT_MAX)
-            .with_timeout(ANSWER_MAX);
+            .with_timeout_disabled()
+            .with_read_timeout(SILENCE_MAX);
         let retry = RetryConfig {
             max_retries: RETRIES_MAX,
             retry_timeout: RETRY_TIMEOUT,

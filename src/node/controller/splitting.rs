@@ -19,6 +19,7 @@
 //!
 //! If a step fails or the leader changes, a new attempt starts from the beginning. Step 4 takes
 //! about as long as a few writes, and has a timeout so that clients are not blocked indefinitely.
+//! On a narrow link, chunks shrink, and that timeout grows with the measured copy times.
 //!
 //! # Cancellation
 //!
@@ -66,8 +67,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// Bytes of rows that are read at a time.
-const CHUNK_BYTES: usize = 1 << 20;
+/// Bounds on the bytes of rows that are copied at a time. The size follows the measured throughput.
+const CHUNK_BYTES_MIN: usize = 32 << 10;
+const CHUNK_BYTES_MAX: usize = 1 << 20;
+
+/// The largest factor by which one chunk exceeds the previous chunk.
+const CHUNK_GROWTH_MAX: usize = 4;
 
 /// Maximum number of rows in a chunk, which bounds the index rows that a child writes for it.
 const CHUNK_ROWS: usize = 10_000;
@@ -263,8 +268,12 @@ struct Attempt<'a> {
     /// The time on the source shard's clock from which the TTLs of copied keys are measured; `None`
     /// below cluster version 3.
     origin: Option<Timestamp>,
-    /// Timeout for one step.
+    /// Timeout for one step, excluding the transfer of its rows.
     step_timeout: Duration,
+    /// The size of the next chunk.
+    chunk_bytes: usize,
+    /// The longest time that a chunk has taken.
+    slowest_chunk: Duration,
 }
 
 impl<'a> Attempt<'a> {
@@ -280,6 +289,8 @@ impl<'a> Attempt<'a> {
             parts: vec![0; shards.len()],
             origin: None,
             step_timeout: source.node.settings().patience(),
+            chunk_bytes: CHUNK_BYTES_MIN,
+            slowest_chunk: Duration::ZERO,
         })
     }
 
@@ -314,15 +325,12 @@ impl<'a> Attempt<'a> {
             );
         }
 
-        attempt.copy_all(&notes).await?;
-        for _ in 0..ROUNDS_MAX {
-            if notes.bytes() <= FEW_BYTES {
-                break;
-            }
-            attempt.copy_again(notes.take()?).await?;
-        }
+        let last_round = attempt.pre_copy(&notes).await?;
 
-        // Clients wait while the source is closed, so the last phase has a timeout.
+        // Clients wait while the source is closed, so the last phase has a timeout. The remaining
+        // rows were written during the last round, so they take about as long to copy.
+        let patience = patience + 2 * last_round.max(attempt.slowest_chunk);
+        attempt.step_timeout = patience;
         let last = async {
             attempt.step(source, Split::Close { attempt: number }).await?;
             // Wait until this replica has applied the step that closes the source. It may have to
@@ -347,6 +355,26 @@ impl<'a> Attempt<'a> {
                 "the shard split did not copy the remaining records to the new shards in time",
             ))
         })
+    }
+
+    /// Copies all rows, and then the changed rows until few remain. Returns the duration of the last
+    /// round of changed rows.
+    async fn pre_copy(&mut self, notes: &TrackingGuard) -> Result<Duration> {
+        let mut started = Instant::now();
+        self.copy_all(notes).await?;
+
+        let mut last_round = Duration::ZERO;
+        for _ in 0..ROUNDS_MAX {
+            // Few keys can have large values, unless there was little time to write them.
+            if notes.bytes() <= FEW_BYTES && started.elapsed() <= self.step_timeout / 4 {
+                break;
+            }
+
+            started = Instant::now();
+            self.copy_again(notes.take()?).await?;
+            last_round = started.elapsed();
+        }
+        Ok(last_round)
     }
 
     /// Copies all rows. Also recopies changed rows whenever too many changes have accumulated.
@@ -382,7 +410,7 @@ impl<'a> Attempt<'a> {
             let rows = blocking(|| {
                 let mut rows = Vec::new();
                 let mut bytes = 0;
-                while bytes < CHUNK_BYTES
+                while bytes < self.chunk_bytes
                     && rows.len() < CHUNK_ROWS
                     && let Some(key) = keys.next()
                 {
@@ -413,7 +441,7 @@ impl<'a> Attempt<'a> {
             let mut bytes = 0;
             let mut scan = engine.scan(KeyRange::new(start, None), Direction::Forward)?;
             while let Some(entry) = scan.next()? {
-                if bytes >= CHUNK_BYTES || rows.len() >= CHUNK_ROWS {
+                if bytes >= self.chunk_bytes || rows.len() >= CHUNK_ROWS {
                     return Ok((rows, Some(Bytes::copy_from_slice(entry.key))));
                 }
                 if entry.key == index_rows::CATALOG {
@@ -462,6 +490,7 @@ impl<'a> Attempt<'a> {
 
     /// Sends rows to their destination shards, and waits until they are applied.
     async fn send(&mut self, rows: Vec<NeededRow>) -> Result<()> {
+        let chunk_bytes = rows.iter().map(|(_, row)| row.size_bytes()).sum();
         let mut of_shards = vec![Vec::new(); self.shards.len()];
         let slices = u32::try_from(self.shards.len()).expect("the shard count fits in a u32");
         for (needed, row) in rows {
@@ -476,6 +505,7 @@ impl<'a> Attempt<'a> {
             }
         }
 
+        let total_bytes = of_shards.iter().flatten().map(CopiedRow::size_bytes).sum();
         let steps = of_shards.into_iter().enumerate().filter(|(_, rows)| !rows.is_empty());
         let steps = steps.map(|(shard, rows)| {
             let number = self.parts[shard];
@@ -483,8 +513,24 @@ impl<'a> Attempt<'a> {
             (&self.shards[shard], Split::Rows { attempt: self.number, number, rows })
         });
         let steps: Vec<_> = steps.collect();
-        try_join_all(steps.into_iter().map(|(shard, step)| self.step(shard, step))).await?;
+
+        let started = Instant::now();
+        let commits = steps
+            .into_iter()
+            .map(|(shard, step)| shard.take_concurrent_step(step, self.step_timeout, total_bytes));
+        try_join_all(commits).await?;
+        self.resize_chunks(chunk_bytes, started.elapsed());
         Ok(())
+    }
+
+    /// Sizes the next chunk to take half of a step's timeout, given that `bytes` took `elapsed`.
+    fn resize_chunks(&mut self, bytes: usize, elapsed: Duration) {
+        let target = self.step_timeout / 2;
+        let fitting = bytes as u128 * target.as_micros() / elapsed.as_micros().max(1);
+        let limit = CHUNK_BYTES_MAX.min(self.chunk_bytes * CHUNK_GROWTH_MAX);
+
+        self.chunk_bytes = usize::try_from(fitting).unwrap_or(limit).clamp(CHUNK_BYTES_MIN, limit);
+        self.slowest_chunk = self.slowest_chunk.max(elapsed);
     }
 
     async fn step_all(&self, step: impl Fn() -> Split) -> Result<()> {

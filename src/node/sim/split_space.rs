@@ -1,4 +1,4 @@
-//! Scenarios for a split that lacks disk space or is cancelled.
+//! Scenarios for a split that lacks disk space or bandwidth, or is cancelled.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::SeedableRng as _;
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::access;
 use super::cluster::{Cluster, Shape};
@@ -76,6 +76,29 @@ async fn wait_for_split_with(cluster: &Cluster, keys: u64) {
         })
     };
     assert!((0..keys).all(is_copied));
+}
+
+#[test]
+fn split_needs_one_attempt_on_links_of_one_megabit() {
+    simulate(1, async || {
+        let cluster = unsplit(1, None, 40_000).await;
+        // This row alone takes longer than a step's timeout.
+        put(&cluster, KEYS, 500_000).await;
+        sleep(Duration::from_secs(5)).await;
+        for index in cluster.present() {
+            cluster.network.set_bandwidth(index, Some(125_000));
+        }
+
+        begin(&cluster).await;
+        let deadline = Instant::now() + Duration::from_mins(2);
+        while let Some(attempt) = state(&cluster).whole.as_ref().map(|whole| whole.attempt) {
+            assert!(attempt <= 1 && Instant::now() < deadline, "attempt {attempt}");
+            sleep(Duration::from_millis(100)).await;
+        }
+
+        wait_for_split_with(&cluster, KEYS + 1).await;
+        cluster.end().await;
+    });
 }
 
 #[test]
