@@ -10,7 +10,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{select_ok, try_join_all};
+use futures::future::{pending, select_ok, try_join_all};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::connectivity::THROUGHPUT_FLOOR;
@@ -166,16 +166,29 @@ impl Node {
 
     async fn probe_peers(&self, peers: &[NodeName]) -> Result<u64, Failure> {
         let overall = RateMeter::start(self);
-        let series = peers.iter().take(TARGETS_MAX).map(|node| Box::pin(self.send_series(node)));
-        let final_rate = select_ok(series).await?.0;
-        let rate = final_rate.max(overall.bytes_per_second());
-        if rate >= THROUGHPUT_FLOOR {
-            return Ok(rate);
-        }
+        let mut rate = 0;
 
-        // A large append counts as delivered only at its end, so wait for those in flight.
-        try_join_all(peers.iter().map(|node| self.send_probe(node, 0))).await?;
-        sleep(ACKNOWLEDGEMENT_WAIT).await;
+        let probing = async {
+            let targets = peers.iter().take(TARGETS_MAX);
+            let final_rate =
+                select_ok(targets.map(|node| Box::pin(self.send_series(node)))).await?.0;
+            rate = final_rate.max(overall.bytes_per_second());
+            if rate >= THROUGHPUT_FLOOR { Ok::<_, Failure>(()) } else { pending().await }
+        };
+        // A large append counts as delivered only at its end, so a low rate is not final until the
+        // appends that competed with the probes have arrived.
+        let appends = async {
+            sleep(SERIES_TIME_MAX).await;
+            try_join_all(peers.iter().map(|node| self.send_probe(node, 0))).await?;
+            sleep(ACKNOWLEDGEMENT_WAIT).await;
+            Ok::<_, Failure>(())
+        };
+
+        tokio::select! {
+            biased;
+            result = probing => result?,
+            result = appends => result?,
+        }
         Ok(rate.max(overall.bytes_per_second()))
     }
 

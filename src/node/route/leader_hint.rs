@@ -56,11 +56,11 @@ impl LeaderHint {
         self.confirmed = Some(Instant::now());
     }
 
-    /// Forgets a degraded leader that has not been confirmed for `age_max`. That node has probably
+    /// Forgets an impaired leader that has not been confirmed for `age_max`. That node has probably
     /// transferred its leadership, and would be slow to name its successor.
-    pub(super) fn expire(&mut self, age_max: Duration, is_degraded: impl Fn(&NodeName) -> bool) {
+    pub(super) fn expire(&mut self, age_max: Duration, is_impaired: impl Fn(&NodeName) -> bool) {
         if self.confirmed.is_some_and(|confirmed| confirmed.elapsed() >= age_max) {
-            self.leader.take_if(|leader| is_degraded(leader));
+            self.leader.take_if(|leader| is_impaired(leader));
         }
     }
 

@@ -57,7 +57,7 @@ use crate::command::Command;
 use crate::error::{Error, Reason, Result};
 use crate::peers::transport::Lane;
 use crate::raft::Committers;
-use crate::raft::health::{HealthTable, LinkFault};
+use crate::raft::health::HealthTable;
 use crate::raft::lock_queue::LockWaitQueue;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::queued::QueuedCommands;
@@ -142,11 +142,10 @@ impl ShardRoute {
         self.health.get_or_init(|| Arc::clone(table));
     }
 
-    /// Returns true if the peer `node` reports that it is degraded, or only other nodes reach it.
+    /// Returns true if the peer `node` reports that it is degraded, or its link is slow or severed.
     fn is_peer_impaired(&self, node: &NodeName) -> bool {
-        self.health.get().is_some_and(|table| {
-            table.is_peer_degraded(node) || table.link_fault(node) == Some(LinkFault::Severed)
-        })
+        self.health.get().is_some_and(|table| table.is_peer_degraded(node))
+            || self.has_link_fault(node)
     }
 
     /// Sets or clears the local replica.

@@ -11,6 +11,7 @@ use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::{Failure, Lane};
 use crate::raft::delivery::PeerLane;
+use crate::raft::health::LinkFault;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::replica::{Leader, ReadScheduler, Replica, Settings};
 use crate::raft::types::{GroupId, NodeName};
@@ -103,10 +104,11 @@ impl ShardRoute {
     /// Returns true if `node`, which may be this node, is degraded or behind a severed link, and
     /// should therefore get only the work that no other node can do.
     pub(crate) fn avoids(&self, node: &NodeName) -> bool {
+        let Some(table) = self.health.get() else { return false };
         let is_impaired = if self.node_settings().is_some_and(|settings| settings.node == *node) {
-            self.health.get().is_some_and(|table| table.degradation().is_some())
+            table.degradation().is_some()
         } else {
-            self.is_peer_impaired(node)
+            table.is_peer_degraded(node) || table.link_fault(node) == Some(LinkFault::Severed)
         };
         is_impaired && !injected_bugs::is(Bug::DegradedNodeInUse)
     }
@@ -161,6 +163,11 @@ impl ShardRoute {
     /// Returns the lane that carries the requests of [`Self::ask`] to `node`.
     pub(crate) fn lane_to<'a>(&'a self, node: &'a NodeName) -> Result<PeerLane<'a>> {
         Ok(PeerLane { transport: &*self.active()?.settings.transport, node, lane: Lane::Callers })
+    }
+
+    /// Returns the time to add to the timeout of a request to the most distant peer.
+    pub(crate) fn round_trip_allowance(&self) -> Duration {
+        self.health.get().map_or(Duration::ZERO, |table| table.round_trip_allowance())
     }
 
     /// Like [`Self::ask`], for a small response that `node` has in memory. Uses the control lane,

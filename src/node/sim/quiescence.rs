@@ -122,7 +122,10 @@ fn quiesced_leader_that_receives_no_messages_is_replaced() {
 fn follower_that_misses_heartbeats_does_not_depose_the_leader() {
     while_asleep(async |cluster| {
         cluster.network.cut(0, 2);
-        assert!(!is_replaced(cluster, 10).await);
+        assert!(!is_replaced(cluster, 4).await);
+        wait("the leader yields to the node that all reach", || replica(cluster, 1).is_leader())
+            .await;
+
         cluster.network.heal();
         wait("the group quiesces again", || all_sleep(cluster)).await;
     });

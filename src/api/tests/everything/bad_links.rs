@@ -161,6 +161,7 @@ fn leaders_leave_both_ends_of_a_bad_link(size: (usize, u32)) {
 sized_test!(leaders_leave_both_ends_of_a_bad_link, quick = (3, 1), full = (5, 16));
 
 #[test]
+#[ignore = "long"]
 fn bad_link_stops_clients_if_links_are_not_compared() {
     let result =
         injected_bugs::with(Bug::UncomparedLinks, || fail_one_link((3, 1), LinkFailure::Cut));

@@ -55,6 +55,7 @@ impl Operator<'_> {
         let ends = [first, self.world.pick(&healthy_nodes(self.cluster, &[first]))];
         self.world.pick(&[LinkFailure::Cut, LinkFailure::OneWayCut]).begin(self.cluster, ends);
 
+        self.world.count("cut links");
         let result = await_rerouting(self.client, ends, RECOVERY_MAX).await;
         self.cluster.network.heal();
         result
