@@ -5,6 +5,7 @@ import { useRef } from "preact/hooks";
 import { admin, errorOf, type KvError, maintenance } from "./api.js";
 import { reachedByOthers } from "./links.js";
 import { usePolled } from "./load.js";
+import { FAN_OUT_TIMEOUT_MS } from "./observed.js";
 import { type Cluster, judge, type Verdict } from "./verdict.js";
 
 const PAUSE_MS = 1_500;
@@ -39,7 +40,7 @@ async function fetchCluster(signal: AbortSignal): Promise<Cluster> {
   const [status, { nodes }, { shards }, health, settings] = await Promise.all([
     admin.status({}, limit),
     admin.listNodes({}, limit),
-    admin.listShards({}, limit),
+    admin.listShards({}, { ...limit, timeoutMs: FAN_OUT_TIMEOUT_MS }),
     maintenance.getClusterHealth({ allLinks: true }, limit).catch((thrown: unknown) => {
       // During an upgrade, a load balancer may send the call to a node of an older release.
       if (!["UNIMPLEMENTED", "PERMISSION_DENIED"].includes(errorOf(thrown).code)) {

@@ -8,7 +8,7 @@ import { usePolled } from "./load.js";
 const OBSERVE_INTERVAL_MS = 4_000;
 /** Stats makes the nodes recount the shards that have changed, so it is polled less often. */
 const STATS_INTERVAL_MS = 10_000;
-/** The node waits up to two seconds for its peers. */
+/** The node waits up to two seconds for its peers, and up to four for distant ones. */
 export const FAN_OUT_TIMEOUT_MS = 6_000;
 
 /** Returns the current alarms and metrics, or `undefined` if the last poll failed. */

@@ -121,7 +121,7 @@ function degradedProblem({ id, degradationText }: Member): Problem {
   return {
     id: `degraded ${id}`,
     what: `${id} is degraded, because ${degradationText}.`,
-    todo: "Check its disk, CPU and network. It gets its leaderships back after a stable period.",
+    todo: "Check its disk and CPU. It gets its leaderships back after a stable period.",
     node: id,
   };
 }

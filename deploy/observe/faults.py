@@ -266,17 +266,17 @@ def stalled_follower(stage: Stage) -> None:
 
 
 def stalled_quorum(stage: Stage) -> None:
-    """Stops the disk of one follower, and then that of the other."""
-    first, second, leader = leader_last(stage.three())
-    first.delay_syncs(1_000 * HOUR)
+    """Stops the disk of one follower, and then that of the leader, which still sends heartbeats."""
+    follower, _, leader = leader_last(stage.three())
+    follower.delay_syncs(1_000 * HOUR)
     leader.raises("replica_stalled", leader.put)
     assert leader.has("commits_stalled") is False
 
-    second.delay_syncs(1_000 * HOUR)
+    leader.delay_syncs(1_000 * HOUR)
     leader.raises("commits_stalled", leader.put)
 
-    first.delay_syncs(0)
-    second.delay_syncs(0)
+    follower.delay_syncs(0)
+    leader.delay_syncs(0)
     leader.clears("commits_stalled")
     leader.clears("replica_stalled")
 

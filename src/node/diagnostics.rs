@@ -19,6 +19,9 @@ use crate::raft::health::{LinkFault, LinkHealth, LinkState};
 /// How long a nearby peer has to report its links.
 const LINKS_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The fixed timeouts already allow for round trips up to this long.
+const NEARBY: Duration = Duration::from_millis(30);
+
 /// A request may first have to open a connection, with TCP, TLS and peer handshakes.
 const ROUND_TRIPS_PER_REQUEST: u32 = 8;
 
@@ -29,6 +32,12 @@ impl Node {
     /// Returns the time to add to the timeout of a request to `peer`, because of its distance.
     pub(crate) fn round_trip_allowance(&self, peer: &NodeName) -> Duration {
         self.links().get(peer).map_or(Duration::ZERO, allowance)
+    }
+
+    /// Makes the allowance of the most distant peer available to the routes.
+    pub(super) fn publish_round_trip_allowance(&self) {
+        let longest = self.links().values().map(allowance).max();
+        self.health.set_round_trip_allowance(longest.unwrap_or_default());
     }
 
     /// Returns true if the link to `peer` is down, although other nodes reach the peer.
@@ -79,5 +88,6 @@ impl Node {
 }
 
 fn allowance(link: &LinkHealth) -> Duration {
-    (link.round_trip.unwrap_or_default() * ROUND_TRIPS_PER_REQUEST).min(ALLOWANCE_MAX)
+    let excess = link.round_trip.unwrap_or_default().saturating_sub(NEARBY);
+    (excess * ROUND_TRIPS_PER_REQUEST).min(ALLOWANCE_MAX)
 }

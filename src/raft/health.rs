@@ -181,6 +181,7 @@ pub(crate) struct HealthTable {
     is_degraded: AtomicBool,
     peers: Mutex<BTreeMap<NodeName, (NodeHealth, Instant)>>,
     link_faults: ArcSwap<BTreeMap<NodeName, LinkFault>>,
+    round_trip_allowance: Mutex<Duration>,
 }
 
 impl HealthTable {
@@ -219,6 +220,15 @@ impl HealthTable {
 
     pub(crate) fn is_peer_degraded(&self, node: &NodeName) -> bool {
         self.peer(node).is_some_and(|health| health.degradation.is_some())
+    }
+
+    pub(crate) fn set_round_trip_allowance(&self, allowance: Duration) {
+        *self.round_trip_allowance.lock() = allowance;
+    }
+
+    /// Returns the time to add to the timeout of a request to the most distant peer.
+    pub(crate) fn round_trip_allowance(&self) -> Duration {
+        *self.round_trip_allowance.lock()
     }
 
     pub(crate) fn set_link_faults(&self, faults: BTreeMap<NodeName, LinkFault>) {

@@ -18,7 +18,7 @@ use crate::error::Result;
 use crate::shard::{Freshness, ReadHandle};
 use crate::types::ShardId;
 
-/// Timeout for collecting shard statistics from other nodes.
+/// Timeout for collecting shard statistics from nearby nodes.
 const STATISTICS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a request waits for exact counts before it returns estimates.
@@ -33,7 +33,7 @@ pub(crate) struct ClusterCounts {
 
 impl Router {
     /// Returns each shard's statistics, in order, from a local or remote replica. Shards that no
-    /// node serves within two seconds are omitted. Shards are numbered by their position in
+    /// node serves within the timeout are omitted. Shards are numbered by their position in
     /// [`Self::shards`]. Key and byte counts are estimates, because this method starts no scan.
     ///
     /// # Errors
@@ -65,7 +65,8 @@ impl Router {
         read: &Read<Vec<T>>,
         id_of: fn(&mut T) -> &mut ShardId,
     ) -> Result<Vec<T>> {
-        let deadline = Instant::now() + STATISTICS_TIMEOUT;
+        let allowance = self.all[0].route().round_trip_allowance();
+        let deadline = Instant::now() + STATISTICS_TIMEOUT + allowance;
         let shards = (slices, slices.shards().collect());
         let gathered = self.gather(read, shards, Freshness::Stale, deadline).await?;
         for shard in &gathered.left {

@@ -145,6 +145,7 @@ impl Node {
         let current = links.connectivity();
         self.health.set_link_faults(links.faults());
         drop(links);
+        self.publish_round_trip_allowance();
 
         if current != previous {
             log_connectivity(current);
