@@ -73,6 +73,8 @@ impl ShardRoute {
                     break "the shard's replica stopped on the node that received the forwarded write";
                 }
                 Err(_) if replica.serving_term().is_some() => {}
+                // A shard that receives a split or a restore commits rows, but does not serve yet.
+                Err(_) if replica.is_leader() && replica.state().is_closed() => {}
                 Err(_) => {
                     break "the node that received the forwarded write no longer leads a quorum";
                 }
