@@ -175,6 +175,7 @@ impl Drop for AbortOnPanic {
 }
 
 /// An item in a committer's queue.
+#[expect(clippy::large_enum_variant, reason = "a box would add an allocation to every write")]
 pub(super) enum Item {
     /// Commands to commit for one Raft group.
     Commands(Arc<StandaloneWriter>, QueuedCommands),

@@ -26,8 +26,9 @@ use crate::raft::types::GroupId;
 /// The queueing delay that a full window may add to a write.
 const QUEUE_DELAY: Duration = Duration::from_millis(250);
 
-/// The size of a window before any measurement, and after a period of light load.
-const INITIAL_BYTES: usize = 2 << 20;
+/// The size of a window before any measurement, and after a period of light load. It bounds the
+/// backlog that a link gets when it suddenly becomes narrow.
+const INITIAL_BYTES: usize = 256 << 10;
 
 /// The smallest window. The latency of so few bytes is that of the disks and the distance.
 const MINIMUM_BYTES: usize = 32 << 10;

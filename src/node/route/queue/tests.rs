@@ -32,9 +32,9 @@ impl CommandQueue {
         self.push_until(command, None)
     }
 
-    /// Takes a batch while nothing is in flight.
+    /// Takes a batch as the meta group does, which never waits for admission.
     fn take(&self, leads: bool) -> Vec<QueuedCommands> {
-        self.take_within(WriteWindows::default().allowance(GroupId(0)), leads)
+        self.take_within(WriteWindows::default().allowance(GroupId::META), leads)
     }
 }
 
