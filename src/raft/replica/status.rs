@@ -82,6 +82,13 @@ impl Replica {
         }
     }
 
+    /// Returns true if this voter or learner is running, and has committed entries to apply.
+    pub(crate) fn has_entries_to_apply(&self) -> bool {
+        let committed =
+            self.with_metrics(|it| it.local_committed.filter(|_| it.running_state.is_ok()));
+        committed.is_some_and(|committed| committed.index > self.applied_index())
+    }
+
     /// Returns the index of the last entry that has been removed from the log.
     pub(crate) fn purged_index(&self) -> Option<u64> {
         self.with_metrics(|metrics| metrics.purged.map(|log_id| log_id.index))

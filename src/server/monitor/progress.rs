@@ -78,7 +78,7 @@ impl ProgressTracker {
         let replicas = node.replicas().into_iter().chain(node.replica(GroupId::META));
         let samples = replicas.map(|replica| ReplicaSample {
             status: Status { applied_index: replica.applied_index(), ..replica.status() },
-            is_applying: replica.next_to_apply().is_some(),
+            is_applying: replica.has_entries_to_apply(),
             purged_index: replica.purged_index(),
         });
         let samples: Vec<_> = samples.collect();
