@@ -106,9 +106,11 @@ function awayProblem(node: Member, { nodes, settings }: Cluster): Problem {
   const after = settings?.replaceAfterSeconds ?? 0;
   const spares =
     nodes.filter((other) => !isAway(other)).length >= (settings?.replicationFactor ?? Infinity);
+  const hasZones = nodes.some((other) => other.zone !== node.zone);
+  const unless = hasZones ? ", unless that would reduce zone diversity" : "";
   const soon =
     spares && after > 0
-      ? `After ${span(after)} of downtime, its replicas are rebuilt on other nodes.`
+      ? `After ${span(after)} of downtime, its replicas are rebuilt on other nodes${unless}.`
       : "";
   return {
     id: `away ${node.id}`,
