@@ -11,6 +11,7 @@ use super::create::create_from;
 use super::source::Source;
 use super::tests::Play;
 use super::{BackupTarget, Consistency, Progress, VerifiedBackup, list};
+use crate::injected_bugs::{self, Bug};
 use crate::node::sim::{Cluster, NodeIndex, Shape, shape, simulate, wait};
 use crate::raft::types::GroupId;
 use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END};
@@ -80,7 +81,7 @@ fn backup_avoids_a_corrupt_leader_that_cannot_be_replaced_yet() {
 #[test]
 #[ignore = "long"]
 fn inconsistent_backup_is_stored_only_on_request() {
-    simulate(1, async || {
+    let scenario = async || {
         let (play, group) = (five_nodes().await, GroupId(0));
         let cluster = &play.cluster;
         let node = (0..5).find(|node| !cluster.holders(group).contains(node)).expect("two nodes");
@@ -95,7 +96,10 @@ fn inconsistent_backup_is_stored_only_on_request() {
         let backup = create(Consistency::Preferred).await.expect("followers are reachable");
         assert!(!backup.contents.consistent);
         cluster.end().await;
-    });
+    };
+
+    // Otherwise the leader would move away from the broken link, and the first backup would succeed.
+    injected_bugs::with(Bug::UncomparedLinks, || simulate(1, scenario));
 }
 
 #[test]
