@@ -8,7 +8,6 @@
 //! The wait for a marker ends if the lane stops making progress, because the transport closes a
 //! connection on which no bytes arrive. It also ends if the peer does not answer on the control lane.
 
-use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,11 +34,10 @@ impl PeerLane<'_> {
     /// rounds. Only from the second round on does the peer certainly have all of `limit` to respond.
     pub(crate) async fn reply<T>(
         self,
-        call: impl Future<Output = T>,
+        mut call: impl Future<Output = T> + Unpin,
         limit: Duration,
         should_continue: impl Fn(u32) -> bool,
     ) -> Result<T, Failure> {
-        let mut call = pin!(call);
         for round in 1.. {
             if let Ok(reply) = timeout(limit, &mut call).await {
                 return Ok(reply);

@@ -182,7 +182,8 @@ impl Peer {
         request: AppendRequest,
         timeout: Duration,
     ) -> impl Future<Output = AppendResult> + Send {
-        let call = self.append(request, TRANSFER_MAX);
+        // Boxed, because the pipeline moves the returned future several times.
+        let call = Box::pin(self.append(request, TRANSFER_MAX));
         let lane =
             PeerLane { transport: &*self.network.transport, node: &self.node, lane: self.lane };
         let reply = lane.reply(call, timeout, |rounds| rounds < 2);
@@ -192,10 +193,6 @@ impl Peer {
     /// Returns the result of a large `request` if empty requests can determine it: the follower
     /// lacks the preceding entry, or already has the last entry.
     async fn probe(&self, request: &AppendRequest, timeout: Duration) -> Option<AppendResult> {
-        if request.entries.iter().map(entry_bytes).sum::<usize>() < PROBE_FIRST_BYTES {
-            return None;
-        }
-
         // Omit the commit index, because the follower may have conflicting entries after `prev_log_id`.
         let has_entry = |prev_log_id| {
             let vote = request.vote;
@@ -236,7 +233,9 @@ impl Peer {
         let parts = stream::unfold(Some(requests), move |requests| async move {
             let mut requests = requests?;
             let first = requests.next().await?;
-            if let Some(result) = self.probe(&first, timeout).await {
+            let is_large =
+                first.entries.iter().map(entry_bytes).sum::<usize>() >= PROBE_FIRST_BYTES;
+            if is_large && let Some(result) = Box::pin(self.probe(&first, timeout)).await {
                 let rest = matches!(result, Ok(Ok(_))).then_some(requests);
                 return Some((stream::once(ready(result)).boxed(), rest));
             }

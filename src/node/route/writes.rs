@@ -208,7 +208,7 @@ impl ShardRoute {
         active: &ActiveRoute,
         commands: &[QueuedCommands],
         node: &NodeName,
-        call: impl Future<Output = Result<Bytes, Failure>>,
+        call: impl Future<Output = Result<Bytes, Failure>> + Unpin,
     ) -> Result<Bytes, Failure> {
         // A large write occupies the window even after its client has left.
         let matters = |it: &QueuedCommands| it.size_class == SizeClass::Large || !it.is_cancelled();
@@ -229,7 +229,7 @@ impl ShardRoute {
         active: &ActiveRoute,
         commands: &[QueuedCommands],
         node: &NodeName,
-    ) -> impl Future<Output = Result<Bytes, Failure>> + Send + use<> {
+    ) -> impl Future<Output = Result<Bytes, Failure>> + Send + Unpin + use<> {
         let traced =
             TraceContext::write(commands.iter().filter_map(|queued| queued.traced.as_deref()));
         let commands = commands.iter().flat_map(QueuedCommands::commands);
