@@ -138,7 +138,7 @@ pub(crate) enum Bug {
     UncomparedLinks,
     /// Every degraded node turns its clients away, however mild its fault and however few remain.
     EagerWithdrawal,
-    /// A leadership transfer starts although entries are still on their way to the successor.
+    /// A leadership transfer starts although entries are still in flight to the successor.
     UndrainedTransfer,
     /// A leader expires leases without checking that it could have committed their renewals.
     ExpiryDuringStall,

@@ -49,7 +49,7 @@ impl Node {
     pub(crate) fn describe_links(&self) -> Vec<PeerLink> {
         let describe = |(peer, health): (NodeName, LinkHealth)| {
             let mut link = PeerLink::default();
-            // The transport notices at once that a peer has exited, and the link's meter only later.
+            // The transport detects immediately that a peer has exited, and the link's meter only later.
             if self.settings.transport.reaches(&peer) {
                 health.state.name().clone_into(&mut link.state);
                 link.round_trip_seconds = health.round_trip.map(|time| time.as_secs_f64());

@@ -1,7 +1,7 @@
 //! Drains a group's writes before its leadership is transferred.
 //!
 //! A leader stops serving as soon as it starts a transfer, and the successor can take over only with
-//! the whole log. If entries are still on their way over a narrow link, the transfer fails, and the
+//! the whole log. If entries are still in flight over a narrow link, the transfer fails, and the
 //! group has no leader until an election. The leader therefore pauses its proposals first, and keeps
 //! leading if the successor does not catch up.
 

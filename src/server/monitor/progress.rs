@@ -51,7 +51,7 @@ struct ReplicaSample {
     status: Status,
     /// True if the replica has committed entries that it has not applied.
     is_applying: bool,
-    /// The last entry that is no longer in the log.
+    /// The last entry that was purged from the log.
     purged_index: Option<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! Overload on narrow links. Once an overload ends, the cluster must recover by itself, and the bytes
+//! Overload on narrow links. Once an overload ends, the cluster must recover unaided, and the bytes
 //! that it sends must stay proportional to the bytes that clients write. The check is a phase of every
 //! run, and `scenarios` has the cases that need a particular network.
 
