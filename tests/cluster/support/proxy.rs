@@ -116,11 +116,12 @@ impl Network {
 }
 
 async fn serve(listener: TcpListener, to: usize, node: SocketAddr, shared: Arc<Shared>) {
+    let proxy = listener.local_addr().expect("it is bound");
     let mut connections = JoinSet::new();
     loop {
         let Ok((stream, peer)) = listener.accept().await else { continue };
         let pids = shared.pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let Some(inode) = connected_inode(peer.port()) else { continue };
+        let Some(inode) = connected_inode(peer.port(), proxy.port()) else { continue };
         let owner = pids.iter().position(|pid| pid.is_some_and(|pid| owns(pid, inode)));
         let client = shared.admits_clients.load(Ordering::SeqCst).then_some(to);
         let Some(from) = owner.or(client) else {
@@ -220,15 +221,17 @@ fn owns(pid: u32, inode: u64) -> bool {
     })
 }
 
-/// Returns the inode of the connected socket with this local port.
-fn connected_inode(port: u16) -> Option<u64> {
+/// Returns the inode of the socket that connects two loopback ports. The local port alone is
+/// ambiguous, because Linux reuses an ephemeral port for connections to different destinations.
+fn connected_inode(local_port: u16, remote_port: u16) -> Option<u64> {
     // The columns are `sl local_address rem_address st tx:rx tr:tm retrnsmt uid timeout inode`.
     // Addresses are hexadecimal, so 127.0.0.1 appears as `0100007F:PORT`.
     let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
-    let local = format!("0100007F:{port:04X}");
+    let local = format!("0100007F:{local_port:04X}");
+    let remote = format!("0100007F:{remote_port:04X}");
     table.lines().skip(1).find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        let found = fields.get(1) == Some(&local.as_str()) && fields.get(3) != Some(&"0A");
+        let found = fields.get(1) == Some(&local.as_str()) && fields.get(2) == Some(&remote.as_str());
         fields.get(9).filter(|_| found)?.parse().ok().filter(|inode| *inode != 0)
     })
 }
@@ -258,6 +261,22 @@ mod tests {
 
     const SOON: Duration = Duration::from_secs(10);
     const SHORT: Duration = Duration::from_millis(200);
+
+    #[tokio::test]
+    async fn sockets_that_share_a_local_port_are_distinguished() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let address = listener.local_addr().expect("it is bound");
+        let mut connections = Vec::new();
+        for _ in 0..2 {
+            let client = TcpStream::connect(address).await.expect("it listens");
+            connections.push((client, listener.accept().await.expect("the client connects")));
+        }
+
+        for (_, (socket, peer)) in &connections {
+            let inode = rustix::fs::fstat(socket).expect("it is open").st_ino;
+            assert_eq!(connected_inode(address.port(), peer.port()), Some(inode));
+        }
+    }
 
     #[tokio::test]
     async fn a_cut_holds_bytes_back_until_it_is_healed() {
