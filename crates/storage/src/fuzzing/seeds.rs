@@ -90,6 +90,7 @@ pub fn run_mutations(targets: &[(&str, Target)]) {
 fn mutation(seeds: &[(PathBuf, Vec<u8>)], random: &mut StdRng) -> Vec<u8> {
     let any = |random: &mut StdRng| seeds[random.random_range(0..seeds.len())].1.clone();
     let mut bytes = any(random);
+
     for _ in 0..random.random_range(1..5) {
         let end = bytes.len();
         let at = if end == 0 { 0 } else { random.random_range(0..end) };

@@ -237,6 +237,7 @@ impl DumpReader {
             }
             Err(error) => return Err(Error::io(Operation::Open, &path, error)),
         };
+
         let mut reader = Self {
             path,
             input: BufReader::new(file),
@@ -282,10 +283,12 @@ impl DumpReader {
         if bytes[..8] != *MAGIC {
             return Err(self.corruption("the file is not a dump: wrong magic number"));
         }
+
         let mut cursor = Cursor::new(&bytes[8..]);
         let mut u32_field = || cursor.u32().expect("the header was read in full");
         let (version, tag) = (u32_field(), u32_field());
         self.check_seal(&bytes)?;
+
         if version != VERSION {
             return Err(Error::Invalid(format!(
                 "{} has version {version}; this release reads version {VERSION}",
@@ -299,6 +302,7 @@ impl DumpReader {
                 kind.name()
             )));
         }
+
         let mut u64_field = || cursor.u64().expect("the header was read in full");
         let (clock, seqno) = (Timestamp::from_millis(u64_field()), Seqno(u64_field()));
         Ok(Header { kind, clock, seqno })
@@ -309,6 +313,7 @@ impl DumpReader {
         if self.ended {
             return Ok(false);
         }
+
         let length = u32::from_le_bytes(self.read_array()?);
         if length == 0 {
             self.read_end()?;
@@ -318,6 +323,7 @@ impl DumpReader {
         if length as usize > BLOCK_BYTES_MAX {
             return Err(self.corruption("dump block length exceeds the limit"));
         }
+
         let checksum = u32::from_le_bytes(self.read_array()?);
         self.block.resize(length as usize, 0);
         self.position = 0;
@@ -327,6 +333,7 @@ impl DumpReader {
         if block_checksum(length, &self.block) != checksum {
             return Err(self.corruption("block checksum does not match"));
         }
+
         self.offset += u64::from(length);
         Ok(true)
     }

@@ -173,6 +173,7 @@ impl<R: Read> Reader<R> {
     fn refill(&mut self) -> io::Result<()> {
         let failed = |wrong: DecodeError| io::Error::new(io::ErrorKind::InvalidData, wrong);
         (self.given, self.text) = (0, Vec::new());
+
         loop {
             let ended = self.read_more()? == 0;
             let encoding = match self.encoding {
@@ -184,12 +185,14 @@ impl<R: Read> Reader<R> {
                     *self.encoding.insert(encoding)
                 }
             };
+
             let (text, taken, wrong) = encoding.decode(&self.bytes);
             self.text = text.into_owned().into_bytes();
             self.bytes.drain(..taken);
             if !self.text.is_empty() {
                 return Ok(());
             }
+
             match wrong {
                 Some(wrong) => return Err(failed(wrong)),
                 None if ended && self.bytes.is_empty() => return Ok(()),

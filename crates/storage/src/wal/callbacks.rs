@@ -83,6 +83,7 @@ impl Shared {
                 "position {position} is beyond the end of the log"
             )));
         }
+
         while state.callbacks.len() >= self.options.callbacks_max
             && state.callbacks.driver != Some(thread::current().id())
             && state.poison.is_none()
@@ -96,6 +97,7 @@ impl Shared {
                 may_block(|| self.callbacks_called.wait(&mut state));
             }
         }
+
         state.count_request(position, level);
         state.callbacks.add(position, level, callback);
         Ok(())

@@ -287,12 +287,15 @@ impl Shared {
             state.dirty.iter().filter(|segment| before_target(segment)).cloned().collect();
         state.syncing.take(target);
         let requests = std::mem::take(&mut state.sync_requests);
+
         let begin = Instant::now();
         let synced = MutexGuard::unlocked(state, || self.guarded(|| sync(&dirty)));
         state.last_sync = begin.elapsed();
+
         let group = requests + state.syncing.joined;
         state.expected_requests = group + state.sync_requests;
         self.syncs.end(&mut state.syncing);
+
         match synced {
             Ok(()) => {
                 state.synced = state.synced.max(target);
@@ -300,6 +303,7 @@ impl Shared {
                 state.dirty.retain(|segment| {
                     segment.number > target.segment || (segment.number == target.segment && !clean)
                 });
+
                 state.counts.sync_group.observe(group);
                 let micros = state.last_sync.as_nanos().div_ceil(1_000);
                 state.counts.sync_micros.observe(u64::try_from(micros).unwrap_or(u64::MAX));

@@ -113,6 +113,7 @@ impl Shared {
             state.check_not_poisoned()?;
             (state.ready.clone(), state.next_number)
         };
+
         let segment = match &ready {
             Some(segment) if segment.bytes >= needed => return Ok(()),
             Some(segment) => self.grow(segment, needed)?,
@@ -124,6 +125,7 @@ impl Shared {
         let next = number
             .checked_add(1)
             .ok_or_else(|| Error::Invalid("the log has run out of segment numbers".to_owned()))?;
+
         let mut state = self.state.lock();
         if ready.is_none() {
             state.next_number = next;
@@ -226,6 +228,7 @@ impl Shared {
                 let Some(segment) = state.removable() else { return Ok(()) };
                 segment
             };
+
             match self.fs.remove(&segment.path) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                     return Err(Error::io(Operation::Remove, &segment.path, error));
@@ -239,6 +242,7 @@ impl Shared {
                 error if error.changed_nothing() => error,
                 error => self.poison(&mut state, error),
             })?;
+
             state.segments.remove(&segment.number);
             // A removed segment needs no sync.
             state.dirty.retain(|dirty| dirty.number != segment.number);

@@ -100,15 +100,18 @@ fn check_log(segments: &[Vec<u8>]) {
         file.write_at(bytes, 0).and_then(|()| file.sync_data()).expect("written");
     }
     fs.sync_dir(Path::new(DIRECTORY)).expect("synced");
+
     let (wal, seen) = match open(&fs) {
         Ok(opened) => opened,
         Err(Error::Corruption { .. } | Error::Invalid(_)) => return,
         Err(error) => panic!("opening the log failed with an unexpected kind of error: {error}"),
     };
+
     let added = Record { owner: Owner(1), kind: Kind::FIRST, body: b"added".to_vec() };
     let position = wal.append(added.owner, added.kind, &[&added.body]).expect("appended");
     wal.commit(position, Level::Sync).expect("synced");
     drop(wal);
+
     let (_, again) = open(&fs.restart(0)).expect("a log that opened once must reopen");
     let expected: Vec<Record> = seen.into_iter().chain([added]).collect();
     assert_eq!(again, expected, "replayed records must be durable");

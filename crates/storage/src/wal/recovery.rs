@@ -235,9 +235,11 @@ fn replay<E: From<Error>>(
             replayed.clean &= all_unused(&found[index..])?;
             break;
         }
+
         let (end, reason) = replay_segment(&mut window, segment, &mut replayed, visit)?;
         (replayed.kept, replayed.end) = (index + 1, end);
         replayed.stop = ReplayEnd { position: at(end), reason };
+
         let next = found.get(index + 1);
         let stated = next.and_then(|next| next.begin.as_ref().ok()).map(|begin| begin.previous_end);
         match stated {
@@ -342,10 +344,12 @@ fn replay_segment<E: From<Error>>(
             Ok(record) => record,
             Err(reason) => return Ok((offset, reason)),
         };
+
         let position = Position::new(segment.number, offset);
         replayed.watermark = replayed.watermark.max(sync_watermark(&header, body));
         replayed.last = position;
         replayed.next = None;
+
         if header.kind >= Kind::FIRST {
             replayed.count(&header, position);
             let RecordHeader { owner, kind, .. } = header;
@@ -411,6 +415,7 @@ fn repair(
         Err(Error::DiskFull { .. }) => None,
         Err(error) => return Err(error),
     };
+
     let Files { mut found, temporary } = files;
     let recovery = replayed.report(&found);
     // If no new segment was created, keep the temporary file that reserves the highest segment
@@ -419,6 +424,7 @@ fn repair(
     for name in temporary.into_iter().filter(goes) {
         remove(&*fs, &dir, &dir.join(name))?;
     }
+
     let mut beyond = found.split_off(replayed.kept);
     if ready.is_none() {
         reserve_number(&*fs, &dir, beyond.pop())?;
@@ -427,6 +433,7 @@ fn repair(
     while let Some(DiscoveredSegment { segment, .. }) = beyond.pop() {
         remove(&*fs, &dir, &segment.path)?;
     }
+
     let mut segments = BTreeMap::new();
     for DiscoveredSegment { segment, .. } in found {
         // Segments below the highest sync watermark are known to be durable already.
@@ -435,6 +442,7 @@ fn repair(
         }
         segments.insert(segment.number, Arc::new(segment));
     }
+
     let next_number = number + u32::from(ready.is_some());
     let state = recovered_state(segments, ready, next_number, replayed);
     let shared = Shared {
@@ -450,6 +458,7 @@ fn repair(
         callbacks_called: Condvar::default(),
         files_due: Condvar::default(),
     };
+
     let rolled = shared.state.lock().roll(0);
     if rolled {
         shared.barrier(Level::Sync)?;
@@ -525,6 +534,7 @@ fn recovered_state(
         owners.appended(summary.owner, summary.first);
         owners.appended(summary.owner, summary.last);
     }
+
     let (previous, end) = (replayed.last.segment, replayed.end);
     let link = SegmentLink { previous, previous_end: end, previous_synced: end };
     let end = Position::new(previous, end);

@@ -164,9 +164,11 @@ fn fill(
             Error::io(operation, path, error)
         }
     };
+
     if fs.exists(temporary).map_err(failed(Operation::Create))? {
         fs.remove(temporary).map_err(failed(Operation::Create))?;
     }
+
     let file = fs.create(temporary).map_err(failed(Operation::Create))?;
     file.allocate(u64::from(bytes)).map_err(failed(Operation::Allocate))?;
     file.write_at(header, 0).map_err(failed(Operation::Write))?;
@@ -207,6 +209,7 @@ fn check_header(bytes: &[u8], path: &Path, number: u32) -> Result<(u32, u32, u32
     let Some((magic, version, stated, sound, checksum)) = fields else {
         return Err(damaged(0, "the file ends inside the header of the segment".to_owned()));
     };
+
     if magic != MAGIC {
         return Err(damaged(0, "the file is not a log segment: wrong magic number".to_owned()));
     }

@@ -178,6 +178,7 @@ impl Shared {
         }
         let body = Body::new(parts)?;
         let bytes = record_bytes(body.bytes);
+
         let mut state = self.state.lock();
         loop {
             state.check_not_poisoned()?;
@@ -195,6 +196,7 @@ impl Shared {
                 state.counts.segments_late += 1;
             }
         }
+
         let position = state.push(owner, kind, body);
         state.owners.appended(owner, position);
         state.counts.records += 1;
@@ -373,6 +375,7 @@ impl State {
             owner,
             kind,
         };
+
         let bytes = header.record_bytes();
         let position = self.end;
         assert!(
@@ -381,6 +384,7 @@ impl State {
             segment.number,
             segment.bytes
         );
+
         let header = header.encode(body.crc, segment.salt);
         self.buffer(segment, &header, body);
         self.chunk_bytes += bytes as usize;

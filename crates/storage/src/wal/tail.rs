@@ -50,6 +50,7 @@ pub(super) fn check_torn_tail(segments: &[&Segment], stop: &ReplayEnd) -> Result
                 "cannot distinguish a torn tail from corruption: search limit reached",
             ),
         })?;
+
         if let Some(proof) = proof {
             let file = segment.path.display();
             let detail = format!(

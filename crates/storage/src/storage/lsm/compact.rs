@@ -64,6 +64,7 @@ impl Engine {
         if !self.shared.options.compaction || !self.is_alive() || self.is_aborted() {
             return;
         }
+
         let space = self.wants_space.load(Ordering::Acquire);
         let scope = match () {
             () if urgent => Scope::LevelZero,
@@ -79,12 +80,14 @@ impl Engine {
             }
             Err(error) => return self.note_outcome(Err(self.poison_if_fatal(error))),
         };
+
         // Let another thread look for a compaction that can run concurrently. Skip this after a
         // failure, because the threads would otherwise retry the failing compaction endlessly. The
         // next flush or a stalled writer triggers the retry instead.
         if self.shared.options.threads > 0 && self.background_error.lock().is_none() {
             self.shared.queue.compaction_due(self.id());
         }
+
         let outcome = self.run_and_release(picked);
         if outcome.is_ok() {
             self.shared.queue.compaction_due(self.id());
@@ -98,6 +101,7 @@ impl Engine {
         if range.is_empty() {
             return Ok(());
         }
+
         let manual = self.manual(range);
         let mut space_waits = 0;
         while !self.is_aborted() {
@@ -126,6 +130,7 @@ impl Engine {
                 ManualAction::Done => break,
             }
         }
+
         self.directory.remove_garbage().map(drop)
     }
 
@@ -211,6 +216,7 @@ impl Engine {
             }
             None
         });
+
         Ok(picked?.map_or(step, ManualAction::Do))
     }
 
@@ -232,11 +238,13 @@ impl Engine {
         let deletions = range_deletions(&version)?;
         let hints =
             PickerContext { running: &running, readers: &readers, deletions: &deletions, scope };
+
         let picking = self.shared.picking.lock();
         let Some((reason, choice)) = choose(&version, &hints, &running) else { return Ok(None) };
         let bytes = choice.temporary_bytes();
         self.shared.disk_space.begin_merge(bytes);
         drop(picking);
+
         let turn = RunningGuard { engine: self, number: running.begin(choice.clone()), bytes };
         drop(running);
         Ok(Some(PickedCompaction { version, reason, choice, _turn: turn }))
@@ -286,6 +294,7 @@ impl Engine {
             CompactionPlan::Move { .. } | CompactionPlan::Delete(_) => Some(choice.edit()),
         };
         let Some(edit) = edit else { return Ok(()) };
+
         let written = edit.added.iter().filter(|_| matches!(choice, CompactionPlan::Merge { .. }));
         let written = written.map(|added| added.metadata.size_bytes).sum();
         let committed = self.commit_edit(&edit);
@@ -298,6 +307,7 @@ impl Engine {
             }
         }
         committed?;
+
         self.counters.count_compaction(*reason, written);
         Ok(())
     }

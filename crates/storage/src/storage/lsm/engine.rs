@@ -114,6 +114,7 @@ impl Engine {
         let moment = ReadPoint { seqno: flushed.seqno, clock: flushed.clock };
         let active = Arc::new(Memtable::new(moment, shared.options.memtable_bytes));
         let pacer = Pacer::new(shared.options.pacer.clone());
+
         let engine = Arc::new(Self {
             id,
             shared,

@@ -91,6 +91,7 @@ impl LsmEnvironment {
         let directory = directory.into();
         let failed =
             |operation, error| classify_resource_error(Error::io(operation, &directory, error));
+
         create_directory(&*fs, &directory)?;
         let lock = fs.lock(&directory).map_err(|error| {
             if error.kind() == std::io::ErrorKind::WouldBlock {
@@ -98,6 +99,7 @@ impl LsmEnvironment {
             }
             failed(Operation::Lock, error)
         })?;
+
         let shared = Arc::new(Shared::new(fs, directory, options));
         let catalogue = open_catalogue(&shared)?;
         let mut node = EnvironmentState {
@@ -109,10 +111,12 @@ impl LsmEnvironment {
             shared,
         };
         node.damaged = open_engines(&node.shared, node.catalogue.get_mut())?;
+
         let threads = worker::spawn(&node.shared);
         let directory = &node.shared.directory;
         node.threads =
             threads.map_err(|error| Error::io("background thread startup", directory, error))?;
+
         for engine in node.shared.queue.engines() {
             // Log replay may have filled memtables, which now need to be flushed.
             if engine.has_sealed() {

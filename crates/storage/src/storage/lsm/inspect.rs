@@ -88,6 +88,7 @@ impl Inspection {
         let mut found = Verification::default();
         let catalogue = found.note(self.catalogue());
         found.count(&*self.fs, &self.directory.join(super::catalogue::FILE_NAME));
+
         let named: BTreeSet<EngineId> =
             catalogue.iter().flat_map(|catalogue| catalogue.engines().values().copied()).collect();
         let mut ids = named.clone();
@@ -101,11 +102,13 @@ impl Inspection {
                 found.remark(&path, "engine directory is not in the catalogue and will be removed at the next startup");
             }
         }
+
         let mut flushed = BTreeMap::new();
         for id in ids {
             let of_engine = self.verify_engine(id, &mut found);
             flushed.insert(id, of_engine);
         }
+
         self.verify_log(flushed, &mut found);
         found
     }
@@ -185,6 +188,7 @@ impl Inspection {
                 Err(error) => return Err(error),
             }
         }
+
         self.read_log(|path, record| {
             let Some(engine) = engines.get_mut(&EngineId(record.owner.0)) else { return Ok(()) };
             if let Some(logged) = LoggedBatch::after(engine.newest(), path, &record)? {
@@ -192,6 +196,7 @@ impl Inspection {
             }
             Ok(())
         })?;
+
         let mut engines: Vec<_> = engines.into_values().collect();
         engines.sort_by(|a, b| a.name().cmp(b.name()));
         Ok((engines, damaged))
@@ -243,6 +248,7 @@ impl Inspection {
                 found.remark(&file, &remark);
             }
         }
+
         let version = manifest.as_ref().map(|manifest| &manifest.version);
         let listed = self.fs.list(path).map_err(|error| Error::io(Operation::List, path, error));
         let names = found.note(listed).unwrap_or_default();
@@ -256,6 +262,7 @@ impl Inspection {
                 found.damage.push(missing);
             }
         }
+
         for name in &names {
             let file = path.join(name);
             let number = FileNumber::parse(name, "sst");
@@ -273,6 +280,7 @@ impl Inspection {
                 );
             }
         }
+
         version.map(|version| version.flushed().seqno)
     }
 

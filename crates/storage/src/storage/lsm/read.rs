@@ -24,6 +24,7 @@ pub(super) fn get(
             return Ok(answer);
         }
     }
+
     let (top, deeper) = tree.version.levels().split_first().expect("there are levels");
     for table in top.tables() {
         let span = Span::of(table);
@@ -34,6 +35,7 @@ pub(super) fn get(
             return Ok(answer);
         }
     }
+
     for level in deeper {
         if let Some(table) = level.find(key)
             && let Some(answer) = lookup.search_table(table)?

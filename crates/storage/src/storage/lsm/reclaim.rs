@@ -64,12 +64,14 @@ impl Engine {
         if self.flush_lacks_space() {
             self.want_flush();
         }
+
         let seqno = self.tree().seqno();
         if completed
             .is_some_and(|pass| pass.seqno == seqno && pass.garbage_percent <= garbage_percent)
         {
             return Ok(());
         }
+
         let (mut candidates, is_stable) = self.candidates(garbage_percent, Writes::All)?;
         let garbage: u64 = candidates.iter().map(|table| table.garbage_bytes).sum();
         let small_table = self.shared.options.picker.table_bytes / SMALL_TABLE_DIVISOR;
@@ -77,6 +79,7 @@ impl Engine {
             *completed = is_stable.then_some(CompletedPass { seqno, garbage_percent });
             return Ok(());
         }
+
         // Only flushed writes may shadow an entry, because a crash can undo the other writes.
         match self.flush() {
             Err(Error::DiskFull { .. }) => {
@@ -84,12 +87,14 @@ impl Engine {
             }
             flushed => flushed?,
         }
+
         // Start with the rewrites that need the least space, and so make space for the others.
         candidates.sort_by_key(|table| table.live_bytes);
         for table in candidates.iter().take_while(|_| !self.is_aborted()) {
             self.check_alive()?;
             self.rewrite_table(table.number, table.live_bytes)?;
         }
+
         // The tombstones remain, and are now cheap to compact.
         self.want_space();
         self.shared.queue.compaction_due(self.id());

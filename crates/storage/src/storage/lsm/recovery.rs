@@ -102,6 +102,7 @@ pub(super) fn open_engines(shared: &Arc<Shared>, catalogue: &Catalogue) -> Resul
             Err(error) => return Err(error),
         }
     }
+
     let path = shared.directory.join(LOG_DIRECTORY);
     let exists =
         || shared.fs.exists(&path).map_err(|error| Error::io(Operation::Exists, &path, error));
@@ -119,6 +120,7 @@ pub(super) fn open_engines(shared: &Arc<Shared>, catalogue: &Catalogue) -> Resul
             log.close()?;
         }
     }
+
     for engine in engines.values() {
         engine.directory.remove_orphans()?;
         shared.queue.add(engine);
@@ -149,6 +151,7 @@ fn replay(
     let options = shared.options.log_options();
     let fs = Arc::clone(&shared.fs);
     let budget = shared.options.memtables_bytes_max;
+
     // Bytes replayed since the last budget check. Polling all engines after every record would take
     // longer than the replay itself.
     let mut unchecked = 0;
@@ -166,11 +169,13 @@ fn replay(
             return Err(Catalogue::corruption_error(&shared.directory, &why));
         };
         engine.replay(path, &record)?;
+
         unchecked += record.body.len();
         if unchecked < budget / BUDGET_CHECKS {
             return Ok(());
         }
         unchecked = 0;
+
         let bytes = |engine: &Arc<Engine>| engine.tree().memtable_bytes();
         if engines.values().map(bytes).sum::<usize>() > budget
             && let Some(largest) = engines.values().max_by_key(|engine| bytes(engine))
@@ -183,6 +188,7 @@ fn replay(
         }
         Ok(())
     };
+
     let (log, recovery) = Wal::open::<Error>(fs, path, options, visit)?;
     for owner in recovery.owners {
         match engines.get(&EngineId(owner.owner.0)) {

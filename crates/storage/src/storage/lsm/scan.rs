@@ -89,6 +89,7 @@ impl<G> TreeScan<G> {
             tree,
             _guard: guard,
         };
+
         scan.start(range)?;
         Ok(scan)
     }
@@ -155,11 +156,13 @@ impl<G> TreeScan<G> {
         if std::mem::take(&mut self.current_returned) {
             merge.skip_key()?;
         }
+
         while let Some((key, ordinal)) = merge.key() {
             if ordinal.seqno() > self.moment.seqno {
                 merge.advance()?;
                 continue;
             }
+
             // The entry's kind (put or tombstone) usually decides whether the scan returns it, so
             // the value need not be decoded here.
             let is_shown = match ordinal.kind() {
@@ -178,6 +181,7 @@ impl<G> TreeScan<G> {
                 self.current_returned = true;
                 return Ok(true);
             }
+
             if self.dead_run.step(key) {
                 merge.set_access(Access::Hidden);
             }
@@ -247,6 +251,7 @@ impl<G: Send> Scan for TreeScan<G> {
                 return Err(error);
             }
         }
+
         if self.direction == Direction::Reverse {
             let Self { key, value, expires_at, .. } = self;
             return Ok(Some(EntryRef { key, value, expires_at: *expires_at }));
@@ -292,6 +297,7 @@ fn sources(
         let cursor = MemtableCursor::new(memtable.clone(), range).visible_at(at);
         sources.push(Source::Memtable(cursor));
     }
+
     let span = Span::from(range);
     let (top, deeper) = tree.version.levels().split_first().expect("there are levels");
     let mut add_deletions = |file: &Arc<TableFile>| -> Result<()> {
@@ -300,11 +306,13 @@ fn sources(
         }
         Ok(())
     };
+
     for file in top.tables().iter().filter(|file| Span::of(file).overlaps(span)) {
         let table = file.table()?;
         sources.push(Source::Table(Table::cursor(Arc::clone(table), Access::Scan, range)));
         add_deletions(file)?;
     }
+
     for level in deeper {
         sources.extend(LevelCursor::new(level, Access::Scan, range).map(Source::Level));
         // Skip the table search in levels without range deletions, which matters for short scans.

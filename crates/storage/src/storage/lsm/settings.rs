@@ -96,6 +96,7 @@ impl LsmOptions {
     pub fn tiny(seed: u64) -> Self {
         use rand::rngs::StdRng;
         use rand::{Rng as _, SeedableRng as _};
+
         let mut random = StdRng::seed_from_u64(seed);
         let mut options = Self::new(seed);
         options.memtable_bytes = 1 << random.random_range(10..16);
@@ -107,14 +108,17 @@ impl LsmOptions {
         options.compaction_interval = Duration::from_millis(random.random_range(1..200));
         options.last_level_zstd = random.random::<bool>().then_some(1);
         options.threads = random.random_range(1..4);
+
         options.picker.l0_tables = random.random_range(1..5);
         options.picker.base_bytes = 4 << random.random_range(10..15);
         options.picker.growth = random.random_range(2..10);
         options.picker.table_bytes = options.table_bytes_max / random.random_range(1..4);
+
         options.pacer.l0_soft = options.picker.l0_tables + random.random_range(0..4);
         options.pacer.l0_hard = options.pacer.l0_soft + random.random_range(1..10);
         options.pacer.l0_stop = options.pacer.l0_hard + random.random_range(1..10);
         options.pacer.sealed_stop = random.random_range(2..5);
+
         options.table = random.random_ratio(3, 4).then(|| TableOptions {
             block_bytes: 1 << random.random_range(4..14),
             bundle_entries: 1 << random.random_range(0..8),

@@ -102,12 +102,14 @@ impl Engine {
         let tree = self.tree_owned();
         let mut figures = BTreeMap::new();
         self.counters.report(&mut figures);
+
         for (cause, [delays, millis, stops]) in STALLS {
             let stalls = self.pacer.stalls(cause);
             figures.insert(delays, stalls.delays as f64);
             figures.insert(millis, stalls.delayed.as_secs_f64() * 1e3);
             figures.insert(stops, stalls.stops as f64);
         }
+
         let Totals { keys, bytes, disk_bytes } = Totals::of(&tree);
         for (number, level) in tree.version.levels().iter().enumerate() {
             figures.insert(TABLES[number], level.tables().len() as f64);
@@ -117,10 +119,12 @@ impl Engine {
         if let Some(amplification) = space_amplification(&tree.version) {
             figures.insert(SPACE_AMPLIFICATION, amplification);
         }
+
         let debt = debt_bytes(&tree.version, &self.shared.options.picker);
         figures.insert("compaction_debt_bytes", debt as f64);
         figures.insert("compacting_tables", self.running.lock().tables() as f64);
         figures.insert("sealed_memtables", tree.sealed.len() as f64);
+
         EngineStatus {
             keys,
             bytes,
@@ -195,6 +199,7 @@ impl Totals {
                 }
             }
         }
+
         let mut is_empty = tree.version.tables().next().is_none();
         let memtables: Vec<_> = tree.memtables().collect();
         for memtable in memtables.into_iter().rev() {
@@ -204,6 +209,7 @@ impl Totals {
             deleted += if is_empty { 0 } else { counts.deletions };
             is_empty &= memtable.is_empty();
         }
+
         totals.keys = totals.keys.saturating_sub(deleted);
         totals
     }
@@ -241,6 +247,7 @@ pub(super) fn of_environment(shared: &Shared) -> EnvironmentStatus {
         ]),
     };
     report_lookups(shared.cache.lookups().counts(), &mut status.figures);
+
     let (mut memtable_bytes, mut read_amplification) = (0, 0.0_f64);
     for engine in shared.queue.engines() {
         let of_engine = engine.status();
@@ -256,6 +263,7 @@ pub(super) fn of_environment(shared: &Shared) -> EnvironmentStatus {
         }
     }
     status.memory_bytes += memtable_bytes;
+
     let sum = |name: &str| status.figures.get(name).copied().unwrap_or_default();
     let deepest = BYTES.iter().rev().map(|name| sum(name)).find(|bytes| *bytes > 0.0);
     let tables = BYTES.iter().map(|name| sum(name)).sum::<f64>();
@@ -267,6 +275,7 @@ pub(super) fn of_environment(shared: &Shared) -> EnvironmentStatus {
     }
     ratios.extend(deepest.map(|deepest| (SPACE_AMPLIFICATION, tables / deepest)));
     status.figures.extend(ratios);
+
     if let Some(log) = shared.log() {
         let log = log.status();
         status.disk_bytes += log.disk_bytes;

@@ -121,6 +121,7 @@ impl Version {
         directory: &Arc<TableDirectory>,
     ) -> Result<(Self, Vec<Arc<TableFile>>), String> {
         let flushed = self.next_flushed(edit)?;
+
         // The tables of the levels that change.
         let mut changed: [Option<Vec<Arc<TableFile>>>; LEVELS] = Default::default();
         let mut removed = Vec::new();
@@ -131,6 +132,7 @@ impl Version {
             };
             removed.push(tables.remove(at));
         }
+
         for AddedTable { level, number, metadata } in &edit.added {
             check_table(*number, metadata, flushed)?;
             let table = match removed.iter().position(|table| table.number() == *number) {
@@ -139,12 +141,14 @@ impl Version {
             };
             self.changed(&mut changed, *level)?.push(table);
         }
+
         let mut levels = self.levels.clone();
         for (number, tables) in changed.into_iter().enumerate() {
             if let Some(tables) = tables {
                 levels[number] = Arc::new(Level::new(number, tables)?);
             }
         }
+
         let version = Self { levels, flushed };
         version.check_numbers()?;
         Ok((version, removed))

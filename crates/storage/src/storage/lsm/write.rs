@@ -55,11 +55,13 @@ impl Engine {
         if first.0 + batch.len() as u64 > SEQNO_MAX.0 {
             return Err(Error::Invalid("sequence numbers are exhausted".to_owned()));
         }
+
         if self.tree().active.is_full() && !self.flush_lacks_space() {
             let log_end = self.log_end();
             self.seal(&mut writer, log_end);
             self.shared.queue.flush_due(self.id());
         }
+
         let position = match self.shared.log() {
             None => None,
             Some(log) => {
@@ -68,12 +70,14 @@ impl Engine {
                 Some(appended.map_err(|error| self.shared.refused(error))?)
             }
         };
+
         // The writer lock keeps the active memtable from being sealed.
         let tree = self.tree();
         let memory_bytes = tree.active.memory_bytes();
         tree.deleted_ranges.begin(batch, batch.last_seqno(first));
         let last = tree.active.apply(first, batch).seqno;
         (writer.last, writer.position) = (last, position.or(writer.position));
+
         // Check the memory and log size limits only when the memtable has allocated more memory.
         // This is rare, because memtables allocate in large chunks.
         if tree.active.memory_bytes() > memory_bytes {
@@ -94,10 +98,12 @@ impl Engine {
             Durability::Buffered => Level::Buffered,
             Durability::Sync => Level::Sync,
         };
+
         let Some(log) = self.shared.log() else {
             // Without a log, only a flush makes the write durable.
             return if self.known_durable() >= seqno { Ok(()) } else { self.flush() };
         };
+
         // A write has no log position only if it was already flushed or was replayed from the log.
         // In both cases it is already durable.
         if let Some(position) = position {
@@ -191,6 +197,7 @@ impl Engine {
     fn enforce_budgets(&self) {
         let options = &self.shared.options;
         let engines = self.shared.queue.engines();
+
         let bytes_max = options.memtables_bytes_max;
         let active_bytes = |engine: &Engine| engine.tree().active.memory_bytes();
         let all_bytes = |engine: &Engine| engine.tree().memtable_bytes();
@@ -200,6 +207,7 @@ impl Engine {
         {
             largest.want_flush();
         }
+
         let cold_bytes = |engine: &Engine| engine.tree().active.cold_bytes();
         if engines.iter().map(|engine| cold_bytes(engine)).sum::<usize>()
             > bytes_max / COLD_PARTS_MIN
@@ -207,6 +215,7 @@ impl Engine {
         {
             most.want_flush();
         }
+
         let Some(log) = self.shared.log() else { return };
         let status = log.status();
         if status.disk_bytes > options.log_bytes_max

@@ -132,6 +132,7 @@ where
         let mut bytes = 0;
         let mut last = None;
         let mut row = self.store.next(&mut self.tree)?;
+
         for _ in 0..CHUNK_ROWS {
             let order = match (&row, self.images.peek()) {
                 (None, None) => return Ok(None),
@@ -139,6 +140,7 @@ where
                 (None, Some(_)) => Ordering::Greater,
                 (Some((key, _)), Some((image_key, _))) => compare(key, image_key, self.direction),
             };
+
             let (key, taken) = if order.is_lt() {
                 let (key, value) = row.take().expect("there is a row to take");
                 (key, Some(value))
@@ -149,6 +151,7 @@ where
             if order.is_le() {
                 row = self.store.next(&mut self.tree)?;
             }
+
             if let Some(value) = taken {
                 bytes += key.len() + value.len();
                 rows.push_back((key.clone(), value));

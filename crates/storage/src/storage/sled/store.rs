@@ -110,6 +110,7 @@ impl Store {
         private::create_dir_all(directory)
             .map_err(|error| Error::io(Operation::CreateDir, directory, error))?;
         let lock = lock(directory)?;
+
         let root = directory.join(DATABASE_DIRECTORY);
         // sled creates its files with the default mode, so only their directory protects them.
         private::create_dir_all(&root)
@@ -119,6 +120,7 @@ impl Store {
             log: root.join("db"),
             blobs: root.join("blobs"),
         };
+
         let config = sled::Config::new()
             .path(&root)
             .cache_capacity(options.cache_bytes)
@@ -127,6 +129,7 @@ impl Store {
         let database = open_database(&config, &paths)?;
         let log_file = File::open(&paths.log)
             .map_err(|error| Error::io(Operation::Open, &paths.log, error))?;
+
         let store = Self {
             database,
             log_file,
@@ -139,6 +142,7 @@ impl Store {
             disk_reserve_bytes: options.disk_reserve_bytes,
             _lock: lock,
         };
+
         // After a process crash, some data may exist only in the page cache. Sync it, because it is
         // treated as durable from now on.
         store.sync()?;

@@ -50,6 +50,7 @@ pub fn read_twice<T, E: From<io::Error>>(
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error.into()),
     };
+
     let damage = match decode(&bytes) {
         Ok(value) => {
             if other.as_ref() != Some(&bytes) {
@@ -61,6 +62,7 @@ pub fn read_twice<T, E: From<io::Error>>(
         }
         Err(damage) => damage,
     };
+
     let Some((value, sound)) = other.and_then(|other| Some((decode(&other).ok()?, other))) else {
         return Err(damage);
     };

@@ -136,6 +136,7 @@ impl ClosedEngine {
             visit(RawEntry { key, seqno, kind, value, expires_at })?;
             merge.advance()?;
         }
+
         let mut range = |start: &[u8], end: &[u8], seqno| {
             let kind = "delete-range";
             visit(RawEntry { key: start, seqno, kind, value: end, expires_at: None })
@@ -159,6 +160,7 @@ impl ClosedEngine {
     pub fn figures(&self) -> EngineStats {
         let version = &self.tree.version;
         let Totals { keys, disk_bytes, .. } = Totals::of(&self.tree);
+
         let mut levels = Vec::new();
         for (number, level) in version.levels().iter().enumerate().filter(|(_, l)| !l.is_empty()) {
             let properties = || level.tables().iter().map(|table| table.properties());
@@ -172,6 +174,7 @@ impl ClosedEngine {
                 largest: properties().map(|p| &p.largest.key).max().cloned().unwrap_or_default(),
             });
         }
+
         EngineStats {
             name: self.name.clone(),
             newest: self.newest(),

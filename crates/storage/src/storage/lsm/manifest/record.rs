@@ -97,6 +97,7 @@ fn decode_header(bytes: &[u8], number: FileNumber) -> Result<Header, RecordCorru
     let mut cursor = Cursor::new(bytes);
     let magic = cursor.bytes(8);
     let version = cursor.u32().ok_or_else(cut)?;
+
     if magic != Some(&MAGIC) {
         return Err((0, "this is not a manifest".to_owned()));
     }
@@ -105,6 +106,7 @@ fn decode_header(bytes: &[u8], number: FileNumber) -> Result<Header, RecordCorru
         let read = FORMAT_VERSION;
         return Err((8, format!("unsupported manifest format version {version}, expected {read}")));
     }
+
     let made = cursor.u32().ok_or_else(cut)?.to_le_bytes();
     cursor.u64().ok_or_else(cut)?;
     let header = Header {
@@ -183,6 +185,7 @@ pub(super) fn parse(
             format!("the manifest belongs to a different engine, with id {}", header.engine),
         ));
     }
+
     let snapshot_end = usize::try_from(header.snapshot_end).unwrap_or(usize::MAX);
     let mut edits = Vec::new();
     let mut end = HEADER_BYTES;
@@ -192,11 +195,13 @@ pub(super) fn parse(
         }
         end += record_bytes(body.len());
     }
+
     let is_mark = |&at: &usize| record_at(bytes, number, at).is_some_and(<[u8]>::is_empty);
     let vouched = (end..bytes.len()).step_by(ALIGNMENT).any(|at| is_mark(&at));
     if end < snapshot_end || vouched {
         return Err((end, "a record that was already synced is corrupt".to_owned()));
     }
+
     let made = u64::from(header.initial_steps) * RESERVE_BYTES;
     let least = (end as u64).next_multiple_of(RESERVE_BYTES).max(made);
     if header.initial_steps > 0 && (bytes.len() as u64) < least {
@@ -205,6 +210,7 @@ pub(super) fn parse(
             format!("the file is truncated: expected at least {least} bytes"),
         ));
     }
+
     let torn = bytes[end..].iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
     Ok(Records { edits, snapshot_end, end, torn })
 }

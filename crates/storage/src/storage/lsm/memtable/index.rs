@@ -184,12 +184,14 @@ impl Index {
                 unmoved => break unmoved,
             }
         };
+
         if let Some(old) = unmoved
             && !matches!(generation.find(hash, &is_key), IndexLookup::At(_))
             && matches!(old.find(hash, &is_key), IndexLookup::At(_))
         {
             return old.put(place, hash, is_key).ok().flatten();
         }
+
         let keys = self.keys.load(Ordering::Relaxed);
         let put = generation.put(place, hash, &is_key).or_else(|ProbeLimitExceeded| {
             // Do not let keys crafted to collide inflate memory usage.
@@ -198,6 +200,7 @@ impl Index {
             }
             self.grow(place, &hash_of).put(place, hash, &is_key)
         });
+
         match put {
             Ok(None) => self.keys.store(keys + 1, Ordering::Relaxed),
             Ok(Some(_)) => {}
@@ -253,11 +256,13 @@ impl Index {
         if state.is_multiple_of(2) {
             return None;
         }
+
         let (old, new) =
             (self.generations[state / 2 - 1].get()?, self.generations[state / 2].get()?);
         let (moved, rest) = old.slots.split_at(self.moved.load(Ordering::Relaxed));
         let next = &rest[..rest.len().min(MIGRATION_BATCH_SLOTS)];
         let places = next.iter().filter_map(|slot| old.place(slot.load(Ordering::Relaxed)));
+
         // Compute all hashes first, so that the CPU can load the keys from memory in parallel.
         let hashed: Vec<_> = places.map(|place| (place, hash_of(place))).collect();
         for (place, hash) in hashed {
@@ -265,11 +270,13 @@ impl Index {
                 self.partial.store(true, Ordering::Relaxed);
             }
         }
+
         interleave::at("memtable");
         if next.len() < rest.len() {
             self.moved.store(moved.len() + next.len(), Ordering::Relaxed);
             return Some(old);
         }
+
         // Release ordering makes all migrated keys and the `partial` flag visible to readers.
         self.state.store(state - 1, Ordering::Release);
         None

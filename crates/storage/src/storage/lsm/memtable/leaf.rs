@@ -165,6 +165,7 @@ impl Slots {
                 place: ArenaOffset::new(place).expect("a slot below the length holds an offset"),
             }
         };
+
         let length = u8::try_from(self.length()).expect("a leaf has few entries");
         let mut numbers = [0; ENTRIES_MAX];
         let known = self.order.read(&mut numbers, length);
@@ -181,6 +182,7 @@ impl Slots {
         if known < length {
             self.order.extend(known, &numbers, length);
         }
+
         entries.clear();
         entries.extend(numbers[..usize::from(length)].iter().map(entry));
     }

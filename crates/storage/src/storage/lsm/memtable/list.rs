@@ -262,6 +262,7 @@ impl List {
             slots.push(entry);
             return;
         }
+
         let mut entries = Vec::with_capacity(ENTRIES_MAX);
         slots.sort_into(&mut entries, &self.arena);
         if entries[ENTRIES_MAX - 1].is_before(target, &self.arena) {
@@ -269,17 +270,20 @@ impl List {
             self.link_leaf(writer, &[entry], true);
             return;
         }
+
         let (lower, upper) = entries.split_at(ENTRIES_MAX / 2);
         let is_upper = upper[0].is_before(target, &self.arena);
         // Push the entry only after the split, so that linking the new leaf does not change the set
         // of entries that readers see.
         let upper = self.link_leaf(writer, upper, is_upper);
         let lower = writer.take_slots(self, lower);
+
         interleave::at("memtable");
         // SeqCst, because this swap must be totally ordered with the accesses in `take_slots` and
         // `reading`.
         let old = self.slots_of(leaf).swap(lower, Memory::SeqCst);
         writer.retired.push(old);
+
         // SAFETY: `take_slots` allocated both slot arrays in this list's arena.
         unsafe { &*if is_upper { upper } else { lower } }.push(entry);
     }
@@ -429,6 +433,7 @@ impl List {
                     None => entries.clear(),
                 }
             });
+
             // Load the pointer to the next leaf only after reading this leaf's entries. Otherwise,
             // entries that a concurrent split moves to a new leaf could be missed.
             *next = self.link(*at, 0).next();

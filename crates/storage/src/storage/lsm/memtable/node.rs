@@ -48,6 +48,7 @@ impl<'a> EntryNode<'a> {
             key_bytes: u16::try_from(key.len()).expect("keys are limited far below 64 KiB"),
             value_bytes: short,
         };
+
         let long = value_bytes.to_ne_bytes();
         let expiry = expires_at.map(|time| time.as_millis().to_ne_bytes());
         let parts = [
@@ -56,10 +57,12 @@ impl<'a> EntryNode<'a> {
             expiry.as_ref().map_or(&[], |expiry| &expiry[..]),
             value,
         ];
+
         let bytes = parts.iter().map(|part| part.len()).sum::<usize>();
         let offset = arena.allocate(size_of::<Header>() + bytes);
         #[expect(clippy::cast_ptr_alignment, reason = "the arena aligns to eight bytes")]
         let start = arena.at(offset).cast::<Header>();
+
         // SAFETY: the arena allocated enough bytes for the header and all parts, aligned for the
         // header, for our exclusive use.
         unsafe {

@@ -101,6 +101,7 @@ impl DataBlock {
         let offset_width = usize::from(cursor.u8()?);
         let ordinal_width = cursor.u8()?;
         let flags = cursor.u8()?;
+
         let sound = len > 0
             && bundle_shift <= 7
             && matches!(offset_width, 2 | 4)
@@ -109,6 +110,7 @@ impl DataBlock {
         if !sound {
             return None;
         }
+
         let fingerprinted = flags & MASK_FINGERPRINTS != 0;
         let pieces = len + ((len - 1) >> bundle_shift) + 1;
         let key_ends = ordinals.checked_add(len.checked_mul(usize::from(ordinal_width))?)?;
@@ -118,6 +120,7 @@ impl DataBlock {
         if end != body {
             return None;
         }
+
         let narrow = |position: usize| u32::try_from(position).ok();
         Some(Self {
             base,

@@ -128,15 +128,18 @@ impl BlockBuilder {
         }
         self.open.extend_from_slice(entry.key);
         self.open_ends.push(self.open.len());
+
         if let Some(expires_at) = entry.expires_at {
             self.values.extend_from_slice(&expires_at.as_millis().to_le_bytes());
         }
         self.values.extend_from_slice(entry.value);
         self.value_ends.push(offset(self.values.len()));
+
         let packed = entry.ordinal().packed();
         self.ordinal_min = min(self.ordinal_min, packed);
         self.ordinal_max = max(self.ordinal_max, packed);
         self.ordinals.push(packed);
+
         if self.fingerprinted {
             self.fingerprints.push(fingerprint(hash));
         }

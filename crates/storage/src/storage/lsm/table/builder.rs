@@ -86,6 +86,7 @@ impl TableBuilder {
             "block size {} is too large",
             options.block_bytes
         );
+
         let file = fs.create(path).map_err(|error| Error::io(Operation::Create, path, error))?;
         Ok(Self {
             file,
@@ -170,16 +171,19 @@ impl TableBuilder {
         if !self.block.is_empty() {
             self.finish_block()?;
         }
+
         let data_end = self.offset()?;
         self.write_filter()?;
         let range_deletions = self.offset()?;
         self.write_range_deletions()?;
         let index = self.offset()?;
         self.write_index(data_end)?;
+
         let properties = self.offset()?;
         self.payload.clear();
         self.properties.encode(&mut self.payload);
         self.write_payload()?;
+
         let size = self.position() + FOOTER_BYTES as u64;
         let footer = Footer {
             filter: data_end,
@@ -190,6 +194,7 @@ impl TableBuilder {
             uid: self.uid,
         };
         self.buffer.extend_from_slice(&footer.encode());
+
         self.write_buffer()?;
         self.sync()?;
         Ok(TableMetadata { uid: self.uid, size_bytes: size, properties: self.properties })

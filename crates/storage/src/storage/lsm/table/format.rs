@@ -112,6 +112,7 @@ impl Footer {
         if seal.rest() != MAGIC {
             return Err("not a table: wrong magic number in the last 8 bytes".to_owned());
         }
+
         let mut cursor = Cursor::new(body);
         let mut number = || cursor.u32().ok_or_else(cut);
         let footer = Self {
@@ -124,6 +125,7 @@ impl Footer {
         };
         let version = number()?;
         let footer = Self { uid: TableUid(cursor.u64().ok_or_else(cut)?), ..footer };
+
         // Check the version first, because a later version may compute the checksum differently.
         if version != VERSION {
             return Err(format!("unsupported table format version {version}, expected {VERSION}"));

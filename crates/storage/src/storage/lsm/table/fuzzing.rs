@@ -52,21 +52,25 @@ pub fn data_block(data: &[u8]) {
         .collect();
     let entries: Vec<InternalEntry<'_>> =
         keys.iter().enumerate().map(|(index, key)| block.entry(index, key)).collect();
+
     for entry in entries.iter().take(ENTRIES_MAX) {
         block.lower_bound(entry.key, entry.ordinal());
         block.find(entry.key, KeyHash::of(entry.key), entry.ordinal());
         block.find(entry.key, KeyHash(!0), Ordinal::FIRST);
     }
+
     let place = |entry: &InternalEntry<'_>| (entry.key.to_vec(), entry.ordinal());
     if !entries.windows(2).all(|pair| place(&pair[0]) < place(&pair[1])) {
         return;
     }
+
     let mut builder = BlockBuilder::new(16, true);
     for entry in &entries {
         builder.add(entry, KeyHash::of(entry.key));
     }
     let mut payload = Vec::new();
     builder.finish(&mut payload);
+
     let again = DataBlock::parse(payload).expect("a freshly built block is valid");
     for (index, entry) in entries.iter().enumerate() {
         assert_eq!(again.entry(index, entry.key), *entry, "an entry reads as it was written");
@@ -103,6 +107,7 @@ pub fn filter(data: &[u8]) {
     let Some((lines, rest)) = data.split_first_chunk() else { return };
     let Some((&probes, piece)) = rest.split_first() else { return };
     let shape = FilterShape { lines: u32::from_le_bytes(*lines), probes };
+
     if let Ok(shape) = shape.check()
         && shape.lines > 0
         && let Ok(piece) = FilterPiece::parse(shape, shape.pieces() - 1, piece.to_vec())
@@ -114,6 +119,7 @@ pub fn filter(data: &[u8]) {
             }
         }
     }
+
     let hashes: BTreeSet<u64> = rest.chunks(3).map(xxh3_64).collect();
     let mut builder = FilterBuilder::default();
     for &hash in &hashes {
@@ -124,6 +130,7 @@ pub fn filter(data: &[u8]) {
     let pieces = pieces.map(|(lines, number)| FilterPiece::parse(shape, number, lines.to_vec()));
     let pieces: Vec<_> =
         pieces.map(|piece| piece.expect("the pieces have the right size")).collect();
+
     for hash in hashes.into_iter().map(KeyHash).filter(|_| shape.lines > 0) {
         let (piece, line) = shape.locate_line(hash);
         assert!(pieces[piece as usize].may_contain(line, hash, shape.probes));
@@ -175,12 +182,14 @@ fn check_table(bytes: &[u8]) {
     let fs = SimFileSystem::new(0);
     let path = Path::new("/000001.sst");
     fs.create(path).and_then(|file| file.write_at(bytes, 0)).expect("written");
+
     let is_corruption =
         |error: &Error| matches!(error, Error::Corruption { file, .. } if file == path);
     let table = match Table::open(&fs, path, &BlockCache::new(1 << 16), None) {
         Ok(table) => table,
         Err(error) => return assert!(is_corruption(&error), "{error}"),
     };
+
     let forward = walk(&table, true);
     let back = walk(&table, false);
     let (forward, back) = match (forward, back) {
@@ -191,14 +200,17 @@ fn check_table(bytes: &[u8]) {
             );
         }
     };
+
     for (key, ordinal) in forward.iter().take(200) {
         let found =
             table.get(key, KeyHash::of(key), ordinal.seqno(), |entry| _ = entry.value.len());
         assert!(found.as_ref().err().is_none_or(is_corruption), "{found:?}");
     }
+
     if let Err(error) = table.verify() {
         return assert!(is_corruption(&error), "{error}");
     }
+
     // The table passed verification, so its reads must also be consistent.
     if forward.len() < ENTRIES_MAX {
         assert!(forward.iter().eq(back.iter().rev()), "forward and reverse scans agree");
@@ -256,10 +268,12 @@ fn repair_checksums(file: &mut [u8]) -> Option<()> {
         repair_block_checksum(block, footer.uid, start);
         unseal(block.to_vec(), footer.uid, start).ok()
     };
+
     let properties = seal(footer.properties, size - 64);
     seal(footer.range_deletions, footer.index);
     let properties = properties.and_then(|payload| Properties::decode(&payload).ok());
     let Some(properties) = properties else { return Some(()) };
+
     let mut start = footer.filter;
     for number in 0..properties.filter.pieces() {
         let bytes = u32::try_from(properties.filter.piece_bytes(number) + SEAL_BYTES).ok()?;
@@ -267,6 +281,7 @@ fn repair_checksums(file: &mut [u8]) -> Option<()> {
         seal(start, end);
         start = end;
     }
+
     let top = seal(properties.index_top, footer.properties);
     let top = top.and_then(|payload| IndexBlock::parse(payload).ok());
     let Some(top) = top else { return Some(()) };
@@ -279,6 +294,7 @@ fn repair_checksums(file: &mut [u8]) -> Option<()> {
             places.extend(piece.and_then(|payload| IndexBlock::parse(payload).ok()));
         }
     }
+
     for index in &places {
         for number in 0..index.len() {
             let BlockHandle { offset, bytes, .. } = index.handle(number);
@@ -298,11 +314,13 @@ pub(crate) fn parts(file: &[u8]) -> Vec<(&'static str, Vec<u8>)> {
         let sealed = file[start as usize..end as usize].to_vec();
         unseal(sealed, footer.uid, start).expect("a valid block")
     };
+
     let properties = payload(footer.properties, footer.size - 64);
     let top = payload(Properties::decode(&properties).expect("valid").index_top, footer.properties);
     let index = IndexBlock::parse(top.clone()).expect("valid");
     let BlockHandle { offset, bytes, .. } = index.handle(0);
     let first = &file[offset as usize..(offset + bytes) as usize];
+
     let mut parts = vec![
         ("table", file.to_vec()),
         ("table_footer", end.to_vec()),

@@ -84,12 +84,14 @@ impl IndexBlock {
         if len == 0 || flags > FLAG_ORDINALS {
             return None;
         }
+
         // This cannot overflow, because each term is a 32-bit number times at most 33.
         let fixed = len * (HEAD_BYTES + 4 + 4 + 1);
         let has_ordinals = flags & FLAG_ORDINALS != 0;
         let tails = if has_ordinals { fixed + len * 8 } else { fixed };
         let prefix = tails + tails_bytes;
         let ordinals = has_ordinals.then_some(fixed);
+
         (prefix + prefix_bytes == trailer).then_some(Self {
             bytes,
             len,
@@ -110,6 +112,7 @@ impl IndexBlock {
             if end < start || end > self.prefix - self.tails {
                 return Err(format!("separator {index} of an index ends before it begins"));
             }
+
             let short = head_bytes < HEAD_BYTES;
             let padded = || self.head(index).to_be_bytes()[head_bytes..].iter().all(|&b| b == 0);
             if head_bytes > HEAD_BYTES || (short && (end > start || !padded())) {
@@ -117,6 +120,7 @@ impl IndexBlock {
                     "index separator {index} has an invalid {head_bytes}-byte key prefix"
                 ));
             }
+
             let place = self.checked_handle(index).filter(|place| {
                 let bytes = place.bytes as usize;
                 bytes > SEAL_BYTES && bytes <= PAYLOAD_BYTES_MAX + SEAL_BYTES
@@ -124,10 +128,12 @@ impl IndexBlock {
             if place.is_none() {
                 return Err(format!("block {index} of an index has an invalid size"));
             }
+
             if index > 0 && self.compare_separators(index - 1, index).is_ge() {
                 return Err(format!("separator {index} of an index is out of order"));
             }
         }
+
         if self.first.checked_add(self.len_u32()).is_none() {
             return Err("the block numbers of an index overflow".to_owned());
         }
@@ -182,9 +188,11 @@ impl IndexBlock {
         let Some(rest) = key.strip_prefix(prefix) else {
             return if key < prefix { 0 } else { self.len - 1 };
         };
+
         let (head, head_bytes) = head_of(rest);
         let heads = self.heads();
         let mut after = search(heads, head);
+
         if heads.get(after).is_some_and(|&first| u64::from_le_bytes(first) == head) {
             let tail = rest.get(HEAD_BYTES..).unwrap_or_default();
             let equal = heads[after..].partition_point(|&h| u64::from_le_bytes(h) == head);
@@ -200,6 +208,7 @@ impl IndexBlock {
             }
             after = low;
         }
+
         after.saturating_sub(1)
     }
 
@@ -340,12 +349,14 @@ impl IndexBuilder {
             .unwrap_or_default();
         let rests: Vec<&[u8]> = run.clone().map(|index| &self.key(index)[prefix..]).collect();
         let number = |value: usize| u32::try_from(value).expect("far smaller than 4 GiB");
+
         for rest in &rests {
             out.extend_from_slice(&head_of(rest).0.to_le_bytes());
         }
         for offset in &self.offsets[run.clone()] {
             out.extend_from_slice(&offset.to_le_bytes());
         }
+
         let tails = || rests.iter().map(|rest| rest.get(HEAD_BYTES..).unwrap_or_default());
         let mut tails_bytes = 0;
         for tail in tails() {
@@ -353,6 +364,7 @@ impl IndexBuilder {
             out.extend_from_slice(&number(tails_bytes).to_le_bytes());
         }
         out.extend(rests.iter().map(|rest| head_of(rest).1));
+
         let ordinals = &self.ordinals[run.clone()];
         let has_ordinals = ordinals.iter().any(|&ordinal| ordinal != Ordinal::FIRST);
         if has_ordinals {
@@ -360,8 +372,10 @@ impl IndexBuilder {
                 out.extend_from_slice(&ordinal.as_u64().to_le_bytes());
             }
         }
+
         tails().for_each(|tail| out.extend_from_slice(tail));
         out.extend_from_slice(&first_key[..prefix]);
+
         let end = self.offsets.get(run.end).copied().unwrap_or(end);
         let flags = if has_ordinals { FLAG_ORDINALS } else { 0 };
         let first = number(run.start);

@@ -90,6 +90,7 @@ impl Properties {
             self.largest.key.extend_from_slice(entry.key);
             self.largest.inclusive = true;
         }
+
         self.entries += 1;
         self.deletions += u64::from(entry.kind == Kind::Delete);
         self.expiring += u64::from(entry.kind == Kind::PutTtl);
@@ -99,6 +100,7 @@ impl Properties {
             self.reserved_keys += u64::from(is_new_key && entry.kind != Kind::Delete);
             self.reserved_bytes += (entry.key.len() + entry.value.len()) as u64;
         }
+
         self.add_seqno(entry.seqno);
         if let Some(expires_at) = entry.expires_at {
             let earliest = self.earliest_expiry.unwrap_or(expires_at);
@@ -154,6 +156,7 @@ impl Properties {
         for number in numbers {
             put_varint(out, number);
         }
+
         put_slice(out, &self.smallest);
         put_slice(out, &self.largest.key);
         out.push(u8::from(self.largest.inclusive));

@@ -47,6 +47,7 @@ impl RangeDeletions {
             boundaries.entry(start).or_default().push((*seqno, true));
             boundaries.entry(end).or_default().push((*seqno, false));
         }
+
         let mut fragments: Vec<Fragment> = Vec::new();
         let mut open: BTreeMap<Seqno, usize> = BTreeMap::new();
         let mut from: &[u8] = &[];
@@ -55,6 +56,7 @@ impl RangeDeletions {
                 let seqnos = open.keys().rev().copied().collect();
                 push(&mut fragments, Fragment { start: from.into(), end: boundary.into(), seqnos });
             }
+
             for (seqno, begins) in changes {
                 let count = open.entry(seqno).or_insert(0usize);
                 if begins {

@@ -83,6 +83,7 @@ impl Table {
         if uid.is_some_and(|uid| uid != footer.uid) {
             return Err(source.corruption(footer.size, "the table has an unexpected uid"));
         }
+
         let properties = open_properties(&source, &tail)?;
         let range_deletions = open_range_deletions(&source, &tail)?;
         let index = open_index(&source, &tail, &properties)?;
@@ -90,11 +91,13 @@ impl Table {
             Index::Empty => 0,
             Index::Unpartitioned(index) | Index::Partitioned(index) => index.memory_bytes(),
         };
+
         let data = Slots::new(cache, properties.data_blocks, Priority::Data);
         let filter = Slots::new(cache, properties.filter.pieces(), Priority::Meta);
         let index_pieces = Slots::new(cache, properties.index_pieces, Priority::Meta);
         let slots_bytes = data.memory_bytes() + filter.memory_bytes() + index_pieces.memory_bytes();
         let bytes = size_of::<Self>() + index_bytes + slots_bytes + range_deletions.memory_bytes();
+
         Ok(Self {
             source,
             properties,
@@ -305,6 +308,7 @@ fn check_properties(source: &Source, properties: &Properties) -> Result<(), Tabl
         let (blocks, bytes) = (properties.data_blocks, footer.filter);
         return Err(format!("{blocks} data blocks cannot fit in {bytes} bytes"));
     }
+
     let shape = properties.filter;
     let pieces = u64::from(shape.pieces()) * SEAL_BYTES as u64;
     let filter_bytes = u64::from(shape.lines) * 64 + pieces;
@@ -314,6 +318,7 @@ fn check_properties(source: &Source, properties: &Properties) -> Result<(), Tabl
             shape.lines
         ));
     }
+
     let index_bytes = footer.properties - footer.index;
     if properties.index_top < footer.index
         || properties.index_top > footer.properties
@@ -324,6 +329,7 @@ fn check_properties(source: &Source, properties: &Properties) -> Result<(), Tabl
     {
         return Err("the table's properties do not match the size of its index section".to_owned());
     }
+
     let has_range_deletions = footer.index > footer.range_deletions;
     if has_range_deletions != (properties.range_deletions > 0) {
         return Err("the table's range deletion count does not match the size of its range deletion section".to_owned());

@@ -45,6 +45,7 @@ impl Table {
         source.read(footer.properties, footer.size - 64)?;
         self.verify_range_deletions()?;
         self.read_filter()?;
+
         let children = |start: u32, end: u32| -> Result<Vec<BlockHandle>> {
             let index = IndexBlock::parse(source.read(start, end)?)
                 .map_err(|reason| source.corruption(start, reason))?;
@@ -56,6 +57,7 @@ impl Table {
             }
             Ok((0..index.len()).map(|number| index.handle(number)).collect())
         };
+
         let top = || children(self.properties().index_top, footer.properties);
         let mut blocks = Vec::new();
         match self.index() {
@@ -67,6 +69,7 @@ impl Table {
                 }
             }
         }
+
         if blocks.iter().any(|block| block.offset + block.bytes > footer.filter) {
             return Err(source.corruption(footer.index, "the index points past the data blocks"));
         }
@@ -111,6 +114,7 @@ impl Table {
         };
         let top_start = self.properties().index_top;
         let top_end = source.footer().properties;
+
         match self.index() {
             Index::Empty => Ok(()),
             Index::Unpartitioned(_) => walk.add_blocks(&read(top_start, top_end)?, top_start),
@@ -196,6 +200,7 @@ impl<'a> Walk<'a> {
                     source.corruption(index_offset, "the index points past the data blocks")
                 );
             };
+
             let block = self.readahead.read(source, place)?;
             self.readahead.visited(place);
             let corruption = |reason| source.corruption(place.offset, reason);
@@ -203,6 +208,7 @@ impl<'a> Walk<'a> {
             for entry in 0..block.len() {
                 self.add_entry(&block, entry).map_err(corruption)?;
             }
+
             self.seen.data_blocks += 1;
             self.position = end;
         }
@@ -229,6 +235,7 @@ impl<'a> Walk<'a> {
         if self.last.as_ref().is_some_and(|last| *last >= place) {
             return Err(format!("entry {index} is out of order"));
         }
+
         let hash = KeyHash::of(&key);
         let first_of_key = self.last.as_ref().is_none_or(|(last, _)| *last != key);
         // Check that a point lookup finds the entry.
@@ -236,6 +243,7 @@ impl<'a> Walk<'a> {
         if found != BlockLookup::At(index) {
             return Err(format!("entry {index} is not found by a lookup of its key"));
         }
+
         let shape = self.seen.filter;
         if shape.lines > 0 {
             let (piece, line) = shape.locate_line(hash);
@@ -243,6 +251,7 @@ impl<'a> Walk<'a> {
                 return Err(format!("the key of entry {index} is missing from the table's filter"));
             }
         }
+
         self.seen.add_entry(&entry, first_of_key);
         self.last = Some(place);
         Ok(())

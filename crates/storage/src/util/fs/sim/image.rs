@@ -126,6 +126,7 @@ impl FileImage {
             reserved: self.reserved,
             ..Self::default()
         };
+
         let mut before = self.unsynced.clone();
         before.extend(self.failed_writeback.iter().map(|(&sector, content)| (sector, *content)));
         let mode = random.below(4);
@@ -148,6 +149,7 @@ impl FileImage {
             };
             image.sectors.insert(sector, survivor);
         }
+
         let size = image.size;
         image.size = u64::MAX; // so that truncate clears what lies beyond
         image.truncate(size);

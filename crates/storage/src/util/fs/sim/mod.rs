@@ -285,6 +285,7 @@ impl State {
             self.crashed = true;
         }
         self.check_alive()?;
+
         let mut effect = None;
         for fault in &mut self.faults {
             if fault.fires(operation, path, self.step) && effect.is_none() {
@@ -294,6 +295,7 @@ impl State {
         if self.no_handles && operation.opens() {
             effect = Some(Effect::NoHandles);
         }
+
         self.faults_struck += u64::from(effect.is_some());
         *self.counts.entry(operation).or_insert(0) += 1;
         if self.log.len() == LOG_ENTRIES_MAX {
@@ -302,6 +304,7 @@ impl State {
         let step = self.step;
         let path = path.into();
         self.log.push_back(LogEntry { step, operation, path, offset, length, fault: effect });
+
         self.step += u64::from(operation.is_step());
         Ok(effect)
     }
@@ -534,6 +537,7 @@ impl File for SimFile {
         if waits && state.held != BlockedSyncs::All {
             state.held = BlockedSyncs::One;
         }
+
         if waits {
             state.syncs_waiting += 1;
             self.fs.shared.syncs.notify_all();
@@ -542,6 +546,7 @@ impl File for SimFile {
             }
             state.syncs_waiting -= 1;
         }
+
         let effect = state.call_with_effect(Operation::Sync, &self.path, 0, 0)?;
         let image = state.tree.file_mut(self.node)?;
         if let Some(effect) = effect {

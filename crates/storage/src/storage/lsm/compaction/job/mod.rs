@@ -93,17 +93,21 @@ impl Job<'_> {
     fn merge(&self, outputs: &mut Outputs<'_>, newer: &NewerTables<'_>) -> Result<bool> {
         let deletions = self.range_deletions()?;
         outputs.set_range_deletions(self.kept_deletions(&deletions));
+
         let mut inputs = Inputs::open(self.inputs)?;
         let mut deeper = LowerLevels::new(self.version, self.to);
         let mut deletions = deletions.fragments().iter().peekable();
         let mut key = Vec::new();
+
         while let Some(first) = inputs.entry() {
             if self.abort.load(Ordering::Relaxed) {
                 return Ok(false);
             }
+
             key.clear();
             key.extend_from_slice(first.key);
             outputs.begin_key(&first)?;
+
             while deletions.next_if(|fragment| *fragment.end <= *key).is_some() {}
             let covering = match deletions.peek() {
                 Some(fragment) if *fragment.start <= *key => &fragment.seqnos[..],
@@ -114,6 +118,7 @@ impl Job<'_> {
             let mut rules = KeyRules::new(self.readers, covering, is_last);
             let hash = KeyHash::of(&key);
             let is_shadowed = newer.shadow(&key, hash)?;
+
             while let Some(entry) = inputs.entry().filter(|entry| entry.key == key) {
                 if !is_shadowed && let Some(kept) = rules.next(&entry) {
                     outputs.add(&kept, hash)?;
@@ -121,6 +126,7 @@ impl Job<'_> {
                 inputs.next()?;
             }
         }
+
         outputs.cut(None)?;
         Ok(true)
     }

@@ -74,6 +74,7 @@ impl Picker<'_> {
     pub(super) fn shrink(self, level: usize, excess: u64) -> Option<CompactionPlan> {
         let tables = self.version.level(level).tables();
         let idle = |table: &&Arc<TableFile>| !self.hints.running.has_input(table);
+
         let mut moved = 0;
         let movable: Vec<_> = tables
             .iter()
@@ -93,6 +94,7 @@ impl Picker<'_> {
                 to: level + 1,
             });
         }
+
         let mut by_cost: Vec<_> =
             (0..tables.len()).map(|index| (self.cost(level, &tables[index]), index)).collect();
         by_cost.sort_by(|a, b| a.0.total_cmp(&b.0));

@@ -187,9 +187,11 @@ pub(crate) fn choose_manual_within(
     let concerned = |table: &Arc<TableFile>| {
         Span::of(table).overlaps(span) && table.properties().seqno_min <= manual.upto
     };
+
     if version.level(0).tables().iter().any(concerned) {
         return wait_or(picker.level_zero());
     }
+
     for level in 1..LAST_LEVEL {
         let tables = version.level(level).tables().iter().enumerate();
         let concerned: Vec<_> = tables.filter(|(_, t)| concerned(t)).map(|(at, _)| at).collect();
@@ -197,6 +199,7 @@ pub(crate) fn choose_manual_within(
             return wait_or(concerned.into_iter().find_map(|at| picker.push_down(level, at)));
         }
     }
+
     let clock = hints.readers.oldest().clock;
     let last = version.level(LAST_LEVEL);
     let unclean = |&at: &usize| {
