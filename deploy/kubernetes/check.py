@@ -111,7 +111,7 @@ def local_pods(kubectl: str, program: pathlib.Path) -> Iterator[dict[str, str]]:
 
 def page_is_true(kubectl: str, program: pathlib.Path) -> None:
     with local_pods(kubectl, program) as environment:
-        subprocess.run([ROOT / "scripts/readme", PAGE], env=environment, check=True)
+        subprocess.run([ROOT / "scripts/run-doc-commands", PAGE], env=environment, check=True)
         scaling_up_with_retained_volumes(environment)
 
 
