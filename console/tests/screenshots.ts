@@ -13,23 +13,13 @@ const SHOTS: Record<string, readonly [string, string]> = {
   metrics: ["#/metrics", "canvas"],
   browse: ["#/keys?prefix=users/", "text=Ada Berg"],
   document: ["#/document?key=users/1001", ".cm-content"],
-  leases: ["#/leases", "text=locks/billing"],
   cluster: ["#/cluster", "progress"],
-  shards: ["#/shards", "text=KiB"],
-  node: ["#/node?id=n4", "canvas"],
-  slow: ["#/slow", "tbody tr"],
-  access: ["#/access", "text=oncall"],
-  backups: ["#/backups", "tbody tr"],
 };
 
 const cluster = await startCluster({ nodes: 5, auth: true, zones: true, backups: true });
 await seed(cluster);
 const stopLoad = startLoad(cluster, 25);
 try {
-  for (const [index, key] of ["locks/billing", "locks/migrate", "leaders/mailer"].entries()) {
-    const lease = await eventually(() => cluster.kv.grantLease(600 * (index + 1)));
-    await cluster.kv.put(key, { host: `worker-${index + 1}` }, { lease });
-  }
   await cluster.admin.updateClusterSettings({ backups: { everySeconds: 3_600, keepLast: 24 } });
   // By default, the load fills the charts' five-minute range.
   await sleep(1_000 * Number(seconds));
