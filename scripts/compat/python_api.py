@@ -14,9 +14,6 @@ def load(directory: str) -> griffe.Object | griffe.Alias:
 
 
 def is_expected(change: griffe.Breakage) -> bool:
-    if change.kind is griffe.BreakageKind.PARAMETER_CHANGED_DEFAULT:
-        # None selects the cluster's lock TTL, which is never shorter than the released default.
-        return (str(change.old_value.default), str(change.new_value.default)) == ("LOCK_TTL_SECONDS", "None")
     return change.kind is griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE and change.obj.name in CHANGING_VALUES
 
 
