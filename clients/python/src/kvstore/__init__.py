@@ -72,7 +72,7 @@ from kvstore.errors import (
     VersionMismatch,
 )
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"
 
 __all__ = [
     "AsyncCache",
