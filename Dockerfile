@@ -11,22 +11,31 @@ ARG BUILD_PROFILE=dist
 FROM ${BUILDER_IMAGE} AS builder
 ARG BUILD_PROFILE
 WORKDIR /build
-# Build the dependencies first, with an empty crate, so that they are rebuilt only when these files change.
+# Build the dependencies first, with empty server crates, so that they are rebuilt only when these files change.
 COPY Cargo.toml Cargo.lock build.rs ./
 COPY proto proto
 COPY benches benches
 COPY tests tests
 COPY crates crates
 COPY clients/rust clients/rust
-RUN mkdir src \
- && touch src/lib.rs \
+COPY internal/config internal/config
+COPY internal/core internal/core
+COPY internal/logging internal/logging
+COPY internal/net internal/net
+COPY internal/peers internal/peers
+COPY internal/cli/Cargo.toml internal/cli/
+COPY internal/db/Cargo.toml internal/db/
+COPY internal/server/Cargo.toml internal/server/
+RUN mkdir src internal/cli/src internal/db/src internal/server/src \
+ && touch src/lib.rs internal/cli/src/lib.rs internal/db/src/lib.rs internal/server/src/lib.rs \
  && echo 'fn main() {}' >src/main.rs \
  && cargo rustc --profile ${BUILD_PROFILE} --locked --bin kvstore -- -C target-feature=+crt-static
 COPY console/dist console/dist
+COPY internal internal
 COPY src src
-# COPY preserves modification times. Touch the sources, because cargo would consider the empty crate's build up to date
+# COPY preserves modification times. Touch the sources, because cargo would consider the empty crates' build up to date
 # if they were older.
-RUN touch src/lib.rs src/main.rs \
+RUN touch src/lib.rs src/main.rs internal/cli/src/lib.rs internal/db/src/lib.rs internal/server/src/lib.rs \
  && cargo rustc --profile ${BUILD_PROFILE} --locked --bin kvstore -- -C target-feature=+crt-static
 
 FROM ${RUNTIME_IMAGE}

@@ -16,15 +16,31 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The folders with sources.
-const SOURCES: [&str; 4] = ["src", "crates/core/src", "crates/net/src", "crates/storage/src"];
+/// The sources of the crates whose top-level modules are layers.
+const SOURCES: [&str; 6] = [
+    "crates/storage/src",
+    "internal/cli/src",
+    "internal/core/src",
+    "internal/db/src",
+    "internal/net/src",
+    "internal/server/src",
+];
 
-/// Crates that consist of one module, which has the name of the crate.
-const SINGLE_MODULE_CRATES: [&str; 4] = ["bench", "config", "json", "peers"];
+/// The sources of the crates that are one layer, which has the name of the crate's directory.
+const SINGLE_MODULE_CRATES: [&str; 5] = [
+    "crates/bench/src",
+    "crates/json/src",
+    "internal/config/src",
+    "internal/logging/src",
+    "internal/peers/src",
+];
 
 /// Modules and their ranks (layer numbers). A module may import only modules of a lower rank.
-/// `lib.rs` and `main.rs` are exempt.
-const RANKS: [(&str, u32); 29] = [
+/// `lib.rs`, `prelude` and `compat` are exempt.
+const RANKS: [(&str, u32); 32] = [
+    ("build_stamp", 0),
+    ("logging", 0),
+    ("test_mode", 0),
     ("util", 0),
     ("proto", 0),
     ("json", 0),
@@ -70,8 +86,7 @@ const CONNECTS: [&str; 4] =
 fn sources_follow_the_conventions() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut findings = Vec::new();
-    let crates = SINGLE_MODULE_CRATES.map(|name| format!("crates/{name}/src"));
-    for source in SOURCES.into_iter().chain(crates.iter().map(String::as_str)) {
+    for source in SOURCES.into_iter().chain(SINGLE_MODULE_CRATES) {
         for path in rust_files(&root.join(source)) {
             let relative = path.strip_prefix(root).expect("it was found there");
             let text = fs::read_to_string(&path).expect("a source file is text");
@@ -88,23 +103,44 @@ fn convention_violations_are_detected() {
         check(Path::new(file), text, &mut findings);
         findings.len()
     };
-    assert_eq!(broken("src/shard/mod.rs", "//! A shard.\nuse crate::storage::Error;\n"), 0);
-    assert_eq!(broken("src/shard/mod.rs", "use std::fmt;\n"), 1);
-    assert_eq!(broken("src/shard/mod.rs", "//! A shard.\nuse crate::router::Router;\n"), 1);
-    assert_eq!(broken("src/shard/mod.rs", "//! A shard.\nfn f(r: crate::router::Router) {}\n"), 1);
-    assert_eq!(broken("src/shard/mod.rs", "//! A shard.\nuse crate::{api, error};\n"), 1);
-    assert_eq!(broken("src/router/mod.rs", "//! Routes.\nuse crate::backup::create;\n"), 1);
+    assert_eq!(
+        broken("internal/db/src/shard/mod.rs", "//! A shard.\nuse crate::storage::Error;\n"),
+        0
+    );
+    assert_eq!(broken("internal/db/src/shard/mod.rs", "use std::fmt;\n"), 1);
+    assert_eq!(
+        broken("internal/db/src/shard/mod.rs", "//! A shard.\nuse crate::router::Router;\n"),
+        1
+    );
+    assert_eq!(
+        broken("internal/db/src/shard/mod.rs", "//! A shard.\nfn f(r: crate::router::Router) {}\n"),
+        1
+    );
+    assert_eq!(
+        broken("internal/db/src/shard/mod.rs", "//! A shard.\nuse crate::{api, error};\n"),
+        1
+    );
+    assert_eq!(
+        broken("internal/db/src/router/mod.rs", "//! Routes.\nuse crate::backup::create;\n"),
+        1
+    );
     assert_eq!(
         broken("crates/storage/src/storage/mod.rs", "//! Engines.\nuse tokio::sync::Mutex;\n"),
         1
     );
-    assert_eq!(broken("src/shard/mod.rs", "//! A shard.\nfn f() -> tonic::Status {}\n"), 1);
-    assert_eq!(broken("src/api/mod.rs", "//! API.\nlet s = TcpStream::connect(a);\n"), 1);
-    assert_eq!(broken("src/lost/mod.rs", "//! Not in the table.\n"), 1);
+    assert_eq!(
+        broken("internal/db/src/shard/mod.rs", "//! A shard.\nfn f() -> tonic::Status {}\n"),
+        1
+    );
+    assert_eq!(
+        broken("internal/server/src/api/mod.rs", "//! API.\nlet s = TcpStream::connect(a);\n"),
+        1
+    );
+    assert_eq!(broken("internal/db/src/lost/mod.rs", "//! Not in the table.\n"), 1);
     let storage = |text: &str| broken("crates/storage/src/wal/mod.rs", text);
     assert_eq!(storage("//! A log.\nuse crate::util::time::Clock;\n"), 0);
     assert_eq!(storage("//! A log.\nuse crate::storage::Error;\n"), 1);
-    assert_eq!(broken("crates/config/src/yaml.rs", "//! YAML.\nuse tonic::Status;\n"), 1);
+    assert_eq!(broken("internal/config/src/yaml.rs", "//! YAML.\nuse tonic::Status;\n"), 1);
 }
 
 /// Applications build the client without the server. Its modules have no ranks.
@@ -226,11 +262,11 @@ fn check(file: &Path, text: &str, findings: &mut Vec<String>) {
     if !text.starts_with("//!") {
         find(1, "does not open with //!".to_owned());
     }
-    let source = SOURCES.into_iter().find(|source| file.starts_with(source)).unwrap_or("crates");
-    let module = file.strip_prefix(source).expect("it is below it").iter().next();
+    let has_layers = SOURCES.into_iter().any(|source| file.starts_with(source));
+    let module = file.iter().nth(if has_layers { 3 } else { 1 });
     let module = module.and_then(|part| part.to_str()).expect("a relative path");
     let module = module.trim_end_matches(".rs");
-    if matches!(module, "lib" | "main" | "compat") {
+    if matches!(module, "lib" | "prelude" | "compat") {
         return;
     }
     let Some(own) = rank(module) else {

@@ -1,10 +1,3 @@
-//! Extends `kvstore-client` with what a node needs: the REST router, the peer protocol's messages,
-//! node TLS and certificate issuing.
-//!
-//! This crate is internal. Programs use these modules through the `kvstore` crate.
+//! The REST router, peer protocol messages and node TLS of kvstore.
 
-mod compat;
-pub mod net;
-pub mod proto;
-
-use kvstore_storage::util;
+pub use kvstore_internal_net::*;

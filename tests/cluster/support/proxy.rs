@@ -231,7 +231,8 @@ fn connected_inode(local_port: u16, remote_port: u16) -> Option<u64> {
     let remote = format!("0100007F:{remote_port:04X}");
     table.lines().skip(1).find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        let found = fields.get(1) == Some(&local.as_str()) && fields.get(2) == Some(&remote.as_str());
+        let found =
+            fields.get(1) == Some(&local.as_str()) && fields.get(2) == Some(&remote.as_str());
         fields.get(9).filter(|_| found)?.parse().ok().filter(|inode| *inode != 0)
     })
 }

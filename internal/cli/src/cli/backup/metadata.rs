@@ -1,0 +1,181 @@
+//! The parts of a backup other than keys: restores the requested parts, and reports the rest.
+
+use clap::ValueEnum;
+use serde_json::{Value, json};
+
+use crate::access::Document;
+use crate::backup::{BackupManifest, BackupManifestExt as _, SavedSettings};
+use crate::cli::access::warn_pending_nodes;
+use crate::cli::error::{Error, Result};
+use crate::cli::output::{count, print_message};
+use crate::net::Client;
+use crate::proto::admin::{
+    ContinuousBackup, EndRestoreRequest, RestoreMetadataRequest, SetContinuousBackupRequest,
+    WhoAmIRequest,
+};
+
+/// A value of `--with` and `--only`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum Part {
+    /// Users, roles and tokens, which replace those of the cluster
+    Users,
+    /// The backup schedule and its retention rules
+    Schedule,
+}
+
+/// What a restore does with the metadata of a backup.
+#[derive(Default)]
+pub(super) struct MetadataPlan {
+    request: RestoreMetadataRequest,
+    /// The settings of continuous backup, which are a part of the schedule.
+    continuous: Option<ContinuousBackup>,
+    /// The name and description of each part to restore.
+    restored: Vec<(&'static str, String)>,
+    /// The name of each part that is left out, and a warning about it.
+    left_out: Vec<(&'static str, String)>,
+}
+
+impl MetadataPlan {
+    /// Plans to restore `parts` of the backup `name`, and checks that the cluster accepts them.
+    pub(super) async fn new(
+        client: &Client,
+        name: &str,
+        manifest: &BackupManifest,
+        parts: &[Part],
+    ) -> Result<Self> {
+        let current = SavedSettings::of_cluster(client).await?;
+        let mut plan = Self::default();
+        plan.add_users(name, manifest.users.as_ref(), parts.contains(&Part::Users));
+        plan.add_settings(name, manifest.settings(), &current, parts.contains(&Part::Schedule));
+        if plan.restored.is_empty() {
+            return Ok(plan);
+        }
+        let check = RestoreMetadataRequest { validate_only: true, ..plan.request.clone() };
+        match client.restore_metadata(check).await {
+            Ok(_) => Ok(plan),
+            Err(failure) if failure.is_unimplemented() => Err(Error::Failed(
+                "the node runs an earlier release, which cannot restore users or the schedule; upgrade it first".to_owned(),
+            )),
+            Err(failure) => Err(failure.into()),
+        }
+    }
+
+    fn add_users(&mut self, name: &str, saved: Option<&Document>, is_requested: bool) {
+        let Some(saved) = saved else {
+            if is_requested {
+                print_message("the backup has no users, so the cluster keeps its own");
+            }
+            return;
+        };
+        let description = [
+            count(saved.users.len() as u64, "user", "users"),
+            count(saved.roles.len() as u64, "role", "roles"),
+            count(saved.tokens.len() as u64, "token", "tokens"),
+        ]
+        .join(", ");
+        if is_requested {
+            self.request.access = Some(saved.to_json());
+            self.restored.push(("users", description));
+        } else {
+            let warning = format!(
+                "{description}; this cluster may accept certificates that were disabled or revoked; to restore the users, run the command with --name {name} --only users"
+            );
+            self.left_out.push(("users", warning));
+        }
+    }
+
+    fn add_settings(
+        &mut self,
+        name: &str,
+        saved: Option<&SavedSettings>,
+        current: &SavedSettings,
+        is_requested: bool,
+    ) {
+        let continuous = saved.and_then(SavedSettings::continuous);
+        match saved.and_then(SavedSettings::schedule) {
+            Some(schedule) if is_requested => {
+                self.request.schedule = Some(schedule);
+                self.continuous = continuous;
+                self.restored.push(("schedule", "the backup schedule".to_owned()));
+            }
+            Some(schedule)
+                if (current.schedule(), current.continuous()) != (Some(schedule), continuous) =>
+            {
+                let warning = format!(
+                    "the backup schedule; to restore it, run the command with --name {name} --only schedule"
+                );
+                self.left_out.push(("schedule", warning));
+            }
+            None if is_requested => {
+                print_message("the backup has no schedule; set one with `kvstore backup schedule`");
+            }
+            _ => {}
+        }
+        let warning = match saved.map(|saved| saved.differences(current).join(" ")) {
+            Some(options) if options.is_empty() => return,
+            Some(options) => format!("the cluster settings; to restore them, run `kvstore cluster settings {options}`"),
+            None => "the backup schedule and the cluster settings, which backups of release 0.2.0 do not contain".to_owned(),
+        };
+        self.left_out.push(("settings", warning));
+    }
+
+    /// Restores the planned parts. With `end`, also ends the restore of the keys.
+    pub(super) async fn apply(
+        &self,
+        client: &Client,
+        end: Option<EndRestoreRequest>,
+    ) -> Result<()> {
+        if self.restored.is_empty() {
+            if let Some(end) = end {
+                client.end_restore(end).await?;
+            }
+            return Ok(());
+        }
+        let result =
+            client.restore_metadata(RestoreMetadataRequest { end, ..self.request.clone() }).await;
+        // Check even after a failure, because the users may have been replaced before it.
+        if self.request.access.is_some() && is_locked_out(client).await {
+            print_message(
+                "your credential has no admin rights among the restored users; use an admin's credential from the backed-up cluster, or operator access",
+            );
+        }
+        warn_pending_nodes(&result?.pending);
+
+        if let Some(settings) = self.continuous {
+            let mut request = SetContinuousBackupRequest::default();
+            request.settings = Some(settings);
+            if let Err(failure) = client.set_continuous_backup(request).await {
+                print_message(&format!(
+                    "not restored: continuous backup ({failure}); to restore it, run `kvstore backup schedule --continuous {} --point-every {}`",
+                    settings.retention_seconds, settings.interval_seconds
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns descriptions of the restored parts, and adds their names to the JSON output.
+    pub(super) fn describe(&self, object: &mut Value) -> Vec<String> {
+        let (names, descriptions): (Vec<_>, Vec<_>) = self.restored.iter().cloned().unzip();
+        object["restored"] = json!(names);
+        descriptions
+    }
+
+    /// Warns about the parts that were left out, and adds their names to the JSON output.
+    /// `lacks_indexes` is true if the cluster rejected an index, which the restore has already reported.
+    pub(super) fn report_left_out(&self, object: &mut Value, lacks_indexes: bool) {
+        let names = self.left_out.iter().map(|(name, _)| *name);
+        object["leftOut"] = names.chain(lacks_indexes.then_some("indexes")).collect();
+        for (_, warning) in &self.left_out {
+            print_message(&format!("not restored: {warning}"));
+        }
+    }
+}
+
+async fn is_locked_out(client: &Client) -> bool {
+    use tonic::Code::{PermissionDenied, Unauthenticated};
+    match client.who_am_i(WhoAmIRequest {}).await {
+        Ok(identity) => !identity.admin,
+        Err(failure) => matches!(failure.code, Unauthenticated | PermissionDenied),
+    }
+}

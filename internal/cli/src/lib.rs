@@ -1,0 +1,13 @@
+//! The command line of kvstore.
+//!
+//! This crate is internal and has no stable API. Use the `kvstore` crate instead.
+
+pub mod cli;
+
+use kvstore_bench as bench;
+use kvstore_internal_config as config;
+use kvstore_internal_core::{access, cluster, command, error, telemetry, types};
+use kvstore_internal_db::{node, raft, state_machine};
+use kvstore_internal_net::{net, proto};
+use kvstore_internal_server::{api, backup, build_stamp, server};
+use kvstore_storage::{storage, util};

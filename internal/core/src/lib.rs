@@ -1,0 +1,19 @@
+//! Types and pure logic shared by all layers of kvstore: keys, errors, commands, cluster state,
+//! access control and telemetry. This crate depends on neither Raft nor gRPC.
+//!
+//! The crate is internal. Applications use these modules through the `kvstore` crate.
+//!
+//! This crate is internal and has no stable API. Use the `kvstore-core` crate instead.
+
+pub mod access;
+pub mod cluster;
+pub mod command;
+mod compat;
+pub mod error;
+#[doc(hidden)]
+pub mod operations;
+pub mod telemetry;
+pub mod ticket;
+pub mod types;
+
+use kvstore_storage::{storage, util, wal};

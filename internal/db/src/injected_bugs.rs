@@ -1,0 +1,259 @@
+//! Known bugs that tests inject to validate the simulations: a simulation that cannot find them
+//! proves nothing.
+//!
+//! Each bug is a plausible shortcut in the code. In non-test builds [`is`] is constant false, so
+//! the buggy branches are compiled out.
+
+#[cfg(any(test, feature = "simulation"))]
+use std::cell::Cell;
+
+use crate::util::time::Timestamp;
+
+/// An injectable bug.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(
+    not(any(test, feature = "simulation")),
+    expect(dead_code, reason = "only tests inject bugs")
+)]
+pub enum Bug {
+    /// The log is not synced: written data counts as durable.
+    SkippedSync,
+    /// The change log omits touches, so restore points miss changed expiry times.
+    UnloggedTouch,
+    /// A restore point omits locked keys, and so the unfinished parts of committed transactions.
+    UnexportedLocks,
+    /// A restore point assumes that its base contains everything up to the previous point.
+    UnanchoredBase,
+    /// A Raft vote is granted before it is durable.
+    UnsyncedVote,
+    /// A leader treats a missing response as success, and commits entries without a quorum.
+    CommitWithoutQuorum,
+    /// A peer call times out although its bytes are still in transit, and is sent again.
+    FixedTransferTimeout,
+    /// Writes are proposed regardless of the bytes that are already in flight.
+    UnlimitedWriteWindow,
+    /// A heartbeat response is ignored once openraft has stopped waiting for it.
+    IgnoredLateHeartbeat,
+    /// A write with an unknown outcome is retried without a request id.
+    BlindRetry,
+    /// Retries with the same request id are applied again.
+    NoDedup,
+    /// Each replica applies entries using its own clock.
+    LocalClock,
+    /// A leader timestamps entries with its raw wall clock.
+    RawClock,
+    /// A leader counts downtime by its own wall clock, without asking the other voters.
+    DowntimeWithoutQuorum,
+    /// The correction of a wall clock that was behind counts as downtime.
+    CorrectionIsDowntime,
+    /// A replica's guess of the time counts although the group has chosen another time since.
+    OutdatedGuess,
+    /// The leader serves reads without confirming its leadership with a quorum.
+    UnconfirmedRead,
+    /// A leader's read index omits entries that the leader has reported to followers as committed,
+    /// but has not applied yet.
+    ForgottenCommit,
+    /// A read reuses a ReadIndex quorum check that started before the read arrived.
+    LateRead,
+    /// As `LateRead`, in the checks that the groups of a node run together.
+    LateSharedRead,
+    /// The log is purged up to the last applied entry, flushed or not.
+    EarlyPurge,
+    /// A restarted replica votes in elections immediately, without the usual waiting period.
+    NoQuarantine,
+    /// A node erases a replica just because its local copy of the cluster state does not list it.
+    BlindErase,
+    /// A node keeps no tombstones for the replicas that it has erased.
+    NoTombstone,
+    /// A shard still serves reads after it was closed for the last phase of a split.
+    ReadClosed,
+    /// A split does not copy the changes made during its initial copy.
+    CopyOnce,
+    /// A multi-shard backup starts without a write barrier.
+    NoWriteBarrier,
+    /// A range delete does not count the bytes of rows that were written earlier in the same chunk
+    /// (a group of log entries that are applied together).
+    ChunkDependentDelete,
+    /// The size limit covers only a log entry's own size, not the data that applying it writes.
+    UnboundedEntry,
+    /// A leader charges only the size of a command, and not the documents that it rewrites.
+    UnchargedRewrites,
+    /// A node that has not loaded the cluster version stores a cross-shard batch non-atomically.
+    VersionNotLoaded,
+    /// A batch that was waiting during a split is stored non-atomically across the child shards.
+    TornBatchAtSplit,
+    /// If a shard is split during a multi-key snapshot read, the read continues on each child shard
+    /// separately, and no longer sees a single point in time.
+    TornSnapshotAtSplit,
+    /// A retried batch is not recognised once a split has made it a cross-shard transaction.
+    BatchRetryAfterSplit,
+    /// When a split copies a key, the remaining TTL is measured from the key's arrival at the child
+    /// shard, so the key expires late.
+    RelativeExpiryAtSplit,
+    /// A snapshot hides a locked key whose ttl is over, although the key still exists.
+    LockedKeyExpiresInSnapshot,
+    /// A read ignores the lock of a transaction that has committed in another shard, and returns
+    /// the old value.
+    SkippedLocks,
+    /// A repeated point-in-time read ignores the locks that its first attempt did not encounter.
+    IgnoredLaterLocks,
+    /// A transaction is aborted in some participants although its primary shard may commit it.
+    BlindAbort,
+    /// After resending Commit, a coordinator returns values that the primary shard read at the time
+    /// of the resend instead of at the time of the commit.
+    RereadAfterCommit,
+    /// Locks expire after a timeout, regardless of the primary shard's decision.
+    ExpiredLocks,
+    /// A participant applies a decision whose prepare sequence number differs from that of its
+    /// lock.
+    UncomparedVote,
+    /// A primary shard discards a decision that a participant has not applied yet.
+    EarlyForget,
+    /// A primary shard commits a transaction after its time window has ended.
+    LateCommit,
+    /// The state machine skips its lock check, and assumes that leaders never propose a write to a
+    /// locked key.
+    TrustedLeader,
+    /// A key expires while a transaction holds a lock on it for a condition check.
+    CheckedKeyExpires,
+    /// A snapshot uses a primary shard's latest commit decisions instead of the decisions that
+    /// existed when the snapshot was taken.
+    PresentDecisions,
+    /// A watcher gets a token while its initial snapshot contains only part of a transaction.
+    EarlyToken,
+    /// An AppendEntries request carries a commit index that the sender learned from a newer leader.
+    LaterCommit,
+    /// A leadership transfer that a former leader started overrides the current leader's lease.
+    StaleTransfer,
+    /// Reads rely on openraft's record of the last quorum acknowledgement, which can include
+    /// responses that followers sent before the read began.
+    StaleAcknowledgement,
+    /// A follower skips a snapshot whose entries it knows to be committed, and acknowledges the
+    /// snapshot before those entries are durable locally.
+    EarlySnapshotResponse,
+    /// A standalone replica keeps committing commands after it was stopped.
+    AppendAfterStop,
+    /// A replica stays quiesced although its leader's node no longer sends heartbeats for it.
+    DeepSleep,
+    /// Nodes do not monitor their health, so a degraded node keeps its leaderships.
+    UnmonitoredHealth,
+    /// Nodes do not compare their links, so a badly connected node keeps or regains its leaderships.
+    UncomparedLinks,
+    /// Every degraded node turns its clients away, however mild its fault and however few remain.
+    EagerWithdrawal,
+    /// A leadership transfer starts although entries are still in flight to the successor.
+    UndrainedTransfer,
+    /// A leader expires leases without checking that it could have committed their renewals.
+    ExpiryDuringStall,
+    /// Every restore of a backup starts assigning key versions at the same number, so two restores
+    /// reuse each other's versions.
+    FixedVersionGap,
+    /// A restore discards the request ids of the backup.
+    DroppedRequestIds,
+    /// A leader removes a voter although no majority of the remaining voters is responding.
+    RemovalWithoutQuorum,
+    /// A corrupt replica is retired although no other replica is verified to be intact.
+    UnverifiedSource,
+    /// A degraded node keeps serving clients, and its peers keep sending it reads and other work.
+    DegradedNodeInUse,
+    /// A renewal is acknowledged, but does not move the lease's deadline.
+    IgnoredRenewal,
+    /// A split or a restore copies leased keys without their member rows, so the keys outlive their
+    /// lease.
+    DroppedLeaseMembers,
+    /// In etcd mode, a progress response overtakes the events of a watch that is catching up.
+    EarlyProgress,
+    /// In etcd mode, trimming a change also removes the index entries of its puts, although those
+    /// keys may not have been written since.
+    TrimmedLiveKeys,
+    /// A write that changes an indexed field does not delete the document's old index entry.
+    StaleIndexEntry,
+    /// Index rows lack their document's expiry time, so they outlive the document.
+    ImmortalIndexEntry,
+    /// A backfill step advances its cursor past a key that it has not indexed.
+    SkippedBackfillKey,
+    /// An ordered page of a snapshot omits the write intents of committed transactions.
+    UnorderedIntents,
+}
+
+#[cfg(any(test, feature = "simulation"))]
+thread_local! {
+    static INJECTED: Cell<Option<Bug>> = const { Cell::new(None) };
+    static BEFORE_CHUNK: Cell<u64> = const { Cell::new(0) };
+}
+
+/// True if this bug is injected into the current thread.
+#[cfg(any(test, feature = "simulation"))]
+pub fn is(bug: Bug) -> bool {
+    INJECTED.get() == Some(bug)
+}
+
+/// True if this bug is injected into the current thread.
+#[cfg(not(any(test, feature = "simulation")))]
+pub(crate) const fn is(_: Bug) -> bool {
+    false
+}
+
+/// True if the current thread has an injected bug.
+#[cfg(any(test, feature = "simulation"))]
+pub(crate) fn is_any() -> bool {
+    INJECTED.get().is_some()
+}
+
+/// Returns the time that the state machine uses to apply a log entry with this timestamp.
+#[cfg(any(test, feature = "simulation"))]
+pub(crate) fn stamp(stamp: Timestamp) -> Timestamp {
+    if !is(Bug::LocalClock) {
+        return stamp;
+    }
+    thread_local! {
+        static BEGINNING: tokio::time::Instant = tokio::time::Instant::now();
+    }
+    stamp.saturating_add(BEGINNING.with(tokio::time::Instant::elapsed))
+}
+
+/// Returns the time that the state machine uses to apply a log entry with this timestamp.
+#[cfg(not(any(test, feature = "simulation")))]
+pub(crate) const fn stamp(stamp: Timestamp) -> Timestamp {
+    stamp
+}
+
+/// Records the last key version assigned before a batch of log entries is applied, for
+/// [`Bug::ChunkDependentDelete`].
+#[cfg(any(test, feature = "simulation"))]
+pub(crate) fn begin_chunk(last_version: impl FnOnce() -> u64) {
+    BEFORE_CHUNK.set(last_version());
+}
+
+/// Records the last key version assigned before a batch of log entries is applied, for
+/// [`Bug::ChunkDependentDelete`].
+#[cfg(not(any(test, feature = "simulation")))]
+pub(crate) fn begin_chunk(_: impl FnOnce() -> u64) {}
+
+/// True if the injected [`Bug::ChunkDependentDelete`] makes a range delete omit the row with this
+/// version from its byte count.
+#[cfg(any(test, feature = "simulation"))]
+pub(crate) fn is_uncounted(version: u64) -> bool {
+    is(Bug::ChunkDependentDelete) && version > BEFORE_CHUNK.get()
+}
+
+/// True if the injected [`Bug::ChunkDependentDelete`] makes a range delete omit the row with this
+/// version from its byte count.
+#[cfg(not(any(test, feature = "simulation")))]
+pub(crate) const fn is_uncounted(_: u64) -> bool {
+    false
+}
+
+/// Runs `work` with an injected bug.
+#[cfg(any(test, feature = "simulation"))]
+pub fn with<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
+    struct Remove;
+    impl Drop for Remove {
+        fn drop(&mut self) {
+            INJECTED.set(None);
+        }
+    }
+    INJECTED.set(Some(bug));
+    let _remove = Remove;
+    work()
+}

@@ -1,0 +1,32 @@
+//! The database of kvstore: the state machine, Raft replicas, shards and the router.
+//!
+//! This crate is internal and has no stable API. Use the `kvstore` crate instead.
+
+#![allow(
+    missing_docs,
+    clippy::new_without_default,
+    clippy::return_self_not_must_use,
+    reason = "most items are public only for the other internal crates"
+)]
+#![allow(
+    async_fn_in_trait,
+    reason = "each extension trait has one implementation, so callers see that its futures are `Send`"
+)]
+
+pub mod budget;
+pub mod injected_bugs;
+pub mod node;
+pub mod prelude;
+pub mod raft;
+pub mod router;
+pub mod shard;
+pub mod state_machine;
+#[cfg(test)]
+#[path = "../../../crates/storage/src/storage/lsm/testing.rs"]
+mod test_allocator;
+pub mod test_mode;
+
+use kvstore_internal_core::{access, cluster, command, error, telemetry, ticket, types};
+use kvstore_internal_net::proto;
+use kvstore_internal_peers as peers;
+use kvstore_storage::{storage, util, wal};

@@ -1,0 +1,174 @@
+//! Makes the countdown of the automatic split visible on every node, and times its postponement.
+//!
+//! Only the meta group's leader runs the countdown. It responds to [`SPLIT_COUNTDOWN_REQUEST`] with
+//! a [`Countdown`] in JSON, so that all nodes report the same value without comparing clocks.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::cluster::{Capability, ClusterState, ShardLayout, SplitPostponement};
+use crate::error::Result;
+use crate::node::Node;
+use crate::prelude::*;
+use crate::raft::ask::AskKind;
+
+/// The entire content of the `Request::Ask`.
+pub(in crate::node) const SPLIT_COUNTDOWN_REQUEST: &[u8] = &[AskKind::SplitCountdown as u8];
+
+/// How often the leader stores the remainder of a postponement. A restart of all nodes extends the
+/// postponement by at most this much, plus the downtime.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_mins(10);
+
+/// The state of the countdown.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Countdown {
+    /// The split begins after this time.
+    Running(Duration),
+    /// The countdown is not running, or is unknown, for this reason.
+    Waiting(String),
+}
+
+/// An automatic split that has not begun.
+#[derive(Debug)]
+pub struct PendingSplit {
+    /// `None` if the nodes' settings disagree.
+    pub layout: Option<ShardLayout>,
+    pub countdown: Countdown,
+    pub is_postponed: bool,
+}
+
+/// Measures the postponement from the time at which this node first saw it. That is never before
+/// its commit, so a postponement can end late but not early. Runs on every node, so that a new
+/// leader continues where its predecessor stopped.
+pub(super) struct PostponementTimer {
+    postponement: SplitPostponement,
+    seen_at: Instant,
+}
+
+impl PostponementTimer {
+    pub(super) fn new() -> Self {
+        Self { postponement: SplitPostponement::default(), seen_at: Instant::now() }
+    }
+
+    /// Restarts the timer if `state` has another postponement.
+    pub(super) fn follow(&mut self, state: &ClusterState) {
+        if self.postponement != state.split_postponement() {
+            self.postponement = state.split_postponement();
+            self.seen_at = Instant::now();
+        }
+    }
+
+    pub(super) fn remaining(&self) -> Duration {
+        Duration::from_secs(self.postponement.seconds.into()).saturating_sub(self.seen_at.elapsed())
+    }
+
+    /// Stores the remaining time, if the postponement has ended or a checkpoint is due.
+    pub(super) async fn checkpoint(&self, node: &Node) -> Result<()> {
+        let elapsed = self.seen_at.elapsed();
+        let is_due = self.remaining().is_zero() || elapsed >= CHECKPOINT_INTERVAL;
+        if self.postponement.seconds == 0 || !is_due {
+            return Ok(());
+        }
+
+        let elapsed = u32::try_from(elapsed.as_secs()).unwrap_or(u32::MAX);
+        let seconds = self.postponement.seconds.saturating_sub(elapsed);
+        let shorten = |state: &mut ClusterState| {
+            Ok(state.shorten_split_postponement(self.postponement, seconds))
+        };
+        node.meta().change(shorten).await.map(drop)
+    }
+}
+
+/// The countdown as the leader last evaluated it.
+pub(in crate::node) struct PublishedCountdown {
+    countdown: Countdown,
+    /// The number of the postponement that the countdown includes.
+    postponement_request: u64,
+    evaluated_at: Instant,
+}
+
+impl Node {
+    /// Publishes the countdown that this node has evaluated for `state` as the leader.
+    pub(super) fn publish_countdown(&self, state: &ClusterState, countdown: Countdown) {
+        *self.split_countdown.lock() = Some(PublishedCountdown {
+            countdown,
+            postponement_request: state.split_postponement().request,
+            evaluated_at: Instant::now(),
+        });
+    }
+
+    /// Returns this node's encoded countdown, which is `null` unless it leads the meta group.
+    pub(in crate::node) fn respond_with_countdown(&self) -> Bytes {
+        serde_json::to_vec(&self.own_countdown()).expect("a countdown is serializable").into()
+    }
+
+    fn own_countdown(&self) -> Option<Countdown> {
+        let state = self.meta.state().filter(|_| self.meta.is_led_here())?;
+        let postponement = state.split_postponement();
+        let published = self.split_countdown.lock();
+        let published = published.as_ref()?;
+        let Countdown::Running(remaining) = published.countdown else {
+            return Some(published.countdown.clone());
+        };
+
+        let remaining = remaining.saturating_sub(published.evaluated_at.elapsed());
+        if published.postponement_request == postponement.request {
+            return Some(Countdown::Running(remaining));
+        }
+        // The controller has not seen the latest postponement yet. A removal restarts the grace period.
+        if postponement.seconds == 0 {
+            return Some(Countdown::Running(self.split_policy().delay(&state)));
+        }
+        Some(Countdown::Running(remaining.max(Duration::from_secs(postponement.seconds.into()))))
+    }
+
+    async fn countdown_of_leader(&self, state: &ClusterState) -> Countdown {
+        let leader = self.meta.route().local_replica().and_then(|replica| replica.status().leader);
+        let Some(leader) = leader else {
+            return Countdown::Waiting("the meta group has no leader".to_owned());
+        };
+
+        let countdown = if leader == *self.name() {
+            self.own_countdown()
+        } else if state.supports(Capability::SplitPostponement) {
+            let request = Bytes::from_static(SPLIT_COUNTDOWN_REQUEST);
+            let limit = self.settings.election_timeout + self.round_trip_allowance(&leader);
+            let call = self.meta.route().ask_control(&leader, request, limit);
+            async { serde_json::from_slice(&call.ok()?.await.ok()?).ok()? }.await
+        } else {
+            return Countdown::Waiting(format!(
+                "the countdown may be running, but below cluster version {} only node {leader} knows it",
+                Capability::SplitPostponement.since()
+            ));
+        };
+        countdown.unwrap_or_else(|| {
+            Countdown::Waiting(format!(
+                "the countdown may be running, but node {leader}, which leads the meta group, did not report it"
+            ))
+        })
+    }
+}
+
+#[easy_ext::ext(NodeSplitCountdownExt)]
+pub impl Node {
+    /// Returns the automatic split that the cluster is heading for, if there is one.
+    async fn pending_split(&self) -> Option<PendingSplit> {
+        let state = self.meta.state()?;
+        let preference = self.split_policy().preference;
+        if !state.has_outgrown_one_shard() || state.splits_only_on_request(preference) {
+            return None;
+        }
+
+        let layout = state.automatic_layout(preference);
+        let countdown = match &layout {
+            Ok(_) => self.countdown_of_leader(&state).await,
+            Err(why) => Countdown::Waiting(why.to_string()),
+        };
+        let is_postponed = state.split_postponement().seconds > 0;
+        Some(PendingSplit { layout: layout.ok(), countdown, is_postponed })
+    }
+}

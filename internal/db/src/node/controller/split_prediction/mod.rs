@@ -1,0 +1,227 @@
+//! Predicts the size of each shard after a split, from a replica of the unsplit shard.
+//!
+//! A node without a replica sends [`AskKind::SplitPrediction`] and the layout in JSON to a node that
+//! has one. The response is a [`SplitPrediction`] or an error message, also in JSON.
+
+mod survey;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use self::survey::{RowVisitor, WorkLimit, survey};
+use crate::cluster::{Capability, ShardLayout, SplitRequest};
+use crate::error::{Error, Reason, Result};
+use crate::node::Node;
+use crate::prelude::*;
+use crate::raft::ask::AskKind;
+use crate::raft::blocking::offload;
+use crate::raft::types::GroupId;
+use crate::storage::{Direction, KeyRange};
+
+/// The limit of each of the survey's two phases.
+const PHASE_LIMIT: WorkLimit = WorkLimit { bytes: 1 << 30, time: Duration::from_secs(5) };
+
+/// How long to wait for another node's prediction.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A shard is too large if it has this many times the average share.
+const SKEW_FACTOR: f64 = 2.0;
+
+/// A shard is also too large if its share exceeds the average by this much, which matters when
+/// there are few shards.
+const SKEW_SHARE: f64 = 0.25;
+
+/// Uneven bytes are not reported if the largest shard is smaller than this.
+const SKEW_BYTES_MIN: u64 = 1 << 20;
+
+/// The predicted contents of one shard.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardSize {
+    pub keys: u64,
+    /// The total size of the keys and values.
+    pub bytes: u64,
+}
+
+/// The predicted contents of all shards.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SplitPrediction {
+    pub(crate) layout: ShardLayout,
+    pub shards: Vec<ShardSize>,
+    /// False if some of the keys were only sampled.
+    pub is_exact: bool,
+}
+
+impl SplitPrediction {
+    /// Returns a warning if one shard would be much larger than the average.
+    #[expect(clippy::cast_precision_loss, reason = "shares need few digits")]
+    pub fn skew_warning(&self) -> Option<String> {
+        let even_share = 1.0 / f64::from(self.layout.shards);
+        let share_max = (even_share * SKEW_FACTOR).min(even_share + SKEW_SHARE);
+        let outlier = |size: fn(&ShardSize) -> u64, size_min: f64, unit: &'static str| {
+            let total: u64 = self.shards.iter().map(size).sum();
+            let (largest, shard) = self.shards.iter().map(size).zip(0_u32..).max()?;
+            let share = largest as f64 / total as f64;
+            (share > share_max && largest as f64 > size_min).then_some((shard, share, unit))
+        };
+
+        // Hashing few keys is uneven by chance, so allow for four standard deviations.
+        let mean_keys = self.shards.iter().map(|it| it.keys).sum::<u64>() as f64 * even_share;
+        let keys_min = (mean_keys + 4.0 * mean_keys.sqrt()).max(4.0);
+        let (shard, share, unit) = outlier(|it| it.keys, keys_min, "keys")
+            .or_else(|| outlier(|it| it.bytes, SKEW_BYTES_MIN as f64, "bytes"))?;
+
+        let remedy = match self.layout.key_groups {
+            Some(_) => "a key group is never divided, so consider a rule with more segments",
+            None => "a few large values dominate the data",
+        };
+        Some(format!(
+            "shard {shard} would hold {:.0} % of the {unit}, where an even share is {:.0} %; {remedy}",
+            100.0 * share,
+            100.0 * even_share
+        ))
+    }
+}
+
+impl Node {
+    /// Returns the encoded response to another node's request.
+    pub(in crate::node) async fn respond_with_prediction(self: Arc<Self>, payload: Bytes) -> Bytes {
+        let prediction = match serde_json::from_slice(&payload[1..]) {
+            Ok(layout) => self.predict_locally(layout).await.map_err(|it| it.message().to_owned()),
+            Err(error) => Err(error.to_string()),
+        };
+        serde_json::to_vec(&prediction).expect("a prediction is serializable").into()
+    }
+
+    async fn predict_locally(self: &Arc<Self>, layout: ShardLayout) -> Result<SplitPrediction> {
+        let source = GroupId(self.meta.state().ok_or_else(no_replica)?.unsplit_id().0);
+        if !(1..=source.0).contains(&layout.shards) {
+            let message =
+                format!("the shard count is {}, but must be 1 to {}", layout.shards, source.0);
+            return Err(Error::new(Reason::InvalidRequest, message));
+        }
+        let permit = Arc::clone(&self.split_predictions).try_acquire_owned().map_err(|_| {
+            Error::overloaded(
+                "another prediction of the shard sizes is running",
+                Duration::from_secs(1),
+            )
+        })?;
+
+        // Include the latest writes if possible. A slightly stale replica is good enough otherwise.
+        let replica = self.replica(source).filter(|it| it.may_read(true)).ok_or_else(no_replica)?;
+        let _ = timeout(self.settings.election_timeout, replica.confirm()).await;
+        drop(replica);
+
+        let node = Arc::clone(self);
+        let surveyed = offload(move || {
+            let _permit = permit;
+            let scan = |range: KeyRange<'_>, direction, visit: &mut RowVisitor<'_>| {
+                node.scan_replica(source, range, direction, visit)
+            };
+            survey(&scan, layout, PHASE_LIMIT)
+        });
+        surveyed.await.map_err(|error| Error::new(Reason::Internal, error.to_string()))?
+    }
+
+    /// Looks up the replica for each scan, so that a survey delays neither a shutdown nor the
+    /// removal of the replica.
+    fn scan_replica(
+        &self,
+        group: GroupId,
+        range: KeyRange<'_>,
+        direction: Direction,
+        visit: &mut RowVisitor<'_>,
+    ) -> Result<()> {
+        let replica = self.replica(group).filter(|_| !self.stopping.is_cancelled());
+        replica.ok_or_else(no_replica)?.state().with_engine(|engine| {
+            let mut rows = engine.scan(range, direction)?;
+            while rows.next()?.is_some_and(|row| visit(row.key, row.value)) {}
+            Ok(())
+        })
+    }
+}
+
+#[easy_ext::ext(NodeSplitPredictionExt)]
+pub impl Node {
+    /// Predicts the shard sizes after the split that `request` describes.
+    ///
+    /// # Errors
+    ///
+    /// FAILED_PRECONDITION if the split has begun or the layout is not allowed; OVERLOADED while
+    /// another prediction runs; NOT_SERVING if no replica can be read.
+    async fn predict_split(self: &Arc<Self>, request: SplitRequest) -> Result<SplitPrediction> {
+        let rejected = |why: String| Error::new(Reason::FailedPrecondition, why);
+        let state = self.meta.confirmed().await?;
+        state.check_splittable().map_err(|why| rejected(why.0))?;
+        let Some(whole) = state.whole.as_ref().filter(|_| state.awaits_split()) else {
+            return Err(rejected(
+                "the split has begun; `kvstore shard list` shows the shards".to_owned(),
+            ));
+        };
+        let layout = state.choose_layout(request, self.split_policy().preference);
+        let layout = layout.map_err(|why| rejected(why.0))?;
+
+        let voters = &whole.shard.voters;
+        if voters.values().any(|node| node == self.name()) {
+            return self.predict_locally(layout).await;
+        }
+
+        let is_usable =
+            |node: &&_| self.settings.transport.reaches(node) && !self.meta.route().avoids(node);
+        let holder = voters.values().find(is_usable).ok_or_else(no_replica)?;
+        if !state.supports(Capability::SplitPostponement) {
+            return Err(rejected(format!(
+                "below cluster version {}, only a node that stores the keys can predict the shard sizes; send the request to node {holder}",
+                Capability::SplitPostponement.since()
+            )));
+        }
+
+        let mut payload = vec![AskKind::SplitPrediction as u8];
+        serde_json::to_writer(&mut payload, &layout).expect("a layout is serializable");
+        let response = self.meta.route().ask(holder, payload.into(), RESPONSE_TIMEOUT)?.await;
+        let prediction: Result<SplitPrediction, String> = match response {
+            Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_else(|it| Err(it.to_string())),
+            Err(failure) => Err(failure.to_string()),
+        };
+        prediction.map_err(|why| {
+            let message = format!("node {holder} did not predict the shard sizes: {why}");
+            Error::new(Reason::NotServing, message)
+        })
+    }
+}
+
+fn no_replica() -> Error {
+    Error::new(
+        Reason::NotServing,
+        "no replica of the unsplit shard is available; retry in a moment",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn warning(keys: &[u64], bytes_per_key: &[u64]) -> Option<String> {
+        let size = |(&keys, bytes): (&u64, &u64)| ShardSize { keys, bytes: keys * bytes };
+        let shards: Vec<_> = keys.iter().zip(bytes_per_key.iter().cycle()).map(size).collect();
+        let layout = ShardLayout::ungrouped(u32::try_from(shards.len()).expect("few shards"));
+        SplitPrediction { layout, shards, is_exact: true }.skew_warning()
+    }
+
+    #[test]
+    fn only_a_clearly_larger_shard_is_reported() {
+        for (keys, bytes, expected) in [
+            (&[100, 620, 140, 140][..], &[10][..], "shard 1 would hold 62 % of the keys"),
+            (&[900, 100], &[10], "shard 0 would hold 90 % of the keys"),
+            (&[100, 100], &[10, 1 << 20], "shard 1 would hold 100 % of the bytes"),
+        ] {
+            assert!(warning(keys, bytes).is_some_and(|it| it.starts_with(expected)), "{expected}");
+        }
+        for keys in [[0, 0, 0, 0], [3, 0, 0, 1], [300, 200, 250, 250]] {
+            assert_eq!(warning(&keys, &[10]), None, "{keys:?}");
+        }
+    }
+}

@@ -1,0 +1,505 @@
+//! A multi-Raft node: starts and stops the local replicas, and dispatches peer messages to them.
+//!
+//! | Topic | Module |
+//! |---|---|
+//! | startup, shutdown, access to replicas | this file |
+//! | failing requests without a quorum during a shutdown | `shutdown` |
+//! | routing commands and reads to a replica | `route/` |
+//! | creating and erasing replicas | `replicas`, `replica_table` |
+//! | replicas with corrupt files | `corruption` |
+//! | comparing replicas and verifying checksums | `check/` |
+//! | switching between standalone and replicated mode | `standalone` |
+//! | pausing writes at the start of a backup or snapshot | `write_barrier`, `shared_barrier`, `pause_budget` |
+//! | inbound peer messages | `inbound` |
+//! | heartbeats for quiesced groups | `coalesced_heartbeats` |
+//! | log compaction | `log_retention` |
+//! | reacting to a nearly full disk | `disk_pressure`, `space_recovery` |
+//! | detecting that this node is degraded or badly connected | `health/` |
+//! | balancing and evacuating leaders | `leader_placement`, `leader_transfer` |
+//! | keeping peer connections open | `maintenance` |
+//! | measuring downtime for TTLs | `saved_clocks` |
+//! | the replicated cluster state | `meta` |
+//! | the replicated list of recent events | `events/` |
+//! | propagating user changes, and bounding their staleness | `users` |
+//! | moving replicas, replacing nodes, splitting the first shard | `controller/` |
+//! | adopting data that was written without Raft | `takeover` |
+//! | recovery after permanent loss of quorum | `recovery` |
+//!
+//! # Invariants
+//!
+//! * A message reaches openraft only if it addresses this cluster, and a group and replica on this
+//!   node. It must also come from the node that is known to host the sending replica.
+//! * The cluster state (`cluster/state`) defines which replicas belong on this node. The node
+//!   records each replica in the replica table (`replica_table.rs`) before creating or erasing it.
+//! * A possibly stale cluster state is enough to create a replica, because at worst the replica
+//!   receives no messages. The node erases a replica only after a quorum has confirmed a state that
+//!   does not list it.
+//! * A group's log is compacted only up to a snapshot. A snapshot covers only what the engine has
+//!   on disk.
+//! * Each group should be led by its **preferred** node: the first voting node of its placement.
+//!   All nodes compute the same preferred node, so leadership is balanced without counting each
+//!   node's leaders. A degraded, badly connected or cordoned node is skipped.
+
+pub mod check;
+mod coalesced_heartbeats;
+pub(crate) mod controller;
+pub(crate) mod corruption;
+pub(crate) mod diagnostics;
+mod disk_pressure;
+pub mod events;
+pub(crate) mod health;
+mod inbound;
+mod leader_placement;
+mod leader_transfer;
+mod log_retention;
+mod maintenance;
+pub(crate) mod meta;
+mod pause_budget;
+pub(crate) mod recovery;
+mod replica_table;
+mod replicas;
+pub(crate) mod route;
+pub(crate) mod saved_clocks;
+mod shared_barrier;
+pub(crate) mod shutdown;
+#[cfg(any(test, feature = "simulation"))]
+pub mod sim;
+mod space_recovery;
+mod standalone;
+mod takeover;
+#[cfg(any(test, feature = "simulation"))]
+pub mod testing;
+pub(crate) mod users;
+mod write_barrier;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::ArcSwap;
+use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
+
+use self::check::Checks;
+use self::controller::PublishedCountdown;
+pub use self::controller::{Countdown, SplitPolicy};
+use self::corruption::CorruptReplicas;
+pub use self::corruption::{RESTORE, check_meta, lose_log, lost_meta};
+use self::events::EventQueue;
+use self::health::LinkMonitor;
+pub use self::inbound::Inbound;
+pub use self::inbound::PeerHandlers;
+pub use self::meta::Meta;
+pub(crate) use self::pause_budget::PauseBudget;
+pub use self::recovery::{Recovery, SurvivingNode};
+use self::replica_table::ReplicaTable;
+pub use self::replica_table::{FILE as TABLE, held};
+use self::replicas::Bootstrap;
+pub use self::route::ShardRoute;
+pub use self::saved_clocks::Downtime;
+use self::saved_clocks::SavedClocks;
+pub use self::shared_barrier::{Admission, GATE, PAUSE_MAX, pause_writes};
+pub use self::takeover::{is_empty, take_over};
+pub use self::write_barrier::{WriteBarrier, hold};
+use crate::access::{Access, Document};
+use crate::cluster::{Capability, ClusterState, Feature, KeyGroups, Replicas};
+use crate::error::{Error, Reason, Result};
+use crate::peers::transport::RequestHandler;
+use crate::prelude::*;
+use crate::raft::blocking::blocking;
+use crate::raft::health::HealthTable;
+use crate::raft::log::LogStore;
+use crate::raft::replica::{Replica, Settings, Status};
+pub use crate::raft::state::is_engine_of;
+use crate::raft::types::{GroupId, NodeName, ReplicaId, spawn};
+use crate::storage::Environment;
+use crate::util::fs::FileSystem;
+
+/// The size thresholds for log compaction.
+#[derive(Debug, Clone, Copy)]
+pub struct LogLimits {
+    /// A group takes a snapshot once it has written this many bytes since its last snapshot.
+    pub snapshot_bytes: u64,
+    /// When the shared log exceeds this size, the groups with the oldest entries take a snapshot
+    /// and purge those entries, even if they wrote little.
+    pub log_bytes: u64,
+}
+
+/// How a node became a member of its cluster.
+#[derive(Debug, Clone)]
+pub enum Origin {
+    /// The node is an initial member and bootstraps the cluster. Bootstrapping is idempotent.
+    Founder {
+        /// The node's replica of the meta group.
+        meta: ReplicaId,
+        /// The initial voters of the meta group.
+        voters: Replicas,
+        /// The initial cluster state.
+        state: Box<ClusterState>,
+        /// The initial users, if they differ from the defaults.
+        users: Option<Document>,
+    },
+    /// The node has just joined an existing cluster.
+    Newcomer {
+        /// The replica of the meta group that the cluster assigned to the node.
+        meta: ReplicaId,
+    },
+    /// The node was a member before, and has a replica of the meta group.
+    Member,
+}
+
+/// Everything that a node needs to start.
+pub struct NodeOptions {
+    /// The routes to all shards, in order. The last route may belong to the unsplit shard, which
+    /// holds all keys until it is split into the other shards.
+    pub routes: Vec<Arc<ShardRoute>>,
+    /// How the node became a member of its cluster.
+    pub origin: Origin,
+    /// True if the node is standalone, according to its data directory.
+    pub is_alone: bool,
+    /// The write-ahead log that all groups share.
+    pub log: Arc<LogStore>,
+    /// The engines of all groups.
+    pub environment: Arc<dyn Environment>,
+    /// The settings that all groups share.
+    pub settings: Settings,
+    /// The size thresholds for log compaction.
+    pub limits: LogLimits,
+    /// The directory of the replica table.
+    pub directory: PathBuf,
+    /// The staging directory for incoming snapshots.
+    pub inbox: PathBuf,
+    /// Access control, which the node keeps in sync with the cluster's users.
+    pub access: Arc<Access>,
+    /// Cancels the node's tasks.
+    pub stopping: CancellationToken,
+}
+
+type ReplicaMap = BTreeMap<GroupId, Arc<Replica>>;
+
+/// A running node, which owns the local replicas and the routes to all groups.
+pub struct Node {
+    settings: Settings,
+    routes: Vec<Arc<ShardRoute>>,
+    peer_handlers: OnceLock<PeerHandlers>,
+    meta: Arc<Meta>,
+    log: Arc<LogStore>,
+    environment: Arc<dyn Environment>,
+    limits: LogLimits,
+    inbox: PathBuf,
+    stopping: CancellationToken,
+    /// The runtime for long tasks, which would otherwise block the handling of a connection.
+    runtime: Handle,
+    /// All replicas of this node, including the meta group's. Only the reconciliation task
+    /// (`replicas.rs`) changes the map.
+    replicas: ArcSwap<ReplicaMap>,
+    table: Mutex<ReplicaTable>,
+    corrupt_replicas: Mutex<CorruptReplicas>,
+    checks: Checks,
+    health: Arc<HealthTable>,
+    links: Mutex<LinkMonitor>,
+    split_policy: OnceLock<SplitPolicy>,
+    /// The countdown of the automatic split, while this node leads the meta group.
+    split_countdown: Mutex<Option<PublishedCountdown>>,
+    /// Allows one prediction of the shard sizes at a time.
+    split_predictions: Arc<Semaphore>,
+    /// The shard clocks as they were last written to disk.
+    saved_clocks: Mutex<SavedClocks>,
+    downtime: Downtime,
+    /// The data directory.
+    directory: PathBuf,
+    /// True if the node was standalone in the last reconciliation round.
+    is_standalone: AtomicBool,
+    /// True once the data directory records etcd mode, so that the next start also knows the mode
+    /// before it opens a replica.
+    has_entered_etcd_mode: AtomicBool,
+    bootstrap: Option<Bootstrap>,
+}
+
+impl Node {
+    /// Starts all replicas of this node. Blocks while opening them.
+    ///
+    /// # Errors
+    ///
+    /// Engine and log errors; CORRUPTION if an engine and the log are inconsistent.
+    pub async fn start(options: NodeOptions) -> Result<Arc<Self>> {
+        Self::start_with(Downtime::Counted, false, options).await
+    }
+
+    /// Returns true if the data directory has a usable replica of the meta group, which means that
+    /// the node is already a member.
+    pub fn holds_meta(fs: &Arc<dyn FileSystem>, directory: &Path) -> Result<bool> {
+        let table = ReplicaTable::open(Arc::clone(fs), directory.to_owned()).map_err(damaged)?;
+        Ok(table.replica(GroupId::META).is_some() && !table.is_lost(GroupId::META))
+    }
+
+    /// Starts the node's background tasks.
+    pub fn start_tasks(self: &Arc<Self>) -> Vec<JoinHandle<()>> {
+        let stopping = self.stopping.clone();
+        let run = |work: BoxFuture<'static, ()>| {
+            let stopping = stopping.clone();
+            spawn(async move {
+                let _ = stopping.run_until_cancelled(work).await;
+            })
+        };
+
+        vec![
+            run(Box::pin(Arc::clone(&self.meta).follow(self.settings.election_timeout))),
+            run(Box::pin(Arc::clone(self).keep_users_confirmed())),
+            run(Box::pin(Arc::clone(self).reconcile_replicas())),
+            run(Box::pin(Arc::clone(self).compact_logs())),
+            run(Box::pin(Arc::clone(self).relieve_disk_pressure())),
+            run(Box::pin(Arc::clone(self).recover_blocked_replicas())),
+            run(Box::pin(Arc::clone(self).keep_clocks_saved())),
+            run(Box::pin(Arc::clone(self).monitor_health())),
+            run(Box::pin(Arc::clone(self).monitor_throughput())),
+            run(Box::pin(Arc::clone(self).evacuate_leaders())),
+            run(Box::pin(Arc::clone(self).balance_leaders())),
+            run(Box::pin(Arc::clone(self).maintain_connections())),
+            run(Box::pin(Arc::clone(self).send_coalesced_heartbeats())),
+            run(Box::pin(controller::move_replicas(Arc::clone(self)))),
+            run(Box::pin(controller::reconcile_cluster(Arc::clone(self)))),
+            run(Box::pin(Arc::clone(self).repair_corrupt_replicas())),
+            run(Box::pin(controller::split(Arc::clone(self)))),
+            run(Box::pin(Arc::clone(self).run_check_jobs())),
+            run(Box::pin(Arc::clone(self).record_elections())),
+            run(Box::pin(Arc::clone(self).replicate_events())),
+        ]
+    }
+
+    /// The name of this node.
+    pub const fn name(&self) -> &NodeName {
+        &self.settings.node
+    }
+
+    /// Spawns a long task on the node's runtime, where it does not block connections.
+    pub fn spawn<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        self.runtime.spawn(work)
+    }
+
+    /// The id of this node's cluster.
+    pub const fn cluster(&self) -> Uuid {
+        self.settings.cluster
+    }
+
+    /// The handle for reading and updating the cluster state.
+    pub const fn meta(&self) -> &Arc<Meta> {
+        &self.meta
+    }
+
+    /// Returns true if all nodes of the cluster support `feature`.
+    pub fn allows(&self, feature: Feature) -> bool {
+        self.meta.state().is_some_and(|state| state.allows(feature))
+    }
+
+    /// Returns true if all nodes of the cluster support `capability`.
+    #[doc(hidden)]
+    pub fn supports(&self, capability: Capability) -> bool {
+        self.meta.state().is_some_and(|state| state.supports(capability))
+    }
+
+    fn has_entered_etcd_mode(&self) -> bool {
+        self.has_entered_etcd_mode.load(Ordering::Acquire)
+    }
+
+    /// The replica of a group, if this node has one.
+    pub fn replica(&self, id: GroupId) -> Option<Arc<Replica>> {
+        self.replicas.load().get(&id).cloned()
+    }
+
+    /// This node's shard replicas, in order. Excludes the meta group.
+    pub fn replicas(&self) -> Vec<Arc<Replica>> {
+        let replicas = self.replicas.load();
+        replicas.values().filter(|replica| replica.group() != GroupId::META).cloned().collect()
+    }
+
+    /// Installs one handler for all peer protocols of higher layers. Must be called only once.
+    pub fn answer_with(&self, answers: Arc<dyn RequestHandler>) {
+        self.set_peer_handlers(PeerHandlers {
+            read: Arc::clone(&answers),
+            backup: Arc::clone(&answers),
+            observe: Arc::clone(&answers),
+            inspect: answers,
+        });
+    }
+
+    /// The route to a group.
+    pub fn route(&self, id: GroupId) -> Option<&Arc<ShardRoute>> {
+        match id {
+            GroupId::META => Some(self.meta.route()),
+            GroupId(number) => self.routes.get(number as usize),
+        }
+    }
+
+    /// The routes to all shards, in order, whether this node has a replica or not.
+    pub fn routes(&self) -> &[Arc<ShardRoute>] {
+        &self.routes
+    }
+
+    /// The status of each replica of a shard, in order.
+    pub fn status(&self) -> Vec<Status> {
+        self.replicas().iter().map(|replica| replica.status()).collect()
+    }
+
+    /// Returns why a replica or the log has failed, if the node needs a restart to recover.
+    pub fn failure(&self) -> Option<String> {
+        let replicas = self.replicas.load();
+        let why = |replica: &Arc<Replica>| match replica.state().engine().damage() {
+            None => replica.failure(),
+            // Request a restart, because at startup the node replaces a corrupt replica of the meta
+            // group with a new replica from its peers. A replica that still votes first waits for an
+            // intact source (`corruption/repair.rs`).
+            Some(damage) if replica.group() == GroupId::META && !replica.is_alone() => {
+                replica.failure().map(|_| damage.to_string())
+            }
+            // Do not ask for a restart, because it would hit the same corruption again.
+            Some(_) => None,
+        };
+
+        // Skip quiesced replicas, because they do no work that could fail.
+        let failed = || replicas.values().filter(|it| !it.is_asleep()).find_map(why);
+        self.log.failure().or_else(failed).or_else(|| self.meta_restart_reason())
+    }
+
+    /// Transfers leadership of all groups that this node leads to other nodes, concurrently.
+    pub async fn hand_over(&self) {
+        let replicas = self.replicas.load_full();
+        join_all(replicas.values().map(|replica| replica.step_down())).await;
+    }
+
+    fn all_routes(&self) -> impl Iterator<Item = &Arc<ShardRoute>> {
+        self.routes.iter().chain([self.meta.route()])
+    }
+
+    /// Stops all replicas.
+    pub async fn stop(&self) {
+        join_all(self.all_routes().map(|route| route.close())).await;
+        let replicas = self.replicas.load_full();
+        join_all(replicas.values().map(|replica| replica.stop())).await;
+    }
+}
+
+#[easy_ext::ext(NodeExt)]
+pub impl Node {
+    /// The settings that all groups share.
+    fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// As [`Self::start`], with a choice of whether downtime counts toward TTLs.
+    /// `is_etcd_mode` is true if the data directory records etcd mode.
+    async fn start_with(
+        downtime: Downtime,
+        is_etcd_mode: bool,
+        options: NodeOptions,
+    ) -> Result<Arc<Self>> {
+        let NodeOptions { routes, origin, log, environment, settings, limits, .. } = options;
+        let fs: Arc<dyn FileSystem> = Arc::clone(&settings.fs);
+        let directory = options.directory;
+        let table = blocking(|| ReplicaTable::open(fs, directory.clone()));
+        let table = table.map_err(damaged)?;
+
+        let patience = settings.election_timeout * meta::CHANGE_TIMEOUTS;
+        let (meta_replica, founding) = match origin {
+            Origin::Founder { meta, voters, state, users } => {
+                (Some(meta), Some(Bootstrap { voters, state, users }))
+            }
+            Origin::Newcomer { meta } => (Some(meta), None),
+            Origin::Member => (None, None),
+        };
+
+        let node = Arc::new(Self {
+            meta: Arc::new(Meta::new(
+                ShardRoute::new(GroupId::META),
+                routes.clone(),
+                options.access,
+                patience,
+                EventQueue::new(settings.node.clone(), Arc::clone(&settings.clock)),
+            )),
+            saved_clocks: Mutex::new(SavedClocks::load(&settings, &directory)),
+            downtime,
+            settings,
+            routes,
+            peer_handlers: OnceLock::new(),
+            log,
+            environment,
+            limits,
+            inbox: options.inbox,
+            stopping: options.stopping,
+            runtime: Handle::current(),
+            replicas: ArcSwap::default(),
+            table: Mutex::new(table),
+            corrupt_replicas: Mutex::default(),
+            checks: Checks::default(),
+            health: Arc::default(),
+            links: Mutex::default(),
+            split_policy: OnceLock::new(),
+            split_countdown: Mutex::default(),
+            split_predictions: Arc::new(Semaphore::new(1)),
+            directory,
+            is_standalone: AtomicBool::new(options.is_alone),
+            has_entered_etcd_mode: AtomicBool::new(is_etcd_mode),
+            bootstrap: founding,
+        });
+
+        let pacers = Arc::default();
+        for route in node.all_routes() {
+            route.set_health_table(&node.health);
+            route.activate(&node.settings, Arc::clone(&pacers));
+        }
+        ShardRoute::share_reads(&node.routes, &node.settings);
+
+        node.open_held(meta_replica).await?;
+        Ok(node)
+    }
+
+    /// The queue in which this node records events.
+    fn events(&self) -> &Arc<EventQueue> {
+        &self.meta.events
+    }
+
+    /// True if this node knows that its cluster is in etcd mode.
+    fn is_etcd_mode(&self) -> bool {
+        self.has_entered_etcd_mode() || self.meta.state().is_some_and(|state| state.is_etcd_mode())
+    }
+
+    /// Lets a node that has inherited etcd mode create its replica. The data directory must already
+    /// record the mode.
+    fn enter_etcd_mode(&self) {
+        self.has_entered_etcd_mode.store(true, Ordering::Release);
+    }
+
+    /// The cluster's key group rule, once this node knows that the cluster is split.
+    fn key_groups(&self) -> Option<KeyGroups> {
+        self.routes.first()?.key_groups()
+    }
+
+    /// Sets the node's split settings. Must be called at most once, before [`Self::start_tasks`].
+    fn set_split_policy(&self, policy: SplitPolicy) {
+        assert!(self.split_policy.set(policy).is_ok(), "the split policy is already set");
+    }
+
+    /// The node's split settings.
+    fn split_policy(&self) -> SplitPolicy {
+        self.split_policy.get().copied().unwrap_or_default()
+    }
+
+    /// Like [`Self::answer_with`], with a handler for each protocol.
+    fn set_peer_handlers(&self, handlers: PeerHandlers) {
+        let first = self.peer_handlers.set(handlers).is_ok();
+        assert!(first, "the request handler is already set");
+    }
+}
+
+fn damaged(error: std::io::Error) -> Error {
+    Error::new(Reason::Corruption, error.to_string())
+}

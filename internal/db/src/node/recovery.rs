@@ -1,0 +1,175 @@
+//! Disaster recovery: merges the surviving nodes' data into one node after a permanent loss of
+//! quorum.
+//!
+//! The surviving nodes must be stopped, and their files are not modified. Each shard is copied from
+//! the node with the most up-to-date replica (`raft/state/stored_replicas`). The result is the data
+//! of a standalone node, like a restored backup. It becomes a cluster with a new id, so a lost node
+//! that reappears can never vote in it.
+//!
+//! Used by `server/recover`.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::held;
+use super::meta::documents;
+use crate::access::Document;
+use crate::cluster::{ClusterState, NodeName, ShardLayout};
+use crate::error::{Error, Reason, Result};
+use crate::raft::state::{StoredReplica, StoredReplicas};
+use crate::raft::types::GroupId;
+use crate::storage::Environment;
+use crate::types::ShardId;
+use crate::util::fs::FileSystem;
+
+/// The files of a surviving node.
+pub struct SurvivingNode {
+    node: NodeName,
+    remains: StoredReplicas,
+}
+
+/// A shard, and the node with its most up-to-date replica.
+struct RecoverableShard {
+    shard: ShardId,
+    /// The index of the node, and its replica; `None` if no node has a replica.
+    from: Option<(usize, StoredReplica)>,
+}
+
+/// A recovery plan: the cluster's metadata, and the replica from which to copy each shard.
+pub struct Recovery {
+    left: Vec<SurvivingNode>,
+    state: ClusterState,
+    users: Option<Document>,
+    shards: Vec<RecoverableShard>,
+}
+
+impl SurvivingNode {
+    /// Locks the files of the surviving node `node`. `directory` is its data directory, and
+    /// `engines` and `log` are the locations of its engines and its Raft log. Performs blocking
+    /// I/O.
+    ///
+    /// # Errors
+    ///
+    /// Fails if another process has the files open, the node was never a member, or a file is
+    /// corrupt.
+    pub fn open(
+        fs: &Arc<dyn FileSystem>,
+        directory: &Path,
+        (engines, log): (PathBuf, PathBuf),
+        node: NodeName,
+    ) -> Result<Self> {
+        let held = held(Arc::clone(fs), directory.to_owned());
+        let held = held.map_err(|error| Error::new(Reason::Corruption, error.to_string()))?;
+        let held = held.ok_or_else(|| {
+            let message = format!("{} holds no replica of a cluster", directory.display());
+            Error::new(Reason::FailedPrecondition, message)
+        })?;
+        Ok(Self { node, remains: StoredReplicas::open(fs, engines, log, held)? })
+    }
+}
+
+impl Recovery {
+    /// Inspects the nodes' replicas and chooses the replica from which to copy each shard. Performs
+    /// blocking I/O.
+    ///
+    /// # Errors
+    ///
+    /// CORRUPTION for corrupt files. FAILED_PRECONDITION if no node has the cluster state.
+    pub fn plan(mut left: Vec<SurvivingNode>) -> Result<Self> {
+        let meta = match latest(&left, GroupId::META)? {
+            Some((position, _)) => left[position].remains.take(GroupId::META)?,
+            None => None,
+        };
+        let (state, users) = meta.map_or(Ok((None, None)), |meta| documents(&meta))?;
+        let state = state.ok_or_else(|| {
+            if let Some(damage) = left.iter().flat_map(|left| left.remains.damaged()).next() {
+                let message = format!("no node has an intact copy of the cluster state: {damage}");
+                return Error::new(Reason::Corruption, message);
+            }
+            let message = "none of these nodes has received the cluster state, so there is no data to recover";
+            Error::new(Reason::FailedPrecondition, message)
+        })?;
+
+        let find =
+            |shard: ShardId| Ok(RecoverableShard { shard, from: latest(&left, GroupId(shard.0))? });
+        let shards = state.serving().map(|(shard, _)| find(shard)).collect::<Result<_>>()?;
+        Ok(Self { left, state, users, shards })
+    }
+
+    /// The members of the cluster, according to the recovered cluster state.
+    pub fn members(&self) -> impl Iterator<Item = &NodeName> {
+        self.state.members.keys()
+    }
+
+    /// The surviving nodes.
+    pub fn nodes(&self) -> impl Iterator<Item = &NodeName> {
+        self.left.iter().map(|left| &left.node)
+    }
+
+    /// The users of the cluster, if there are any.
+    pub const fn users(&self) -> Option<&Document> {
+        self.users.as_ref()
+    }
+
+    /// The number of shards that serve clients.
+    pub fn count(&self) -> usize {
+        self.shards.len()
+    }
+
+    /// The shards without a surviving replica.
+    pub fn lost(&self) -> Vec<ShardId> {
+        self.shards.iter().filter(|found| found.from.is_none()).map(|found| found.shard).collect()
+    }
+
+    /// Describes the corruption of each replica that was skipped.
+    pub fn damaged(&self) -> Vec<String> {
+        self.left.iter().flat_map(|left| left.remains.damaged()).cloned().collect()
+    }
+
+    /// The number of entries at the log tails that are not known to be committed. Recovery may
+    /// apply these writes although they were never acknowledged.
+    pub fn uncertain(&self) -> u64 {
+        self.shards.iter().filter_map(|found| Some(found.from?.1.uncertain)).sum()
+    }
+
+    /// Copies every shard into `environment`. `scratch` must be an empty directory. Performs
+    /// blocking I/O.
+    ///
+    /// # Errors
+    ///
+    /// Engine and I/O errors.
+    pub fn fill(&self, environment: &dyn Environment, scratch: &Path) -> Result<()> {
+        for RecoverableShard { shard, from } in &self.shards {
+            let Some((position, _)) = from else { continue };
+            let copy = scratch.join(format!("shard-{}", shard.0));
+            self.left[*position].remains.copy(GroupId(shard.0), environment, &copy)?;
+        }
+        Ok(())
+    }
+}
+
+#[easy_ext::ext(RecoveryExt)]
+pub impl Recovery {
+    /// The layout of the recovered shards, unless the configured shard count implies it.
+    fn custom_layout(&self) -> Option<ShardLayout> {
+        self.state.custom_layout()
+    }
+
+    /// True if the recovered cluster is in etcd mode.
+    fn is_etcd_mode(&self) -> bool {
+        self.state.is_etcd_mode()
+    }
+}
+
+/// Returns the node with the most up-to-date log of the group.
+fn latest(left: &[SurvivingNode], id: GroupId) -> Result<Option<(usize, StoredReplica)>> {
+    let mut latest: Option<(usize, StoredReplica)> = None;
+    for (position, node) in left.iter().enumerate() {
+        if let Some(found) = node.remains.find(id)?
+            && latest.is_none_or(|(_, known)| found.is_better_than(&known))
+        {
+            latest = Some((position, found));
+        }
+    }
+    Ok(latest)
+}

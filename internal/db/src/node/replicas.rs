@@ -1,0 +1,347 @@
+//! Reconciles this node's replicas with the cluster state: creates and erases replicas, and
+//! bootstraps new groups.
+//!
+//! A single task does this, so two steps never touch a group concurrently. A crash can interrupt
+//! any step, and the next startup repeats or completes it.
+//!
+//! * **Create**: the replica table records the replica, which starts with an empty log and engine
+//!   and is attached to its route. The leader then sends entries or a snapshot.
+//! * **Erase**: a quorum confirms that the cluster state no longer lists the replica, and the
+//!   replica table records a tombstone. The replica is detached from its route and stopped, and its
+//!   log is discarded. Its engines are removed once no read uses them; corrupt engines are
+//!   quarantined (`corruption`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use super::Node;
+use crate::access::Document;
+use crate::cluster::{ClusterState, Feature, Replicas};
+use crate::error::{Error, Reason, Result};
+use crate::injected_bugs::{self, Bug};
+use crate::prelude::*;
+use crate::raft::blocking::blocking;
+use crate::raft::replica::Replica;
+use crate::raft::state::ReplicaState;
+use crate::raft::types::{GroupId, ReplicaId};
+use crate::types::ShardId;
+
+/// Interval between reconciliation passes while the cluster state does not change.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Interval between reconciliation passes while a group awaits bootstrap, or an erased replica
+/// still has readers.
+const BUSY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The initial voters, state and users of a cluster that this node bootstraps.
+pub(super) struct Bootstrap {
+    pub(super) voters: Replicas,
+    pub(super) state: Box<ClusterState>,
+    pub(super) users: Option<Document>,
+}
+
+/// State that the reconciliation task keeps between rounds.
+#[derive(Default)]
+struct ReconcileState {
+    /// Groups that are not bootstrapped yet, and when each started waiting.
+    new_since: BTreeMap<GroupId, Instant>,
+    /// Groups whose replica was erased but whose engines may still exist. The value is true if the
+    /// engines are corrupt, so their files must be moved aside instead of deleted.
+    leftovers: BTreeMap<GroupId, bool>,
+    /// The last error, so that it is logged once.
+    failed: String,
+}
+
+impl Node {
+    /// Opens the replicas that the replica table lists, and removes the remaining files of erased
+    /// replicas.
+    pub(super) async fn open_held(&self, meta: Option<ReplicaId>) -> Result<()> {
+        let is_empty = self.table.lock().held().is_empty();
+        if is_empty && !(self.log.groups().is_empty() && self.environment.list()?.is_empty()) {
+            // This release writes `replicas.json` before it creates any replica. Data without that
+            // file is therefore not left over from an erased replica, and must not be removed.
+            let message = "the data directory holds replicas, but no replicas.json that lists them: it was written by an earlier version, or the file is lost; restore it from a backup, or empty the directory and join under a new name";
+            return Err(Error::new(Reason::Corruption, message));
+        }
+
+        if let Some(meta) = meta {
+            self.exchange_lost_meta(meta).await?;
+        }
+        let held = {
+            let mut table = self.table.lock();
+            if let (None, Some(meta)) = (table.replica(GroupId::META), meta) {
+                blocking(|| table.hold(GroupId::META, meta)).map_err(disk)?;
+            }
+            table.held()
+        };
+
+        // Remove the data of replicas whose erasure was interrupted.
+        for group in self.log.groups() {
+            if !held.contains_key(&group) {
+                self.log.forget(group).await.map_err(disk)?;
+            }
+        }
+        blocking(|| ReplicaState::remove_others(&*self.environment, &held))?;
+
+        for (group, replica) in held {
+            self.open_unless_corrupt(group, replica).await?;
+        }
+        Ok(())
+    }
+
+    /// Erases this node's replica of the meta group if that replica is marked as lost and the
+    /// cluster has assigned the node a new replica id.
+    async fn exchange_lost_meta(&self, meta: ReplicaId) -> Result<()> {
+        let is_due = {
+            let table = self.table.lock();
+            table.is_lost(GroupId::META) && table.replica(GroupId::META) != Some(meta)
+        };
+        if is_due {
+            // Update the table last, so that after a crash the node requests the replacement again.
+            self.log.forget(GroupId::META).await.map_err(disk)?;
+            blocking(|| ReplicaState::set_aside(&*self.environment, GroupId::META))?;
+            blocking(|| self.table.lock().exchange(GroupId::META, meta)).map_err(disk)?;
+        }
+        Ok(())
+    }
+
+    /// Opens a replica, or continues without it if its files are corrupt. Corruption in the meta
+    /// group is an error, because the node cannot run without that group.
+    async fn open_unless_corrupt(&self, id: GroupId, replica: ReplicaId) -> Result<()> {
+        let opened = if self.table.lock().is_lost(id) {
+            let message =
+                "this node's write-ahead log was corrupt, so the replica's Raft vote is lost";
+            Err(Error::new(Reason::Corruption, message))
+        } else {
+            self.open(id, replica).await
+        };
+        match opened {
+            Err(error) if error.reason() == Reason::Corruption && id != GroupId::META => {
+                self.record_open_failure(id, replica, &error);
+                Ok(())
+            }
+            opened => opened,
+        }
+    }
+
+    /// Starts a replica and attaches it to its route.
+    async fn open(&self, id: GroupId, replica_id: ReplicaId) -> Result<()> {
+        let log = self.log.group(id);
+        let environment = Arc::clone(&self.environment);
+        let state = blocking(|| ReplicaState::open(environment, id, Arc::new(log.clone())))?;
+        if id != GroupId::META {
+            let log_term = log.last_log_id().map_or(0, |last| last.leader_id.term);
+            blocking(|| self.restore_clock(&state, log_term));
+            state.set_version_4_rules(self.has_version_4_rules());
+            if self.has_entered_etcd_mode() {
+                state.require_etcd_mode();
+            }
+        }
+
+        let mode = self.start_mode(id, replica_id);
+        let replica =
+            Replica::start(id, replica_id, log, state, self.settings.clone(), mode).await?;
+
+        if let Some(route) = self.route(id) {
+            route.set_local_replica(Some(Arc::clone(&replica)));
+        }
+        let mut replicas = (**self.replicas.load()).clone();
+        replicas.insert(id, replica);
+        self.replicas.store(Arc::new(replicas));
+        Ok(())
+    }
+
+    /// Creates and erases replicas until the node stops.
+    pub(super) async fn reconcile_replicas(self: Arc<Self>) {
+        let mut work = ReconcileState::default();
+        loop {
+            let version = self.meta.version();
+            let outcome = self.reconcile_once(&mut work).await;
+
+            let failed = outcome.err().map(|error| error.to_string()).unwrap_or_default();
+            if failed != work.failed && !failed.is_empty() {
+                logging::warn!("failed to create or erase replicas: {failed}; retrying");
+            }
+            work.failed = failed;
+
+            let busy = !work.new_since.is_empty() || !work.leftovers.is_empty();
+            let pause = if busy { BUSY_INTERVAL } else { POLL_INTERVAL };
+            let changed = timeout(pause, self.meta.changed(version));
+            // Shutdown cancels only this wait. The reconciliation steps above always run to
+            // completion.
+            if self.stopping.run_until_cancelled(changed).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    async fn reconcile_once(&self, work: &mut ReconcileState) -> Result<()> {
+        self.bootstrap_meta(work).await?;
+        self.remove_leftovers(work);
+        let Some(state) = self.meta.state() else { return Ok(()) };
+        self.reconcile_mode(&state).await?;
+
+        // A restarted replica may become leader before the node knows the cluster state, so the data
+        // directory must record etcd mode before the replica exists.
+        if state.is_etcd_mode() && !self.has_entered_etcd_mode() {
+            return Ok(());
+        }
+
+        let own = &self.settings.node;
+        let mut unwanted = Vec::new();
+        for route in &self.routes {
+            let id = route.id();
+            let shard = ShardId(id.0);
+            let voters = state.shard(shard).map(|shard| &shard.voters);
+            if voters.is_none_or(|voters| *route.replicas() != *voters) {
+                route.set_replicas(voters.cloned().unwrap_or_default());
+            }
+
+            route.barrier().set_mixed(!state.allows(Feature::SharedBarriers));
+            route.set_token_checksums(state.allows(Feature::TokenChecksums));
+            if let Some(replica) = self.replica(id) {
+                replica.state().set_version_4_rules(self.has_version_4_rules());
+            }
+
+            let held = self.table.lock().replica(id);
+            let wanted = state.replica_on(shard, own);
+            match (held, wanted) {
+                (Some(held), wanted) if wanted != Some(held) => unwanted.push((id, held)),
+                (None, Some(wanted)) if !work.leftovers.contains_key(&id) => {
+                    self.make(id, wanted).await?;
+                }
+                (Some(held), Some(_)) if self.replica(id).is_none() && !self.does_without(id) => {
+                    self.open_unless_corrupt(id, held).await?;
+                }
+                _ => {}
+            }
+            self.bootstrap_shard(work, id, &state).await?;
+        }
+
+        if !unwanted.is_empty() {
+            // Erasure is irreversible, so confirm the cached state with a linearizable read.
+            let blind = injected_bugs::is(Bug::BlindErase);
+            let confirmed = if blind { Arc::clone(&state) } else { self.meta.confirmed().await? };
+            for (id, held) in unwanted {
+                if confirmed.replica_on(ShardId(id.0), own) != Some(held) {
+                    self.erase(work, id).await?;
+                }
+            }
+        }
+
+        self.record_runtime_corruption();
+        Ok(())
+    }
+
+    async fn make(&self, id: GroupId, replica: ReplicaId) -> Result<()> {
+        if self.table.lock().was_erased(id, replica) {
+            // This node's copy of the cluster state is stale: it lists a replica that was already
+            // erased under a newer state.
+            return Ok(());
+        }
+        blocking(|| self.table.lock().hold(id, replica)).map_err(disk)?;
+        logging::debug!(group = %id, replica, "creating a local replica");
+        self.open_unless_corrupt(id, replica).await
+    }
+
+    async fn erase(&self, work: &mut ReconcileState, id: GroupId) -> Result<()> {
+        blocking(|| self.table.lock().erase(id)).map_err(disk)?;
+        logging::info!(group = %id, "erasing the local replica");
+
+        if let Some(route) = self.route(id) {
+            route.set_local_replica(None);
+        }
+        let mut replicas = (**self.replicas.load()).clone();
+        let replica = replicas.remove(&id);
+        self.replicas.store(Arc::new(replicas));
+
+        // Clear the corruption record only after the replica is removed from the node's replica
+        // map, so that a consistency check cannot mark the replica as faulty again.
+        let was_damaged = self.clear_corruption(id);
+        work.leftovers.insert(id, was_damaged);
+        work.new_since.remove(&id);
+
+        if let Some(replica) = replica {
+            replica.stop().await;
+        }
+        self.log.forget(id).await.map_err(disk)
+    }
+
+    /// Removes the engines of erased replicas, unless a read still uses them.
+    fn remove_leftovers(&self, work: &mut ReconcileState) {
+        if !work.leftovers.is_empty() {
+            let environment = &*self.environment;
+            let gone = |id: &GroupId, keep: bool| {
+                if !keep {
+                    return ReplicaState::remove(environment, *id).is_ok();
+                }
+
+                let aside = ReplicaState::set_aside(environment, *id);
+                for path in aside.iter().flatten() {
+                    logging::warn!(
+                        "{}: the corrupt files were moved to {}",
+                        ShardId(id.0),
+                        path.display()
+                    );
+                }
+                aside.is_ok()
+            };
+            blocking(|| work.leftovers.retain(|id, keep| !gone(id, *keep)));
+        }
+    }
+
+    /// Bootstraps the meta group and stores the initial cluster state in it.
+    async fn bootstrap_meta(&self, work: &mut ReconcileState) -> Result<()> {
+        let (Some(founding), Some(replica)) = (&self.bootstrap, self.replica(GroupId::META)) else {
+            return Ok(());
+        };
+
+        if replica.is_new() && founding.voters.contains_key(&replica.id()) {
+            let first = founding.voters.first_key_value().map(|(replica, _)| *replica);
+            if self.is_due(work, GroupId::META, first == Some(replica.id())) {
+                replica.found(founding.voters.clone()).await?;
+            }
+        } else {
+            work.new_since.remove(&GroupId::META);
+        }
+
+        if self.meta.state().is_none() && replica.is_leader() {
+            self.meta.begin(&founding.state, founding.users.as_ref()).await?;
+        }
+        Ok(())
+    }
+
+    /// Bootstraps a shard's Raft group. The shard's preferred leader bootstraps the group
+    /// immediately, so that it wins the first election. The other nodes first wait for a timeout.
+    async fn bootstrap_shard(
+        &self,
+        work: &mut ReconcileState,
+        id: GroupId,
+        state: &ClusterState,
+    ) -> Result<()> {
+        let Some(replica) = self.replica(id) else { return Ok(()) };
+        let Some(shard) = state.shard(ShardId(id.0)) else { return Ok(()) };
+        let is_first = shard.as_of == 0 && shard.voters.contains_key(&replica.id());
+        if !(is_first && replica.is_new()) {
+            work.new_since.remove(&id);
+            return Ok(());
+        }
+        let preferred = state.planned(ShardId(id.0)).first() == Some(&self.settings.node);
+        if self.is_due(work, id, preferred) {
+            replica.found(shard.voters.clone()).await?;
+        }
+        Ok(())
+    }
+
+    fn is_due(&self, work: &mut ReconcileState, id: GroupId, first: bool) -> bool {
+        let since = *work.new_since.entry(id).or_insert_with(Instant::now);
+        first || since.elapsed() >= self.settings.election_timeout * 2
+    }
+}
+
+pub(super) fn disk(error: std::io::Error) -> Error {
+    Error::new(Reason::ReadOnly, format!("disk write failed: {error}"))
+}

@@ -1,0 +1,202 @@
+//! Changes the cluster's users, and waits until every node has applied the change, so that a
+//! revoked credential stops working everywhere before the client gets its response.
+//!
+//! The node sends each peer a [`Request::Ask`](crate::raft::message::Request) that consists of the
+//! byte [`QUESTION`] and the version of the users document as a varint. The peer echoes these bytes
+//! once it has applied that version. A release without user support responds with something else,
+//! or not at all.
+//!
+//! A node that is down or partitioned misses the change. Each node therefore confirms its copy of
+//! the users with a linearizable read at intervals, and trusts the copy only for
+//! `kvstore.raft.stale-max` after the last confirmation. After a restart it does not trust the copy
+//! before the first confirmation, because it cannot know how long it was down.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::meta::CHANGE_TIMEOUTS;
+use super::{Meta, Node};
+use crate::access::Document;
+use crate::cluster::{NodeName, TransitionError, list};
+use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
+use crate::raft::ask::AskKind;
+use crate::raft::types::GroupId;
+use crate::util::coding::{Cursor, put_varint};
+
+/// The first byte of a request to acknowledge a change to the users. It distinguishes these
+/// requests from the router's read requests, which begin with 1.
+const QUESTION: u8 = AskKind::Users as u8;
+
+/// How long to wait for peers to apply a change. Shorter than the clients' timeout of 5 seconds.
+const FOLLOWED_WITHIN: Duration = Duration::from_secs(3);
+
+/// How long to wait for a peer to report whether its release supports user accounts.
+const KNOWN_WITHIN: Duration = Duration::from_secs(1);
+
+/// How long to wait for a degraded peer, which serves no key/value calls and may lag without limit.
+const DEGRADED_WITHIN: Duration = Duration::from_millis(100);
+
+/// Interval for polling the version of the local users document.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Sets how often a node revalidates its cached user list: the interval is the cache's maximum age
+/// divided by this number, but at least one election timeout.
+const CONFIRMATIONS: u32 = 60;
+
+/// A peer's response to a request to acknowledge a change to the users.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum PeerAcknowledgement {
+    Follows,
+    KnowsNoUsers,
+    /// The peer is down, or did not apply the change in time.
+    Nothing,
+}
+
+fn question(version: u64) -> Bytes {
+    let mut question = vec![QUESTION];
+    put_varint(&mut question, version);
+    question.into()
+}
+
+/// Echoes the request once this node has applied the requested version, or returns an empty
+/// response after a timeout. Returns `None` for any other kind of request.
+pub(super) async fn answer(meta: &Meta, question: &Bytes) -> Option<Bytes> {
+    let mut cursor = Cursor::new(question);
+    let version = (cursor.u8()? == QUESTION).then(|| cursor.varint())??;
+    let deadline = Instant::now() + FOLLOWED_WITHIN;
+    while meta.users_version() < version {
+        if Instant::now() >= deadline {
+            return Some(Bytes::new());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Some(question.clone())
+}
+
+impl Node {
+    /// Applies `transition` to the users and commits the result. Also returns the nodes that did
+    /// not confirm the change within [`FOLLOWED_WITHIN`], including nodes that are down.
+    ///
+    /// # Errors
+    ///
+    /// As [`Meta::change_users`]. FAILED_PRECONDITION if a member runs a release without user
+    /// support, because that member would admit every client.
+    pub async fn change_users<T>(
+        &self,
+        transition: impl FnMut(&mut Document) -> std::result::Result<T, TransitionError>,
+    ) -> Result<(T, Vec<NodeName>)> {
+        let value = self.commit_users(transition).await?;
+        Ok((value, self.propagate_users().await))
+    }
+
+    /// Periodically validates the cached user list with a linearizable read. Each success extends
+    /// the time for which this node trusts the list.
+    pub(super) async fn keep_users_confirmed(self: Arc<Self>) {
+        let settings = &self.settings;
+        // Trust the cached user list for at least this long. Otherwise the list could expire during
+        // an ordinary election in the meta group, and the node would reject all clients.
+        let shortest = settings.election_timeout * CHANGE_TIMEOUTS;
+        let limit = settings.stale_max.map(|limit| limit.max(shortest));
+        let interval = (limit.unwrap_or_default() / CONFIRMATIONS).max(settings.election_timeout);
+
+        self.meta.changed(0).await;
+        let mut confirmed_at = None;
+        loop {
+            let began = settings.clock.steady();
+            let is_confirmed = self.meta.confirm_users().await.is_ok();
+            if is_confirmed {
+                confirmed_at = Some(began);
+            }
+
+            if let Some(at) = confirmed_at {
+                // The cached user list of a standalone node never expires, because such a node
+                // cannot miss a change.
+                let is_standalone = self.replica(GroupId::META).is_some_and(|meta| meta.is_alone());
+                let deadline = limit.filter(|_| !is_standalone).map(|limit| at + limit);
+                self.meta.freshness().trust_until(deadline);
+            }
+
+            if is_confirmed && limit.is_none() {
+                return;
+            }
+            sleep(if is_confirmed { interval } else { settings.heartbeat_interval }).await;
+        }
+    }
+
+    /// Asks all reachable peers to acknowledge `version` of the users document.
+    async fn ask_about_users(
+        &self,
+        version: u64,
+        limit: Duration,
+    ) -> Vec<(NodeName, PeerAcknowledgement)> {
+        let state = self.meta.state();
+        let members = state.iter().flat_map(|state| state.members.keys());
+        let others = members.filter(|node| *node != self.name());
+        let up = others.filter(|node| self.settings.transport.reaches(node));
+
+        join_all(up.map(async |node| {
+            let question = question(version);
+            let limit = if self.meta.route().avoids(node) { DEGRADED_WITHIN } else { limit };
+            let said = match self.meta.route().ask(node, question.clone(), limit) {
+                Err(_) => PeerAcknowledgement::Nothing,
+                Ok(asked) => match asked.await {
+                    Ok(answer) if answer == question => PeerAcknowledgement::Follows,
+                    Ok(answer) if !answer.is_empty() => PeerAcknowledgement::KnowsNoUsers,
+                    Ok(_) | Err(_) => PeerAcknowledgement::Nothing,
+                },
+            };
+            (node.clone(), said)
+        }))
+        .await
+    }
+}
+
+#[easy_ext::ext(NodeUsersExt)]
+pub impl Node {
+    /// The first half of [`Self::change_users`], which commits the change.
+    async fn commit_users<T>(
+        &self,
+        transition: impl FnMut(&mut Document) -> std::result::Result<T, TransitionError>,
+    ) -> Result<T> {
+        let said = self.ask_about_users(0, KNOWN_WITHIN).await;
+        let earlier: Vec<_> = said
+            .iter()
+            .filter(|(_, said)| *said == PeerAcknowledgement::KnowsNoUsers)
+            .map(|(it, _)| it)
+            .collect();
+        if !earlier.is_empty() {
+            let message = format!(
+                "nodes on an older release ({}) would ignore the change to users and admit every client; upgrade all nodes first",
+                list(earlier)
+            );
+            return Err(Error::new(Reason::FailedPrecondition, message));
+        }
+        self.meta.change_users(transition).await
+    }
+
+    /// Waits until all reachable nodes have applied the committed changes to the users. Returns the
+    /// members that did not confirm them.
+    async fn propagate_users(&self) -> Vec<NodeName> {
+        let mut confirmed = Vec::new();
+        // If the read fails, the committed version is unknown, so no node can confirm it.
+        if self.meta.confirm_users().await.is_ok() {
+            let said = self.ask_about_users(self.meta.users_version(), FOLLOWED_WITHIN).await;
+            let follow = said.into_iter().filter(|(_, said)| *said == PeerAcknowledgement::Follows);
+            confirmed.extend(follow.map(|(node, _)| node).chain([self.name().clone()]));
+        }
+        let state = self.meta.state();
+        let members = state.iter().flat_map(|state| state.members.keys());
+        members.filter(|node| !confirmed.contains(node)).cloned().collect()
+    }
+
+    /// True if this node has validated its cached user list against the meta group recently enough
+    /// to trust the list.
+    fn trusts_users(&self) -> bool {
+        self.meta.freshness().is_fresh(|| self.settings.clock.steady())
+    }
+}

@@ -1,0 +1,225 @@
+//! Checks for free disk space before a command is proposed, because a command can no longer be
+//! rejected once it is committed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::disk_reservation::Reservations;
+use super::types::NodeName;
+use crate::error::{Error, Reason, Result};
+use crate::telemetry::Episode;
+use crate::util::fs::FileSystem;
+
+/// How long the disk must have had enough free space before the recovery is logged.
+const RECOVERY_LOG_DELAY: Duration = Duration::from_secs(10);
+
+/// How long the free space reported by the file system is cached.
+const CACHE_TTL: Duration = Duration::from_millis(100);
+
+/// A replicated byte is stored in the Raft log, in a table and in the change log.
+const DISK_BYTES_PER_BYTE: u64 = 3;
+
+/// Writes cannot use this much space within a second.
+const AMPLE_BYTES: u64 = 2 << 30;
+
+/// How long a peer's disk counts as full after the peer's last notice.
+const NOTICE_TTL: Duration = Duration::from_secs(2);
+
+/// How scarce free disk space is, in increasing order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DiskPressure {
+    /// Free space is ample.
+    None,
+    /// A burst of writes could reach the reserve within seconds.
+    Near,
+    /// Like `Near`, but less than twice the reserve is free, so the node frees what it can.
+    Low,
+    /// Less than the reserve is free, or so little more that puts or replicated data are rejected.
+    Full,
+}
+
+impl DiskPressure {
+    /// Returns how long the tasks that free disk space may sleep.
+    pub(crate) fn poll_interval(self) -> Duration {
+        if self == Self::None { Duration::from_secs(1) } else { CACHE_TTL }
+    }
+}
+
+/// Tracks the free space on the disk that holds a node's data.
+pub struct DiskSpace {
+    fs: Arc<dyn FileSystem>,
+    directory: PathBuf,
+    pub(super) free_min: u64,
+    pub(super) reservations: Reservations,
+    /// When the free space was last queried, and how much of it the writes since then have left.
+    last_sample: Mutex<Option<(Instant, u64)>>,
+    /// When each peer last reported a full disk.
+    full_peers: Mutex<BTreeMap<NodeName, Instant>>,
+    last_pressure: Mutex<DiskPressure>,
+    /// When a write was last rejected for lack of local space.
+    rejected_at: Mutex<Option<Instant>>,
+    /// When a local voter last had no space for its leader's data.
+    voter_blocked_at: Mutex<Option<Instant>>,
+    full: Episode,
+}
+
+impl DiskSpace {
+    /// Creates a check that reserves `free_min` bytes in `directory` for the log, compaction and
+    /// deletes.
+    pub fn new(fs: Arc<dyn FileSystem>, directory: PathBuf, free_min: u64) -> Self {
+        Self {
+            fs,
+            directory,
+            free_min,
+            reservations: Reservations::default(),
+            last_sample: Mutex::new(None),
+            full_peers: Mutex::default(),
+            last_pressure: Mutex::new(DiskPressure::None),
+            rejected_at: Mutex::new(None),
+            voter_blocked_at: Mutex::new(None),
+            full: Episode::new(RECOVERY_LOG_DELAY),
+        }
+    }
+
+    /// Queries the free space. If it is unknown, it counts as unlimited.
+    pub(super) fn free_bytes(&self) -> u64 {
+        self.fs.space(&self.directory).map_or(u64::MAX, |space| space.available)
+    }
+
+    /// Queries the free space above the reserve.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        self.free_bytes().saturating_sub(self.free_min)
+    }
+
+    /// Queries the free space and classifies it.
+    pub(crate) fn pressure(&self) -> DiskPressure {
+        let free = self.free_bytes();
+        let is_rejecting = self.rejected_at.lock().is_some_and(|at| at.elapsed() < NOTICE_TTL);
+        let is_blocked = self.voter_blocked_at.lock().is_some_and(|at| at.elapsed() < NOTICE_TTL);
+
+        let pressure = match free.checked_sub(self.free_min) {
+            None => DiskPressure::Full,
+            Some(_) if is_blocked => DiskPressure::Full,
+            Some(spare) if spare < self.free_min.min(AMPLE_BYTES) => {
+                if is_rejecting {
+                    DiskPressure::Full
+                } else {
+                    DiskPressure::Low
+                }
+            }
+            Some(spare) if spare < AMPLE_BYTES => DiskPressure::Near,
+            Some(_) => DiskPressure::None,
+        };
+
+        *self.last_pressure.lock() = pressure;
+        pressure
+    }
+
+    /// Records that `node` has reported a full disk.
+    pub(crate) fn note_full_peer(&self, node: &NodeName) {
+        self.full_peers.lock().insert(node.clone(), Instant::now());
+    }
+
+    /// Returns the peers that have recently reported a full disk.
+    pub(super) fn full_peers(&self) -> BTreeSet<NodeName> {
+        let mut full = self.full_peers.lock();
+        full.retain(|_, at| at.elapsed() < NOTICE_TTL);
+        full.keys().cloned().collect()
+    }
+
+    /// Records that a local voter has no space for its leader's data.
+    pub(super) fn note_blocked_voter(&self) {
+        *self.voter_blocked_at.lock() = Some(Instant::now());
+    }
+
+    /// Returns true if this node has no space for puts.
+    pub(crate) fn is_full(&self) -> bool {
+        self.last_pressure() == DiskPressure::Full || !self.take_space(0, self.free_min)
+    }
+
+    /// Returns true if there is space for small log entries that the cluster cannot do without.
+    pub(crate) fn has_log_space(&self) -> bool {
+        self.take_space(0, self.free_min / 16)
+    }
+
+    /// Returns true if a follower may append `bytes` of entries that add data. They may use a
+    /// quarter of the reserve, because flushing the memtables can take half of it.
+    pub(super) fn admit_replicated(&self, bytes: u64) -> bool {
+        self.take_space(bytes * DISK_BYTES_PER_BYTE, self.free_min / 4 * 3)
+    }
+
+    /// Returns true if a snapshot of `bytes` fits. It may use half of the reserve, because it
+    /// replaces the replica's data.
+    pub(super) fn fits_snapshot(&self, bytes: u64) -> bool {
+        self.take_space(bytes, self.free_min / 2)
+    }
+
+    /// Returns true if the reserve would be free after the free space changes by `gain` bytes.
+    pub(crate) fn restores_reserve(&self, gain: i128) -> bool {
+        i128::from(self.free_bytes()) + gain >= i128::from(self.free_min)
+    }
+
+    /// Deducts `bytes` from the cached free space, unless less than `floor` would remain. Unknown
+    /// free space counts as unlimited.
+    fn take_space(&self, bytes: u64, floor: u64) -> bool {
+        let mut sample = self.last_sample.lock();
+        sample.take_if(|(at, _)| at.elapsed() >= CACHE_TTL);
+        let (_, free) = sample.get_or_insert_with(|| (Instant::now(), self.free_bytes()));
+
+        let left = free.checked_sub(bytes).filter(|left| *left >= floor);
+        *free = left.unwrap_or(*free);
+        left.is_some()
+    }
+
+    /// Checks whether commands that need `bytes` on disk may be proposed, and deducts them from the
+    /// cached free space.
+    ///
+    /// # Errors
+    ///
+    /// DISK_FULL if free space would fall below the minimum. If the free space is unknown, the
+    /// check passes and the write itself reports any error.
+    pub(super) fn check(&self, bytes: u64) -> Result<()> {
+        let mut sample = self.last_sample.lock();
+        let (at, free) = match *sample {
+            Some((at, free)) if at.elapsed() < CACHE_TTL => (at, free),
+            _ => {
+                let Ok(space) = self.fs.space(&self.directory) else { return Ok(()) };
+                *sample.insert((Instant::now(), space.available))
+            }
+        };
+
+        let left = free.saturating_sub(bytes);
+        let free = left.saturating_sub(self.reservations.bytes());
+        if free >= self.free_min {
+            *sample = Some((at, left));
+            if let Some(ended) = self.full.unmet() {
+                let seconds = ended.lasted.as_secs();
+                logging::info!(refused = ended.times, seconds, "accepting writes again");
+            }
+            return Ok(());
+        }
+
+        let message = format!(
+            "the shard leader's disk would have {free} bytes free, below the minimum of {} (kvstore.storage.disk-free-min); deletes are still accepted",
+            self.free_min
+        );
+        *self.rejected_at.lock() = Some(Instant::now());
+        if self.full.met() {
+            logging::error!("rejecting writes: {message}");
+        }
+        Err(Error::new(Reason::DiskFull, message))
+    }
+}
+
+#[easy_ext::ext(DiskSpaceExt)]
+pub impl DiskSpace {
+    /// Returns the latest result of [`Self::pressure`], without a system call.
+    fn last_pressure(&self) -> DiskPressure {
+        *self.last_pressure.lock()
+    }
+}

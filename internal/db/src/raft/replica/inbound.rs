@@ -1,0 +1,178 @@
+//! Handles the requests that a replica receives from other nodes.
+
+use std::path::Path;
+use std::sync::atomic::Ordering;
+
+use tokio::time::Instant;
+
+use super::Replica;
+use crate::injected_bugs::{self, Bug};
+use crate::raft::blocking::blocking;
+use crate::raft::guards::{drop_later_commit, drop_stale_transfer};
+use crate::raft::message::rejection_for;
+use crate::raft::message::{Envelope, Rejection, Reply, Request};
+use crate::raft::types::{AppendReply, NodeName, Snapshot, Vote, VoteRequest};
+
+impl Replica {
+    /// Handles a request from another replica, or a request that another node addresses to the
+    /// leader. Forwarded writes are handled in `node/route/` instead.
+    pub async fn handle(&self, envelope: &Envelope, mut request: Request) -> Reply {
+        if let Err(error) = self.check_alive() {
+            // Reject early, because openraft would log an error for every message sent to its
+            // stopped task.
+            return Reply::Refused(Rejection::Failed(error.message().to_owned()));
+        }
+
+        let raft = match (self.raft(), &request) {
+            (Ok(raft), _) => raft,
+            (Err(_), Request::MoveLeader(node)) => return self.move_leader(node).await,
+            // This replica is standalone, so the sender was removed from the group or has not been
+            // added yet.
+            (Err(error), _) => {
+                return Reply::Refused(Rejection::NotHere(error.message().to_owned()));
+            }
+        };
+        if let Some(reason) = self.health_objection(envelope.from, &request) {
+            return self.not_here(reason);
+        }
+
+        match &mut request {
+            Request::Append(request) => drop_later_commit(request),
+            Request::Vote(request) => drop_stale_transfer(request, self.log.vote()),
+            _ => {}
+        }
+
+        match request {
+            Request::Append(request) => {
+                let reply = if request.entries.is_empty() {
+                    self.handle_heartbeat(raft, request).await
+                } else {
+                    raft.append_entries(request).await
+                };
+                if !matches!(reply, Ok(AppendReply::HigherVote(_))) {
+                    self.last_contact.note(Instant::now());
+                    // Wake a quiesced replica only after the append, because openraft would
+                    // otherwise find its election timer expired and start an election.
+                    self.wake();
+                }
+                reply.map_or_else(|error| self.refuse_failed(&error), Reply::Append)
+            }
+            // Reject vote requests shortly after a restart, because this replica may have granted a
+            // leader lease before it restarted. Leadership transfers are exempt, because the leader
+            // gave up its lease by requesting the election.
+            Request::Vote(VoteRequest { leadership_transfer: false, .. }) | Request::PreVote(_)
+                if self.quarantined.load(Ordering::Acquire) =>
+            {
+                self.not_here("this replica was just restarted and does not vote yet")
+            }
+            Request::Vote(VoteRequest { leadership_transfer: false, .. }) | Request::PreVote(_)
+                if self.is_quiesced_with_leader() =>
+            {
+                self.not_here("vote request rejected because the group already has a leader")
+            }
+            Request::Vote(request) => {
+                let reply = raft.vote(request).await;
+                self.wake();
+                reply.map_or_else(|error| self.refuse_failed(&error), Reply::Vote)
+            }
+            Request::PreVote(request) => raft
+                .pre_vote(request)
+                .await
+                .map_or_else(|error| self.refuse_failed(&error), Reply::Vote),
+            Request::Transfer(request) => match raft.handle_transfer_leader(request).await {
+                Ok(accepted) => {
+                    self.wake();
+                    Reply::Transferred(accepted.is_ok())
+                }
+                Err(error) => self.refuse_failed(&error),
+            },
+            Request::Confirm(vote) => Reply::Confirmed(self.confirms(vote)),
+            Request::ReadIndex(_) | Request::MoveLeader(_) if !self.is_leader() => {
+                self.refuse_not_leader()
+            }
+            Request::ReadIndex(_) if !self.has_member(envelope.from) => {
+                let why = format!(
+                    "replica {} is not currently a member of {}",
+                    envelope.from, self.group
+                );
+                Reply::Refused(Rejection::NotHere(why))
+            }
+            Request::ReadIndex(vote) => self.serve_read_index(envelope, vote).await,
+            Request::MoveLeader(node) => self.move_leader(&node).await,
+            Request::Propose(_)
+            | Request::Ask(_)
+            | Request::Together(_)
+            | Request::Pulse(_)
+            | Request::Snapshot(_) => {
+                self.not_here(&format!("unsupported request type from replica {}", envelope.from))
+            }
+        }
+    }
+
+    async fn move_leader(&self, node: &NodeName) -> Reply {
+        match self.hand_over_to(node).await {
+            Ok(()) => Reply::Transferred(true),
+            Err(error) => Reply::Refused(rejection_for(&error)),
+        }
+    }
+
+    fn not_here(&self, why: &str) -> Reply {
+        Reply::Refused(Rejection::NotHere(format!("{}: {why}", self.group)))
+    }
+
+    /// Confirms this replica's leadership and returns the index that the sender must apply before
+    /// it serves a read. The sender's `vote`, if present, counts toward the quorum.
+    async fn serve_read_index(&self, envelope: &Envelope, vote: Option<Vote>) -> Reply {
+        let confirmed = match vote {
+            Some(vote) => self.confirm_by_votes(Some((envelope.from, vote))).await,
+            None => None,
+        };
+        let confirmed = match confirmed {
+            Some(committed) => Ok(Some(committed)),
+            None => self.reads.confirm().await,
+        };
+
+        match confirmed {
+            Ok(index) => {
+                self.commit_wanted.note_read();
+                Reply::ReadIndex(index)
+            }
+            Err(error) => Reply::Refused(Rejection::NoQuorum(error.message().to_owned())),
+        }
+    }
+
+    /// Installs the snapshot whose files are in `directory`, sent by the leader with `vote`.
+    pub async fn install(&self, vote: Vote, directory: &Path) -> Reply {
+        let staged = blocking(|| self.state.stage(directory));
+        let (meta, snapshot) = match staged {
+            Ok(staged) => staged,
+            Err(error) => return Reply::Refused(Rejection::NotHere(error.to_string())),
+        };
+
+        let last = meta.last_log_id;
+        let index = last.map_or(0, |log_id| log_id.index);
+        let raft = match self.raft() {
+            Ok(raft) => raft,
+            Err(error) => return Reply::Refused(Rejection::NotHere(error.message().to_owned())),
+        };
+
+        match raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await {
+            Ok(reply) => {
+                // Delay the response until this replica has applied all entries that the snapshot
+                // covers. If openraft already knows that those entries are committed, it skips the
+                // installation and returns before they are durable on this node. An immediate
+                // response would make the leader wrongly count them as replicated.
+                if reply.vote == vote && !injected_bugs::is(Bug::EarlySnapshotResponse) {
+                    let mut applied = raft.watch_apply_progress();
+                    if applied.wait_until_ge(&last).await.is_err() {
+                        return self.refuse_failed(&"it stopped");
+                    }
+                }
+                self.settings.metrics.snapshots_received.inc();
+                logging::info!(group = %self.group, index, "installed a snapshot from the leader");
+                Reply::Installed(reply.vote)
+            }
+            Err(fatal) => self.refuse_failed(&fatal),
+        }
+    }
+}

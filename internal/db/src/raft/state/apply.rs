@@ -1,0 +1,412 @@
+//! Implements openraft's state machine, which applies committed entries to the current engine.
+//!
+//! openraft makes one call at a time, on a separate task for each group. Entries are processed in
+//! **chunks**, in four steps:
+//!
+//! 1. Read entries, up to [`CHUNK_ENTRIES_MAX`] and [`CHUNK_BYTES_MAX`].
+//! 2. Wait until all of them are durable in the local log.
+//! 3. Write each entry to the engine as a separate batch, together with the applied log id and the
+//!    membership. Chunk boundaries differ between replicas, so they must not affect any result.
+//! 4. Send the entry's outcomes to the clients that are waiting for it.
+//!
+//! A crash before a flush loses step 3, which is then replayed from the log. An error before step 4
+//! stops the group, so no client gets a response and no entry is skipped. A full disk does not stop
+//! the group: the engine keeps a bounded amount of writes in memory, and then the group waits.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures::{Stream, StreamExt as _};
+use openraft::EntryPayload;
+use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
+
+use super::super::blocking::has_threads;
+use super::super::encoding::entry_bytes;
+use super::super::types::{Entry, LogId, Outcomes, SnapshotMeta, StoredMembership, TypeConfig};
+use super::generation::Generation;
+use super::hash::check_ids;
+use super::lookahead::Lookahead;
+use super::snapshot::{Snapshot, SnapshotBuilder, SnapshotData};
+use super::{ReplicaState, long_entries, rows, to_io};
+use crate::command::{Command, EntryRules, Outcome};
+use crate::error::{Error, Reason, Result};
+use crate::injected_bugs::{self, Bug};
+use crate::state_machine::disk_cost::RewriteCost;
+use crate::state_machine::{EntryEffect, ReadFailure, ShardHeader, apply_entry, write_too_large};
+use crate::storage::{Durability, WriteBatch};
+use crate::util::time::Timestamp;
+
+/// Maximum number of log entries that the state machine reads and applies as one chunk.
+const CHUNK_ENTRIES_MAX: usize = 256;
+
+/// A chunk of entries to apply ends once it has this many bytes. The entry that reaches the limit
+/// is still included, however large it is.
+const CHUNK_BYTES_MAX: usize = 1 << 20;
+
+/// Adapts a `ReplicaState` to openraft's state machine trait.
+pub struct StateMachine(Arc<ReplicaState>);
+
+impl StateMachine {
+    /// Creates the state machine of `state`. Call this once for each state.
+    pub const fn new(state: Arc<ReplicaState>) -> Self {
+        Self(state)
+    }
+}
+
+/// One or more entries that are applied together, each with the responder for its outcomes.
+struct Chunk<W> {
+    entries: Vec<Entry>,
+    waiting: Vec<W>,
+    bytes: usize,
+    last: LogId,
+}
+
+impl<W> Chunk<W> {
+    /// Returns the next chunk; `None` when there are no more entries.
+    async fn take<S>(entries: &mut S) -> io::Result<Option<Self>>
+    where
+        S: Stream<Item = io::Result<(Entry, W)>> + Unpin,
+    {
+        let Some(first) = entries.next().await else { return Ok(None) };
+        let (first, waits) = first?;
+        let mut chunk = Self {
+            bytes: entry_bytes(&first),
+            last: first.log_id,
+            entries: vec![first],
+            waiting: vec![waits],
+        };
+
+        while chunk.entries.len() < CHUNK_ENTRIES_MAX
+            && chunk.bytes < CHUNK_BYTES_MAX
+            && let Some(next) = entries.next().await
+        {
+            let (entry, waits) = next?;
+            chunk.bytes += entry_bytes(&entry);
+            chunk.last = entry.log_id;
+            chunk.entries.push(entry);
+            chunk.waiting.push(waits);
+        }
+        Ok(Some(chunk))
+    }
+}
+
+/// The computed effects of an entry's commands, which have not been written to the engine yet.
+pub(crate) struct StagedBatch {
+    batch: WriteBatch,
+    head: ShardHeader,
+    commands: u64,
+    /// The ids of the consistency checks among the commands.
+    checks: Vec<u64>,
+    pub(crate) rewrites: Vec<RewriteCost>,
+    /// The rules with which the effects were computed, which the entry must record.
+    pub(crate) rules: EntryRules,
+}
+
+impl StagedBatch {
+    fn with_outcomes(effect: EntryEffect, checks: Vec<u64>, rules: EntryRules) -> (Self, Outcomes) {
+        let EntryEffect { batch, head, outcomes, rewrites } = effect;
+        let commands = outcomes.len() as u64;
+        (Self { batch, head, commands, checks, rewrites, rules }, Outcomes(outcomes))
+    }
+}
+
+impl ReplicaState {
+    /// Returns the rules for the entries that this replica proposes.
+    pub(crate) fn rules(&self) -> EntryRules {
+        if self.requires_etcd_mode.load(Ordering::Relaxed) {
+            EntryRules::Etcd
+        } else if self.has_version_4_rules.load(Ordering::Relaxed) {
+            EntryRules::Version4
+        } else {
+            EntryRules::Version3
+        }
+    }
+
+    /// Sets whether every node can apply entries with [`EntryRules::Version4`].
+    pub(crate) fn set_version_4_rules(&self, is_supported: bool) {
+        self.has_version_4_rules.store(is_supported, Ordering::Relaxed);
+    }
+
+    /// Makes this replica propose entries with [`EntryRules::Etcd`]. Call this before it proposes any.
+    pub(crate) fn require_etcd_mode(&self) {
+        self.requires_etcd_mode.store(true, Ordering::Relaxed);
+    }
+
+    /// Applies all `entries`, passing each entry's outcomes to `answer`.
+    pub(super) async fn apply<S, W>(
+        &self,
+        mut entries: S,
+        mut answer: impl FnMut(W, Outcomes),
+    ) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<(Entry, W)>> + Unpin,
+    {
+        while let Some(Chunk { entries, waiting, last, .. }) = Chunk::take(&mut entries).await? {
+            self.log.durable(last.index).await?;
+            #[cfg(any(test, feature = "simulation"))]
+            while self.is_apply_paused.load(Ordering::Relaxed) {
+                tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+            }
+            injected_bugs::begin_chunk(|| self.last_version().0);
+
+            for (entry, waits) in entries.iter().zip(waiting) {
+                let outcomes =
+                    self.retry_while_disk_full("committed entries", || self.write(entry)).await;
+                answer(waits, outcomes.map_err(to_io)?);
+                // A long backlog of short entries must not delay heartbeats either.
+                if has_threads() {
+                    tokio::task::coop::consume_budget().await;
+                }
+            }
+
+            self.remove_retired();
+        }
+        Ok(())
+    }
+
+    /// Executes one entry and writes its effects to the engine. Each log entry must be passed
+    /// exactly once, in order.
+    pub(crate) fn write(&self, entry: &Entry) -> Result<Outcomes> {
+        let generation = self.current.load_full();
+        let mut membership = None;
+        let mut checks = Vec::new();
+        let mut rules = EntryRules::Version3;
+
+        let effect = match &entry.payload {
+            EntryPayload::Blank => EntryEffect::empty(self.head()),
+            EntryPayload::Normal(proposal) => {
+                let (stamp, mut commands) =
+                    long_entries::decode(proposal).map_err(|error| self.malformed(entry, error))?;
+                if injected_bugs::is(Bug::NoDedup) {
+                    for command in &mut commands {
+                        command.request_id = None;
+                    }
+                }
+
+                let stamp = injected_bugs::stamp(stamp);
+                checks = check_ids(&commands);
+                rules = proposal.rules();
+                long_entries::apply(
+                    &*generation.engine,
+                    &self.head(),
+                    stamp,
+                    rules,
+                    commands.iter(),
+                )?
+            }
+            EntryPayload::Membership(members) => {
+                membership = Some(StoredMembership::new(Some(entry.log_id), members.clone()));
+                EntryEffect::empty(self.head())
+            }
+        };
+
+        let (mut staged, outcomes) = StagedBatch::with_outcomes(effect, checks, rules);
+        if let Some(membership) = &membership {
+            rows::put_members(&mut staged.batch, membership);
+        }
+        long_entries::run(staged.batch.size_bytes(), || {
+            self.write_staged(&generation, &mut staged, entry_bytes(entry), entry.log_id)
+        })?;
+
+        if let Some(membership) = membership {
+            generation.progress.lock().applied.last_membership = membership;
+        }
+        Ok(outcomes)
+    }
+
+    /// Computes the effects of commands without writing to the engine. Each element of `groups` is
+    /// a list of commands (not a Raft group) that is accepted or rejected as a unit. A list that
+    /// cannot be applied has no effect: it is removed from `groups` and passed to the `refuse`
+    /// callback.
+    pub(crate) fn stage_commands<T>(
+        &self,
+        stamp: Timestamp,
+        groups: &mut Vec<T>,
+        commands: impl Fn(&T) -> &[Command],
+        mut refuse: impl FnMut(T, Error),
+    ) -> (StagedBatch, Outcomes) {
+        let generation = self.current.load();
+        let before = self.head();
+        let rules = self.rules();
+
+        while !groups.is_empty() {
+            let all = groups.iter().flat_map(&commands);
+            let (position, error) =
+                match apply_entry(&*generation.engine, &before, stamp, rules, all) {
+                    // Reject an oversized command before it is appended, because it may not even fit
+                    // into the Raft log.
+                    Ok(effect) if effect.outcomes.first() == Some(&Outcome::TooLarge) => {
+                        (0, write_too_large())
+                    }
+                    Ok(effect) => {
+                        let checks = check_ids(groups.iter().flat_map(&commands));
+                        return StagedBatch::with_outcomes(effect, checks, rules);
+                    }
+                    Err(ReadFailure { command: Some(position), error }) => (position, error),
+                    Err(ReadFailure { command: None, error }) => {
+                        groups.drain(..).for_each(|group| refuse(group, error.clone()));
+                        break;
+                    }
+                };
+
+            // Retry without the list of commands that contains the failed command.
+            let mut end = 0;
+            let has_command = |group: &T| {
+                end += commands(group).len();
+                end > position
+            };
+            let group = groups
+                .iter()
+                .position(has_command)
+                .expect("the failed command is in one of the lists");
+            refuse(groups.remove(group), error);
+        }
+
+        StagedBatch::with_outcomes(EntryEffect::empty(before), Vec::new(), rules)
+    }
+
+    /// Computes the effects that `commands` have after `previous`, which is not written yet. Returns
+    /// `None` if they must be staged after it was written, with [`Self::stage_commands`].
+    pub(crate) fn stage_after<'c>(
+        &self,
+        previous: &StagedBatch,
+        stamp: Timestamp,
+        commands: impl Iterator<Item = &'c Command> + Clone,
+    ) -> Option<(StagedBatch, Outcomes)> {
+        // The lock wait queue reads the engine, and a split step can move the shard's clock.
+        if previous.head.unfinished.held > 0 || !previous.head.is_open() || !self.head().is_open() {
+            return None;
+        }
+
+        let generation = self.current.load();
+        let reader = Lookahead::new(&*generation.engine, &previous.batch);
+        let rules = self.rules();
+        let effect = apply_entry(&reader, &previous.head, stamp, rules, commands.clone()).ok()?;
+
+        let fits = effect.outcomes.first() != Some(&Outcome::TooLarge);
+        fits.then(|| StagedBatch::with_outcomes(effect, check_ids(commands), rules))
+    }
+
+    /// Returns the rewrite costs that `commands` have as the next entry. A read error is left for
+    /// the state machine to report.
+    pub(crate) fn dry_run<'c>(
+        &self,
+        stamp: Timestamp,
+        commands: impl Iterator<Item = &'c Command> + Clone,
+    ) -> Vec<RewriteCost> {
+        let effect =
+            long_entries::apply(&*self.engine(), &self.head(), stamp, self.rules(), commands);
+        effect.map(|effect| effect.rewrites).unwrap_or_default()
+    }
+
+    /// Returns the bytes that the engines of all groups have yet to write to the disk.
+    pub(crate) fn unflushed_node_bytes(&self) -> u64 {
+        self.environment.unflushed_bytes()
+    }
+
+    /// Writes a staged batch to the engine, once its entry is durable in the log. `last` is the
+    /// entry's log id and `bytes` is its size.
+    pub(crate) fn publish(
+        &self,
+        staged: &mut StagedBatch,
+        bytes: usize,
+        last: LogId,
+    ) -> Result<()> {
+        self.write_staged(&self.current.load(), staged, bytes, last)
+    }
+
+    fn write_staged(
+        &self,
+        generation: &Generation,
+        staged: &mut StagedBatch,
+        bytes: usize,
+        last: LogId,
+    ) -> Result<()> {
+        let applied = generation.progress.lock().applied.last_log_id;
+        if let Some(applied) = applied.filter(|applied| last.index <= applied.index) {
+            let message = format!(
+                "{}: cannot apply entry {last}, because entry {applied} is already applied",
+                self.group
+            );
+            return Err(Error::new(Reason::Internal, message));
+        }
+        debug_assert!(
+            applied.is_none_or(|applied| last.index == applied.index + 1),
+            "entries are applied without gaps, but {last} follows {applied:?}"
+        );
+
+        rows::put_applied(&mut staged.batch, &last);
+        self.locked.before_write(staged.head.unfinished.held > 0);
+        staged.batch.mark_committed();
+        let write = || generation.engine.write(&staged.batch, Durability::None);
+        generation.counter.track(&staged.batch, write)?;
+
+        self.changes.note(&staged.batch);
+        self.views.note_write(&*generation.engine, staged.batch.size_bytes());
+        self.checks.capture(&staged.checks, &*generation.engine, last.index);
+
+        // Publish whether the shard is closed and whether it has transaction locks. Reads check
+        // both flags after they have waited for this entry to be applied.
+        self.closed.store(!staged.head.is_open(), Ordering::Release);
+        self.locked.after_write(staged.head.unfinished.held > 0);
+
+        let mut progress = generation.progress.lock();
+        debug_assert!(staged.head.follows(&progress.head), "a batch builds on the applied state");
+        progress.applied.last_log_id = Some(last);
+        progress.head = staged.head.clone();
+        progress.applied_bytes += bytes as u64;
+        drop(progress);
+
+        self.notify_watchers(&staged.head);
+        self.writes.fetch_add(staged.commands, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn malformed(&self, entry: &Entry, error: impl std::fmt::Display) -> Error {
+        let message = format!("{}: log entry {}: {error}", self.group, entry.log_id);
+        Error::new(Reason::Corruption, message)
+    }
+}
+
+impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = SnapshotBuilder;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        let SnapshotMeta { last_log_id, last_membership } = self.0.covered();
+        Ok((last_log_id, last_membership))
+    }
+
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send,
+    {
+        let answer = |waits: Option<ApplyResponder<TypeConfig>>, outcomes| {
+            if let Some(waits) = waits {
+                waits.send(outcomes);
+            }
+        };
+        self.0.apply(entries, answer).await
+    }
+
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
+        (force || self.0.applied().is_some()).then(|| SnapshotBuilder::new(Arc::clone(&self.0)))
+    }
+
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        SnapshotBuilder::new(Arc::clone(&self.0))
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        data: SnapshotData,
+    ) -> io::Result<()> {
+        self.0.install(meta, data).await
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        Ok(self.0.snapshot())
+    }
+}

@@ -1,0 +1,340 @@
+//! Batch writes. A cross-shard batch runs as a transaction, unless the client allows each shard to
+//! store its part independently.
+//!
+//! If only some of those parts are stored, the error reports the remaining keys: `unknown` and
+//! `not_applied` are counts, and `unknown_keys` and `not_applied_keys` are JSON lists of the first
+//! few keys.
+
+use std::future::Future;
+
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, join_all};
+use tokio::time::{Instant, timeout_at};
+
+use super::shard_map::ShardMap;
+use super::{Router, rejection_error, wait};
+use crate::command::{Change, Command, Outcome, TtlSeconds};
+use crate::error::{Error, Kind, Reason, Result};
+use crate::injected_bugs::{self, Bug};
+use crate::state_machine::Fingerprint;
+use crate::types::{Key, RequestId, Value};
+
+/// Maximum number of keys in each key list of a partial-write error.
+const KEYS_NAMED_MAX: usize = 20;
+
+/// Maximum bytes of keys in each key list of a partial-write error. The lists must be short because
+/// error metadata is sent in headers.
+const KEYS_NAMED_BYTES_MAX: usize = 1024;
+
+/// Values to store with one request.
+#[derive(Debug, Clone)]
+pub struct Batch {
+    pub entries: Vec<(Key, Value)>,
+    pub ttl: Option<TtlSeconds>,
+    pub request_id: Option<RequestId>,
+}
+
+/// How a batch is stored if its keys are in several shards.
+pub enum Atomicity {
+    /// Atomically, by two-phase commit.
+    Required,
+    /// Stores the batch atomically if the cluster version supports transactions, which the callback
+    /// reports. Otherwise each shard stores its part independently.
+    IfSupported(Box<dyn Fn() -> BoxFuture<'static, Result<bool>> + Send + Sync>),
+    /// Each shard stores its part independently.
+    PerShard,
+}
+
+impl Router {
+    /// Stores all values atomically. Returns the number of values.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::txn`].
+    pub fn put_all(
+        &self,
+        entries: Vec<(Key, Value)>,
+        ttl: Option<TtlSeconds>,
+        request_id: Option<RequestId>,
+        deadline: Instant,
+    ) -> Result<impl Future<Output = Result<u32>> + use<>> {
+        self.put_batch(Batch { entries, ttl, request_id }, Atomicity::Required, deadline)
+    }
+
+    /// Stores values atomically per shard, but not across shards. Returns the number of values.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::put`] if no shard has applied its part. OUTCOME_UNKNOWN if only some shards have
+    /// applied theirs, or a shard may have. INVALID_REQUEST_ID if any shard has recorded the id for
+    /// a different write, because then no retry can complete the batch.
+    pub fn batch_put(
+        &self,
+        entries: Vec<(Key, Value)>,
+        ttl: Option<TtlSeconds>,
+        request_id: Option<RequestId>,
+        deadline: Instant,
+    ) -> Result<impl Future<Output = Result<u32>> + use<>> {
+        self.put_batch(Batch { entries, ttl, request_id }, Atomicity::PerShard, deadline)
+    }
+
+    fn propose_batch(
+        &self,
+        slices: ShardMap,
+        batch: Batch,
+        atomicity: &Atomicity,
+        deadline: Instant,
+    ) -> Result<BoxFuture<'static, Result<u32>>> {
+        let is_one_shard = || slices.is_one_shard(batch.entries.iter().map(|(key, _)| key));
+        Ok(match atomicity {
+            Atomicity::Required if !is_one_shard() => {
+                self.coordinate_batch(batch, deadline).boxed()
+            }
+            Atomicity::IfSupported(is_supported) if !is_one_shard() => {
+                let router = self.clone();
+                let is_supported = is_supported();
+                Box::pin(async move {
+                    let is_supported = timeout_at(deadline, is_supported).await.map_err(|_| {
+                        let message = "the deadline passed before this node learned the cluster version; the batch was not applied";
+                        Error::new(Reason::NoQuorum, message)
+                    });
+                    if is_supported?? {
+                        router.coordinate_batch(batch, deadline).await
+                    } else {
+                        router.propose_parts(slices, batch, deadline)?.await
+                    }
+                })
+            }
+            _ => self.propose_parts(slices, batch, deadline)?.boxed(),
+        })
+    }
+
+    /// Proposes one command to each shard that has keys of the batch.
+    fn propose_parts(
+        &self,
+        slices: ShardMap,
+        batch: Batch,
+        deadline: Instant,
+    ) -> Result<impl Future<Output = Result<u32>> + use<>> {
+        let Batch { entries, ttl, request_id } = batch;
+        let parts = if slices.count == 1 {
+            vec![entries]
+        } else {
+            let mut parts: Vec<Vec<(Key, Value)>> = vec![Vec::new(); slices.count as usize];
+            for (key, value) in entries {
+                parts[slices.position(key.as_bytes())].push((key, value));
+            }
+            parts
+        };
+
+        // Rejecting one of several parts early would leave the batch's outcome unknown.
+        let is_one_part = parts.iter().filter(|entries| !entries.is_empty()).count() == 1;
+        let admission_deadline = is_one_part.then_some(deadline);
+
+        let shards = &self.all[slices.first as usize..];
+        let parts = shards.iter().zip(parts).filter(|(_, entries)| !entries.is_empty());
+        let mut proposed = Vec::new();
+        let mut refused = None;
+        for (shard, entries) in parts {
+            let keys = Keys::of(&entries);
+            if let Some(error) = &refused {
+                proposed.push((keys, Err(Error::clone(error))));
+                continue;
+            }
+
+            let change = Change::PutMany { entries, ttl };
+            let command = Command { change, request_id: request_id.clone() };
+            match shard.route().propose_until(command, admission_deadline) {
+                Ok(ticket) => proposed.push((keys, Ok(ticket))),
+                Err(error) if proposed.is_empty() => return Err(error),
+                Err(error) => {
+                    refused = Some(error.clone());
+                    proposed.push((keys, Err(error)));
+                }
+            }
+        }
+
+        Ok(async move {
+            let answers = proposed.into_iter().map(async |(keys, ticket)| {
+                let answer = match ticket {
+                    Ok(ticket) => wait(ticket, deadline).await,
+                    Err(error) => Err(error),
+                };
+                (keys, answer)
+            });
+            outcome(join_all(answers).await, request_id.as_ref())
+        })
+    }
+}
+
+/// Written without `easy_ext`, because the trait and its implementation need different `use` bounds.
+pub trait RouterBatchExt {
+    /// Proposes a batch. If a concurrent split rejects the batch, retries it on the child shards.
+    fn put_batch(
+        &self,
+        batch: Batch,
+        atomicity: Atomicity,
+        deadline: Instant,
+    ) -> Result<impl Future<Output = Result<u32>> + use<Self>>;
+}
+
+impl RouterBatchExt for Router {
+    fn put_batch(
+        &self,
+        batch: Batch,
+        atomicity: Atomicity,
+        deadline: Instant,
+    ) -> Result<impl Future<Output = Result<u32>> + use<>> {
+        let fingerprint = || Fingerprint::of_many(&batch.entries, batch.ttl);
+        self.claim_id(batch.request_id.as_ref(), fingerprint)?;
+
+        let slices = self.slices();
+        // A split rejects the proposal, so keep a copy to propose to the child shards.
+        let kept = slices.may_split().then(|| (self.clone(), batch.clone()));
+        let proposed = self.propose_batch(slices, batch, &atomicity, deadline)?;
+
+        Ok(async move {
+            let stored = proposed.await;
+            let is_not_applied = stored.as_ref().is_err_and(|it| it.kind() == Kind::Unavailable);
+            match kept {
+                Some((router, batch)) if is_not_applied && router.slices() != slices => {
+                    let is_torn = injected_bugs::is(Bug::TornBatchAtSplit);
+                    let atomicity = if is_torn { Atomicity::PerShard } else { atomicity };
+                    router.propose_batch(router.slices(), batch, &atomicity, deadline)?.await
+                }
+                _ => stored,
+            }
+        })
+    }
+}
+
+/// A summary of a set of a batch's keys for error reporting: their count, and the first few keys.
+#[derive(Debug, Default)]
+struct Keys {
+    count: usize,
+    first: Vec<Key>,
+}
+
+impl Keys {
+    fn of(entries: &[(Key, Value)]) -> Self {
+        let first = entries.iter().take(KEYS_NAMED_MAX).map(|(key, _)| key.clone());
+        Self { count: entries.len(), first: first.collect() }
+    }
+
+    fn add(&mut self, other: Self) {
+        self.count += other.count;
+        self.first.extend(other.first);
+    }
+
+    /// Returns the first few keys as a JSON list.
+    fn to_json_list(&self) -> String {
+        let mut bytes = 0;
+        let few = self.first.iter().take(KEYS_NAMED_MAX).map(Key::as_str).take_while(|key| {
+            bytes += key.len();
+            bytes <= KEYS_NAMED_BYTES_MAX
+        });
+        serde_json::to_string(&few.collect::<Vec<_>>()).expect("strings serialize to JSON")
+    }
+}
+
+/// Combines the shards' responses. Returns the number of stored values if every shard applied its
+/// part.
+///
+/// Fails with a shard's own error if it is certain that no part was applied. Otherwise fails with a
+/// partial-write error that lists the keys (`partial_write_error`).
+fn outcome(answers: Vec<(Keys, Result<Outcome>)>, id: Option<&RequestId>) -> Result<u32> {
+    let parts = answers.len();
+    let mut stored = 0;
+    let mut unknown = Keys::default();
+    let mut not_applied = Keys::default();
+    let mut failure: Option<Error> = None;
+    for (keys, answer) in answers {
+        let error = match answer {
+            Ok(Outcome::PutMany { count }) => {
+                stored += count;
+                continue;
+            }
+            Ok(other) => rejection_error(other, id),
+            Err(error) => error,
+        };
+        if error.kind() == Kind::Unknown {
+            unknown.add(keys);
+        } else {
+            not_applied.add(keys);
+        }
+        // Report INVALID_REQUEST_ID in preference to any other shard's error, because it means that
+        // no retry can succeed.
+        if failure.as_ref().is_none_or(|earlier| earlier.reason() != Reason::InvalidRequestId) {
+            failure = Some(error);
+        }
+    }
+
+    match failure {
+        None => Ok(stored),
+        Some(error) if stored == 0 && unknown.count == 0 => Err(error),
+        Some(error) => Err(partial_write_error(parts, stored, &unknown, &not_applied, &error)),
+    }
+}
+
+/// Builds the error for a batch of which some keys were, or may have been, stored. `parts` is the
+/// number of shards, each of which stores its keys atomically.
+fn partial_write_error(
+    parts: usize,
+    stored: u32,
+    unknown: &Keys,
+    not_applied: &Keys,
+    error: &Error,
+) -> Error {
+    let summary = if parts == 1 {
+        "the batch was applied either completely or not at all"
+    } else if stored > 0 && not_applied.count > 0 {
+        "the batch was partially applied, because not all shards stored their keys"
+    } else {
+        "the batch may be partially applied, because each shard stores its keys independently"
+    };
+    let message = format!(
+        "{summary}: {stored} keys are stored, {} may or may not be stored, {} are not stored: {}",
+        unknown.count,
+        not_applied.count,
+        error.message()
+    );
+
+    let reason = match error.reason() {
+        Reason::InvalidRequestId => Reason::InvalidRequestId,
+        _ => Reason::OutcomeUnknown,
+    };
+    let mut torn = Error::new(reason, message);
+    if unknown.count > 0 {
+        torn = torn.with("unknown", unknown.count).with("unknown_keys", unknown.to_json_list());
+    }
+    if not_applied.count > 0 {
+        torn = torn
+            .with("not_applied", not_applied.count)
+            .with("not_applied_keys", not_applied.to_json_list());
+    }
+    torn
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_claims_a_partial_write_only_if_there_was_one() {
+        let stored = || Ok(Outcome::PutMany { count: 2 });
+        let timed_out = || Err(Error::new(Reason::OutcomeUnknown, "the deadline passed"));
+        let rejected = || Err(Error::new(Reason::NoLeader, "no leader"));
+
+        for (answers, expected) in [
+            (vec![timed_out()], "completely or not at all"),
+            (vec![stored(), timed_out()], "may be partially applied"),
+            (vec![rejected(), timed_out()], "may be partially applied"),
+            (vec![stored(), rejected()], "was partially applied"),
+        ] {
+            let answers = answers.into_iter().map(|it| (Keys { count: 2, first: Vec::new() }, it));
+            let error = outcome(answers.collect(), None).expect_err("a part failed");
+            assert_eq!(error.reason(), Reason::OutcomeUnknown);
+            assert!(error.message().contains(expected), "{error}");
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! Range deletion of any size, concurrent with other writes.
+//!
+//! Shards are processed in parallel, page by page: a read finds the next keys, and one command
+//! deletes them. This keeps commands small and lets other writes interleave.
+//!
+//! The first delete command in a shard returns the latest key version that the shard has assigned.
+//! Values with later versions were written after the deletion began, and are kept. The child shards
+//! of a split continue their parent's version sequence, so deletion resumes on them with the
+//! parent's position and version bound.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::shard_map::ShardMap;
+use super::{Freshness, PageLimits, Query, ReadPage, Router, rejection_error, wait};
+use crate::command::{Change, Command, Outcome};
+use crate::error::{Error, Kind, Reason, Result};
+use crate::raft::types::random_id;
+use crate::types::{Key, RequestId, ShardId, Version};
+
+/// Limits on the keys of one delete command.
+const PAGE: PageLimits = PageLimits { items: 1_000, bytes: 512 << 10 };
+
+/// Maximum single-key commands in flight per shard.
+const PIPELINED_MAX: usize = 64;
+
+/// How many keys each command of a range deletion deletes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeleteCommands {
+    /// One command for each page of keys.
+    ManyKeys,
+    /// One command for each key. This is slower, but safe below cluster version 3, where replicas
+    /// may disagree on how many keys of a multi-key command they process.
+    OneKey,
+}
+
+/// Deletion progress in one shard.
+#[derive(Clone)]
+struct Part {
+    shard: ShardId,
+    commands: DeleteCommands,
+    /// The range that remains to be scanned.
+    left: Query,
+    /// Only values up to this version are deleted. `None` until the shard's first delete command
+    /// returns the shard's latest version.
+    upto: Option<Version>,
+    /// The number of keys that were removed.
+    deleted: u64,
+    /// The number of keys that were removed in all shards.
+    progress: Arc<AtomicU64>,
+}
+
+impl Router {
+    /// Deletes the keys that currently exist in `range`. Returns the number of deleted keys.
+    ///
+    /// # Errors
+    ///
+    /// The errors of reads and of [`Self::put`] if nothing was deleted. Otherwise OUTCOME_UNKNOWN,
+    /// with the count so far in `deleted`; a retry deletes the remaining keys.
+    pub async fn delete_range(&self, range: Query, deadline: Instant) -> Result<u64> {
+        self.delete_range_with(range, DeleteCommands::ManyKeys, &Arc::default(), deadline).await
+    }
+
+    async fn delete_part(
+        &self,
+        slices: ShardMap,
+        part: &mut Part,
+        deadline: Instant,
+    ) -> Result<()> {
+        loop {
+            if Instant::now() >= deadline {
+                return Err(Error::new(Reason::OutcomeUnknown, "the deadline has passed"));
+            }
+
+            let shards = (slices, BTreeSet::from([part.shard]));
+            let page =
+                self.page_of(shards, part.left.clone(), PAGE, Freshness::Linearizable, deadline);
+            let ReadPage { items, resume_after, .. } = page.await?;
+            let Some(last) = items.last().map(|item| item.key.clone()) else { return Ok(()) };
+
+            let is_old = |version| part.upto.is_none_or(|upto| version <= upto);
+            let old = items.into_iter().filter(|item| is_old(item.version));
+            let keys: Vec<Key> = old.map(|item| item.key).collect();
+            let stopped_at = match part.commands {
+                DeleteCommands::ManyKeys => self.delete_keys(part, keys, deadline).await?,
+                DeleteCommands::OneKey => {
+                    self.delete_each(part, keys, deadline).await?;
+                    None
+                }
+            };
+
+            if stopped_at.is_none() && resume_after.is_none() {
+                return Ok(());
+            }
+            let reached = stopped_at.unwrap_or(last);
+            part.left = part.left.clone().after(reached.as_bytes());
+        }
+    }
+
+    /// Deletes `keys` with one command. If the command stopped early, returns the last key that it
+    /// processed.
+    async fn delete_keys(
+        &self,
+        part: &mut Part,
+        keys: Vec<Key>,
+        deadline: Instant,
+    ) -> Result<Option<Key>> {
+        if keys.is_empty() {
+            return Ok(None);
+        }
+        let outcome = self.propose_delete(part, keys.clone(), deadline).await?;
+        let done = part.count(outcome)?;
+        Ok(if done >= keys.len() { None } else { keys.into_iter().nth(done.saturating_sub(1)) })
+    }
+
+    /// Removes all of `keys`, with one command for each.
+    async fn delete_each(&self, part: &mut Part, keys: Vec<Key>, deadline: Instant) -> Result<()> {
+        let mut keys = keys.into_iter().peekable();
+        while keys.peek().is_some() {
+            // Do not pipeline the first command, because it returns the version bound (`upto`) that
+            // the later commands need.
+            let count = if part.upto.is_some() { PIPELINED_MAX } else { 1 };
+            let propose = |key| self.propose_delete(part, vec![key], deadline);
+            let outcomes = join_all(keys.by_ref().take(count).map(propose)).await;
+
+            let mut failure: Option<Error> = None;
+            for outcome in outcomes {
+                if let Err(error) = outcome.and_then(|outcome| part.count(outcome))
+                    && failure.as_ref().is_none_or(|first| first.kind() != Kind::Unknown)
+                {
+                    failure = Some(error);
+                }
+            }
+            failure.map_or(Ok(()), Err)?;
+        }
+        Ok(())
+    }
+
+    async fn propose_delete(
+        &self,
+        part: &Part,
+        keys: Vec<Key>,
+        deadline: Instant,
+    ) -> Result<Outcome> {
+        let change = Change::DeleteMany { keys, upto: part.upto };
+        // A request id makes the command idempotent, so it can be retried after a leader change.
+        let request_id = RequestId::new(&random_id());
+        wait(self.shard_of_id(part.shard)?.propose(Command { change, request_id })?, deadline).await
+    }
+}
+
+#[easy_ext::ext(RouterDeleteRangeExt)]
+pub impl Router {
+    /// As [`Self::delete_range`], with commands of the given size. Counts the deleted keys in
+    /// `progress`, which the caller can still read after it has dropped the future.
+    async fn delete_range_with(
+        &self,
+        range: Query,
+        commands: DeleteCommands,
+        progress: &Arc<AtomicU64>,
+        deadline: Instant,
+    ) -> Result<u64> {
+        let ReadPage { items, resume_after, .. } =
+            self.read_page_per_key(&range, PAGE, deadline).await?;
+        let mut slices = self.slices();
+
+        // If the range fits in one page, skip the shards that have none of its keys.
+        let found: BTreeSet<ShardId> =
+            items.iter().map(|item| slices.shard_of(item.key.as_bytes())).collect();
+        let has_keys = |shard: &ShardId| resume_after.is_some() || found.contains(shard);
+        let part = |shard| Part {
+            shard,
+            commands,
+            left: range.clone(),
+            upto: None,
+            deleted: 0,
+            progress: Arc::clone(progress),
+        };
+        let mut parts: Vec<Part> =
+            slices.shards_in([range.range()]).into_iter().filter(has_keys).map(part).collect();
+
+        let mut before = 0;
+        let mut is_uncertain = false;
+        loop {
+            let work = parts.iter_mut().map(|part| self.delete_part(slices, part, deadline));
+            let errors: Vec<_> = join_all(work).await.into_iter().filter_map(Result::err).collect();
+
+            // The call may report "not applied" only if no shard had an unknown outcome, including
+            // the parent shard before a split.
+            is_uncertain |= errors.iter().any(|error| error.kind() == Kind::Unknown);
+            let deleted = before + parts.iter().map(|part| part.deleted).sum::<u64>();
+            let Some(error) = errors.into_iter().next() else {
+                return if is_uncertain { Err(uncounted_error(deleted)) } else { Ok(deleted) };
+            };
+
+            let now = self.slices();
+            if now == slices {
+                return Err(if deleted > 0 || is_uncertain {
+                    partial_delete_error(deleted, error)
+                } else {
+                    error
+                });
+            }
+
+            // The cluster's only shard was split during the deletion, so resume on its child
+            // shards.
+            let done = parts[0].clone();
+            let children = now.shards_in([range.range()]).into_iter();
+            parts = children.map(|shard| Part { shard, deleted: 0, ..done.clone() }).collect();
+            slices = now;
+            before = deleted;
+        }
+    }
+}
+
+impl Part {
+    /// Records the outcome of a command. Returns the number of keys that it has processed.
+    fn count(&mut self, outcome: Outcome) -> Result<usize> {
+        let Outcome::DeleteMany { done, deleted, upto } = outcome else {
+            return Err(rejection_error(outcome, None));
+        };
+        self.deleted += u64::from(deleted);
+        self.progress.fetch_add(deleted.into(), Ordering::Relaxed);
+        self.upto = Some(upto);
+        Ok(done as usize)
+    }
+}
+
+/// Builds the error for a range deletion whose count of deleted keys may be too low, because the
+/// shard was split before its response to a delete command arrived.
+fn uncounted_error(deleted: u64) -> Error {
+    let message = format!(
+        "the range is deleted, but a concurrent shard split made the exact count unavailable; the number of deleted keys is at least {deleted}"
+    );
+    Error::new(Reason::OutcomeUnknown, message).with("deleted", deleted)
+}
+
+/// Builds the error for a call that failed after deleting at least `deleted` keys.
+fn partial_delete_error(deleted: u64, error: Error) -> Error {
+    let message = format!(
+        "{deleted} keys are deleted, but some may remain; retry to delete the rest: {}",
+        error.message()
+    );
+    Error::new(Reason::OutcomeUnknown, message).with("deleted", deleted)
+}

@@ -1,0 +1,90 @@
+//! Background tasks of a node's shards: key and lease expiry, change log retention, index builds,
+//! and the resolution of orphaned transactions. The server and the simulation run the same tasks.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::Router;
+pub use super::indexes::maintain_indexes;
+pub use super::leases::timers::maintain_leases;
+use crate::cluster::Feature;
+use crate::shard::ChangeLogLimits;
+
+/// Interval between checks for expired keys. A key is removed well within a second of expiring.
+const TICK: Duration = Duration::from_millis(200);
+
+/// Interval between checks of the change log retention limits.
+const HISTORY_TICK: Duration = Duration::from_secs(1);
+
+/// Interval between checks for transactions whose coordinator has died.
+const TRANSACTIONS_TICK: Duration = Duration::from_millis(250);
+
+/// Maintains the change log of each shard that this node leads, once all nodes support watches.
+/// Also releases idle snapshots.
+pub async fn maintain_change_logs(
+    router: Router,
+    allows: impl Fn(Feature) -> bool,
+    limits: impl Fn() -> ChangeLogLimits,
+    stopping: CancellationToken,
+) {
+    // Poll at `TICK`, which is shorter than `HISTORY_TICK`, because a new node's first clients may
+    // want to start a watch immediately.
+    while !allows(Feature::Watch) {
+        if stopping.run_until_cancelled(sleep(TICK)).await.is_none() {
+            return;
+        }
+    }
+
+    let mut ticks = interval(HISTORY_TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
+        router.end_old_views();
+
+        let led = router.shards().iter().filter(|shard| {
+            shard.route().local_replica().is_some_and(|replica| replica.is_leader())
+        });
+        let kept = join_all(led.map(|shard| shard.keep_history(limits())));
+        // Only log these errors, because clients' writes already report a full queue or a failed
+        // disk. The next tick retries.
+        for error in stopping.run_until_cancelled(kept).await.into_iter().flatten() {
+            if let Err(error) = error {
+                logging::debug!(%error, "change log maintenance failed; will retry");
+            }
+        }
+    }
+}
+
+/// Periodically resolves orphaned cross-shard transactions.
+pub async fn resolve_orphaned_transactions(router: Router, stopping: CancellationToken) {
+    let mut ticks = interval(TRANSACTIONS_TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
+        let _ = stopping.run_until_cancelled(router.end_left_transactions()).await;
+    }
+}
+
+/// Periodically advances the replicated clock of each shard in which a key is due to expire. Keys
+/// expire according to that clock.
+pub async fn advance_clocks(router: Router, stopping: CancellationToken) {
+    let mut ticks = interval(TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
+        // Ignore errors, because clients' writes already report a full queue or a failed disk. The
+        // next tick retries.
+        let proposed = router.shards().iter().filter_map(|shard| {
+            let tick = shard.tick().ok().flatten()?;
+            let lag = move || shard.route().local_replica().map(|replica| replica.expiry_lag());
+            Some(async move { tick.await.is_ok() && lag() > Some(TICK) })
+        });
+
+        // A tick waits for a quorum, which may never return if all nodes are stopping.
+        let lagging = stopping.run_until_cancelled(join_all(proposed)).await;
+        if lagging.is_some_and(|lagging| lagging.contains(&true)) {
+            // More keys are due than one entry can expire.
+            ticks.reset_immediately();
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! K-way merge of local shard scans into one page, and the merge of pages from several nodes.
+//!
+//! Each scan is a point-in-time view of its shard, so a page is consistent per shard. The next page
+//! resumes after the previous page's last key. No state is kept between pages, except for snapshot
+//! reads (`snapshot.rs`).
+
+use std::cmp::Ordering;
+use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
+
+use super::ordered::{self, SortKeys, encode_position};
+use super::query::{PageLimits, Query};
+use super::reads::SHORT_MAX;
+use super::select::{self, ScanReport};
+use crate::command::FoundValue;
+use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
+use crate::shard::{DocumentScan, ReadDocument, ScannedDocument, ShardReader, key_text};
+use crate::storage::Direction;
+use crate::types::{Key, LeaseId, Value, Version};
+
+/// The most items for which a page allocates space in advance.
+const RESERVED_ITEMS_MAX: usize = 1024;
+
+/// One key that a read returns.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReadItem {
+    pub key: Key,
+    /// The value, or `None` in a keys-only read.
+    pub value: Option<Value>,
+    pub version: Version,
+    /// Seconds until the key expires, rounded up, or `None` if it has no TTL.
+    pub ttl_seconds: Option<u32>,
+    pub lease: Option<LeaseId>,
+}
+
+impl ReadItem {
+    pub(super) fn new(key: Key, document: ReadDocument) -> Self {
+        let ReadDocument { value, version, ttl_seconds, lease } = document;
+        Self { key, value: Some(value), version, ttl_seconds, lease }
+    }
+
+    /// Builds an item from a document that a transaction read.
+    pub fn found(key: Key, found: FoundValue, lease: Option<LeaseId>) -> Self {
+        let FoundValue { value, version, lives_ms } = found;
+        let seconds = |ms: u64| u32::try_from(ms.div_ceil(1_000)).unwrap_or(u32::MAX).max(1);
+        Self { key, value: Some(value), version, ttl_seconds: lives_ms.map(seconds), lease }
+    }
+
+    /// Copies a row out of its scan.
+    pub(super) fn scanned(row: &ScannedDocument<'_>, with_value: bool) -> Result<Self> {
+        Ok(Self {
+            key: stored_key(row.key)?,
+            value: with_value.then(|| row.value()),
+            version: row.version(),
+            ttl_seconds: row.ttl_seconds,
+            lease: row.lease(),
+        })
+    }
+
+    /// Returns the size of the key and the value.
+    pub fn bytes(&self) -> usize {
+        self.key.as_bytes().len() + self.value.as_ref().map_or(0, |value| value.bytes().len())
+    }
+}
+
+/// A part of a range, in scan order.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ReadPage {
+    pub items: Vec<ReadItem>,
+    /// The common prefixes, if the query has a delimiter.
+    pub prefixes: Vec<Key>,
+    /// The last key or common prefix that was examined, or `None` at the end of the range. For a
+    /// plain query, this is the key of the last item.
+    pub resume_after: Option<Key>,
+    /// The sort keys, if the query is ordered by a field.
+    pub(crate) sort_keys: Option<SortKeys>,
+    /// How the page was read, if the query asks for that.
+    pub report: Option<ScanReport>,
+}
+
+impl ReadPage {
+    /// Builds the page of a plain query. `more` is true if more items follow.
+    pub(super) fn plain(items: Vec<ReadItem>, more: bool) -> Self {
+        let resume_after = items.last().filter(|_| more).map(|item| item.key.clone());
+        Self { items, resume_after, ..Self::default() }
+    }
+
+    /// Removes the position after which the next page resumes, and returns it in the form that
+    /// [`Query::after`] and [`Query::token`] take. Returns `None` for the last page.
+    pub fn take_position(&mut self) -> Option<Vec<u8>> {
+        let key = self.resume_after.take()?;
+        Some(match &self.sort_keys {
+            Some(sort_keys) => encode_position(&sort_keys.resume_after, &key),
+            None => key.into_string().into_bytes(),
+        })
+    }
+
+    /// True if [`Self::plain`] can build this page.
+    pub(super) fn is_plain(&self) -> bool {
+        let last = self.items.last().map(|item| &item.key);
+        self.prefixes.is_empty() && self.resume_after.as_ref().is_none_or(|key| Some(key) == last)
+    }
+
+    /// Returns the number of items and prefixes.
+    pub(super) fn len(&self) -> usize {
+        self.items.len() + self.prefixes.len()
+    }
+}
+
+/// Compares two keys by their position in a scan.
+pub(super) fn scan_order<K: Ord>(direction: Direction, a: &K, b: &K) -> Ordering {
+    match direction {
+        Direction::Forward => a.cmp(b),
+        Direction::Reverse => b.cmp(a),
+    }
+}
+
+pub(super) fn stored_key(key: &[u8]) -> Result<Key> {
+    key_text(key).ok_or_else(|| Error::new(Reason::Corruption, "a stored key is invalid"))
+}
+
+/// True if a page is cheap enough to be read on a runtime thread.
+pub(super) fn is_short(query: &Query, limits: PageLimits) -> bool {
+    limits.items <= SHORT_MAX && query.selection().is_none()
+}
+
+/// The first page of `query`. The page of a selection always has a report.
+pub(super) fn page(readers: &[ShardReader], query: &Query, limits: PageLimits) -> Result<ReadPage> {
+    if query.range().is_empty() {
+        return Ok(ReadPage::default());
+    }
+    if let Some(selection) = query.selection() {
+        return select::page(readers, query, selection, limits);
+    }
+
+    let mut items = Vec::with_capacity(limits.items.min(SHORT_MAX));
+    let mut sources = BinaryHeap::with_capacity(readers.len());
+    for reader in readers {
+        let scan = reader.scan(query.range(), query.direction())?;
+        sources.extend(Source::open(Rows::Scanned(scan), query)?);
+        let written = reader.written(query.range(), query.direction())?;
+        if !written.is_empty() {
+            sources.extend(Source::open(Rows::Written(written.into_iter()), query)?);
+        }
+    }
+
+    let mut bytes = 0;
+    while let Some(mut source) = sources.peek_mut() {
+        bytes += source.item.bytes();
+        let full = items.len() >= limits.items || bytes > limits.bytes;
+        if full && !items.is_empty() {
+            break;
+        }
+        if items.len() == SHORT_MAX {
+            // Growing the vector step by step would copy each item once more.
+            items.reserve_exact(limits.items.min(RESERVED_ITEMS_MAX) - SHORT_MAX);
+        }
+        items.push(match source.rows.next(!query.keys_only())? {
+            Some(next) => std::mem::replace(&mut source.item, next),
+            None => PeekMut::pop(source).item,
+        });
+    }
+
+    Ok(ReadPage::plain(items, !sources.is_empty()))
+}
+
+/// Returns the limits for [`join`], given those of each node. A count keeps all keys that the nodes
+/// have returned, because the keys are not sent to the client.
+pub(super) fn join_limits(query: &Query, limits: PageLimits) -> PageLimits {
+    if query.selection().is_some_and(|selection| selection.is_count) {
+        PageLimits { items: usize::MAX, bytes: usize::MAX }
+    } else {
+        limits
+    }
+}
+
+/// Merges pages that cover disjoint sets of shards. Returns the first page across all of them.
+///
+/// The keys after an input page's `resume_after` are unknown, so the merged page cannot extend past
+/// the earliest such key.
+pub(super) fn join(mut pages: Vec<ReadPage>, direction: Direction, limits: PageLimits) -> ReadPage {
+    if pages.len() == 1
+        && let Some(page) = pages.pop()
+    {
+        return page;
+    }
+
+    let report = pages.iter_mut().filter_map(|page| page.report.take()).reduce(|mut all, other| {
+        all.add(other);
+        all
+    });
+    if pages.iter().any(|page| page.sort_keys.is_some()) {
+        return ReadPage { report, ..ordered::join(pages, direction, limits) };
+    }
+
+    let order = |a: &Key, b: &Key| scan_order(direction, a, b);
+    let resume_after = pages.iter_mut().filter_map(|page| page.resume_after.take()).min_by(order);
+    let mut prefixes: Vec<_> = pages.iter_mut().flat_map(|page| page.prefixes.drain(..)).collect();
+    prefixes.sort_by(order);
+    prefixes.dedup();
+    let mut prefixes = prefixes.into_iter();
+
+    let available: usize = pages.iter().map(|page| page.items.len()).sum();
+    let items = Vec::with_capacity(available.min(limits.items));
+    let mut joined = ReadPage { items, resume_after, report, ..ReadPage::default() };
+    let mut inputs: Vec<_> = pages.into_iter().map(|page| page.items.into_iter()).collect();
+    let mut bytes = 0;
+
+    // There is one input per node, so a linear search is cheaper than a heap.
+    loop {
+        let heads = inputs.iter().enumerate().filter_map(|(input, rest)| {
+            rest.as_slice().first().map(|item| (&item.key, item.bytes(), Some(input)))
+        });
+        let prefix = prefixes.as_slice().first().map(|key| (key, key.as_bytes().len(), None));
+        let Some((key, size, input)) = heads.chain(prefix).min_by(|a, b| order(a.0, b.0)) else {
+            return joined;
+        };
+        if joined.resume_after.as_ref().is_some_and(|end| order(key, end).is_gt()) {
+            return joined;
+        }
+
+        bytes += size;
+        if joined.len() > 0 && (joined.len() >= limits.items || bytes > limits.bytes) {
+            let last = [joined.items.last().map(|item| &item.key), joined.prefixes.last()];
+            joined.resume_after = last.into_iter().flatten().cloned().max_by(order);
+            return joined;
+        }
+
+        match input {
+            Some(input) => joined.items.extend(inputs[input].next()),
+            None => joined.prefixes.extend(prefixes.next()),
+        }
+    }
+}
+
+/// A source of documents for the merge, in scan order.
+enum Rows<'a> {
+    /// The rows of a shard.
+    Scanned(DocumentScan<'a>),
+    /// Documents that committed transactions have written, but that the shard has not applied yet.
+    Written(std::vec::IntoIter<(Key, ReadDocument)>),
+}
+
+impl Rows<'_> {
+    /// Returns the next item. This is the only place where a row is copied before it is encoded.
+    #[inline]
+    fn next(&mut self, with_value: bool) -> Result<Option<ReadItem>> {
+        match self {
+            Self::Scanned(scan) => {
+                while let Some(row) = scan.next()? {
+                    if !row.is_gone {
+                        return ReadItem::scanned(&row, with_value).map(Some);
+                    }
+                }
+                Ok(None)
+            }
+            Self::Written(documents) => Ok(documents.next().map(|(key, document)| {
+                let mut item = ReadItem::new(key, document);
+                item.value.take_if(|_| !with_value);
+                item
+            })),
+        }
+    }
+}
+
+/// One input of the merge, with its current item.
+struct Source<'a> {
+    rows: Rows<'a>,
+    direction: Direction,
+    item: ReadItem,
+}
+
+impl<'a> Source<'a> {
+    /// Positions a source at its first item. Returns `None` if there are no items.
+    fn open(mut rows: Rows<'a>, query: &Query) -> Result<Option<Self>> {
+        let item = rows.next(!query.keys_only())?;
+        Ok(item.map(|item| Self { rows, direction: query.direction(), item }))
+    }
+}
+
+/// Orders the max-heap so that the next item in scan order is on top. There are no ties, because
+/// each key belongs to one shard.
+impl Ord for Source<'_> {
+    fn cmp(&self, other: &Self) -> Ordering {
+        scan_order(self.direction, &other.item.key, &self.item.key)
+    }
+}
+
+impl PartialOrd for Source<'_> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Source<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.item.key == other.item.key
+    }
+}
+
+impl Eq for Source<'_> {}

@@ -1,0 +1,381 @@
+//! Routes each key's operation to the shard that owns it, and merges multi-shard operations.
+//!
+//! Keys are hash-partitioned: `xxh64(key)` selects one of several equal slices of the hash space,
+//! so every node and client computes the same shard. The router is independent of protobuf, and
+//! accesses storage engines directly only to flush and compact them.
+//!
+//! An operation is atomic and linearizable within each shard. Across shards, transactions (`txn/`)
+//! make writes atomic and snapshots (`snapshot.rs`) make reads consistent. A cluster with no more
+//! nodes than replicas has a single shard (`shard_map.rs`). A read that races with the split of
+//! that shard is retried.
+//!
+//! Any node accepts any operation, whichever shards it hosts. Writes go through the shard's route
+//! (`node/route`). Reads are served locally or forwarded by one hop (`gather.rs`,
+//! `validate_response.rs` and `remote.rs`, with `remote_server.rs` on the receiving node). Flush
+//! and compaction affect only this node's replicas.
+//!
+//! Used by `api/`.
+
+pub(crate) mod batch;
+mod cover;
+pub(crate) mod delete_range;
+pub(crate) mod etcd;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod fuzzing;
+mod gather;
+pub(crate) mod get;
+pub(crate) mod indexes;
+pub(crate) mod leases;
+pub mod maintenance;
+mod merge;
+mod offload;
+mod ordered;
+mod plan;
+mod point_in_time;
+pub(crate) mod query;
+pub(crate) mod reads;
+mod released;
+mod remote;
+pub(crate) mod remote_server;
+mod request_ids;
+mod responses;
+mod select;
+mod selection;
+mod shard_map;
+pub(crate) mod snapshot;
+pub(crate) mod statistics;
+#[cfg(test)]
+mod tests;
+mod txn;
+mod typed_read;
+mod validate_response;
+pub(crate) mod watch;
+
+use std::future::Future;
+use std::sync::Arc;
+
+use tokio::time::{Instant, timeout_at};
+
+pub use self::batch::{Atomicity, Batch};
+use self::cover::CoverCache;
+pub use self::delete_range::DeleteCommands;
+use self::etcd::CountCache;
+pub(crate) use self::etcd::EtcdResult;
+pub use self::etcd::{EtcdFailure, RangeReader, RevisionBounds};
+pub use self::indexes::IndexProgress;
+use self::leases::shares::CensusCache;
+pub use self::leases::shares::LeaseLimit;
+pub use self::merge::{ReadItem, ReadPage};
+pub use self::query::{PageLimits, Query};
+pub use self::released::{Item, Message, Page};
+pub use self::remote::ShardStatistics;
+pub use self::remote_server::RemoteReadServer;
+use self::request_ids::RequestIds;
+pub use self::select::ScanReport;
+pub use self::selection::{Order, Selection};
+use self::shard_map::ShardMap;
+pub use self::snapshot::Snapshot;
+use self::snapshot::Snapshots;
+pub use self::statistics::ClusterCounts;
+use self::txn::Transactions;
+use self::watch::Hub;
+pub use self::watch::{
+    BatchKey, ChangeBatch, EventBatch, WatchId, WatchMessage, WatchOptions, WatchSet,
+    WatchSetUpdate, WatchUpdate, is_transient,
+};
+pub use self::watch::{Filter, Start, Watcher};
+use crate::budget::Account;
+use crate::cluster::{key_hash, slice_of};
+use crate::command::{Change, Command, Outcome, TtlSeconds};
+use crate::error::{Error, Reason, Result};
+use crate::raft::state::count::ScanPacer;
+pub use crate::shard::Freshness;
+use crate::shard::Shard;
+use crate::state_machine::Fingerprint;
+use crate::storage::KeyRange;
+use crate::ticket::Ticket;
+use crate::types::{Key, RequestId, ShardId, Value, Version};
+
+/// Routes operations to shards, each of which owns a slice of the key hash space. Cheap to clone.
+#[derive(Clone)]
+pub struct Router {
+    /// One shard per slice, optionally followed by the unsplit shard that owns all keys.
+    all: Arc<[Shard]>,
+    slices: u32,
+    request_ids: Arc<RequestIds>,
+    txns: Arc<Transactions>,
+    snapshots: Arc<Snapshots>,
+    hub: Arc<Hub>,
+    cover: Arc<CoverCache>,
+    scan_pacer: Arc<ScanPacer>,
+    etcd_counts: Arc<CountCache>,
+    /// One cache for each shard in `all`.
+    lease_censuses: Arc<[CensusCache]>,
+    /// The client's memory budget account, for background work; see [`Self::charging`].
+    account: Option<Arc<Account>>,
+}
+
+/// Returns the shard that owns `key` when the hash space is divided into `shards` equal slices.
+/// In a cluster with key groups, pass the group of the key.
+pub fn shard_of(key: &[u8], shards: u32) -> ShardId {
+    ShardId(slice_of(key_hash(key), shards))
+}
+
+/// One value to store, with its request id; see [`Change::Put`].
+#[derive(Debug, Clone)]
+pub struct Put {
+    /// The key to store it under.
+    pub key: Key,
+    /// The value to store.
+    pub value: Value,
+    /// The time until the key expires.
+    pub ttl: Option<TtlSeconds>,
+    /// If set, the value is stored only if the key has this version.
+    pub if_version: Option<Version>,
+    /// Makes retries idempotent: a retry returns the original result.
+    pub request_id: Option<RequestId>,
+}
+
+impl Router {
+    /// Creates a router over `shards`, one per slice, in id order.
+    ///
+    /// # Panics
+    ///
+    /// If `shards` is empty or not in id order.
+    pub fn new(shards: Vec<Shard>) -> Self {
+        let slices = u32::try_from(shards.len()).expect("the configuration allows few shards");
+        Self::with_slices(shards, slices)
+    }
+
+    /// Creates a router over `shards`, which must be in id order. `slices` is the number of regular
+    /// shards, each of which owns one slice of the hash space. An optional extra shard at the end
+    /// owns all keys until it is split.
+    ///
+    /// # Panics
+    ///
+    /// As [`Self::new`].
+    pub fn with_slices(shards: Vec<Shard>, slices: u32) -> Self {
+        assert!(slices > 0, "a node has at least one shard");
+        assert!(
+            (0..=1).contains(&(shards.len() - slices as usize)),
+            "at most one shard is unsplit"
+        );
+        for (position, shard) in shards.iter().enumerate() {
+            assert_eq!(shard.id().0 as usize, position, "shards are given in order of id");
+        }
+
+        Self {
+            lease_censuses: shards.iter().map(|_| CensusCache::default()).collect(),
+            all: shards.into(),
+            slices,
+            request_ids: Arc::default(),
+            txns: Arc::default(),
+            snapshots: Arc::default(),
+            hub: Arc::default(),
+            cover: Arc::default(),
+            scan_pacer: Arc::default(),
+            etcd_counts: Arc::default(),
+            account: None,
+        }
+    }
+
+    /// The shards that currently own keys, in id order.
+    pub fn shards(&self) -> &[Shard] {
+        let ShardMap { first, count, .. } = self.slices();
+        &self.all[first as usize..][..count as usize]
+    }
+
+    fn slices(&self) -> ShardMap {
+        match self.all.get(self.slices as usize) {
+            Some(whole) if !whole.route().was_split() => ShardMap::ungrouped(self.slices, 1),
+            _ => {
+                // The operator may have chosen fewer shards than there are routes.
+                let layout = self.all[0].route().layout();
+                ShardMap {
+                    first: 0,
+                    count: layout.map_or(self.slices, |layout| layout.shards),
+                    key_groups: layout.and_then(|layout| layout.key_groups),
+                }
+            }
+        }
+    }
+
+    /// Stores one value. Returns its version.
+    ///
+    /// # Errors
+    ///
+    /// VERSION_MISMATCH, OVERLOADED and similar errors mean that the write was not applied.
+    /// OUTCOME_UNKNOWN if `deadline` passes or a disk fails.
+    pub fn put(
+        &self,
+        put: Put,
+        deadline: Instant,
+    ) -> Result<impl Future<Output = Result<Version>> + use<>> {
+        let Put { key, value, ttl, if_version, request_id } = put;
+        let shard = self.shard(key.as_bytes());
+        let change = Change::Put { key, value, ttl, if_version };
+        self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
+        let id = request_id.clone();
+        let ticket = shard.route().propose_until(Command { change, request_id }, Some(deadline))?;
+        Ok(async move {
+            match wait(ticket, deadline).await? {
+                Outcome::Put { version } => Ok(version),
+                other => Err(rejection_error(other, id.as_ref())),
+            }
+        })
+    }
+
+    /// Deletes one key. Returns true if it existed.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::put`].
+    pub fn delete(
+        &self,
+        key: Key,
+        if_version: Option<Version>,
+        request_id: Option<RequestId>,
+        deadline: Instant,
+    ) -> Result<impl Future<Output = Result<bool>> + use<>> {
+        let shard = self.shard(key.as_bytes());
+        let change = Change::Delete { key, if_version };
+        self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
+        let id = request_id.clone();
+        let ticket = shard.propose(Command { change, request_id })?;
+        Ok(async move {
+            match wait(ticket, deadline).await? {
+                Outcome::Delete { deleted } => Ok(deleted),
+                other => Err(rejection_error(other, id.as_ref())),
+            }
+        })
+    }
+
+    /// Reclaims the space of deleted and expired keys in all local shards. If `only` is set,
+    /// compacts just the shard at that position in [`Self::shards`]. Returns the number of
+    /// compacted shards. Performs blocking I/O.
+    ///
+    /// # Errors
+    ///
+    /// FAILED_PRECONDITION if the shard does not exist or is not on this node, or an engine error.
+    pub fn compact(&self, only: Option<ShardId>) -> Result<u32> {
+        let mut compacted = 0;
+        for shard in self.chosen(only)?.iter().filter(|shard| shard.is_here()) {
+            shard.engine()?.compact(KeyRange::ALL)?;
+            compacted += 1;
+        }
+        match only {
+            Some(id) if compacted == 0 => {
+                let message =
+                    format!("{id} is not on this node; send the request to a node that hosts it");
+                Err(Error::new(Reason::FailedPrecondition, message))
+            }
+            _ => Ok(compacted),
+        }
+    }
+
+    /// Flushes the memtables of all local shards to SSTables. Performs blocking I/O.
+    ///
+    /// # Errors
+    ///
+    /// An engine error. The other shards are still flushed.
+    pub fn flush(&self) -> Result<()> {
+        let flush = |shard: &Shard| shard.engine()?.flush().map_err(Error::from);
+        let flushed: Vec<_> = self.all.iter().filter(|shard| shard.is_here()).map(flush).collect();
+        flushed.into_iter().collect()
+    }
+
+    /// Records the request id `id`. Fails if this node has seen it with a different write.
+    fn claim_id(&self, id: Option<&RequestId>, write: impl FnOnce() -> Fingerprint) -> Result<()> {
+        match id {
+            Some(id) if !self.request_ids.claim(id, write()) => {
+                Err(rejection_error(Outcome::RequestIdReused, Some(id)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn chosen(&self, only: Option<ShardId>) -> Result<&[Shard]> {
+        let shards = self.shards();
+        let Some(id) = only else { return Ok(shards) };
+        let position = id.0 as usize;
+        shards.get(position..=position).ok_or_else(|| {
+            let message = format!(
+                "there is no {id}; this cluster has {} shards, numbered from 0",
+                shards.len()
+            );
+            Error::new(Reason::FailedPrecondition, message)
+        })
+    }
+
+    fn shard_of_id(&self, id: ShardId) -> Result<&Shard> {
+        self.all.get(id.0 as usize).ok_or_else(|| {
+            Error::new(Reason::FailedPrecondition, format!("this cluster has no {id}"))
+        })
+    }
+
+    fn shard(&self, key: &[u8]) -> &Shard {
+        &self.all[self.slices().shard_of(key).0 as usize]
+    }
+
+    /// The number of shards that currently own keys.
+    pub fn shard_count(&self) -> u32 {
+        self.slices().count
+    }
+}
+
+#[easy_ext::ext(RouterExt)]
+pub impl Router {
+    /// Returns a router that counts the memory of transaction coordinators and of watchers' reads
+    /// against the client's `account`, because those tasks outlive the call that starts them.
+    fn charging(&self, account: Option<&Arc<Account>>) -> Self {
+        Self { account: account.cloned(), ..self.clone() }
+    }
+
+    /// Limits the memory in which this node caches recent changes for its watchers.
+    fn limit_watch_cache(&self, scale: impl FnOnce(usize) -> usize) {
+        self.hub.limit_cache(scale);
+    }
+}
+
+/// Waits for a command's outcome until the deadline.
+async fn wait(mut ticket: Ticket, deadline: Instant) -> Result<Outcome> {
+    match timeout_at(deadline, &mut ticket).await {
+        Ok(answer) => answer,
+        Err(_) => Err(ticket.give_up()),
+    }
+}
+
+/// Converts the outcome of a rejected command with request id `id` into an error.
+pub fn rejection_error(outcome: Outcome, id: Option<&RequestId>) -> Error {
+    match outcome {
+        Outcome::Mismatch { expected, actual } => {
+            let message = match (expected, actual) {
+                (Version::ABSENT, _) => {
+                    format!("the key exists with version {actual}, not absent as required")
+                }
+                (_, Version::ABSENT) => {
+                    format!("the key does not exist, version {expected} was required")
+                }
+                _ => format!("the key has version {actual}, {expected} was required"),
+            };
+            Error::new(Reason::VersionMismatch, message)
+                .with("expected", expected)
+                .with("actual", actual)
+        }
+        Outcome::RequestIdReused => {
+            let id = id.map(RequestId::as_str).unwrap_or_default();
+            let message = format!(
+                "the request id {id:?} was used for a different write in the last 10 minutes; use a unique id for each write"
+            );
+            Error::new(Reason::InvalidRequestId, message)
+        }
+        other => match other.into_etcd().map(|outcome| outcome.result) {
+            Ok(Err(error)) => Error::new(Reason::FailedPrecondition, error.to_string()),
+            other => Error::new(
+                Reason::Internal,
+                format!("unexpected outcome from the shard: {other:?}"),
+            ),
+        },
+    }
+}

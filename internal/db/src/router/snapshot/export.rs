@@ -1,0 +1,69 @@
+//! The reads of continuous backup: the ends of the change logs, and export pages of a snapshot.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::{Snapshot, snapshot_gone_error};
+use crate::error::Result;
+use crate::raft::state::views::View;
+use crate::router::offload::blocking;
+use crate::router::remote::ReadResult;
+use crate::router::typed_read::Read;
+use crate::router::{Freshness, Router};
+use crate::shard::export::{ExportPage, ExportRequest, export};
+use crate::types::ShardId;
+
+#[easy_ext::ext(SnapshotExt)]
+pub impl Snapshot {
+    /// Returns the shards of the snapshot, in order.
+    fn shards(&self) -> impl Iterator<Item = ShardId> {
+        self.slices.shards()
+    }
+}
+
+#[easy_ext::ext(RouterSnapshotExportExt)]
+pub impl Router {
+    /// Returns the sequence number of each shard's next change, or 0 for a shard without a change
+    /// log. Does not pause writes.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::read_key`].
+    async fn change_log_ends(&self, deadline: Instant) -> Result<BTreeMap<ShardId, u64>> {
+        let slices = self.slices();
+        let all = (slices, slices.shards().collect());
+
+        let ends =
+            self.gather(&Read::changes(None, 0), all, Freshness::Linearizable, deadline).await?;
+        Ok(ends.into_complete()?.into_iter().flatten().map(|end| (end.shard, end.next)).collect())
+    }
+
+    /// Reads one export page from the view of `shard` in `snapshot`.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::read_key`]. SNAPSHOT_GONE if the view has expired.
+    async fn export(
+        &self,
+        snapshot: &Snapshot,
+        shard: ShardId,
+        request: ExportRequest,
+        deadline: Instant,
+    ) -> Result<ExportPage> {
+        let read = Read::export(snapshot.id, request);
+        let pages = self.read_views(&read, snapshot.slices, Some(shard), deadline).await?;
+        pages.into_iter().flatten().next().ok_or_else(snapshot_gone_error)
+    }
+}
+
+/// Serves an export request from this node's `views`.
+pub(super) async fn read_local(
+    views: Vec<(ShardId, Arc<View>)>,
+    request: &ExportRequest,
+) -> Result<ReadResult> {
+    let request = request.clone();
+    let pages = move || views.iter().map(|(_, view)| export(view, &request)).collect();
+    blocking(false, pages).await.map(ReadResult::Exported)
+}

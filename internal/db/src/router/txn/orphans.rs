@@ -1,0 +1,128 @@
+//! Recovery of orphaned cross-shard transactions, whose coordinator died or could not reach a
+//! shard. Each shard's leader resolves the orphans in its shard.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::super::Router;
+use crate::command::{CommitDecision, PrepareNumbers, TxnId, TxnStep};
+use crate::error::Result;
+use crate::injected_bugs::{self, Bug};
+use crate::shard::Shard;
+use crate::state_machine::locks::{Decision, PreparedTxn};
+use crate::types::ShardId;
+
+/// Maximum lifetime of a coordinator, regardless of the client's deadline. A coordinator that ran
+/// longer could resend Commit after the commit record was deleted, and apply the transaction twice.
+pub(super) const COORDINATED_MAX: Duration = Duration::from_mins(1);
+
+/// Once a commit decision is this old, the primary shard's leader takes over sending it to the
+/// participants. The coordinator has stopped by then.
+const DECIDED_FOR: Duration = COORDINATED_MAX.saturating_mul(2);
+
+/// The pause after a scan that found no orphaned commit record. The scan reads the records of all
+/// recent transactions, and an orphaned record holds no locks.
+const DECISION_SCAN_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Timeout of one recovery pass. The next pass retries.
+const WITHIN: Duration = Duration::from_secs(2);
+
+impl Router {
+    /// Resolves orphaned transactions in the shards that this node leads, and deletes the decisions
+    /// that all participants have applied.
+    pub async fn end_left_transactions(&self) {
+        let deadline = Instant::now() + WITHIN;
+        let followed = self.txns.take_finished().into_iter();
+        // If this fails, the primary shard's leader deletes the decisions later.
+        join_all(followed.map(|(home, ids)| self.forget(home, ids, deadline))).await;
+        let unfinished = self.shards().iter().filter(|shard| shard.has_unfinished());
+        join_all(unfinished.map(|shard| self.resolve_orphans_in(shard, deadline))).await;
+    }
+
+    async fn resolve_orphans_in(&self, shard: &Shard, deadline: Instant) {
+        let found = shard.overdue().and_then(|held| {
+            let decided = self.orphaned_decisions(shard)?;
+            Ok((held, decided))
+        });
+        let (held, decided) = match found {
+            Ok(found) => found,
+            Err(error) => {
+                logging::error!(shard = %shard.id(), %error, "cannot read transaction locks");
+                return;
+            }
+        };
+
+        let unlocked =
+            held.into_iter().map(|(id, held)| self.unlock(shard.id(), id, held, deadline));
+        let followed = decided
+            .into_iter()
+            .map(|(id, decision)| self.finish_and_forget(shard.id(), id, decision, deadline));
+        let (unlocked, followed) =
+            futures::future::join(join_all(unlocked), join_all(followed)).await;
+
+        for error in unlocked.into_iter().chain(followed).filter_map(Result::err) {
+            logging::debug!(shard = %shard.id(), %error, "cannot resolve an orphaned transaction yet");
+        }
+    }
+
+    fn orphaned_decisions(&self, shard: &Shard) -> Result<Vec<(TxnId, Decision)>> {
+        let now = Instant::now();
+        let next_scans = &self.txns.next_decision_scans;
+        if next_scans.lock().get(&shard.id()).is_some_and(|next| now < *next) {
+            return Ok(Vec::new());
+        }
+
+        let found = shard.decided_for(DECIDED_FOR)?;
+        if found.is_empty() {
+            next_scans.lock().insert(shard.id(), now + DECISION_SCAN_INTERVAL);
+        }
+        Ok(found)
+    }
+
+    /// Resolves a transaction that holds locks on `shard`, and applies the decision there.
+    async fn unlock(
+        &self,
+        shard: ShardId,
+        id: TxnId,
+        held: PreparedTxn,
+        deadline: Instant,
+    ) -> Result<()> {
+        let decided = if injected_bugs::is(Bug::ExpiredLocks) {
+            None
+        } else {
+            self.resolve_on_primary(held.home, id, held.not_after, deadline).await?
+        };
+        let decided = decided.and_then(|(succeeded, votes)| {
+            let is_named = votes.contains(&(shard, held.vote));
+            is_named.then_some(CommitDecision { succeeded, vote: held.vote })
+        });
+        self.finish(shard, id, decided, deadline).await
+    }
+
+    /// Sends a commit decision to all participants, and then deletes the decision from the primary
+    /// shard (`home`).
+    async fn finish_and_forget(
+        &self,
+        home: ShardId,
+        id: TxnId,
+        decision: Decision,
+        deadline: Instant,
+    ) -> Result<()> {
+        let succeeded = decision.succeeded();
+        let votes: PrepareNumbers = decision.votes;
+        let told = votes.into_iter().map(|(shard, vote)| {
+            self.finish(shard, id, Some(CommitDecision { succeeded, vote }), deadline)
+        });
+        if injected_bugs::is(Bug::EarlyForget) {
+            self.forget(home, vec![id], deadline).await?;
+        }
+        join_all(told).await.into_iter().collect::<Result<()>>()?;
+        self.forget(home, vec![id], deadline).await
+    }
+
+    async fn forget(&self, home: ShardId, ids: Vec<TxnId>, deadline: Instant) -> Result<()> {
+        self.take_txn_step(home, TxnStep::Forget { ids }, deadline).await.map(drop)
+    }
+}

@@ -1,0 +1,428 @@
+//! Per-shard buffers of recent changes, shared by all watchers on this node.
+//!
+//! A [`Feed`] tails one shard's change log, from the local replica or by long-polling another node.
+//! Each change therefore crosses the network once per node, not once per watcher. A feed stops when
+//! its last watcher is dropped.
+//!
+//! A change wakes only the watchers whose filter matches it ([`Index`]). Slow watchers do not block
+//! the feed. They catch up from the shard's change log.
+//!
+//! A partitioned node receives no changes, so its feeds report an error, which makes clients
+//! reconnect to another node.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroU32;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+use smallvec::SmallVec;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::READ_WITHIN;
+use super::index::Index;
+use super::position::{Lookups, Position, checksum};
+use crate::budget::Account;
+use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
+use crate::router::gather::GatherResult;
+use crate::router::remote::ShardChanges;
+use crate::router::shard_map::ShardMap;
+use crate::router::typed_read::Read;
+use crate::router::{Freshness, Router};
+use crate::state_machine::etcd::{EtcdEvent, decode_revision};
+use crate::state_machine::{Changes, Event, decode_events, is_resync_marker};
+use crate::types::ShardId;
+
+/// Total size of a node's buffers of recent changes, before scaling to the node's memory. It is
+/// divided evenly among all shards.
+const RECENT_BYTES: usize = 64 << 20;
+
+/// Minimum size in bytes of one shard's buffer of recent changes.
+const FEED_BYTES_MIN: usize = 256 << 10;
+
+/// Maximum bytes of changes that a feed fetches per request.
+const READ_BYTES: usize = 1 << 20;
+
+/// Timeout of a long poll. A replica with no new changes responds after half of this time.
+const FOLLOW_WITHIN: Duration = Duration::from_secs(4);
+
+/// Pause after a failed request.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Maximum concurrent initial-scan and catch-up reads. Further watchers queue.
+const READERS_MAX: usize = 16;
+
+/// The state that all watchers on a node share, including each shard's buffer of recent changes.
+pub(in crate::router) struct Hub {
+    feeds: Mutex<BTreeMap<ShardId, Weak<Feed>>>,
+    /// All watchers.
+    pub(super) index: RwLock<Index>,
+    /// Limits concurrent initial-scan and catch-up reads.
+    turns: Semaphore,
+    /// The size limit in bytes for the buffers of recent changes of all shards together.
+    cache_bytes: AtomicUsize,
+    pub(super) lookups: Lookups,
+}
+
+/// The newest changes of a shard.
+pub(super) struct Feed {
+    recent: RwLock<RecentChanges>,
+    /// Watchers have been notified of all matching changes before this sequence number.
+    told: AtomicU64,
+    /// Signaled whenever `told` changes.
+    advanced: Notify,
+    /// The error that currently keeps the feed from receiving changes, if any.
+    failure: Mutex<Option<Error>>,
+}
+
+struct RecentChanges {
+    /// The sequence number of the first buffered change.
+    first: u64,
+    /// The checksum of the change before `first`, if known.
+    preceding: Option<NonZeroU32>,
+    changes: VecDeque<Arc<Change>>,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+/// One change log record, decoded once for all watchers.
+pub(super) struct Change {
+    /// Unique within this process, unlike the sequence number, which each shard assigns separately.
+    pub(super) id: u64,
+    /// The events in order. A record that has only touches has none.
+    pub(super) events: Vec<Event>,
+    /// True if watchers must reset, that is, scan the current state again.
+    pub(super) is_reset: bool,
+    pub(super) bytes: usize,
+    pub(super) checksum: NonZeroU32,
+    pub(super) etcd: EtcdEvents,
+}
+
+/// The events of a change in etcd mode, which include previous values. The first etcd watch that
+/// needs them decodes them.
+#[derive(Default)]
+pub(super) struct EtcdEvents {
+    row: Bytes,
+    decoded: OnceLock<Option<Vec<EtcdEvent>>>,
+}
+
+/// A list of changes. A watcher that keeps up usually reads a single change, without allocating.
+pub(super) type ChangeList = SmallVec<[Arc<Change>; 2]>;
+
+impl EtcdEvents {
+    /// Returns the events, or `None` if the row is not a valid change of etcd mode.
+    pub(super) fn get(&self) -> Option<&[EtcdEvent]> {
+        self.decoded.get_or_init(|| decode_revision(&self.row)).as_deref()
+    }
+}
+
+impl Default for Hub {
+    fn default() -> Self {
+        Self {
+            feeds: Mutex::default(),
+            index: RwLock::default(),
+            turns: Semaphore::new(READERS_MAX),
+            cache_bytes: AtomicUsize::new(RECENT_BYTES),
+            lookups: Lookups::default(),
+        }
+    }
+}
+
+impl Hub {
+    /// Scales the default size of the change buffers to this node's memory.
+    pub(in crate::router) fn limit_cache(&self, scale: impl FnOnce(usize) -> usize) {
+        self.cache_bytes.store(scale(RECENT_BYTES), Ordering::Relaxed);
+    }
+
+    /// Returns the feed of `shard`, if the shard has watchers on this node.
+    pub(super) fn running_feed(&self, shard: ShardId) -> Option<Arc<Feed>> {
+        self.feeds.lock().get(&shard).and_then(Weak::upgrade)
+    }
+
+    /// Returns the feed that tails the change log of `shard`, starting the feed if needed. `end` is
+    /// the end of the change log, which a quorum has just confirmed.
+    pub(super) fn feed(
+        &self,
+        router: &Router,
+        slices: ShardMap,
+        shard: ShardId,
+        end: Position,
+    ) -> Arc<Feed> {
+        let mut feeds = self.feeds.lock();
+        if let Some(feed) = feeds.get(&shard).and_then(Weak::upgrade) {
+            *feed.failure.lock() = None;
+            return feed;
+        }
+        let bytes_max = (self.cache_bytes.load(Ordering::Relaxed) / slices.count.max(1) as usize)
+            .max(FEED_BYTES_MIN);
+        let feed = Arc::new(Feed::new(end, bytes_max));
+        feeds.retain(|_, feed| feed.strong_count() > 0);
+        feeds.insert(shard, Arc::downgrade(&feed));
+        tokio::spawn(follow(router.charging(None), slices, shard, Arc::downgrade(&feed)));
+        feed
+    }
+}
+
+/// Tails a shard's change log until the feed is dropped.
+async fn follow(router: Router, slices: ShardMap, shard: ShardId, feed: Weak<Feed>) {
+    while let Some(next) = feed.upgrade().map(|feed| feed.next()) {
+        let told = router.changes_of(slices, shard, next, Freshness::Stale, FOLLOW_WITHIN).await;
+        let Some(feed) = feed.upgrade() else { return };
+        let index = &router.hub.index;
+        let is_cut_off =
+            |error: &&Error| [Reason::NoQuorum, Reason::NoLeader].contains(&error.reason());
+        *feed.failure.lock() = told.as_ref().err().filter(is_cut_off).cloned();
+
+        match told {
+            Ok(ShardChanges { changes: Some(changes), .. }) if !changes.rows.is_empty() => {
+                let added = feed.add(&changes);
+                index.read().notify(shard, changes.from, &added);
+            }
+            // The long poll timed out. In contrast, a replica that is still backfilling its expiry
+            // index reports 0 without waiting, so that case needs the pause below.
+            Ok(ShardChanges { changes: Some(_), next: 1.., .. }) => continue,
+            // Idle watchers have seen every matching change before `next`, even if those changes
+            // are no longer retained.
+            Ok(ShardChanges { next: end, .. }) if end > 0 => {
+                feed.restart(end);
+                index.read().notify_all(shard, next);
+            }
+            // The shard was split. Wake the watchers, so that they restart with a scan of the child
+            // shards.
+            Ok(_) | Err(_) if router.slices() != slices => {
+                return index.read().notify_all(shard, 0);
+            }
+            Ok(_) | Err(_) => {
+                if feed.check().is_err() {
+                    index.read().notify_all(shard, next);
+                }
+                drop(feed);
+                sleep(PAUSE).await;
+                continue;
+            }
+        }
+
+        feed.told.store(feed.next(), Ordering::Release);
+        feed.advanced.notify_waiters();
+    }
+}
+
+impl Feed {
+    fn new(end: Position, bytes_max: usize) -> Self {
+        let Position { next, checksum: preceding } = end;
+        let recent =
+            RecentChanges { first: next, preceding, changes: VecDeque::new(), bytes: 0, bytes_max };
+        Self {
+            recent: RwLock::new(recent),
+            told: AtomicU64::new(next),
+            advanced: Notify::new(),
+            failure: Mutex::default(),
+        }
+    }
+
+    /// The sequence number before which watchers have been notified of all matching changes.
+    pub(super) fn notified_up_to(&self) -> u64 {
+        self.told.load(Ordering::Acquire)
+    }
+
+    /// Waits until [`Self::notified_up_to`] differs from `seen`.
+    pub(super) async fn advanced_from(self: Arc<Self>, seen: u64) {
+        let advanced = self.advanced.notified();
+        if self.notified_up_to() == seen {
+            advanced.await;
+        }
+    }
+
+    /// The sequence number of the oldest buffered change.
+    pub(super) fn first(&self) -> u64 {
+        self.recent.read().first
+    }
+
+    /// Fails while the feed cannot reach a replica that is in contact with a quorum.
+    pub(super) fn check(&self) -> Result<()> {
+        self.failure.lock().clone().map_or(Ok(()), Err)
+    }
+
+    /// The sequence number of the next change.
+    pub(super) fn next(&self) -> u64 {
+        self.recent.read().next()
+    }
+
+    /// Returns the position before change `next`, if the buffer has the preceding checksum.
+    pub(super) fn position(&self, next: u64) -> Option<Position> {
+        let recent = self.recent.read();
+        let checksum = match usize::try_from(next.checked_sub(recent.first)?).ok()? {
+            0 => recent.preceding?,
+            offset => recent.changes.get(offset - 1)?.checksum,
+        };
+        Some(Position { next, checksum: Some(checksum) })
+    }
+
+    /// Returns the changes starting at `from`. Returns `None` if that change is older than the
+    /// buffer, and an empty list if it has not arrived yet.
+    pub(super) fn read(&self, from: u64, bytes_max: usize) -> Option<ChangeList> {
+        let recent = self.recent.read();
+        let position = from.checked_sub(recent.first)?;
+        let position = usize::try_from(position).unwrap_or(usize::MAX);
+        let mut bytes = 0;
+        let within = |change: &&Arc<Change>| {
+            let has_room = bytes < bytes_max;
+            bytes += change.bytes;
+            has_room
+        };
+        let rest = recent.changes.iter().skip(position);
+        Some(rest.take_while(within).cloned().collect())
+    }
+
+    /// Decodes `changes` and appends them to the buffer, evicting the oldest changes if it is full.
+    /// Returns the decoded changes.
+    fn add(&self, changes: &Changes) -> Vec<Arc<Change>> {
+        let added: Vec<_> = decode(changes).into_iter().map(Arc::new).collect();
+        let mut recent = self.recent.write();
+        recent.bytes += added.iter().map(|change| change.bytes).sum::<usize>();
+        recent.changes.extend(added.iter().cloned());
+        while recent.bytes > recent.bytes_max
+            && let Some(oldest) = recent.changes.pop_front()
+        {
+            recent.bytes -= oldest.bytes;
+            recent.first += 1;
+            recent.preceding = Some(oldest.checksum);
+        }
+        added
+    }
+
+    /// Clears the buffer and resumes at sequence number `next`.
+    fn restart(&self, next: u64) {
+        let mut recent = self.recent.write();
+        recent.changes.clear();
+        recent.first = next;
+        recent.preceding = None;
+        recent.bytes = 0;
+    }
+}
+
+impl RecentChanges {
+    fn next(&self) -> u64 {
+        self.first + self.changes.len() as u64
+    }
+}
+
+/// Decodes change log rows. A corrupt row makes watchers reset and rescan the state.
+pub(super) fn decode(changes: &Changes) -> Vec<Change> {
+    static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+    let decode = |row: &Bytes| {
+        let events = decode_events(row);
+        if events.is_none() {
+            logging::error!("corrupt change log record; watchers must read their keys again");
+        }
+
+        let is_reset = events.is_none() || is_resync_marker(row);
+        let events = events.unwrap_or_default();
+        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        let etcd = EtcdEvents { row: row.clone(), decoded: OnceLock::new() };
+        Change { id, events, is_reset, bytes: row.len(), checksum: checksum(row), etcd }
+    };
+    changes.rows.iter().map(decode).collect()
+}
+
+impl Router {
+    /// Runs `read` with a permit from the semaphore that limits watchers' concurrent reads. The
+    /// read runs as a separate task, because a watcher whose client stops reading is not polled and
+    /// would otherwise hold its permit indefinitely. The result counts against the memory budget of
+    /// `account` until the watcher takes it.
+    pub(super) async fn with_read_permit<T, F>(
+        &self,
+        account: Option<&Arc<Account>>,
+        read: impl FnOnce(Self) -> F + Send + 'static,
+    ) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send,
+    {
+        let router = self.clone();
+        let account = account.cloned();
+        let task = tokio::spawn(async move {
+            let reserved = match account {
+                Some(it) => Some(it.reserve(READ_BYTES, Instant::now() + READ_WITHIN).await?),
+                None => None,
+            };
+            let _turn = router.hub.turns.acquire().await;
+            Ok((read(router.clone()).await?, reserved))
+        });
+
+        let stopping = |_| Err(Error::new(Reason::NotServing, "the node is stopping"));
+        AbortOnDropHandle::new(task).await.unwrap_or_else(stopping).map(|(result, _)| result)
+    }
+
+    /// Returns a shard's changes starting at `from`, waiting for one if there is none yet.
+    pub(super) async fn changes_of(
+        &self,
+        slices: ShardMap,
+        shard: ShardId,
+        from: u64,
+        freshness: Freshness,
+        within: Duration,
+    ) -> Result<ShardChanges> {
+        let request = Read::changes(Some(from), READ_BYTES);
+        let shards = (slices, [shard].into());
+        let deadline = Instant::now() + within;
+        let told = self.gather(&request, shards, freshness, deadline).await;
+        let told = told.and_then(GatherResult::into_complete)?.into_iter().flatten().next();
+        told.ok_or_else(|| {
+            Error::new(
+                Reason::Internal,
+                format!("{shard}: no node returned the shard's change log"),
+            )
+        })
+    }
+
+    /// Returns the next sequence number of each of `shards`, read linearizably, or 0 for a shard
+    /// without a change log.
+    pub(super) async fn next_changes(
+        &self,
+        slices: ShardMap,
+        shards: &[ShardId],
+        deadline: Instant,
+    ) -> Result<Vec<u64>> {
+        let request = Read::changes(None, 0);
+        let asked = (slices, shards.iter().copied().collect());
+        let told = self.gather(&request, asked, Freshness::Linearizable, deadline).await;
+        let told: BTreeMap<_, _> = told
+            .and_then(GatherResult::into_complete)?
+            .into_iter()
+            .flatten()
+            .map(|told| (told.shard, told.next))
+            .collect();
+        Ok(shards.iter().map(|shard| told.get(shard).copied().unwrap_or(0)).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn changes(from: u64, count: usize) -> Changes {
+        Changes { from, rows: vec![Bytes::from_static(&[0; 100]); count] }
+    }
+
+    #[test]
+    fn feed_keeps_the_newest_changes_within_its_bytes() {
+        let feed = Feed::new(Position { next: 5, checksum: None }, 300);
+        let count = |from| feed.read(from, 250).map(|changes| changes.len());
+        assert_eq!((count(4), count(5), count(9)), (None, Some(0), Some(0)));
+        feed.add(&changes(5, 2));
+        assert_eq!((count(5), count(6), count(7)), (Some(2), Some(1), Some(0)));
+        feed.add(&changes(7, 2));
+        assert_eq!((feed.next(), count(5), count(6)), (9, None, Some(3)));
+        let known = [5, 6, 9, 10].map(|next| feed.position(next).is_some());
+        assert_eq!(known, [false, true, true, false]);
+        feed.restart(20);
+        assert_eq!(feed.position(20), None);
+        assert_eq!((feed.next(), count(9), count(20)), (20, None, Some(0)));
+    }
+}

@@ -1,0 +1,335 @@
+//! Reads the keys of a shard in etcd mode at any retained revision.
+//!
+//! A key's metadata at a revision is its last index entry up to that revision. Its value is the
+//! document if there is no later entry, and otherwise the previous row in the next write's event.
+//! While an entry is applied, two layers shadow the engine: the writes of the entry's earlier
+//! commands, and those of the current transaction.
+//!
+//! All reads are charged to a [`WorkBudget`]. The charges depend only on the rows, so every replica
+//! stops at the same key.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Bound;
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use super::index::{IndexEntry, IndexScan, next_write};
+use crate::command::etcd::{
+    EtcdError, KeySpan, RangeCollector, RangeQuery, RangeResult, Record, RecordMeta, Revision,
+};
+use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
+use crate::state_machine::change_log::change_key;
+use crate::state_machine::events::decode_revision;
+use crate::state_machine::record::{StoredDocument, document_key};
+use crate::state_machine::work::WorkBudget;
+use crate::state_machine::{ChangeLogBounds, malformed};
+use crate::storage::{KeyRange, Reader};
+use crate::types::{Key, Value};
+
+/// The charge for examining one row of the index or of a layer. An entry can examine about half a
+/// million. Changing it needs a new cluster version.
+const ROW_COST_BYTES: usize = 64;
+
+/// The states that the commands of one entry have given a key, oldest first. `None` is a delete.
+type Writes = SmallVec<[(Revision, Option<Record>); 1]>;
+
+/// The writes of a batch, which the engine does not have yet.
+#[derive(Default)]
+pub(super) struct RecentWrites {
+    keys: BTreeMap<Vec<u8>, Writes>,
+    /// The last document that was read from the engine, because a compare-and-swap reads its key
+    /// for the comparison and again for the write.
+    last_read: RefCell<Option<(Key, Option<Record>)>>,
+}
+
+impl RecentWrites {
+    pub(super) fn insert(&mut self, key: &Key, revision: Revision, record: Option<Record>) {
+        self.keys.entry(key.as_bytes().to_vec()).or_default().push((revision, record));
+    }
+}
+
+/// A key that exists at the revision of a scan.
+#[derive(Clone, Copy)]
+pub(super) enum LiveKey<'a> {
+    Loaded(&'a Record),
+    Indexed { key: &'a [u8], meta: RecordMeta, is_superseded: bool },
+}
+
+impl LiveKey<'_> {
+    pub(super) const fn meta(&self) -> &RecordMeta {
+        match self {
+            Self::Loaded(record) => &record.meta,
+            Self::Indexed { meta, .. } => meta,
+        }
+    }
+}
+
+/// The state of a shard as one read or one transaction sees it.
+pub(super) struct Keyspace<'a> {
+    engine: &'a dyn Reader,
+    bounds: ChangeLogBounds,
+    recent: &'a RecentWrites,
+    /// The writes of the current transaction, which only reads of the current state see.
+    staged: BTreeMap<Vec<u8>, Option<Record>>,
+    pub(super) work: &'a WorkBudget,
+    /// The previous records of the last change that was read, because one change may have
+    /// superseded many neighbouring keys.
+    last_change: RefCell<(Revision, HashMap<Key, Option<Record>>)>,
+}
+
+impl<'a> Keyspace<'a> {
+    pub(super) fn new(
+        engine: &'a dyn Reader,
+        bounds: ChangeLogBounds,
+        recent: &'a RecentWrites,
+        work: &'a WorkBudget,
+    ) -> Self {
+        Self {
+            engine,
+            bounds,
+            recent,
+            staged: BTreeMap::new(),
+            work,
+            last_change: RefCell::default(),
+        }
+    }
+
+    /// Returns the revision of the current state, including staged writes.
+    pub(super) fn revision(&self) -> Revision {
+        self.bounds.revision() + u64::from(!self.staged.is_empty())
+    }
+
+    /// Returns the revision that staged writes get.
+    pub(super) const fn next_revision(&self) -> Revision {
+        self.bounds.next
+    }
+
+    /// Makes a write visible to later reads of the current state.
+    pub(super) fn stage(&mut self, key: &Key, record: Option<Record>) {
+        self.staged.insert(key.as_bytes().to_vec(), record);
+    }
+
+    /// Checks that `revision` can be read. With `ignores_compaction`, it only has to be retained.
+    pub(super) fn check(
+        &self,
+        revision: Option<Revision>,
+        ignores_compaction: bool,
+    ) -> Result<(), EtcdError> {
+        let oldest = if ignores_compaction {
+            self.bounds.first
+        } else {
+            self.bounds.compacted().unwrap_or(0)
+        };
+        match revision {
+            Some(revision) if revision > self.bounds.revision() => Err(EtcdError::FutureRevision),
+            Some(revision) if revision < oldest.max(1) => Err(EtcdError::Compacted),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the current record of `key`, without a scan.
+    pub(super) fn current(&self, key: &Key) -> Result<Option<Record>> {
+        let recent = || self.recent.keys.get(key.as_bytes())?.last().map(|(_, record)| record);
+        if let Some(record) = self.staged.get(key.as_bytes()).or_else(recent) {
+            return Ok(record.clone());
+        }
+
+        if let Some((_, record)) =
+            self.recent.last_read.borrow().as_ref().filter(|(read, _)| read == key)
+        {
+            return Ok(record.clone());
+        }
+        let record = self.document(key)?;
+        self.recent.last_read.replace(Some((key.clone(), record.clone())));
+        Ok(record)
+    }
+
+    /// Runs `query` until `is_complete` returns true or the work budget is spent. Also returns the
+    /// key at which it has then stopped.
+    pub(super) fn range(
+        &self,
+        query: &RangeQuery,
+        is_complete: impl Fn(&RangeCollector) -> bool,
+    ) -> Result<(RangeResult, Option<Key>)> {
+        let mut collector = RangeCollector::default();
+        let resume = self.scan(&query.span, query.revision, |live| {
+            if is_complete(&collector) {
+                return Ok(false);
+            }
+
+            if collector.count(query, live.meta()) {
+                let record = self.load(live, query.reads_values())?;
+                self.work.charge(record.size_bytes());
+                collector.push(query, record);
+            }
+            Ok(true)
+        })?;
+        Ok((collector.finish(query), resume))
+    }
+
+    /// Visits in order the keys of `span` that exist at `revision`, or currently. Stops at a key if
+    /// `visit` returns false for it or the work budget is spent, and returns that key.
+    pub(super) fn scan(
+        &self,
+        span: &KeySpan,
+        revision: Option<Revision>,
+        mut visit: impl FnMut(LiveKey<'_>) -> Result<bool>,
+    ) -> Result<Option<Key>> {
+        match span {
+            KeySpan::One(key) if self.work.is_spent() => Ok(Some(key.clone())),
+            KeySpan::One(key) if revision.is_none() => match self.current(key)? {
+                Some(record) if !visit(LiveKey::Loaded(&record))? => Ok(Some(record.key)),
+                _ => Ok(None),
+            },
+            KeySpan::One(key) => {
+                let end = [key.as_bytes(), &[0]].concat();
+                self.scan_range(KeyRange::new(key.as_bytes(), Some(&end)), revision, &mut visit)
+            }
+            KeySpan::Range { start, end } => {
+                self.scan_range(KeyRange::new(start, end.as_deref()), revision, &mut visit)
+            }
+        }
+    }
+
+    /// Returns the record of a key that a scan has visited. Its value is empty unless `reads_value`.
+    pub(super) fn load(&self, live: LiveKey<'_>, reads_value: bool) -> Result<Record> {
+        let without_value = |key, meta| Record { key, value: Value::Raw(Bytes::new()), meta };
+        let (key, meta, is_superseded) = match live {
+            LiveKey::Loaded(record) if reads_value => return Ok(record.clone()),
+            LiveKey::Loaded(record) => return Ok(without_value(record.key.clone(), record.meta)),
+            LiveKey::Indexed { key, meta, is_superseded } => (key_of(key)?, meta, is_superseded),
+        };
+        if !reads_value {
+            return Ok(without_value(key, meta));
+        }
+
+        let record = if is_superseded {
+            self.superseded(&key, meta.mod_revision)?
+        } else {
+            self.document(&key)?
+        };
+        record.filter(|record| record.meta == meta).ok_or_else(|| {
+            let message = format!(
+                "the revision index lists key {key:?} at revision {}, but its value is missing",
+                meta.mod_revision
+            );
+            Error::new(Reason::Corruption, message)
+        })
+    }
+
+    /// Merges the index with the layers above the engine.
+    fn scan_range(
+        &self,
+        keys: KeyRange<'_>,
+        revision: Option<Revision>,
+        visit: &mut dyn FnMut(LiveKey<'_>) -> Result<bool>,
+    ) -> Result<Option<Key>> {
+        if keys.is_empty() {
+            return Ok(None);
+        }
+
+        let mut layered = self.layered(keys, revision).into_iter().peekable();
+        let mut index = IndexScan::new(self.engine, keys, revision.unwrap_or(Revision::MAX))?;
+        let mut indexed = index.next()?;
+        loop {
+            let indexed_key = indexed.map(|_| index.key());
+            let shadow =
+                layered.next_if(|(key, _)| indexed_key.is_none_or(|indexed| *key <= indexed));
+            let (key, live) = match (shadow, indexed) {
+                (Some((key, record)), _) => (key, record.map(LiveKey::Loaded)),
+                (None, Some(IndexEntry { meta, is_superseded })) => {
+                    let key = index.key();
+                    (key, meta.map(|meta| LiveKey::Indexed { key, meta, is_superseded }))
+                }
+                (None, None) => return Ok(None),
+            };
+
+            if self.work.is_spent() || !live.map_or(Ok(true), &mut *visit)? {
+                return key_of(key).map(Some);
+            }
+
+            if indexed_key == Some(key) {
+                indexed = index.next()?;
+                self.work.charge(index.take_rows_read() * ROW_COST_BYTES);
+            }
+        }
+    }
+
+    /// Returns the states at `revision` that shadow the engine's for `keys`.
+    fn layered(
+        &self,
+        keys: KeyRange<'_>,
+        revision: Option<Revision>,
+    ) -> BTreeMap<&[u8], Option<&Record>> {
+        let bounds =
+            (Bound::Included(keys.start), keys.end.map_or(Bound::Unbounded, Bound::Excluded));
+        let mut layered = BTreeMap::new();
+
+        for (key, writes) in self.recent.keys.range::<[u8], _>(bounds) {
+            self.work.charge(ROW_COST_BYTES);
+            let visible =
+                writes.partition_point(|(written, _)| revision.is_none_or(|it| *written <= it));
+            if let Some((_, record)) = writes[..visible].last() {
+                layered.insert(&key[..], record.as_ref());
+            }
+        }
+
+        if revision.is_none() {
+            for (key, record) in self.staged.range::<[u8], _>(bounds) {
+                self.work.charge(ROW_COST_BYTES);
+                layered.insert(&key[..], record.as_ref());
+            }
+        }
+        layered
+    }
+
+    fn document(&self, key: &Key) -> Result<Option<Record>> {
+        let mut found = Ok(None);
+        self.engine.get_with(&document_key(key.as_bytes()), &mut |row| {
+            self.work.charge_read(row.value.len());
+            let stored = StoredDocument::decode(row.value).ok_or_else(|| malformed(key));
+            found = stored.map(|stored| {
+                Some(Record { key: key.clone(), value: stored.value(), meta: stored.meta() })
+            });
+        })?;
+        found
+    }
+
+    /// Returns the record that `key` got at `revision`, from the change that has superseded it.
+    fn superseded(&self, key: &Key, revision: Revision) -> Result<Option<Record>> {
+        let Some(number) = next_write(self.engine, key.as_bytes(), revision)? else {
+            return Ok(None);
+        };
+
+        let (cached, previous) = &mut *self.last_change.borrow_mut();
+        if *cached != number {
+            let Some(row) = self.engine.get(&change_key(number))? else { return Ok(None) };
+            self.work.charge_read(row.value.len());
+
+            // If the change has written a key twice, the first event has the superseded record.
+            let events = decode_revision(&row.value).ok_or_else(|| malformed(key))?;
+            self.work.charge(events.len() * ROW_COST_BYTES);
+            *previous = events.into_iter().rev().map(|event| (event.key, event.previous)).collect();
+            *cached = number;
+        }
+
+        // Copy the value, so that a small record does not keep a large change row in memory.
+        let detach = |record: &Record| Record { value: copy_of(&record.value), ..record.clone() };
+        Ok(previous.get(key).and_then(Option::as_ref).map(detach))
+    }
+}
+
+fn copy_of(value: &Value) -> Value {
+    match value {
+        Value::Json(bytes) => Value::Json(Bytes::copy_from_slice(bytes)),
+        Value::Raw(bytes) => Value::Raw(Bytes::copy_from_slice(bytes)),
+    }
+}
+
+fn key_of(bytes: &[u8]) -> Result<Key> {
+    let key = String::from_utf8(bytes.to_vec()).ok().and_then(|text| Key::new(text).ok());
+    key.ok_or_else(|| Error::new(Reason::Corruption, "the revision index has an invalid key"))
+}

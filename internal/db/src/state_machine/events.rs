@@ -1,0 +1,337 @@
+//! The encoding of a change log row, which holds the events of one command or of keys that expired
+//! together. No I/O.
+//!
+//! | Bytes | Content |
+//! |---|---|
+//! | 0..8 | the shard's clock at the change, in milliseconds since 1970 |
+//! | 8..16 | total bytes of all earlier change rows |
+//! | rest | the events, concatenated |
+//!
+//! | Event | Fields |
+//! |---|---|
+//! | `1` put of JSON text, `2` put of raw bytes | key (slice), version (varint), TTL in milliseconds (varint, 0 for none), value (slice) |
+//! | `3` deleted, `4` expired | key (slice), version (varint) |
+//! | `5` leased put of JSON text, `6` of raw bytes | key (slice), version, lease (varints), value (slice) |
+//! | `7` touched, which only continuous backup reads | key (slice), version (varint) |
+//! | `8` written, `9` expired, both in etcd mode | key (slice), revision (varint), the new and the previous document row (slices, empty if there is none) |
+//!
+//! A row without events makes watchers reread the shard's state, for example because the change was
+//! too large to record. Fixed-width numbers are little-endian. Tags are never renumbered.
+
+use bytes::Bytes;
+
+use super::record::{StoredDocument, revised_header};
+use crate::command::etcd::{Record, Revision};
+use crate::types::{Key, LeaseId, Value, Version};
+use crate::util::coding::{Cursor, put_slice, put_varint};
+use crate::util::time::Timestamp;
+
+const PUT_JSON: u8 = 1;
+const PUT_RAW: u8 = 2;
+const DELETED: u8 = 3;
+const EXPIRED: u8 = 4;
+const LEASED_JSON: u8 = 5;
+const LEASED_RAW: u8 = 6;
+const TOUCHED: u8 = 7;
+const REVISED: u8 = 8;
+const REVISED_BY_EXPIRY: u8 = 9;
+
+/// Size in bytes of the header that precedes the events in a change log row.
+pub(super) const HEADER_BYTES: usize = 16;
+
+/// A change to one key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Event {
+    /// The key.
+    pub key: Key,
+    /// The version of the write. For an expiry, the version of the expired value.
+    pub version: Version,
+    /// The kind of the change, with the new value.
+    pub kind: EventKind,
+}
+
+/// The kind of change to a key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum EventKind {
+    /// A value was stored.
+    Put {
+        /// The value.
+        value: Value,
+        /// The TTL in milliseconds from the time of the change; `None` if the value does not
+        /// expire.
+        lives_ms: Option<u64>,
+    },
+    /// The key was removed.
+    Deleted,
+    /// The key expired.
+    Expired,
+    /// A value was stored, and the key is attached to a lease.
+    #[doc(hidden)]
+    PutLeased {
+        /// The value.
+        value: Value,
+        /// The lease.
+        lease: LeaseId,
+    },
+}
+
+/// A change to one key in etcd mode.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EtcdEvent {
+    pub key: Key,
+    /// The new record, or `None` if the key was removed.
+    pub current: Option<Record>,
+    /// The replaced record, or `None` if the key was created.
+    pub previous: Option<Record>,
+}
+
+/// The fixed-size header of a change log row.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Header {
+    pub(super) clock: Timestamp,
+    pub(super) bytes_before: u64,
+}
+
+impl Header {
+    pub(super) fn encode(self) -> [u8; HEADER_BYTES] {
+        let mut bytes = [0; HEADER_BYTES];
+        bytes[..8].copy_from_slice(&self.clock.as_millis().to_le_bytes());
+        bytes[8..].copy_from_slice(&self.bytes_before.to_le_bytes());
+        bytes
+    }
+
+    pub(super) fn decode(row: &[u8]) -> Option<Self> {
+        let mut cursor = Cursor::new(row);
+        let clock = Timestamp::from_millis(cursor.u64()?);
+        Some(Self { clock, bytes_before: cursor.u64()? })
+    }
+}
+
+/// Appends a put event.
+pub(super) fn put_stored(
+    events: &mut Vec<u8>,
+    key: &Key,
+    version: Version,
+    value: &Value,
+    lives_ms: Option<u64>,
+) {
+    events.push(match value {
+        Value::Json(_) => PUT_JSON,
+        Value::Raw(_) => PUT_RAW,
+    });
+    put_slice(events, key.as_bytes());
+    put_varint(events, version.0);
+    put_varint(events, lives_ms.unwrap_or(0));
+    put_slice(events, value.bytes());
+}
+
+/// Appends a put event for a key that is attached to a lease.
+pub(super) fn put_leased(
+    events: &mut Vec<u8>,
+    key: &Key,
+    version: Version,
+    value: &Value,
+    lease: LeaseId,
+) {
+    events.push(match value {
+        Value::Json(_) => LEASED_JSON,
+        Value::Raw(_) => LEASED_RAW,
+    });
+    put_slice(events, key.as_bytes());
+    put_varint(events, version.0);
+    put_varint(events, lease.get());
+    put_slice(events, value.bytes());
+}
+
+/// Appends a delete or expiry event.
+pub(super) fn put_gone(events: &mut Vec<u8>, key: &[u8], version: Version, has_expired: bool) {
+    events.push(if has_expired { EXPIRED } else { DELETED });
+    put_slice(events, key);
+    put_varint(events, version.0);
+}
+
+/// Appends the event of a touch, which changes only a key's expiry time.
+pub(super) fn put_touched(events: &mut Vec<u8>, key: &Key, version: Version) {
+    events.push(TOUCHED);
+    put_slice(events, key.as_bytes());
+    put_varint(events, version.0);
+}
+
+/// Appends an event of etcd mode.
+pub(super) fn put_revised(
+    events: &mut Vec<u8>,
+    key: &Key,
+    revision: Revision,
+    current: Option<&Record>,
+    previous: Option<&Record>,
+    has_expired: bool,
+) {
+    events.push(if has_expired { REVISED_BY_EXPIRY } else { REVISED });
+    put_slice(events, key.as_bytes());
+    put_varint(events, revision);
+
+    for record in [current, previous] {
+        let header =
+            record.map(|record| revised_header(&record.value, &record.meta)).unwrap_or_default();
+        let content = record.map_or(&[][..], |record| record.value.bytes());
+        put_varint(events, (header.len() + content.len()) as u64);
+        events.extend_from_slice(&header);
+        events.extend_from_slice(content);
+    }
+}
+
+/// An event that borrows from its row.
+struct EncodedEvent<'a> {
+    tag: u8,
+    key: &'a str,
+    version: Version,
+    /// The TTL or the lease of a put, and otherwise 0.
+    lifetime: u64,
+    value: &'a [u8],
+    /// The new and the previous document of an event in etcd mode.
+    documents: [Option<StoredDocument<'a>>; 2],
+}
+
+impl<'a> EncodedEvent<'a> {
+    fn read(cursor: &mut Cursor<'a>) -> Option<Self> {
+        let tag = cursor.u8()?;
+        let key = std::str::from_utf8(cursor.slice()?).ok()?;
+        let version = Version(cursor.varint()?);
+
+        let mut event = Self { tag, key, version, lifetime: 0, value: &[], documents: [None; 2] };
+        match tag {
+            PUT_JSON | PUT_RAW | LEASED_JSON | LEASED_RAW => {
+                event.lifetime = cursor.varint()?;
+                event.value = cursor.slice()?;
+            }
+            DELETED | EXPIRED | TOUCHED => {}
+            REVISED | REVISED_BY_EXPIRY => {
+                for document in &mut event.documents {
+                    let row = cursor.slice()?;
+                    *document =
+                        if row.is_empty() { None } else { Some(StoredDocument::decode(row)?) };
+                }
+            }
+            _ => return None,
+        }
+        Some(event)
+    }
+}
+
+/// True if a change row has no events, so that its readers must reread the shard's state.
+pub(crate) const fn is_resync_marker(row: &[u8]) -> bool {
+    row.len() == HEADER_BYTES
+}
+
+/// Returns the key of each event of a change row, including touches. Returns `None` if the row is
+/// malformed.
+pub(crate) fn changed_keys(row: &[u8]) -> Option<Vec<&str>> {
+    let mut cursor = Cursor::new(row.get(HEADER_BYTES..)?);
+    let mut keys = Vec::new();
+    while !cursor.is_empty() {
+        keys.push(EncodedEvent::read(&mut cursor)?.key);
+    }
+    Some(keys)
+}
+
+/// Decodes the events of a change row, in order, without copying the values. Touches are omitted.
+/// Returns `None` if the row is malformed.
+pub fn decode_events(row: &Bytes) -> Option<Vec<Event>> {
+    let mut cursor = Cursor::new(row.get(HEADER_BYTES..)?);
+    let mut events = Vec::new();
+
+    while !cursor.is_empty() {
+        let EncodedEvent { tag, key, mut version, lifetime, value, documents } =
+            EncodedEvent::read(&mut cursor)?;
+        let value = || match tag {
+            PUT_JSON | LEASED_JSON => Value::Json(row.slice_ref(value)),
+            _ => Value::Raw(row.slice_ref(value)),
+        };
+
+        let kind = match tag {
+            PUT_JSON | PUT_RAW => {
+                EventKind::Put { value: value(), lives_ms: (lifetime > 0).then_some(lifetime) }
+            }
+            LEASED_JSON | LEASED_RAW => {
+                EventKind::PutLeased { value: value(), lease: LeaseId::new(lifetime)? }
+            }
+            DELETED => EventKind::Deleted,
+            EXPIRED => EventKind::Expired,
+            REVISED => documents[0].map_or(EventKind::Deleted, |current| {
+                let value = current.shared_value(row);
+                match current.lease {
+                    Some(lease) => EventKind::PutLeased { value, lease },
+                    None => EventKind::Put { value, lives_ms: None },
+                }
+            }),
+            REVISED_BY_EXPIRY => {
+                version = documents[1]?.version;
+                EventKind::Expired
+            }
+            _ => continue,
+        };
+        events.push(Event { key: Key::new(key.to_owned()).ok()?, version, kind });
+    }
+
+    Some(events)
+}
+
+/// Decodes the events of a change row of etcd mode, in order, without copying the values. Returns
+/// `None` if the row is malformed.
+pub fn decode_revision(row: &Bytes) -> Option<Vec<EtcdEvent>> {
+    let mut cursor = Cursor::new(row.get(HEADER_BYTES..)?);
+    let mut events = Vec::new();
+
+    while !cursor.is_empty() {
+        let event = EncodedEvent::read(&mut cursor)
+            .filter(|event| matches!(event.tag, REVISED | REVISED_BY_EXPIRY))?;
+        let key = Key::new(event.key.to_owned()).ok()?;
+        let [current, previous] = event.documents.map(|stored| {
+            stored.map(|stored| Record {
+                key: key.clone(),
+                value: stored.shared_value(row),
+                meta: stored.meta(),
+            })
+        });
+        events.push(EtcdEvent { key, current, previous });
+    }
+
+    Some(events)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_round_trip_and_truncated_events_are_rejected() {
+        let key = |text: &str| Key::new(text.to_owned()).expect("a key");
+        let header = Header { clock: Timestamp::from_millis(7), bytes_before: 300 };
+        let mut row = header.encode().to_vec();
+        let put = |row: &mut Vec<u8>, value: &Value, lives| {
+            put_stored(row, &key("a"), Version(300), value, lives);
+        };
+        put(&mut row, &Value::Json("{}".into()), None);
+        let first = row.len();
+        put(&mut row, &Value::Raw(Bytes::new()), Some(5_000));
+        put_gone(&mut row, b"b", Version(8), false);
+        put_touched(&mut row, &key("t"), Version(2));
+        put_gone(&mut row, b"c", Version(9), true);
+        assert_eq!(changed_keys(&row), Some(vec!["a", "a", "b", "t", "c"]));
+        assert_eq!(Header::decode(&row), Some(header));
+        let event = |name, version, kind| Event { key: key(name), version: Version(version), kind };
+        let stored = |value, lives_ms| EventKind::Put { value, lives_ms };
+        let expected = [
+            event("a", 300, stored(Value::Json("{}".into()), None)),
+            event("a", 300, stored(Value::Raw(Bytes::new()), Some(5_000))),
+            event("b", 8, EventKind::Deleted),
+            event("c", 9, EventKind::Expired),
+        ];
+        let row = Bytes::from(row);
+        assert_eq!(decode_events(&row), Some(expected.to_vec()));
+        for end in HEADER_BYTES + 1..first {
+            assert_eq!(decode_events(&row.slice(..end)), None, "{end}");
+        }
+        assert_eq!(decode_events(&row.slice(..HEADER_BYTES)), Some(Vec::new()));
+    }
+}

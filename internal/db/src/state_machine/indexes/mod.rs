@@ -1,0 +1,231 @@
+//! Maintains a shard's local secondary indexes, and applies the steps of their online builds.
+//! `docs/internals/indexes.md` describes the design.
+//!
+//! * A document that was written after its index entered the shard's catalog has exactly one entry
+//!   and one reverse row. So does a document whose key is before the index's backfill cursor.
+//! * No other entries exist, and both rows have the expiry time of their document.
+//!
+//! All replicas must stop at the same key, so changing a constant here needs a new cluster version.
+
+pub(crate) mod audit;
+pub(crate) mod cost;
+pub mod rows;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use self::rows::{END, ENTRY, REVERSE, row_prefix};
+pub(crate) use self::rows::{ShardCatalog, ShardIndex};
+use super::CommandBatch;
+use super::locks::Write;
+use super::update::json_of;
+use crate::cluster::IndexCatalog;
+use crate::command::{Backfill, IndexCommand};
+use crate::error::Result;
+use crate::injected_bugs::{self, Bug};
+use crate::util::time::Timestamp;
+
+/// The bytes of documents that one log entry may parse for indexes. A document counts once for each
+/// indexed field.
+pub(super) const ENTRY_PARSED_BYTES_MAX: usize = 256 << 20;
+
+/// A backfill step stops after parsing this many bytes, so that it delays later writes only briefly.
+pub(crate) const BACKFILL_BYTES_MAX: usize = 1 << 20;
+
+/// The work that a log entry has done for indexes.
+#[derive(Default)]
+pub(super) struct IndexWork {
+    pub(super) parsed_bytes: usize,
+    /// The size of the index rows in the batch.
+    pub(super) written_bytes: usize,
+    /// An upper bound on the index rows that the entry's prepared transactions will write later.
+    pub(super) reserved_bytes: usize,
+    /// True if the current command is applied even if it exceeds the entry's limits.
+    pub(super) is_mandatory: bool,
+    /// The indexes whose stored rows the batch deletes. After a recovery, the new cluster may use
+    /// one of these ids for another index.
+    dropped: Vec<u64>,
+}
+
+/// The properties of a document that determine its index rows.
+#[derive(Clone, Copy)]
+pub(super) struct IndexedContent<'a> {
+    /// `None` for a raw value.
+    pub(super) json: Option<&'a [u8]>,
+    pub(super) expires_at: Option<Timestamp>,
+}
+
+impl CommandBatch<'_> {
+    pub(super) fn index_command(&mut self, command: &IndexCommand) -> Result<()> {
+        match command {
+            IndexCommand::SetCatalog(catalog) => {
+                self.set_catalog(catalog);
+                Ok(())
+            }
+            IndexCommand::Backfill(step) => self.backfill(step),
+        }
+    }
+
+    /// Updates the indexes that cover `key` for its new `content`, or for its deletion.
+    pub(super) fn update_indexes(
+        &mut self,
+        key: &[u8],
+        content: Option<IndexedContent<'_>>,
+    ) -> Result<()> {
+        let Some(catalog) = &self.head.indexes else { return Ok(()) };
+        if catalog.covering(key).next().is_none() {
+            return Ok(());
+        }
+
+        // `apply_entry` discards a command that exceeds a limit, so its remaining work is wasted.
+        if self.is_full() && !self.index_work.is_mandatory {
+            return Ok(());
+        }
+
+        let catalog = Arc::clone(catalog);
+        catalog.covering(key).try_for_each(|index| self.update_index(index, key, content))
+    }
+
+    /// Counts the work that a prepared transaction will cause against the current entry's limits,
+    /// because its Finish step must not fail.
+    pub(super) fn reserve_index_work<'w>(&mut self, writes: impl Iterator<Item = &'w Write>) {
+        let Some(catalog) = &self.head.indexes else { return };
+
+        for Write { key, value, .. } in writes {
+            let bytes = value.as_ref().map_or(0, |value| value.bytes().len());
+            for index in catalog.covering(key.as_bytes()) {
+                let fields = index.definition.fields().len();
+                self.index_work.parsed_bytes += bytes * fields;
+                self.index_work.reserved_bytes += cost::row_bytes(key.as_bytes(), fields);
+            }
+        }
+    }
+
+    /// Empties all indexes, which completes their builds because the shard has no documents. The
+    /// caller also clears the batch's overlay.
+    pub(super) fn forget_index_rows(&mut self) {
+        let Some(catalog) = &mut self.head.indexes else { return };
+
+        for index in &mut Arc::make_mut(catalog).indexes {
+            index.cursor = None;
+        }
+        self.batch.delete_range(&ENTRY, &END);
+    }
+
+    fn update_index(
+        &mut self,
+        index: &ShardIndex,
+        key: &[u8],
+        content: Option<IndexedContent<'_>>,
+    ) -> Result<()> {
+        let reverse_key = index.reverse_key(key);
+        let was_dropped =
+            self.index_work.dropped.contains(&index.id) && !self.rows.contains_key(&reverse_key);
+        let old = if was_dropped { None } else { self.row_with_expiry(&reverse_key)? };
+        let new = content.map(|content| index.sort_keys(content.json));
+        let expires_at = content.and_then(|content| content.expires_at);
+        let expires_at = expires_at.filter(|_| !injected_bugs::is(Bug::ImmortalIndexEntry));
+
+        let json_bytes = content.and_then(|content| content.json).map_or(0, <[u8]>::len);
+        self.index_work.parsed_bytes += json_bytes * index.definition.fields().len();
+
+        let bytes_before = self.batch.size_bytes();
+        if let Some((old_keys, old_expiry)) = &old {
+            let has_same_entry = new.as_ref().is_some_and(|new| new.bytes == old_keys[..]);
+            if has_same_entry && *old_expiry == expires_at {
+                return Ok(());
+            }
+            if !has_same_entry && !injected_bugs::is(Bug::StaleIndexEntry) {
+                self.batch.delete(&[&index.entry_key(key, old_keys)]);
+            }
+        }
+
+        if let Some(new) = new {
+            self.batch.put(&[&index.entry_key(key, &new.bytes)], &[&new.entry_value()], expires_at);
+            self.put_row(reverse_key, new.bytes, expires_at);
+        } else if old.is_some() {
+            self.delete_row(reverse_key);
+        }
+
+        self.index_work.written_bytes += self.batch.size_bytes() - bytes_before;
+        Ok(())
+    }
+
+    fn set_catalog(&mut self, catalog: &IndexCatalog) {
+        let old = self.head.indexes.clone().unwrap_or_default();
+        if catalog.generation < old.generation {
+            return;
+        }
+
+        let is_kept =
+            |index: &&ShardIndex| catalog.indexes.get(&index.id) == Some(&index.definition);
+        let kept: Vec<_> = old.indexes.iter().filter(is_kept).map(|index| index.id).collect();
+        if kept.len() < old.indexes.len() {
+            self.delete_index_rows_except(&kept);
+            let dropped = old.indexes.iter().filter(|index| !is_kept(index));
+            self.index_work.dropped.extend(dropped.map(|index| index.id));
+        }
+
+        // A shard that waits for the first rows of a split or restore has nothing to backfill.
+        let is_empty = self.head.copying().is_some_and(|copying| copying.parts == Some(0));
+        let indexes = catalog.indexes.iter().map(|(&id, definition)| {
+            old.find(id, definition).cloned().unwrap_or_else(|| ShardIndex {
+                id,
+                definition: Arc::clone(definition),
+                cursor: (!is_empty).then(|| definition.prefix().into()),
+                documents: 0,
+            })
+        });
+        let new = ShardCatalog { generation: catalog.generation, indexes: indexes.collect() };
+        self.head.indexes = Some(Arc::new(new));
+    }
+
+    /// Deletes the rows of all ids but the ascending `kept`, which also removes stray rows.
+    fn delete_index_rows_except(&mut self, kept: &[u64]) {
+        let starts = std::iter::once(0).chain(kept.iter().map(|id| id + 1));
+        let ends = kept.iter().copied().chain([u64::MAX]);
+        for (start, end) in starts.zip(ends).filter(|(start, end)| start < end) {
+            for kind in [ENTRY, REVERSE] {
+                self.batch.delete_range(&row_prefix(kind, start), &row_prefix(kind, end));
+            }
+        }
+
+        self.rows.retain(|key, _| rows::id_of(key).is_none_or(|id| kept.contains(&id)));
+    }
+
+    /// Indexes the current documents of the step's keys. A key that the leader did not list was
+    /// written after the index entered the catalog, and is therefore indexed already.
+    fn backfill(&mut self, step: &Backfill) -> Result<()> {
+        let catalog = self.head.indexes.clone().unwrap_or_default();
+        let is_due = |it: &ShardIndex| it.id == step.id && it.cursor.as_ref() == Some(&step.cursor);
+        let Some(position) = catalog.indexes.iter().position(is_due) else { return Ok(()) };
+
+        let mut index = catalog.indexes[position].clone();
+        let mut keys = step.keys.iter();
+        let mut bytes = 0;
+        while bytes < BACKFILL_BYTES_MAX
+            && let Some(key) = keys.next()
+        {
+            let is_skipped = keys.len() == 1 && injected_bugs::is(Bug::SkippedBackfillKey);
+            if index.definition.scope(key.as_bytes()).is_some()
+                && !is_skipped
+                && let Some(document) = self.current(key)?
+            {
+                let content =
+                    IndexedContent { json: json_of(&document), expires_at: document.expires_at };
+                self.update_index(&index, key.as_bytes(), Some(content))?;
+
+                bytes += document.value.bytes().len() * index.definition.fields().len();
+                index.documents += 1;
+            }
+            index.cursor = Some([key.as_bytes(), &[0]].concat());
+        }
+
+        if step.is_last && keys.len() == 0 {
+            index.cursor = None;
+        }
+        Arc::make_mut(self.head.indexes.insert(catalog)).indexes[position] = index;
+        Ok(())
+    }
+}

@@ -1,0 +1,607 @@
+//! The replicated state machine of a shard: turns the commands of a log entry into one engine
+//! batch, and defines the shard's rows (`record.rs`).
+//!
+//! It is deterministic: the same log entry on the same rows produces the same batch and outcomes on
+//! every node (`entry.rs`). Each command sees the effects of earlier commands in its entry,
+//! although the engine has not applied them yet.
+//!
+//! `raft/state` uses it to apply committed entries, and `shard/` to decode document rows.
+
+pub(crate) mod change_log;
+pub mod copied_leases;
+mod delete_many;
+pub(crate) mod disk_cost;
+mod documents;
+mod entry;
+pub mod etcd;
+mod events;
+mod fingerprint;
+pub mod indexes;
+pub mod leases;
+pub mod locks;
+pub mod record;
+pub mod request_rows;
+pub mod split;
+mod txn;
+mod txn_step;
+mod update;
+pub(crate) mod work;
+
+pub use self::change_log::read_changes;
+pub use self::change_log::{ChangeLogBounds, Changes};
+pub(crate) use self::entry::{EntryEffect, ReadFailure, apply_entry, write_too_large};
+pub use self::events::{Event, EventKind, decode_events};
+pub(crate) use self::events::{changed_keys, is_resync_marker};
+pub(crate) use self::fingerprint::Fingerprint;
+pub use self::record::StoredRow;
+pub(crate) use self::split::{CopyProgress, ShardHeader};
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use self::change_log::ChangeLogWriter;
+use self::documents::DocumentWrite;
+use self::etcd::RevisionWriter;
+use self::indexes::IndexWork;
+use self::locks::UnresolvedCounts;
+use self::record::{RecordedOutcome, RowKey, StoredDocument};
+use self::split::SplitState;
+use self::work::WorkBudget;
+use crate::command::{
+    Change, Command, CopiedRow, EntryRules, LeaseCommand, Outcome, Split, TtlSeconds,
+};
+use crate::error::{Error, Reason, Result};
+use crate::storage::{Reader, WriteBatch};
+use crate::types::{Key, LeaseId, REQUEST_ID_KEPT, RequestId, Value, Version};
+use crate::util::time::Timestamp;
+
+/// Returns the last version that the shard has assigned, according to `engine`.
+///
+/// # Errors
+///
+/// Engine read errors; CORRUPTION if the row is malformed.
+pub(crate) fn last_version(engine: &dyn Reader) -> Result<Version> {
+    let Some(row) = engine.get(&record::LAST_VERSION)? else { return Ok(Version::ABSENT) };
+    let bytes = row.value.as_ref().try_into().map_err(|_| {
+        Error::new(
+            Reason::Corruption,
+            "the record that stores the shard's latest version number is malformed",
+        )
+    })?;
+    Ok(Version(u64::from_le_bytes(bytes)))
+}
+
+/// A row that an earlier command in the batch has changed. It shadows the engine's row.
+struct RowOverlay {
+    /// `None` if the row was removed.
+    row: Option<PendingRow>,
+}
+
+struct PendingRow {
+    version: Version,
+    /// The value of a document.
+    value: Option<Value>,
+    answered: Option<RecordedOutcome>,
+    expires_at: Option<Timestamp>,
+    lease: Option<LeaseId>,
+}
+
+impl PendingRow {
+    /// The row of a request id.
+    const fn request(answered: Option<RecordedOutcome>, expires_at: Option<Timestamp>) -> Self {
+        Self { version: Version::ABSENT, value: None, answered, expires_at, lease: None }
+    }
+}
+
+/// How watchers see the removal of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Removal {
+    Deleted,
+    Expired,
+}
+
+/// An entry remembers the metadata of stored documents from this size on. This affects which reads
+/// are charged, so changing it needs a new cluster version.
+const LARGE_DOCUMENT_BYTES: usize = 4 << 10;
+
+/// The metadata of a live document.
+#[derive(Clone, Copy)]
+struct DocumentInfo {
+    version: Version,
+    expires_at: Option<Timestamp>,
+    bytes: usize,
+}
+
+impl DocumentInfo {
+    const fn of(stored: StoredDocument<'_>, expires_at: Option<Timestamp>) -> Self {
+        Self { version: stored.version, expires_at, bytes: stored.content_bytes() }
+    }
+}
+
+/// What removes a document: an expiry time, the end of a lease, or neither. Never both.
+#[derive(Debug, Clone, Copy, Default)]
+struct Lifetime {
+    expires_at: Option<Timestamp>,
+    lease: Option<LeaseId>,
+}
+
+impl Lifetime {
+    const fn until(expires_at: Option<Timestamp>) -> Self {
+        Self { expires_at, lease: None }
+    }
+}
+
+/// Builds one engine batch from the commands of one log entry. It does not write to the engine:
+/// [`apply_entry`] returns the batch from [`Self::finish`].
+struct CommandBatch<'a> {
+    engine: &'a dyn Reader,
+    batch: WriteBatch,
+    pending: HashMap<RowKey, RowOverlay>,
+    /// Two-phase commit, lease and index rows that the batch has changed, with their expiry times.
+    rows: HashMap<RowKey, Option<(Bytes, Option<Timestamp>)>>,
+    clock: Timestamp,
+    /// The current entry's timestamp, or the shard's clock if that is later.
+    now: Timestamp,
+    head: ShardHeader,
+    writing: ChangeLogWriter,
+    etcd: RevisionWriter,
+    work: WorkBudget,
+    index_work: IndexWork,
+    rules: EntryRules,
+    /// The large documents that were read from `engine`, which returns even a version only by
+    /// reading the whole row.
+    large_documents: RefCell<HashMap<RowKey, DocumentInfo>>,
+    /// True if the batch deletes all user keys and recorded request outcomes, so that reads must
+    /// ignore `engine`.
+    forgets: bool,
+}
+
+impl<'a> CommandBatch<'a> {
+    /// Creates an empty batch on top of `engine`. `head` is the shard metadata that the engine
+    /// currently stores.
+    fn new(engine: &'a dyn Reader, head: ShardHeader) -> Self {
+        Self {
+            engine,
+            batch: WriteBatch::new(),
+            pending: HashMap::new(),
+            rows: HashMap::new(),
+            clock: engine.clock(),
+            now: engine.clock(),
+            writing: ChangeLogWriter::new(head.history),
+            head,
+            etcd: RevisionWriter::default(),
+            work: WorkBudget::default(),
+            index_work: IndexWork::default(),
+            rules: EntryRules::Version3,
+            large_documents: RefCell::default(),
+            forgets: false,
+        }
+    }
+
+    /// Begins a log entry with the timestamp `stamp`, and advances the shard's clock to it. The
+    /// clock never moves backwards. If more keys expire than one entry may process, the clock stops
+    /// at the time up to which all expired keys have been processed.
+    ///
+    /// # Errors
+    ///
+    /// Engine read errors, after which the batch must be discarded.
+    fn begin(&mut self, stamp: Timestamp) -> Result<()> {
+        self.now = self.clock.max(stamp);
+        let reached = self.expire(self.now)?;
+        debug_assert!(reached >= self.clock, "the shard's clock never moves backwards");
+
+        self.clock = reached;
+        self.batch.advance_clock(self.clock);
+
+        if self.rules == EntryRules::Etcd {
+            self.enter_etcd_mode();
+        }
+        Ok(())
+    }
+
+    /// Applies a command of the current entry.
+    ///
+    /// # Errors
+    ///
+    /// Engine read errors, after which the batch must be discarded.
+    fn apply(&mut self, command: &Command) -> Result<Outcome> {
+        match &command.change {
+            Change::Split(step) => return Ok(Outcome::Split { done: self.split(step)? }),
+            Change::Tick | Change::Check { .. } => return Ok(Outcome::Tick),
+            Change::History(step) => return self.update_change_log(step).map(|()| Outcome::Tick),
+            Change::Lease(LeaseCommand::Index(command)) => {
+                return self.index_command(command).map(|()| Outcome::Tick);
+            }
+            _ if !self.head.is_open() => return Ok(Outcome::Closed),
+            _ if self.etcd.has_copied => return Ok(Outcome::Deferred),
+            _ => {}
+        }
+        if let Some(rejection) = self.reject_native(&command.change) {
+            return Ok(rejection);
+        }
+
+        let outcome = match &command.change {
+            Change::TxnStep(step) => self.txn_step(command, step)?,
+            _ => self.answer(command)?,
+        };
+        self.end_change();
+        Ok(outcome)
+    }
+
+    /// Applies the change of `command`, or returns the recorded outcome if it is an idempotent
+    /// retry.
+    fn answer(&mut self, command: &Command) -> Result<Outcome> {
+        let Some(id) = &command.request_id else { return self.change(&command.change) };
+
+        if let Some(earlier) = self.recorded_outcome(id)? {
+            if !earlier.is_of(&command.change) {
+                return Ok(Outcome::RequestIdReused);
+            }
+            if self.is_reread_locked(&command.change, &earlier.outcome)? {
+                return Ok(Outcome::Locked);
+            }
+
+            return Ok(match (&command.change, earlier.outcome) {
+                (Change::Txn(txn), Outcome::Txn(outcome)) => self
+                    .repeat(txn, *outcome)?
+                    .map_or(Outcome::RetryTooLarge, |outcome| Outcome::Txn(Box::new(outcome))),
+                // Report the key count of the retry instead of the recorded count, because after a
+                // split the retry may hold only this shard's part of the original batch put.
+                (Change::PutMany { entries, .. }, _) => Outcome::put_many(entries.len()),
+                (_, outcome) => outcome,
+            });
+        }
+
+        let outcome = self.change(&command.change)?;
+        self.record_outcome(id, RecordedOutcome::new(outcome.clone(), &command.change));
+        Ok(outcome)
+    }
+
+    /// Records an outcome under its request id, for idempotent retries.
+    fn record_outcome(&mut self, id: &RequestId, answered: RecordedOutcome) {
+        if let Some(row) = answered.encode() {
+            let key = record::request_key(id);
+            let expires_at = Some(self.clock.saturating_add(REQUEST_ID_KEPT));
+            self.batch.put(&[&key], &[&row], expires_at);
+            let row = PendingRow::request(Some(answered), expires_at);
+            self.pending.insert(key, RowOverlay { row: Some(row) });
+        }
+    }
+
+    /// Returns the engine batch and the updated shard metadata. `before` is the metadata that was
+    /// passed to [`Self::new`].
+    fn finish(mut self, before: &ShardHeader) -> (WriteBatch, ShardHeader) {
+        debug_assert!(self.clock <= self.now, "the clock does not pass the entry's timestamp");
+        debug_assert_eq!(self.batch.clock(), self.clock, "the batch stores the shard's clock");
+        debug_assert!(self.head.follows(before), "{before:?} regressed to {:?}", self.head);
+
+        let ShardHeader { last_version, mark, history, .. } = self.head;
+        if last_version > before.last_version {
+            self.batch.put(&[&record::LAST_VERSION], &[&last_version.0.to_le_bytes()], None);
+        }
+        if let Some(mark) = mark.filter(|_| mark != before.mark) {
+            self.batch.put(&[&record::SPLIT], &[&mark.encode()], None);
+        }
+        if let Some(marks) = history.filter(|_| history != before.history) {
+            change_log::put_bounds(&mut self.batch, &marks);
+        }
+        if let Some(catalog) = &self.head.indexes
+            && self.head.indexes != before.indexes
+        {
+            self.batch.put(&[&indexes::rows::CATALOG], &[&catalog.encode()], None);
+        }
+
+        (self.batch, self.head)
+    }
+
+    /// Applies a split step. Returns false if the step is rejected because a newer split attempt
+    /// has begun.
+    fn split(&mut self, step: &Split) -> Result<bool> {
+        let Some(mut mark) = SplitState::after(self.head.mark, step) else { return Ok(false) };
+        if let Split::AlignClock { elapsed_ms, .. } = step {
+            let origin = *mark.origin.get_or_insert(self.now);
+            self.skip_to(origin.saturating_add(Duration::from_millis(*elapsed_ms)));
+        }
+
+        // A duplicate step leaves the state unchanged, and must not be applied twice.
+        if self.head.mark.replace(mark) == Some(mark) {
+            return Ok(true);
+        }
+
+        let is_etcd = self.is_etcd();
+        self.etcd.has_copied |=
+            is_etcd && matches!(step, Split::Receive { .. } | Split::Rows { .. });
+        match step {
+            Split::Receive { .. } => {
+                self.forget_documents();
+                self.batch.delete_range(&record::REQUEST, &record::REQUESTS_END);
+                self.batch.delete_range(&locks::DECISION, &locks::DECISIONS_END);
+                self.batch.delete_range(&locks::LOCK, &locks::HELD_END);
+                self.pending.clear();
+                self.rows.clear();
+                self.head.unfinished = UnresolvedCounts::default();
+                self.forgets = true;
+                self.forget_expiries();
+                self.forget_leases();
+                self.forget_index_rows();
+                if is_etcd {
+                    self.forget_history();
+                } else {
+                    self.write_resync_marker();
+                }
+            }
+            Split::Rows { rows, .. } => {
+                let origin = mark.origin.unwrap_or(self.clock);
+                for row in rows {
+                    self.copy(row, origin)?;
+                }
+            }
+            Split::Serve { last_version, .. } if is_etcd => self.skip_to_revision(last_version.0),
+            Split::Serve { last_version, .. } => {
+                self.head.last_version = self.head.last_version.max(*last_version);
+                self.write_resync_marker();
+            }
+            Split::Begin { .. } | Split::Close { .. } | Split::AlignClock { .. } => {}
+        }
+        Ok(true)
+    }
+
+    /// Stores a row copied from the source of a split. Its TTL is measured from `origin`.
+    fn copy(&mut self, row: &CopiedRow, origin: Timestamp) -> Result<()> {
+        if let Some(id) = leases::rows::id_of(&row.key) {
+            return self.copy_lease(id, row, origin);
+        }
+
+        let expires_at = row.lives_ms.map(|ms| origin.saturating_add(Duration::from_millis(ms)));
+        if let Some((&record::DOCUMENT, key)) = row.key.split_first() {
+            return self.copy_document(key, row.value.as_deref(), expires_at);
+        }
+
+        let key = RowKey::from_slice(&row.key);
+        let row = if let Some(value) = &row.value {
+            self.batch.put(&[&key], &[value], expires_at);
+            Some(PendingRow::request(RecordedOutcome::decode(value), expires_at))
+        } else {
+            self.batch.delete(&[&key]);
+            None
+        };
+        self.pending.insert(key, RowOverlay { row });
+        Ok(())
+    }
+
+    /// Stores or removes a copied document, and rebuilds its expiry index and lease rows.
+    fn copy_document(
+        &mut self,
+        key: &[u8],
+        row: Option<&[u8]>,
+        expires_at: Option<Timestamp>,
+    ) -> Result<()> {
+        if self.is_etcd() {
+            debug_assert!(expires_at.is_none(), "a restore in etcd mode rejects keys with a ttl");
+            self.index_copied(key, row)?;
+        }
+
+        let Some(row) = row else { return self.write_document(key, DocumentWrite::Delete) };
+        self.write_document(key, DocumentWrite::Copy { row, expires_at })?;
+
+        let stored = StoredDocument::decode(row);
+        if let Some(at) = expires_at {
+            self.note_expiry(key, stored.map_or(Version::ABSENT, |stored| stored.version), at);
+        }
+        stored.and_then(|stored| stored.lease).map_or(Ok(()), |id| self.attach_copied(key, id))
+    }
+
+    fn change(&mut self, change: &Change) -> Result<Outcome> {
+        if self.is_locked(change)? {
+            return Ok(Outcome::Locked);
+        }
+
+        match change {
+            Change::Put { key, value, ttl, if_version } => {
+                if let Some(mismatch) = self.mismatch(key, *if_version)? {
+                    return Ok(mismatch);
+                }
+                Ok(Outcome::Put { version: self.put(key, value, *ttl)? })
+            }
+            Change::Delete { key, if_version } => {
+                if let Some(mismatch) = self.mismatch(key, *if_version)? {
+                    return Ok(mismatch);
+                }
+                Ok(Outcome::Delete { deleted: self.delete_if_there(key)? })
+            }
+            Change::PutMany { entries, ttl } => {
+                for (key, value) in entries {
+                    self.put(key, value, *ttl)?;
+                }
+                Ok(Outcome::put_many(entries.len()))
+            }
+            Change::Lease(command) => Ok(Outcome::Lease(Box::new(self.lease_command(command)?))),
+            Change::DeleteMany { keys, upto } => self.delete_many(keys, *upto),
+            Change::Txn(txn) => self.txn(txn).map(|outcome| Outcome::Txn(Box::new(outcome))),
+            Change::Tick
+            | Change::Check { .. }
+            | Change::Split(_)
+            | Change::History(_)
+            | Change::TxnStep(_) => Ok(Outcome::Tick),
+        }
+    }
+
+    fn put(&mut self, key: &Key, value: &Value, ttl: Option<TtlSeconds>) -> Result<Version> {
+        self.store(key, value, Lifetime::until(self.end_of(ttl)))
+    }
+
+    /// The time when a value with this ttl expires, if it is stored now.
+    fn end_of(&self, ttl: Option<TtlSeconds>) -> Option<Timestamp> {
+        ttl.map(|seconds| self.now.saturating_add(Duration::from_secs(u64::from(seconds.get()))))
+    }
+
+    fn store(&mut self, key: &Key, value: &Value, lifetime: Lifetime) -> Result<Version> {
+        if self.is_etcd() {
+            debug_assert!(lifetime.expires_at.is_none(), "keys have no ttl in etcd mode");
+            self.put_revision(key, value, lifetime.lease)?;
+            return Ok(self.head.last_version);
+        }
+
+        let version = self.next_version();
+        self.store_as(key, value, lifetime, version)?;
+        Ok(version)
+    }
+
+    /// Stores a value with an already assigned `version`.
+    fn store_as(
+        &mut self,
+        key: &Key,
+        value: &Value,
+        lifetime: Lifetime,
+        version: Version,
+    ) -> Result<()> {
+        debug_assert!(version <= self.head.last_version, "a put has an assigned version");
+
+        self.write_document(key.as_bytes(), DocumentWrite::Put { value, version, lifetime })?;
+        self.note_stored(key, value, version, lifetime);
+        Ok(())
+    }
+
+    fn next_version(&mut self) -> Version {
+        debug_assert!(self.head.is_open(), "only an open shard assigns versions");
+        debug_assert!(!self.is_etcd(), "in etcd mode, versions are revisions");
+        self.head.last_version = self.head.last_version.next();
+        self.head.last_version
+    }
+
+    /// Deletes a key. Returns true if it existed.
+    fn delete_if_there(&mut self, key: &Key) -> Result<bool> {
+        let deleted = self.version_of(key)? != Version::ABSENT;
+        if deleted {
+            self.delete(key)?;
+        }
+        Ok(deleted)
+    }
+
+    fn delete(&mut self, key: &Key) -> Result<()> {
+        if self.is_etcd() {
+            return self.remove_revision(key, Removal::Deleted);
+        }
+
+        // A delete consumes a version too, so a key's versions keep increasing across deletes.
+        let version = self.next_version();
+        self.remove(key, version, Removal::Deleted)
+    }
+
+    /// Removes a key. `version` is that of the delete, or of the value that has expired.
+    fn remove(&mut self, key: &Key, version: Version, removal: Removal) -> Result<()> {
+        self.write_document(key.as_bytes(), DocumentWrite::Delete)?;
+        self.note_removed(key, version, removal);
+        Ok(())
+    }
+
+    fn mismatch(&self, key: &Key, if_version: Option<Version>) -> Result<Option<Outcome>> {
+        let Some(expected) = if_version else { return Ok(None) };
+        let actual = self.version_of(key)?;
+        Ok((actual != expected).then_some(Outcome::Mismatch { expected, actual }))
+    }
+
+    /// The version of a live key. Absent and expired keys have [`Version::ABSENT`].
+    fn version_of(&self, key: &Key) -> Result<Version> {
+        Ok(self.version_and_expiry(key)?.map_or(Version::ABSENT, |(version, _)| version))
+    }
+
+    /// The version of a live key, and when it expires; `None` if it is absent.
+    fn version_and_expiry(&self, key: &Key) -> Result<Option<(Version, Option<Timestamp>)>> {
+        Ok(self.info(key)?.map(|info| (info.version, info.expires_at)))
+    }
+
+    /// Returns the metadata of a live document, without copying its value.
+    fn info(&self, key: &Key) -> Result<Option<DocumentInfo>> {
+        let row_key = record::document_key(key.as_bytes());
+        if let Some(pending) = self.pending.get(&row_key) {
+            return Ok(self.live(pending).map(|row| DocumentInfo {
+                version: row.version,
+                expires_at: row.expires_at,
+                bytes: row.value.as_ref().map_or(0, |value| value.bytes().len()),
+            }));
+        }
+        if let Some(info) = self.large_document(key) {
+            return Ok(Some(info));
+        }
+
+        self.in_engine(key, DocumentInfo::of)
+    }
+
+    /// Returns the metadata of a large, live document that the batch has read and not changed.
+    fn large_document(&self, key: &Key) -> Option<DocumentInfo> {
+        let row_key = record::document_key(key.as_bytes());
+        let info = *self.large_documents.borrow().get(&row_key)?;
+        let is_changed = self.forgets || self.pending.contains_key(&row_key);
+        (!is_changed && self.is_live(info.expires_at)).then_some(info)
+    }
+
+    /// Reads a live document that no command of the batch has changed.
+    fn in_engine<T>(
+        &self,
+        key: &Key,
+        read: impl Fn(StoredDocument<'_>, Option<Timestamp>) -> T,
+    ) -> Result<Option<T>> {
+        if self.forgets || !self.work.admit_read() {
+            return Ok(None);
+        }
+
+        let row_key = record::document_key(key.as_bytes());
+        let mut found = Ok(None);
+        self.engine.get_with(&row_key, &mut |entry| {
+            if !self.is_live(entry.expires_at) {
+                return;
+            }
+            found =
+                StoredDocument::decode(entry.value).ok_or_else(|| malformed(key)).map(|stored| {
+                    let info = DocumentInfo::of(stored, entry.expires_at);
+                    self.work.charge_read(info.bytes);
+                    if info.bytes >= LARGE_DOCUMENT_BYTES {
+                        self.large_documents.borrow_mut().insert(row_key.clone(), info);
+                    }
+                    Some(read(stored, entry.expires_at))
+                });
+        })?;
+        found
+    }
+
+    fn recorded_outcome(&self, id: &RequestId) -> Result<Option<RecordedOutcome>> {
+        let row_key = record::request_key(id);
+        if let Some(pending) = self.pending.get(&row_key) {
+            return Ok(self.live(pending).and_then(|row| row.answered.clone()));
+        }
+        if self.forgets {
+            return Ok(None);
+        }
+
+        let mut answered = Ok(None);
+        self.engine.get_with(&row_key, &mut |entry| {
+            if self.is_live(entry.expires_at) {
+                answered = RecordedOutcome::decode(entry.value).map(Some).ok_or_else(|| {
+                    Error::new(
+                        Reason::Corruption,
+                        "the stored result for a request id is malformed",
+                    )
+                });
+            }
+        })?;
+        answered
+    }
+
+    fn live<'p>(&self, pending: &'p RowOverlay) -> Option<&'p PendingRow> {
+        pending.row.as_ref().filter(|row| self.is_live(row.expires_at))
+    }
+
+    /// Returns true if a row with this expiry time has not expired. The check uses the shard's time
+    /// as advanced by this batch, which may be later than the time stored in the engine.
+    fn is_live(&self, expires_at: Option<Timestamp>) -> bool {
+        expires_at.is_none_or(|expires_at| expires_at > self.clock)
+    }
+}
+
+fn malformed(key: &Key) -> Error {
+    Error::new(Reason::Corruption, format!("the stored record of key {key:?} is malformed"))
+}

@@ -1,0 +1,461 @@
+//! Applies the two-phase commit steps of a cross-shard transaction
+//! (`internal/core/src/command/txn_step.rs`). The transaction's primary shard stores the commit
+//! decision.
+//!
+//! * A locked document cannot be changed by other commands and does not expire. Everything that a
+//!   prepared transaction has read therefore stays valid until the decision, and its writes cannot
+//!   fail.
+//! * In the primary shard, the first log entry that commits or aborts a transaction decides it. A
+//!   decision is retained for as long as a commit could still be accepted. A commit record is also
+//!   retained until a `Forget` step releases it.
+//! * Applying the decision releases the locks. A shard assigns a unique sequence number (the
+//!   prepare number) each time it prepares a transaction, and discards the prepared writes unless
+//!   the commit decision lists that number.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::locks::{
+    Decision, Lock, PreparedTxn, Write, decision_key, lock_key, malformed, prepared_key,
+};
+use super::record::{DOCUMENT, RecordedOutcome, RowKey};
+use super::txn::{LiveDocument, ValidatedOperation};
+use super::{CommandBatch, Lifetime, Removal};
+use crate::command::{
+    Change, Command, Commit, CommitDecision, EntryRules, OperationResult, Outcome, Prepare,
+    PrepareNumber, PrepareNumbers, TxnId, TxnOutcome, TxnStep, TxnStepResult,
+};
+use crate::error::Result;
+use crate::injected_bugs::{self, Bug};
+use crate::types::{Key, Version};
+use crate::util::time::Timestamp;
+
+/// Maximum time between the primary shard's current time and a transaction's commit deadline. This
+/// bounds how long commit and abort decisions must be retained. A commit with a later deadline is
+/// rejected, and the response carries the shard's current time so that the coordinator can correct
+/// its estimate of that time.
+const AHEAD_MAX: Duration = Duration::from_mins(1);
+
+impl CommandBatch<'_> {
+    /// Applies one two-phase commit step. `command` is the command that contains the step.
+    pub(super) fn txn_step(&mut self, command: &Command, step: &TxnStep) -> Result<Outcome> {
+        let answer = match step {
+            TxnStep::Prepare(_) if self.is_locked(&command.change)? => return Ok(Outcome::Locked),
+            TxnStep::Prepare(prepare) => return self.prepare_txn(prepare),
+            TxnStep::Commit(commit) => return self.commit_txn(command, commit),
+            TxnStep::Finish { id, decided } => self.finish_txn(*id, *decided)?,
+            TxnStep::Settle { id, not_after } => self.settle_txn(*id, *not_after)?,
+            TxnStep::Forget { ids } => self.forget_txns(ids)?,
+        };
+        Ok(answered(answer))
+    }
+
+    /// Returns true if a cross-shard transaction has locked a key of `change`.
+    pub(super) fn is_locked(&self, change: &Change) -> Result<bool> {
+        if self.head.unfinished.held == 0 || injected_bugs::is(Bug::TrustedLeader) {
+            return Ok(false);
+        }
+        for key in change.keys() {
+            if self.is_key_locked(key.as_bytes())? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns true if the retry of a transaction with the `recorded` outcome must wait for a lock.
+    /// A retry repeats the gets, and a locked document may be older than a committed transaction.
+    pub(super) fn is_reread_locked(&self, change: &Change, recorded: &Outcome) -> Result<bool> {
+        let Outcome::Txn(outcome) = recorded else { return Ok(false) };
+        let TxnOutcome::Done { results, .. } = &**outcome else { return Ok(false) };
+        let has_gets = results.iter().any(OperationResult::is_get);
+        Ok(self.rules >= EntryRules::Version4 && has_gets && self.is_locked(change)?)
+    }
+
+    /// Returns true if a cross-shard transaction has locked `key`.
+    pub(super) fn is_key_locked(&self, key: &[u8]) -> Result<bool> {
+        Ok(self.head.unfinished.held > 0 && self.row(&lock_key(key))?.is_some())
+    }
+
+    fn prepare_txn(&mut self, prepare: &Prepare) -> Result<Outcome> {
+        let &Prepare { id, age, home, not_after, ref part } = prepare;
+        if self.row(&prepared_key(id))?.is_some() {
+            return Ok(Outcome::Locked);
+        }
+
+        let failed = self.failed(part)?;
+        let vote = self.next_version().0;
+
+        // Plan both branches, because the conditions of other shards also choose between them.
+        let mut lists = [Vec::new(), Vec::new()];
+        let mut writes = [Vec::<Write>::new(), Vec::new()];
+        for (list, operations) in [&part.operations, &part.otherwise].into_iter().enumerate() {
+            let mut room = part.found_bytes_max;
+            for operation in operations {
+                lists[list].push(match self.validate(operation, &mut room)? {
+                    Ok(ready) => {
+                        let (result, write) = self.plan(ready)?;
+                        writes[list].extend(write);
+                        Ok(result)
+                    }
+                    Err(why) => Err(why),
+                });
+            }
+        }
+
+        self.reserve_index_work(writes.iter().flatten());
+
+        let written: BTreeSet<&Key> = writes.iter().flatten().map(|write| &write.key).collect();
+        let keys: BTreeSet<&Key> = part.keys().collect();
+        debug_assert!(written.is_subset(&keys), "each write intent has a lock");
+        for key in &keys {
+            if self.is_full() {
+                return Ok(Outcome::TooLarge);
+            }
+
+            let expires_at = self.suspend_expiry(key)?;
+            let is_written = written.contains(key);
+            let lock = Lock { id, vote, age, not_after, home, is_written, expires_at };
+            self.put_row(lock_key(key.as_bytes()), lock.encode(), None);
+        }
+
+        let keys = keys.into_iter().cloned().collect();
+        let held = PreparedTxn { vote, since: self.now, not_after, home, keys, writes };
+        self.put_row(prepared_key(id), held.encode(), None);
+        self.head.unfinished.held += 1;
+        Ok(answered(TxnStepResult::Prepared { vote, failed, lists }))
+    }
+
+    /// Computes an operation's result without applying it. Also returns the write intent to apply
+    /// on commit.
+    fn plan(
+        &mut self,
+        operation: ValidatedOperation<'_>,
+    ) -> Result<(OperationResult, Option<Write>)> {
+        let write = |key: &Key, version, value, Lifetime { expires_at, lease }| {
+            Some(Write { key: key.clone(), version, expires_at, lease, value })
+        };
+        Ok(match operation {
+            ValidatedOperation::Get(found) => (found, None),
+            ValidatedOperation::Store { key, value, lifetime, kind } => {
+                // Attach the key now, so that a revocation waits for the decision.
+                if let Some(lease) = lifetime.lease {
+                    self.attach(key, lease)?;
+                }
+                let version = self.next_version();
+                (kind.result(version), write(key, version, Some(value), lifetime))
+            }
+            ValidatedOperation::Touch { key, value, version, expires_at } => {
+                let write = write(key, version, Some(value), Lifetime::until(expires_at));
+                (OperationResult::Touch(version), write)
+            }
+            ValidatedOperation::Delete(key) if self.version_of(key)? == Version::ABSENT => {
+                (OperationResult::Delete(false), None)
+            }
+            ValidatedOperation::Delete(key) => {
+                let version = self.next_version();
+                (OperationResult::Delete(true), write(key, version, None, Lifetime::default()))
+            }
+        })
+    }
+
+    fn finish_txn(&mut self, id: TxnId, decided: Option<CommitDecision>) -> Result<TxnStepResult> {
+        let Some(row) = self.row(&prepared_key(id))? else { return Ok(TxnStepResult::Done) };
+        let held = PreparedTxn::decode(&row).ok_or_else(malformed)?;
+        debug_assert!(self.head.unfinished.held > 0, "each prepared transaction is counted");
+        debug_assert!(held.vote <= self.head.last_version.0, "a prepare number is a version");
+
+        let mut written = BTreeSet::new();
+        let is_named =
+            |it: &CommitDecision| it.vote == held.vote || injected_bugs::is(Bug::UncomparedVote);
+        if let Some(decided) = decided.filter(is_named) {
+            for write in &held.writes[usize::from(!decided.succeeded)] {
+                self.apply_intent(write, held.vote)?;
+                written.insert(&write.key);
+            }
+        }
+
+        for key in &held.keys {
+            let lock = lock_key(key.as_bytes());
+            if !written.contains(key)
+                && let Some(row) = self.row(&lock)?
+            {
+                let Lock { id: owner, expires_at, .. } =
+                    Lock::decode(&row).ok_or_else(malformed)?;
+                debug_assert!(
+                    owner == id || injected_bugs::is(Bug::TrustedLeader),
+                    "a transaction keeps its locks until it finishes"
+                );
+                if let Some(at) = expires_at {
+                    self.resume_expiry(key, at)?;
+                }
+            }
+            self.delete_row(lock);
+        }
+
+        self.delete_row(prepared_key(id));
+        self.head.unfinished.held = self.head.unfinished.held.saturating_sub(1);
+        Ok(TxnStepResult::Done)
+    }
+
+    /// Applies a write intent of a committed transaction, whose prepare number is `vote`.
+    fn apply_intent(&mut self, write: &Write, vote: PrepareNumber) -> Result<()> {
+        let &Write { ref key, version, expires_at, lease, ref value } = write;
+        // Only a touch has a version from before the prepare step.
+        let is_touch = version.0 < vote;
+
+        // The TTL may already have elapsed, for example during downtime. Watchers still see the put.
+        if self.rules >= EntryRules::Version4 && !self.is_live(expires_at) {
+            if let Some(value) = value.as_ref().filter(|_| !is_touch) {
+                self.note_stored(key, value, version, Lifetime::until(expires_at));
+            }
+            return self.remove(key, version, Removal::Expired);
+        }
+
+        // Earlier cluster versions keep such a value until the shard's clock advances.
+        let soon = self.clock.saturating_add(Duration::from_millis(1));
+        let expires_at = expires_at.map(|at| at.max(soon));
+        match value {
+            None => self.remove(key, version, Removal::Deleted)?,
+            Some(value) if is_touch => {
+                self.set_expiry(key, value, version, expires_at)?;
+                self.note_touched(key, version);
+            }
+            Some(value) => self.store_as(key, value, Lifetime { expires_at, lease }, version)?,
+        }
+
+        // A decided write cannot fail. If the lease has ended meanwhile, attaching the key makes
+        // the shard remove it.
+        if let Some(lease) = lease {
+            self.attach(key, lease)?;
+        }
+        Ok(())
+    }
+
+    fn commit_txn(&mut self, command: &Command, commit: &Commit) -> Result<Outcome> {
+        if let Some(row) = self.row(&decision_key(commit.id))? {
+            return Ok(match Decision::read(&row)? {
+                // A retry: the coordinator did not receive the first response.
+                Some(decision) => self.repeat_commit(commit, true, decision.outcome)?,
+                None => answered(TxnStepResult::Over),
+            });
+        }
+
+        // Check the commit deadline even if the request is an idempotent retry. After the deadline,
+        // the participants may have released their locks, so the values that they read could be
+        // older than the values that the primary shard reads now.
+        let latest = self.now.saturating_add(AHEAD_MAX);
+        if !(self.now..=latest).contains(&commit.not_after) && !injected_bugs::is(Bug::LateCommit) {
+            return Ok(answered(TxnStepResult::Late { clock: self.now }));
+        }
+
+        if let Some(id) = &command.request_id
+            && let Some(earlier) = self.recorded_outcome(id)?
+        {
+            // The request id belongs to a batch put whose keys a split has since spread over
+            // several shards. Return the batch's recorded outcome, because only the coordinator can
+            // determine whether this transaction is a retry of that batch.
+            if earlier.is_of_split_batch() && !injected_bugs::is(Bug::BatchRetryAfterSplit) {
+                return Ok(earlier.outcome);
+            }
+            if !earlier.is_of(&command.change) {
+                return Ok(Outcome::RequestIdReused);
+            }
+            if self.is_reread_locked(&command.change, &earlier.outcome)? {
+                return Ok(Outcome::Locked);
+            }
+            return Ok(match earlier.outcome {
+                Outcome::Txn(outcome) => self.repeat_commit(commit, false, *outcome)?,
+                other => other,
+            });
+        }
+
+        if self.is_locked(&command.change)? {
+            return Ok(Outcome::Locked);
+        }
+
+        let outcome = self.decide(commit)?;
+        let committed = matches!(outcome, TxnOutcome::Done { .. });
+        if committed {
+            let votes = commit.votes.clone();
+            let outcome = outcome.clone().without_found();
+            let decision =
+                Decision { since: self.now, not_after: commit.not_after, votes, outcome };
+            self.put_row(decision_key(commit.id), decision.encode(), None);
+            self.head.unfinished.decided += 1;
+        }
+
+        if let Some(id) = &command.request_id {
+            let outcome = Outcome::Txn(Box::new(outcome.clone()));
+            self.record_outcome(id, RecordedOutcome::new(outcome, &command.change));
+        }
+        Ok(answered(TxnStepResult::Answered { committed, outcome }))
+    }
+
+    /// Evaluates the conditions to choose a branch (`operations` or `otherwise`). Executes the
+    /// primary shard's operations of that branch, but only if the branch can succeed in all shards.
+    fn decide(&mut self, commit: &Commit) -> Result<TxnOutcome> {
+        let Commit { part, rest, .. } = commit;
+        let mut failed = rest.failed.clone();
+        for position in self.failed(part)? {
+            failed.extend(rest.conditions.get(position as usize));
+        }
+        failed.sort_unstable();
+
+        let succeeded = failed.is_empty();
+        let list = usize::from(!succeeded);
+        let mut own = if succeeded { &part.operations } else { &part.otherwise }.iter();
+
+        // `ready` holds `Ok` for an operation to execute, and `Err` for another shard's result.
+        let mut room = rest.room[list];
+        let mut ready = Vec::with_capacity(rest.lists[list].len());
+        for (position, operation) in (0..).zip(&rest.lists[list]) {
+            let foreseen = match operation {
+                Some(foreseen) => foreseen.clone().map(Err),
+                None => match own.next() {
+                    Some(operation) => self.validate(operation, &mut room)?.map(Ok),
+                    None => continue,
+                },
+            };
+            match foreseen {
+                Ok(operation) => ready.push(operation),
+                Err(why) => {
+                    return Ok(TxnOutcome::Refused { succeeded, operation: position, why });
+                }
+            }
+        }
+
+        let mut results = Vec::with_capacity(ready.len());
+        for operation in ready {
+            results.push(match operation {
+                Ok(own) => self.execute(own)?,
+                Err(result) => result,
+            });
+        }
+        Ok(TxnOutcome::Done { succeeded, failed, results })
+    }
+
+    /// Responds to a retried commit, given the `outcome` of the first attempt. The primary shard's
+    /// get operations are executed again. `committed` is true if the first attempt had the same
+    /// transaction id, and false if it only had the same request id.
+    fn repeat_commit(
+        &self,
+        commit: &Commit,
+        committed: bool,
+        outcome: TxnOutcome,
+    ) -> Result<Outcome> {
+        let part = &commit.part;
+        let succeeded = outcome.succeeded();
+        let mut own = if succeeded { &part.operations } else { &part.otherwise }.iter();
+        let list = commit.rest.lists[usize::from(!succeeded)].iter();
+        let operations = list.map(|other| if other.is_none() { own.next() } else { None });
+
+        Ok(match self.read_again(operations, part.found_bytes_max, outcome)? {
+            Some(outcome) => answered(TxnStepResult::Answered { committed, outcome }),
+            None => Outcome::RetryTooLarge,
+        })
+    }
+
+    fn settle_txn(&mut self, id: TxnId, not_after: Timestamp) -> Result<TxnStepResult> {
+        let key = decision_key(id);
+        let decision = if let Some(row) = self.row(&key)? {
+            Decision::read(&row)?
+        } else {
+            // The abort record is needed only until the commit deadline, after which commits are
+            // rejected anyway.
+            if self.clock <= not_after {
+                let over = not_after.saturating_add(Duration::from_millis(1));
+                self.put_row(key, Decision::ABORTED.to_vec(), Some(over));
+            }
+            None
+        };
+
+        let succeeded = decision.as_ref().map(Decision::succeeded);
+        let votes = decision.map_or_else(PrepareNumbers::new, |decision| decision.votes);
+        Ok(TxnStepResult::Settled { succeeded, votes })
+    }
+
+    fn forget_txns(&mut self, ids: &[TxnId]) -> Result<TxnStepResult> {
+        for id in ids {
+            let key = decision_key(*id);
+            if let Some((row, None)) = self.row_with_expiry(&key)?
+                && let Some(decision) = Decision::read(&row)?
+            {
+                // Keep the record until the commit deadline, because a delayed duplicate commit
+                // could still arrive.
+                let over = decision.not_after.saturating_add(Duration::from_millis(1));
+                if over > self.clock {
+                    self.put_row(key, row.to_vec(), Some(over));
+                } else {
+                    self.delete_row(key);
+                }
+
+                let unfinished = &mut self.head.unfinished;
+                debug_assert!(unfinished.decided > 0, "each unreleased commit record is counted");
+                unfinished.decided = unfinished.decided.saturating_sub(1);
+            }
+        }
+        Ok(TxnStepResult::Done)
+    }
+
+    /// Suspends the expiry of the document under `key`. Returns its original expiry time. A leased
+    /// document has no expiry time, and is left unchanged.
+    fn suspend_expiry(&mut self, key: &Key) -> Result<Option<Timestamp>> {
+        let Some((version, Some(expires_at))) = self.version_and_expiry(key)? else {
+            return Ok(None);
+        };
+
+        if let Some(LiveDocument { value, .. }) = self.current(key)?
+            && !injected_bugs::is(Bug::CheckedKeyExpires)
+        {
+            self.set_expiry(key, &value, version, None)?;
+        }
+        Ok(Some(expires_at))
+    }
+
+    /// Restores the expiry time of the document under `key`, or expires it now if that time has
+    /// passed.
+    fn resume_expiry(&mut self, key: &Key, at: Timestamp) -> Result<()> {
+        let Some(LiveDocument { value, version, .. }) = self.current(key)? else { return Ok(()) };
+        if at > self.clock {
+            self.set_expiry(key, &value, version, Some(at))
+        } else {
+            self.remove(key, version, Removal::Expired)
+        }
+    }
+
+    /// Reads a row other than a document, including the effects of earlier commands in the batch.
+    pub(super) fn row(&self, key: &RowKey) -> Result<Option<Bytes>> {
+        Ok(self.row_with_expiry(key)?.map(|(row, _)| row))
+    }
+
+    pub(super) fn row_with_expiry(
+        &self,
+        key: &RowKey,
+    ) -> Result<Option<(Bytes, Option<Timestamp>)>> {
+        let row = match self.rows.get(key) {
+            Some(row) => row.clone(),
+            None if self.forgets => None,
+            None => self.engine.get(key)?.map(|entry| (entry.value, entry.expires_at)),
+        };
+        Ok(row.filter(|(_, expires_at)| self.is_live(*expires_at)))
+    }
+
+    pub(super) fn put_row(&mut self, key: RowKey, row: Vec<u8>, expires_at: Option<Timestamp>) {
+        debug_assert_ne!(key[0], DOCUMENT, "only `write_document` writes documents");
+        self.batch.put(&[&key], &[&row], expires_at);
+        self.rows.insert(key, Some((row.into(), expires_at)));
+    }
+
+    pub(super) fn delete_row(&mut self, key: RowKey) {
+        debug_assert_ne!(key[0], DOCUMENT, "only `write_document` deletes documents");
+        self.batch.delete(&[&key]);
+        self.rows.insert(key, None);
+    }
+}
+
+fn answered(answer: TxnStepResult) -> Outcome {
+    Outcome::TxnStep(Box::new(answer))
+}

@@ -1,0 +1,137 @@
+//! The maintenance service: node health, cordons, split cancellation and bulk lease revocation.
+
+use futures::future::{OptionFuture, join};
+
+use super::handlers::Handler;
+use super::member::Member;
+use super::{AdminApi, CLUSTER, pending_split};
+use crate::api::call::Call;
+use crate::api::kv::validate;
+use crate::api::middleware::admin_call::describe_change;
+use crate::cluster::{Feature, NodeName};
+use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
+use crate::proto::admin::{
+    CancelSplitRequest, CancelSplitResponse, CordonNodeRequest, CordonNodeResponse,
+    GetClusterHealthRequest, GetClusterHealthResponse, NodeHealth, RevokeLeasesRequest,
+    RevokeLeasesResponse, UncordonNodeRequest, UncordonNodeResponse,
+};
+
+impl Handler<'_> {
+    pub(super) async fn cordon_node(
+        &self,
+        request: CordonNodeRequest,
+    ) -> Result<CordonNodeResponse> {
+        self.begin_cluster_change(&request.id, "").await?;
+        self.member("cordons")?.cordon(validate::node("id", request.id)?).await?;
+        Ok(CordonNodeResponse::default())
+    }
+
+    pub(super) async fn uncordon_node(
+        &self,
+        request: UncordonNodeRequest,
+    ) -> Result<UncordonNodeResponse> {
+        self.begin_cluster_change(&request.id, "").await?;
+        self.member("cordons")?.uncordon(validate::node("id", request.id)?).await?;
+        Ok(UncordonNodeResponse::default())
+    }
+
+    pub(super) async fn cancel_split(&self, _: CancelSplitRequest) -> Result<CancelSplitResponse> {
+        self.begin_cluster_change(CLUSTER, "").await?;
+
+        let mut response = CancelSplitResponse::default();
+        response.cancelled = self.member("splits")?.node()?.cancel_split().await?;
+        describe_change(format!("cancelled {}", response.cancelled));
+        Ok(response)
+    }
+
+    pub(super) async fn revoke_leases(
+        &self,
+        request: RevokeLeasesRequest,
+    ) -> Result<RevokeLeasesResponse> {
+        let RevokeLeasesRequest { owner, dry_run, page_token, .. } = request;
+        let target = owner.as_deref().unwrap_or_default();
+        let granted = self.begin(target, &format!("dry_run {dry_run}"))?;
+        let owner = owner.ok_or_else(|| {
+            let message = "owner is missing; name the user whose leases to revoke";
+            Error::new(Reason::InvalidRequest, message).with("field", "owner")
+        })?;
+        let from = validate::lease_page_token(&page_token)?;
+        self.admin.api.check_serving()?;
+        self.admin.cluster().check_feature(Feature::Leases)?;
+
+        let deadline =
+            Call::new(self.caller.clone(), &self.headers, self.admin.api.limits()).deadline;
+        let router = self.admin.api.router(granted);
+        let page = router.revoke_leases_of(&owner, from, dry_run, deadline).await?;
+        describe_change(format!("dry_run {dry_run}, leases {}", page.leases));
+
+        let mut response = RevokeLeasesResponse::default();
+        response.leases = page.leases;
+        response.next_page_token = page.next.map(|id| id.to_string()).unwrap_or_default();
+        Ok(response)
+    }
+
+    /// Returns the local cluster member, without which the server does not support `feature`.
+    pub(super) fn member(&self, feature: &str) -> Result<&Member> {
+        self.admin.cluster().as_member().ok_or_else(|| {
+            let message = format!("this server does not support {feature}");
+            Error::new(Reason::FailedPrecondition, message)
+        })
+    }
+}
+
+/// Like [`cluster_health`], and adds the pending split and the links, which may need requests to
+/// other nodes.
+pub(super) async fn collect_cluster_health(
+    admin: &AdminApi,
+    request: GetClusterHealthRequest,
+) -> GetClusterHealthResponse {
+    let mut response = cluster_health(admin).unwrap_or_default();
+    let Some(Ok(node)) = admin.cluster().as_member().map(Member::node) else { return response };
+
+    let links = OptionFuture::from(request.all_links.then(|| node.collect_links()));
+    let (split, links) = join(pending_split::describe(node), links).await;
+    response.pending_split = split;
+
+    let mut links = links.unwrap_or_default();
+    links.insert(node.name().0.clone(), node.describe_links());
+    for health in &mut response.nodes {
+        health.links = links.remove(&health.id).unwrap_or_default();
+    }
+    response
+}
+
+/// Returns the health of all members as this node sees it, once it has joined. Reads only memory.
+pub(super) fn cluster_health(admin: &AdminApi) -> Option<GetClusterHealthResponse> {
+    let member = admin.cluster().as_member()?;
+    let node = member.node().ok()?;
+    let state = member.state().ok()?;
+
+    let describe = |name: &NodeName| {
+        let mut health = NodeHealth::default();
+        health.id.clone_from(&name.0);
+        health.reachable = member.is_up(name);
+        health.cordoned = state.is_cordoned(name);
+        state.etcd_url(name).unwrap_or_default().clone_into(&mut health.etcd_url);
+
+        let Some(report) = node.health_of(name) else { return health };
+        health.sync_seconds = Some(report.sample.sync_latency.as_secs_f64());
+        health.apply_delay_seconds = Some(report.sample.apply_delay.as_secs_f64());
+        health.scheduling_delay_seconds = Some(report.sample.scheduling_delay.as_secs_f64());
+        health.disk_full = report.sample.is_disk_full;
+        if let Some(reason) = report.degradation {
+            reason.name().clone_into(&mut health.degradation);
+            health.degradation_text = reason.to_string();
+        }
+        health
+    };
+
+    let mut response = GetClusterHealthResponse::default();
+    response.nodes = state.members.keys().map(describe).collect();
+    response.etcd_mode = state.is_etcd_mode();
+    if let Some(reason) = state.split_cancellation().filter(|_| state.awaits_split()) {
+        reason.clone_into(&mut response.split_cancellation);
+    }
+    Some(response)
+}

@@ -1,0 +1,276 @@
+//! The KV service. `Put` and `DeleteRange` run as transactions with one operation.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures::{StreamExt as _, stream};
+use kvstore_internal_core::operations::Rpc;
+use prost::Message;
+use tonic::{Request, Response, Status};
+
+use super::errors::{for_metrics, to_status};
+use super::{EtcdService, Reply, paths, request, response, validate};
+use crate::access::Permission;
+use crate::api::call::Call;
+use crate::api::grpc::STREAM_BUFFER_BYTES;
+use crate::api::grpc::buffers::{ResponseStream, streaming};
+use crate::api::kv::delete_record::{Bounds, DeleteRecord};
+use crate::api::kv::leases::lease_user;
+use crate::api::kv::validate::batch_size;
+use crate::api::memory::COVERED_BYTES;
+use crate::command::etcd::{
+    EtcdError, EtcdOperation, EtcdOperationResult, EtcdTxn, KeySpan, Revision, TxnResult,
+};
+use crate::prelude::*;
+use crate::proto::etcd::etcdserverpb::kv_server::Kv;
+use crate::proto::etcd::etcdserverpb::range_request::SortTarget;
+use crate::proto::etcd::etcdserverpb::request_op::Request as Operation;
+use crate::proto::etcd::etcdserverpb::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
+};
+use crate::router::Freshness;
+use crate::state_machine::etcd::PAGE_BYTES;
+use crate::storage::KeyRange;
+use crate::telemetry::Subject;
+
+/// The compacted revision that etcd reports for a store that was never compacted.
+const NEVER_COMPACTED: i64 = -1;
+
+#[tonic::async_trait]
+impl Kv for EtcdService {
+    async fn range(&self, request: Request<RangeRequest>) -> Reply<RangeResponse> {
+        let (request, call) = self.call(request)?;
+        let op = if request.range_end.is_empty() { Rpc::Get } else { Rpc::Range };
+
+        let read = async {
+            validate::range(&request)?;
+            self.read_range(&request, &call).await
+        };
+        self.observed(op, subject(&request.key), read).await.map(Response::new)
+    }
+
+    type RangeStreamStream = ResponseStream<RangeStreamResponse>;
+
+    async fn range_stream(&self, request: Request<RangeRequest>) -> Reply<Self::RangeStreamStream> {
+        let (request, call) = self.call(request)?;
+        let subject = subject(&request.key);
+
+        let start = async {
+            validate::range_stream(&request)?;
+            if request.sort_target() == SortTarget::Key {
+                return Ok(self.stream_range(request, call).await?.into_stream().boxed());
+            }
+
+            // Sorting needs all records anyway.
+            let range_response = Some(self.read_range(&request, &call).await?);
+            Ok(stream::iter([Ok(RangeStreamResponse { range_response })]).boxed())
+        };
+        let chunks = self.observed(Rpc::Scan, subject, start).await?;
+        Ok(streaming(self.api.counted("grpc", chunks), STREAM_BUFFER_BYTES))
+    }
+
+    async fn put(&self, request: Request<PutRequest>) -> Reply<PutResponse> {
+        let (mut request, call) = self.call(request)?;
+        let subject = subject(&request.key);
+
+        let write = async {
+            validate::put(&request)?;
+            let txn = EtcdTxn::of(request::put(&mut request, self.api.limits())?);
+            let (revision, result) = self.run_txn(txn, Freshness::Linearizable, &call).await?;
+            Ok(held(&call, response::put(self.header(revision), response::only(result)?)?))
+        };
+        self.observed(Rpc::Put, subject, write).await.map(Response::new)
+    }
+
+    async fn delete_range(
+        &self,
+        request: Request<DeleteRangeRequest>,
+    ) -> Reply<DeleteRangeResponse> {
+        let is_range = !request.get_ref().range_end.is_empty();
+        let origin = is_range.then(|| Arc::new(self.origin(&request, paths::DELETE_RANGE)));
+        let (request, call) = self.call(request)?;
+        let call = Call { origin, ..call };
+        let op = if is_range { Rpc::DeleteRange } else { Rpc::Delete };
+
+        let write = async {
+            validate::key(&request.key)?;
+            let txn = EtcdTxn::of(request::delete(&request));
+            let (revision, result) = self.run_txn(txn, Freshness::Linearizable, &call).await?;
+            Ok(held(&call, response::delete(self.header(revision), response::only(result)?)?))
+        };
+        self.observed(op, subject(&request.key), write).await.map(Response::new)
+    }
+
+    async fn txn(&self, request: Request<TxnRequest>) -> Reply<TxnResponse> {
+        let deletes_range = request::has_operation(
+            request.get_ref(),
+            &|operation| matches!(operation, Operation::RequestDeleteRange(it) if !it.range_end.is_empty()),
+        );
+        let origin = deletes_range.then(|| Arc::new(self.origin(&request, paths::TXN)));
+        let (mut request, call) = self.call(request)?;
+        let call = Call { origin, ..call };
+        let subject = subject(first_key(&request));
+
+        let run = async {
+            validate::txn(&request)?;
+            let freshness = request::freshness(request::is_serializable(&request));
+            let oldest = self.oldest_negative_revision(&request, &call).await?;
+            let txn = request::txn(&mut request, oldest, self.api.limits())?;
+            batch_size(1, txn.size_bytes(), self.api.limits()).map_err(to_status)?;
+
+            let (revision, result) = self.run_txn(txn, freshness, &call).await?;
+            Ok(held(&call, response::txn(self.header(revision), &request, result)?))
+        };
+        self.observed(Rpc::Txn, subject, run).await.map(Response::new)
+    }
+
+    /// Needs write permission for all keys, because it removes the history of all keys. `physical`
+    /// needs no wait, because its purpose in etcd is to precede a defragmentation.
+    async fn compact(&self, request: Request<CompactionRequest>) -> Reply<CompactionResponse> {
+        let (request, call) = self.call(request)?;
+        let router = self.authorize(&call.caller, Permission::WriteRange(KeyRange::ALL))?;
+        let revision =
+            Revision::try_from(request.revision).map_err(|_| to_status(EtcdError::Compacted))?;
+
+        let current = router.etcd_compact(revision, call.deadline).await.map_err(to_status)?;
+        Ok(Response::new(CompactionResponse { header: self.header(current) }))
+    }
+}
+
+impl EtcdService {
+    /// Authorizes and runs a transaction. If `call` has an origin, its range deletes are recorded
+    /// in the audit log and the event list.
+    async fn run_txn(
+        &self,
+        txn: EtcdTxn,
+        freshness: Freshness,
+        call: &Call,
+    ) -> Result<(Revision, TxnResult), Status> {
+        let router = self.api.router(request::authorize(&call.caller, &txn).map_err(to_status)?);
+        if returns_range(&txn) {
+            call.memory.reserve_response(PAGE_BYTES, call.deadline).await.map_err(to_status)?;
+        }
+
+        let mut records = Vec::new();
+        if call.origin.is_some() {
+            self.begin_range_deletes(&txn, call, &mut Vec::new(), &mut records);
+        }
+
+        let result = router.etcd_txn(txn, lease_user(&call.caller), freshness, call.deadline).await;
+        let result = result.map_err(to_status);
+        for (path, record) in records {
+            let deleted = result.as_ref().map(|(_, result)| deleted_at(result, &path));
+            record.deleted().store(deleted.unwrap_or(0), Ordering::Relaxed);
+            record.end(&deleted.map_err(for_metrics));
+        }
+        result
+    }
+
+    /// Starts a record for each range delete in either branch. `path` leads to `txn`.
+    fn begin_range_deletes(
+        &self,
+        txn: &EtcdTxn,
+        call: &Call,
+        path: &mut Vec<Step>,
+        records: &mut Vec<(Vec<Step>, DeleteRecord)>,
+    ) {
+        for (succeeded, branch) in [(true, &txn.success), (false, &txn.failure)] {
+            for (index, operation) in branch.iter().enumerate() {
+                path.push(Step { succeeded, index });
+                match operation {
+                    EtcdOperation::Delete { span: KeySpan::Range { start, end }, .. } => {
+                        let start = String::from_utf8_lossy(start);
+                        let end = String::from_utf8_lossy(end.as_deref().unwrap_or_default());
+                        let bounds = Bounds { prefix: "", start: &start, end: &end };
+                        records.push((path.clone(), DeleteRecord::begin(&self.api, call, bounds)));
+                    }
+                    EtcdOperation::Txn(nested) => {
+                        self.begin_range_deletes(nested, call, path, records);
+                    }
+                    _ => {}
+                }
+                path.pop();
+            }
+        }
+    }
+
+    /// Returns the lowest revision that a read within `request` treats as unset. etcd compares even
+    /// a negative revision with the compacted one there, which only -1 can pass.
+    async fn oldest_negative_revision(
+        &self,
+        request: &TxnRequest,
+        call: &Call,
+    ) -> Result<i64, Status> {
+        let matters = request::has_operation(
+            request,
+            &|operation| matches!(operation, Operation::RequestRange(it) if it.revision == NEVER_COMPACTED),
+        );
+        if !matters {
+            return Ok(0);
+        }
+
+        let router = self.authorize(&call.caller, Permission::Known)?;
+        let bounds = Box::pin(router.etcd_revisions(Freshness::Linearizable, call.deadline))
+            .await
+            .map_err(to_status)?;
+        Ok(if bounds.compacted.is_none() { NEVER_COMPACTED } else { 0 })
+    }
+}
+
+/// The position of an operation in its transaction.
+#[derive(Clone, Copy)]
+struct Step {
+    succeeded: bool,
+    index: usize,
+}
+
+/// Returns the number of keys that the operation at `path` has deleted, or 0 if it has not run.
+fn deleted_at(result: &TxnResult, path: &[Step]) -> u64 {
+    let Some((step, rest)) = path.split_first() else { return 0 };
+    match result.results.get(step.index).filter(|_| result.succeeded == step.succeeded) {
+        Some((_, EtcdOperationResult::Delete { deleted, .. })) => *deleted,
+        Some((_, EtcdOperationResult::Txn(nested))) => deleted_at(nested, rest),
+        _ => 0,
+    }
+}
+
+/// True if an operation may return the records of many keys.
+fn returns_range(txn: &EtcdTxn) -> bool {
+    txn.operations().any(|operation| match operation {
+        EtcdOperation::Range(query) => {
+            query.span.is_range() && !query.count_only && query.limit > 1
+        }
+        EtcdOperation::Put(_) => false,
+        EtcdOperation::Delete { span, returns_previous } => span.is_range() && *returns_previous,
+        EtcdOperation::Txn(nested) => returns_range(nested),
+    })
+}
+
+/// Counts `response` against the client's memory. It cannot be rejected, because its writes are
+/// already applied.
+fn held<M: Message>(call: &Call, response: M) -> M {
+    if response.encoded_len() > COVERED_BYTES {
+        return call.memory.hold(response);
+    }
+    drop(call.memory.take_response());
+    response
+}
+
+fn first_key(request: &TxnRequest) -> &[u8] {
+    if let Some(comparison) = request.compare.first() {
+        return &comparison.key;
+    }
+    match request.success.first().and_then(|operation| operation.request.as_ref()) {
+        Some(Operation::RequestRange(range)) => &range.key,
+        Some(Operation::RequestPut(put)) => &put.key,
+        Some(Operation::RequestDeleteRange(delete)) => &delete.key,
+        Some(Operation::RequestTxn(nested)) => first_key(nested),
+        None => &[],
+    }
+}
+
+/// Returns the part of a key that the slow call log can show as text.
+fn subject(key: &[u8]) -> Subject {
+    Subject::of(key.utf8_chunks().next().map_or("", |chunk| chunk.valid()))
+}

@@ -1,0 +1,164 @@
+//! The Maintenance service: Status, Alarm and Defragment.
+//!
+//! etcd stores its alarms until an operator clears them. Here NOSPACE only reflects the current
+//! state of each member's disk, so it can be neither raised nor cleared by a request.
+
+use tokio::time::Instant;
+use tonic::{Request, Response, Status};
+
+use super::errors::to_status;
+use super::{EtcdService, Reply, member_id};
+use crate::access::Permission;
+use crate::command::etcd::Revision;
+use crate::error::Result;
+use crate::prelude::*;
+use crate::proto::etcd::etcdserverpb::alarm_request::AlarmAction;
+use crate::proto::etcd::etcdserverpb::maintenance_server::Maintenance;
+use crate::proto::etcd::etcdserverpb::{
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
+    DowngradeInfo, ResponseHeader, StatusRequest, StatusResponse,
+};
+use crate::raft::DiskPressure;
+use crate::raft::types::NodeName;
+use crate::router::Freshness;
+
+/// The release of etcd whose API is served. Kubernetes enables features by this version, and Patroni
+/// cannot parse a suffix.
+pub(super) const VERSION: &str = "3.7.0";
+
+#[tonic::async_trait]
+impl Maintenance for EtcdService {
+    async fn status(&self, request: Request<StatusRequest>) -> Reply<StatusResponse> {
+        let (_, call) = self.monitoring_call(request)?;
+        let shard = self.authorize(&call.caller, Permission::Known)?.etcd_shard();
+        let revision = self.known_revision(call.deadline).await;
+
+        let mut status = StatusResponse {
+            header: self.header(revision.unwrap_or(0)),
+            version: VERSION.to_owned(),
+            storage_version: VERSION.to_owned(),
+            raft_term: self.raft_term(),
+            downgrade_info: Some(DowngradeInfo::default()),
+            ..StatusResponse::default()
+        };
+        if let Ok(replica) = shard.status() {
+            // New rows are in the memtable and the shared log, and not yet in the engine's files.
+            let size = replica.engine.disk_bytes.max(replica.engine.bytes);
+            status.db_size = size.cast_signed();
+            status.db_size_in_use = replica.engine.bytes.cast_signed();
+            status.leader = replica.group.leader.map_or(0, |name| member_id(&name.0));
+            status.raft_index = replica.group.last_index;
+            status.raft_applied_index = replica.group.applied_index;
+        } else if revision.is_some() {
+            status.leader = self.expected_leader().unwrap_or(0);
+        }
+
+        if status.leader == 0 {
+            status.errors.push("etcdserver: no leader".to_owned());
+        }
+        for name in self.members_with_full_disks().map_err(to_status)? {
+            status.errors.push(format!("memberID:{} alarm:NOSPACE", member_id(&name.0)));
+        }
+        Ok(Response::new(status))
+    }
+
+    async fn alarm(&self, request: Request<AlarmRequest>) -> Reply<AlarmResponse> {
+        let (request, call) = self.monitoring_call(request)?;
+        self.authorize(&call.caller, Permission::Known)?;
+
+        let mut full = self.members_with_full_disks().map_err(to_status)?;
+        match AlarmAction::try_from(request.action) {
+            Ok(AlarmAction::Get) => {
+                let selects_space =
+                    [AlarmType::None, AlarmType::Nospace].map(i32::from).contains(&request.alarm);
+                full.retain(|_| selects_space);
+            }
+            Ok(AlarmAction::Deactivate) => {
+                check_deactivation(&request, &full)?;
+                full.clear();
+            }
+            Ok(AlarmAction::Activate) => {
+                let message = "alarms cannot be activated, because NOSPACE follows the free disk space; to list the alarms, run: kvstore status";
+                return Err(Status::unimplemented(message));
+            }
+            Err(_) => {
+                let message = format!("the alarm action {} is not known", request.action);
+                return Err(Status::invalid_argument(message));
+            }
+        }
+
+        let alarm = |name: &NodeName| AlarmMember {
+            member_id: member_id(&name.0),
+            alarm: AlarmType::Nospace.into(),
+        };
+        let header = self.local_header(call.deadline).await;
+        Ok(Response::new(AlarmResponse { header, alarms: full.iter().map(alarm).collect() }))
+    }
+
+    /// Succeeds without work, because the engine reclaims space in the background. Scheduled jobs
+    /// that defragment etcd thus keep working.
+    async fn defragment(&self, request: Request<DefragmentRequest>) -> Reply<DefragmentResponse> {
+        let (_, call) = self.monitoring_call(request)?;
+        self.authorize(&call.caller, Permission::Known)?;
+
+        Ok(Response::new(DefragmentResponse::default()))
+    }
+}
+
+impl EtcdService {
+    /// True if this node rejects puts for lack of disk space.
+    pub(super) fn is_disk_full(&self) -> bool {
+        self.node().is_ok_and(|node| node.settings().room.last_pressure() == DiskPressure::Full)
+    }
+
+    fn members_with_full_disks(&self) -> Result<Vec<NodeName>> {
+        let node = self.node()?;
+        let is_full = |name: &NodeName| {
+            if name == node.name() {
+                return self.is_disk_full();
+            }
+            node.health_of(name).is_some_and(|health| health.sample.is_disk_full)
+        };
+
+        let names = self.api.etcd_members()?.into_iter().map(|member| member.name);
+        Ok(names.filter(is_full).collect())
+    }
+
+    /// Returns a response header without waiting for a quorum. Its revision is 0 if it is unknown.
+    pub(super) async fn local_header(&self, deadline: Instant) -> Option<ResponseHeader> {
+        self.header(self.known_revision(deadline).await.unwrap_or(0))
+    }
+
+    /// Returns the local replica's revision, which needs no quorum. A node without a replica reads
+    /// it from another node, and returns `None` if that fails.
+    async fn known_revision(&self, deadline: Instant) -> Option<Revision> {
+        if let Some(replica) = self.route().local_replica() {
+            let bounds = replica.state().history();
+            return Some(bounds.map_or(1, |bounds| bounds.next.saturating_sub(1).max(1)));
+        }
+
+        let bounds = self.unchecked_router().etcd_revisions(Freshness::Stale, deadline).await;
+        bounds.ok().map(|bounds| bounds.current)
+    }
+
+    /// Returns the member to which the placement assigns the leadership. A node without a replica
+    /// does not take part in elections.
+    fn expected_leader(&self) -> Option<u64> {
+        let ring = self.api.0.cluster.ring();
+        let index = ring.placements.first()?.leader?;
+        Some(member_id(&ring.nodes.get(index as usize)?.id))
+    }
+}
+
+/// Rejects the deactivation of an alarm whose cause persists.
+fn check_deactivation(request: &AlarmRequest, full: &[NodeName]) -> Result<(), Status> {
+    let is_named = |name: &&NodeName| member_id(&name.0) == request.member_id;
+    match full.iter().find(is_named) {
+        Some(name) if request.alarm() == AlarmType::Nospace => {
+            Err(Status::failed_precondition(format!(
+                "the disk of node {name} is still full; the alarm clears automatically once space is freed"
+            )))
+        }
+        _ => Ok(()),
+    }
+}

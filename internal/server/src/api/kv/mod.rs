@@ -1,0 +1,543 @@
+//! The key/value operations, implemented once for all transports. Each operation validates its
+//! request, authorizes it, calls the router and builds the response.
+//!
+//! This file has the basic unary operations, and the other operations have modules of their
+//! own. `validate` has the request validation that they share, and `snapshots` limits the open
+//! snapshots. Reads reserve memory for their response before they start.
+//!
+//! Writes are proposed before the first `await`, so that writes started in sequence keep their
+//! order.
+
+mod count;
+pub(super) mod delete_range;
+pub(super) mod delete_record;
+pub(super) mod leases;
+mod operation_errors;
+pub(super) mod query;
+mod range;
+pub(super) mod scan;
+pub(super) mod selection;
+pub(super) mod snapshots;
+pub(super) mod txn;
+mod update;
+pub(super) mod validate;
+pub(super) mod watch;
+
+use std::collections::HashMap;
+use std::future::Future;
+use std::sync::{Arc, Once};
+use std::task::Poll;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, TryFutureExt as _};
+use kvstore_internal_core::operations::Rpc;
+use kvstore_json::Pointer;
+
+use super::memory::{COVERED_BYTES, CallMemory};
+use super::{Api, call::Call};
+use crate::access::{Caller, Permission, allow};
+use crate::cluster::Feature;
+use crate::error::{Error, Kind, Reason, Result};
+use crate::injected_bugs::{self, Bug};
+use crate::prelude::*;
+use crate::proto::v1::{
+    self, BatchGetRequest, BatchGetResponse, BatchPutRequest, BatchPutResponse, DeleteRequest,
+    DeleteResponse, GetRequest, GetResponse, GetRingRequest, GetRingResponse, PutRequest,
+    PutResponse, StatsRequest, StatsResponse, get_response, put_request,
+};
+use crate::router::{Atomicity, Batch, ClusterCounts, Freshness, Put, Query};
+use crate::shard::ReadDocument;
+use crate::storage::Direction;
+use crate::telemetry::slow::FinishedCall;
+use crate::telemetry::{Outcome, Stages, Subject, stages};
+use crate::types::{Key, LeaseId, Value, Version};
+
+/// A call in progress, for metrics and the slow request log.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RunningCall {
+    op: Rpc,
+    subject: Subject,
+    at: std::time::Instant,
+}
+
+impl RunningCall {
+    /// Starts timing a call. `subject` identifies its keys.
+    #[inline]
+    pub(super) fn now(op: Rpc, subject: Subject) -> Self {
+        Self { op, subject, at: std::time::Instant::now() }
+    }
+}
+
+impl Api {
+    /// Runs `work` and records its outcome and latency. `subject` identifies its keys.
+    pub(super) fn observed<'a, T: Send + 'a>(
+        &'a self,
+        op: Rpc,
+        subject: Subject,
+        work: impl Future<Output = Result<T>> + Send + 'a,
+    ) -> impl Future<Output = Result<T>> + 'a {
+        // Boxed, because each enclosing future would otherwise hold another copy of the state of
+        // `work`.
+        let work: BoxFuture<'a, Result<T>> = match self.check_serving() {
+            Ok(()) => Box::pin(work),
+            Err(error) => Box::pin(std::future::ready(Err(error))),
+        };
+        self.observed_since(RunningCall::now(op, subject), work)
+    }
+
+    /// Like [`Self::observed`], for a write that is already queued. Does not check that the node is
+    /// still serving, because a queued write may be applied during shutdown and so must not be
+    /// reported as rejected.
+    pub(super) async fn observed_since<T>(
+        &self,
+        started: RunningCall,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let (result, stages) = stages::timed(std::pin::pin!(work)).await;
+        self.record(&started, stages, result.as_ref().err());
+        result
+    }
+
+    /// Records a completed call. `stages` is the latency breakdown of its write, if any.
+    pub(super) fn record(
+        &self,
+        started: &RunningCall,
+        stages: Option<Stages>,
+        error: Option<&Error>,
+    ) {
+        self.record_of(started.op, started.at, stages, error, || started.subject);
+    }
+
+    /// Like [`Self::record`], but computes `subject` only if the call is among the slowest.
+    #[inline]
+    fn record_of(
+        &self,
+        op: Rpc,
+        started: std::time::Instant,
+        stages: Option<Stages>,
+        error: Option<&Error>,
+        subject: impl FnOnce() -> Subject,
+    ) {
+        let outcome = match error.map(Error::kind) {
+            // A missing key or a version mismatch is a normal result, not a service failure.
+            None | Some(Kind::NotFound | Kind::Mismatch) => Outcome::Ok,
+            Some(Kind::Invalid) => Outcome::Invalid,
+            Some(_) => Outcome::Error,
+        };
+        let took = started.elapsed();
+        self.0.metrics.rpc(op).record(outcome, took);
+        if let Some(error) = error.filter(|_| outcome != Outcome::Ok) {
+            self.0.metrics.rejected(error.reason().as_str());
+        }
+        // Poll blocks by design, so it does not count as slow.
+        if op != Rpc::Poll {
+            let reason = error.map(|error| error.reason().as_str());
+            self.0.slow.note(&FinishedCall { op, started, took, stages, reason }, subject);
+        }
+    }
+
+    /// Stores one value.
+    pub(super) fn put(
+        &self,
+        request: PutRequest,
+        call: Call,
+    ) -> impl Future<Output = Result<PutResponse>> + use<> {
+        let started = RunningCall::now(Rpc::Put, Subject::of(&request.key));
+        let proposed = if request.keep_ttl || request.lease.is_some() {
+            self.put_with_lifetime(request, &call)
+        } else {
+            self.checked_put(request, &call).and_then(|put| {
+                let router = self.router(allow(&call.caller, Permission::Write(&put.key))?);
+                // Boxed so that the write's future is not copied into each enclosing future.
+                Ok(router.put(put, call.deadline)?.boxed())
+            })
+        };
+        let api = self.clone();
+        async move {
+            let stored = async { Ok(PutResponse { version: proposed?.await?.0 }) };
+            api.observed_since(started, stored).await
+        }
+    }
+
+    fn checked_put(&self, request: PutRequest, call: &Call) -> Result<Put> {
+        self.check_serving()?;
+        let limits = self.limits();
+        let PutRequest { key, ttl, if_version, request_id, content, keep_ttl: _, lease: _ } =
+            request;
+        let key = validate::key(key, limits)?;
+        let value = match content {
+            Some(put_request::Content::Value(text)) => validate::json(text, limits)?,
+            Some(put_request::Content::Raw(bytes)) => validate::raw(bytes, limits)?,
+            None => {
+                let message = "no value was given; set value (JSON text in a string) or raw (bytes, base64 in REST)";
+                return Err(Error::new(Reason::InvalidValue, message));
+            }
+        };
+        Ok(Put {
+            key,
+            value,
+            ttl: validate::ttl(ttl)?,
+            if_version: if_version.map(Version),
+            request_id: call.request_id(request_id.as_deref())?,
+        })
+    }
+
+    /// Removes one key.
+    pub(super) fn delete(
+        &self,
+        request: DeleteRequest,
+        call: Call,
+    ) -> impl Future<Output = Result<DeleteResponse>> + use<> {
+        let started = RunningCall::now(Rpc::Delete, Subject::of(&request.key));
+        let proposed = self.check_serving().and_then(|()| {
+            let DeleteRequest { key, if_version, request_id } = request;
+            let key = validate::key(key, self.limits())?;
+            let request_id = call.request_id(request_id.as_deref())?;
+            let router = self.router(allow(&call.caller, Permission::Write(&key))?);
+            router.delete(key, if_version.map(Version), request_id, call.deadline)
+        });
+        let api = self.clone();
+        async move {
+            let deleted = async { Ok(DeleteResponse { deleted: proposed?.await? }) };
+            api.observed_since(started, deleted).await
+        }
+    }
+
+    /// Stores many JSON values.
+    pub(super) fn batch_put(
+        &self,
+        request: BatchPutRequest,
+        call: Call,
+    ) -> impl Future<Output = Result<BatchPutResponse>> + use<> {
+        let BatchPutRequest { entries, ttl, request_id, per_shard } = request;
+        let subject = Subject::first_of(entries.keys().next().map(String::as_str), entries.len());
+        let started = RunningCall::now(Rpc::BatchPut, subject);
+        let proposed = self.check_serving().and_then(|()| {
+            let entries = self.checked_entries(entries)?;
+            let ttl = validate::ttl(ttl)?;
+            let request_id = call.request_id(request_id.as_deref())?;
+            let router = self.router(allow(&call.caller, Permission::WriteAll(&entries))?);
+            let atomicity = if per_shard { Atomicity::PerShard } else { self.batch_atomicity() };
+            router.charging(call.memory.account()).put_batch(
+                Batch { entries, ttl, request_id },
+                atomicity,
+                call.deadline,
+            )
+        });
+        let api = self.clone();
+        async move {
+            let stored = async { Ok(BatchPutResponse { count: proposed?.await? }) };
+            api.observed_since(started, stored).await
+        }
+    }
+
+    /// Returns the atomicity to request for a batch. Batches are atomic in cluster version 2 and
+    /// later. A node that has just started may have no cluster version or an outdated one, so it
+    /// falls back to per-shard batches only after a quorum confirms the lower version.
+    fn batch_atomicity(&self) -> Atomicity {
+        if self.0.cluster.check_feature(Feature::Transactions).is_ok() {
+            return Atomicity::Required;
+        }
+        if injected_bugs::is(Bug::VersionNotLoaded) {
+            return Atomicity::PerShard;
+        }
+        let cluster = Arc::clone(&self.0.cluster);
+        Atomicity::IfSupported(Box::new(move || {
+            let is_supported = cluster.confirm_feature(Feature::Transactions);
+            Box::pin(is_supported.inspect_ok(|is_supported| {
+                static WARNING: Once = Once::new();
+                if !is_supported {
+                    WARNING.call_once(|| logging::warn!(
+                        "batches are atomic only within each shard at cluster version 1; run `kvstore cluster upgrade`"
+                    ));
+                }
+            }))
+        }))
+    }
+
+    fn checked_entries(&self, entries: HashMap<String, String>) -> Result<Vec<(Key, Value)>> {
+        let limits = self.limits();
+        let bytes = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
+        validate::batch_size(entries.len(), bytes, limits)?;
+        // Sort the entries, because hash map order is random and a simulation must replay
+        // identically.
+        #[cfg(test)]
+        let entries = std::collections::BTreeMap::from_iter(entries);
+        let checked = entries.into_iter().map(|(key, value)| {
+            let value =
+                validate::json(value, limits).map_err(|error| validate::in_entry(error, &key))?;
+            let shown = key.clone();
+            let key =
+                validate::key(key, limits).map_err(|error| validate::in_entry(error, &shown))?;
+            Ok((key, value))
+        });
+        checked.collect()
+    }
+
+    /// Reads one key.
+    pub(super) async fn get(&self, request: GetRequest, call: Call) -> Result<GetResponse> {
+        match self.get_now(request, &call.caller, &call.memory)? {
+            GetAttempt::Done(response) => Ok(response),
+            GetAttempt::Wait(read) => Box::pin(self.get_fresh(read, call)).await,
+        }
+    }
+
+    /// Reads one key, if that is possible without waiting for a quorum or for memory. The response
+    /// is not counted against the memory budget, so the caller must pass it to the transport
+    /// without waiting.
+    ///
+    /// The call chain down to the engine is `#[inline]`, because each call would otherwise copy the
+    /// document.
+    #[inline]
+    pub(super) fn get_now(
+        &self,
+        request: GetRequest,
+        caller: &Caller,
+        memory: &CallMemory,
+    ) -> Result<GetAttempt> {
+        let started = std::time::Instant::now();
+        let GetRequest { key, consistency, pointer } = request;
+        let key = self.check_serving().and_then(|()| validate::key(key, self.limits()));
+        let key = key.inspect_err(|error| {
+            self.record_of(Rpc::Get, started, None, Some(error), || Subject::of(""));
+        })?;
+        let read = || {
+            let freshness = validate::freshness(consistency, self.limits())?;
+            let pointer = pointer.as_deref().map(|text| self.get_pointer(text)).transpose()?;
+            let router = self.router(allow(caller, Permission::Read(&key))?);
+            Ok(match router.read_key_now(key.as_bytes(), freshness)? {
+                Poll::Ready(document) if has_memory_for(document.as_ref(), memory) => {
+                    Ok(found(document, pointer.as_deref())?)
+                }
+                _ => Err((freshness, pointer)),
+            })
+        };
+        let response = match read() {
+            Ok(Err((freshness, pointer))) => {
+                return Ok(GetAttempt::Wait(WaitingGet { key, pointer, freshness, started }));
+            }
+            Ok(Ok(response)) => Ok(response),
+            Err(error) => Err(error),
+        };
+        self.end_get(key, started, response).map(GetAttempt::Done)
+    }
+
+    /// Reads one key, after waiting until the read can be served at the requested consistency
+    /// level.
+    pub(super) async fn get_fresh(&self, read: WaitingGet, call: Call) -> Result<GetResponse> {
+        let WaitingGet { key, pointer, freshness, started } = read;
+        let response = async {
+            let router = self.router(allow(&call.caller, Permission::Read(&key))?);
+            let mut document = router.read_key(key.as_bytes(), freshness, call.deadline).await?;
+            let bytes = value_bytes(document.as_ref());
+            if !call.memory.try_reserve_response(bytes) {
+                // The value's size is known only after reading it. Drop the value while waiting for
+                // that much memory, and then read the key again.
+                drop(document);
+                call.memory.reserve_response(bytes, call.deadline).await?;
+                document = router.read_key(key.as_bytes(), freshness, call.deadline).await?;
+            }
+            found(document, pointer.as_deref())
+        };
+        let response = response.await;
+        self.end_get(key, started, response)
+    }
+
+    /// Records a completed read, and moves the key into the response.
+    #[inline]
+    fn end_get(
+        &self,
+        key: Key,
+        started: std::time::Instant,
+        response: Result<GetResponse>,
+    ) -> Result<GetResponse> {
+        let error = response.as_ref().err();
+        self.record_of(Rpc::Get, started, None, error, || Subject::of(key.as_str()));
+        let mut response = response?;
+        response.key = key.into_string();
+        Ok(response)
+    }
+
+    /// Returns a key's current version for a conditional write, or [`Version::ABSENT`] if the key
+    /// does not exist. Requires write permission, not read permission.
+    pub(super) async fn version(&self, key: String, call: Call) -> Result<Version> {
+        self.observed(Rpc::Get, Subject::of(&key), async {
+            let key = validate::key(key, self.limits())?;
+            let router = || allow(&call.caller, Permission::Write(&key)).map(|it| self.router(it));
+            let fresh = Freshness::Linearizable;
+            let now = router()?.read_key_now(key.as_bytes(), fresh)?;
+            let document = if let Poll::Ready(document) = now {
+                document
+            } else {
+                router()?.read_key(key.as_bytes(), fresh, call.deadline).await?
+            };
+            Ok(document.map_or(Version::ABSENT, |document| document.version))
+        })
+        .await
+    }
+
+    /// Reads many keys.
+    pub(super) async fn batch_get(
+        &self,
+        request: BatchGetRequest,
+        call: Call,
+    ) -> Result<BatchGetResponse> {
+        let first = request.keys.first().map(String::as_str);
+        let subject = Subject::first_of(first, request.keys.len());
+        self.observed(Rpc::BatchGet, subject, async {
+            let limits = self.limits();
+            let bytes = request.keys.iter().map(String::len).sum();
+            validate::batch_size(request.keys.len(), bytes, limits)?;
+            let freshness = validate::freshness(request.consistency, self.limits())?;
+            let keys = request.keys.into_iter().map(|key| validate::key(key, limits));
+            let keys = keys.collect::<Result<Vec<_>>>()?;
+            let router = self.router(allow(&call.caller, Permission::ReadAll(&keys))?);
+            let most = self.read_bytes(keys.len(), false);
+            call.memory.reserve_response(most, call.deadline).await?;
+            let items = if validate::is_snapshot(request.consistency) {
+                self.0.cluster.check_feature(Feature::Snapshots)?;
+                let router = router.charging(call.memory.account());
+                Box::pin(router.read_keys_atomically(keys, limits.page_bytes, call.deadline))
+                    .await?
+            } else {
+                router.read_keys(keys, limits.page_bytes, freshness, call.deadline).await?
+            };
+            let items = items.into_iter().map(v1::Item::from).collect();
+            Ok(call.memory.settle(BatchGetResponse { items }))
+        })
+        .await
+    }
+
+    /// Returns the largest number of bytes that a read of `items` keys can return.
+    fn read_bytes(&self, items: usize, keys_only: bool) -> usize {
+        let limits = self.limits();
+        let item = limits.key_bytes + if keys_only { 0 } else { limits.value_bytes };
+        items.saturating_mul(item).min(limits.page_bytes)
+    }
+
+    /// Builds the plain query of a key range.
+    pub(super) fn key_query(
+        &self,
+        start: &str,
+        end: &str,
+        prefix: Option<&str>,
+        reverse: bool,
+        keys_only: bool,
+    ) -> Result<Query> {
+        let prefix = prefix.unwrap_or_default();
+        for (text, name) in [(start, "start_key"), (end, "end_key"), (prefix, "prefix")] {
+            validate::bound(text, name, self.limits())?;
+        }
+        let direction = if reverse { Direction::Reverse } else { Direction::Forward };
+        Query::new(start, end, prefix, direction, keys_only)
+    }
+
+    /// Returns this node's view of which node leads each shard.
+    #[expect(clippy::unused_async, reason = "all unary handlers return a future")]
+    pub(super) async fn get_ring(&self, _: GetRingRequest, call: Call) -> Result<GetRingResponse> {
+        self.check_running()?;
+        allow(&call.caller, Permission::Known).map(drop)?;
+        Ok(GetRingResponse::clone(&self.0.cluster.ring()))
+    }
+
+    /// Returns storage and operation statistics.
+    pub(super) async fn stats(&self, _: StatsRequest, call: Call) -> Result<StatsResponse> {
+        let router = self.router(allow(&call.caller, Permission::Observe)?);
+        let peers_can_count = self.0.cluster.check_feature(Feature::ExactCounts).is_ok();
+        let counts = router.counts(peers_can_count).await?;
+        let api = self.clone();
+        let collected = tokio::task::spawn_blocking(move || api.collect_stats(counts)).await;
+        collected.map_err(|error| Error::new(Reason::Internal, error.to_string()))
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "the API documents precision up to 2^53")]
+    fn collect_stats(&self, counts: ClusterCounts) -> StatsResponse {
+        let environment = self.0.node.environment.status();
+        let shards: Vec<_> = counts
+            .shards
+            .into_iter()
+            .map(|shard| v1::ShardStats { exact: shard.is_exact, ..shard.statistics.into() })
+            .collect();
+        let operations = self.0.metrics.operations();
+        StatsResponse {
+            keys: shards.iter().map(|shard| shard.keys).sum(),
+            bytes: shards.iter().map(|shard| shard.bytes).sum(),
+            disk_bytes: self.0.node.disk_bytes() as f64,
+            memory_bytes: environment.memory_bytes as f64,
+            operations: operations.map(|(op, count)| (op.to_owned(), count as f64)).collect(),
+            shards,
+            node: self.0.node.id.clone(),
+            uptime_seconds: self.uptime().as_secs_f64(),
+            exact: counts.is_exact,
+        }
+    }
+}
+
+/// The result of attempting a read without waiting.
+pub(super) enum GetAttempt {
+    /// The read completed.
+    Done(GetResponse),
+    /// The read must wait for one of three things: a quorum's confirmation, the durability of a
+    /// write that the read saw, or space for the value in the client's memory budget.
+    Wait(WaitingGet),
+}
+
+/// A read that has to wait.
+pub(super) struct WaitingGet {
+    key: Key,
+    pointer: Option<Box<Pointer>>,
+    freshness: Freshness,
+    started: std::time::Instant,
+}
+
+impl WaitingGet {
+    /// Returns the memory that the key and the pointer use.
+    pub(super) fn bytes(&self) -> usize {
+        self.key().len() + self.pointer.as_deref().map_or(0, selection::pointer_bytes)
+    }
+
+    pub(super) fn key(&self) -> &str {
+        self.key.as_str()
+    }
+}
+
+fn value_bytes(document: Option<&ReadDocument>) -> usize {
+    document.map_or(0, |document| document.value.bytes().len())
+}
+
+/// True if a response with `document` fits into the client's share of memory.
+#[inline]
+fn has_memory_for(document: Option<&ReadDocument>, memory: &CallMemory) -> bool {
+    let bytes = value_bytes(document);
+    bytes <= COVERED_BYTES || memory.account().is_none_or(|account| account.can_reserve(bytes))
+}
+
+/// Builds a response with an empty key, which the caller fills in.
+#[inline]
+fn found(document: Option<ReadDocument>, pointer: Option<&Pointer>) -> Result<GetResponse> {
+    let Some(ReadDocument { mut value, version, ttl_seconds, lease }) = document else {
+        return Err(Error::new(Reason::KeyNotFound, "the key does not exist"));
+    };
+    if let Some(pointer) = pointer {
+        value = selection::part(&value, pointer)?;
+    }
+    let content = match value {
+        Value::Json(text) => get_response::Content::Value(json_text(text)?),
+        Value::Raw(bytes) => get_response::Content::Raw(bytes),
+    };
+    Ok(GetResponse {
+        key: String::new(),
+        version: version.0,
+        ttl: ttl_seconds,
+        lease: lease.map(LeaseId::get),
+        content: Some(content),
+    })
+}
+
+/// Converts stored JSON text to a string. It is not parsed again, because it was validated on write
+/// and all data on disk is checksummed.
+#[inline]
+pub(super) fn json_text(text: bytes::Bytes) -> Result<String> {
+    String::from_utf8(text.into())
+        .map_err(|_| Error::new(Reason::Corruption, "stored JSON text is not UTF-8"))
+}

@@ -1,0 +1,143 @@
+//! The `Query` operation: a range read or count that may also be ordered by a field, test
+//! membership and report its plan. The replicas choose the index.
+
+use kvstore_internal_core::operations::Rpc;
+
+use super::{selection, validate};
+use crate::access::{Caller, Permission, allow};
+use crate::api::Api;
+use crate::api::call::Call;
+use crate::cluster::Capability;
+use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
+use crate::proto::v1::{self, QueryPlan, QueryRequest, QueryResponse};
+use crate::router::{Order, Query, ReadPage, Selection};
+use crate::storage::KeyRange;
+use crate::telemetry::Subject;
+use crate::types::beyond_prefix;
+
+impl Api {
+    /// Reads or counts one page of a query.
+    pub(in crate::api) async fn query(
+        &self,
+        request: QueryRequest,
+        call: Call,
+    ) -> Result<QueryResponse> {
+        let subject = if request.prefix.is_empty() { &request.start_key } else { &request.prefix };
+        self.observed(Rpc::Query, Subject::of(subject), self.query_page(request, call)).await
+    }
+
+    async fn query_page(&self, mut request: QueryRequest, call: Call) -> Result<QueryResponse> {
+        check_count_options(&request)?;
+        let limits = validate::page_limits(request.limit, &self.0.limits)?;
+        let query = self.authorized_query(&mut request, &call.caller)?;
+        let is_empty = query.range().is_empty();
+        let mut read =
+            self.paged_read(query, &request.page_token, request.consistency, &call).await?;
+
+        let mut response = QueryResponse::default();
+        let mut plan = QueryPlan::default();
+        if is_empty {
+            // Every reader is allowed an empty range at any position, so its plan and its errors
+            // could reveal the indexes of other users' keys.
+        } else if request.count_only {
+            response.count = read.count(&call, |page| add_to_plan(&mut plan, page)).await?;
+        } else {
+            let mut page = read.only_page(limits, &call).await?;
+            add_to_plan(&mut plan, &mut page);
+            response.count = page.items.len() as u64;
+            response.items = page.items.into_iter().map(v1::Item::from).collect();
+        }
+
+        response.plan = request.explain.then_some(plan);
+        response.next_page_token = read.finish();
+        Ok(call.memory.settle(response))
+    }
+
+    /// Validates and authorizes the query of `request`, and takes the tests out of the request.
+    fn authorized_query(&self, request: &mut QueryRequest, caller: &Caller) -> Result<Query> {
+        let keys_only = request.keys_only || request.count_only;
+        let QueryRequest { start_key, end_key, prefix, reverse, .. } = &*request;
+        let query = self.key_query(start_key, end_key, Some(prefix), *reverse, keys_only)?;
+
+        let filter = std::mem::take(&mut request.filter);
+        let membership = std::mem::take(&mut request.membership);
+        let basic = selection::parse(filter, &request.fields, keys_only)?;
+        selection::check_extended_size(&basic, &membership, request.order_by.as_deref())?;
+
+        let ordered_field = request.order_by.as_deref().map(validate::pointer).transpose()?;
+        let order =
+            |field| Order { field, readable_from: readable_from(caller, query.range().start) };
+        let selection = Selection {
+            memberships: membership
+                .iter()
+                .map(selection::membership_test)
+                .collect::<Result<_>>()?,
+            order: ordered_field.map(order),
+            explain: request.explain,
+            is_count: request.count_only,
+            ..basic
+        };
+
+        // Authorize the range before a page token narrows it, because the plan depends on its bounds.
+        allow(caller, Permission::ReadRange(query.range())).map(drop)?;
+        self.check_capability(Capability::Indexes)?;
+        Ok(query.selecting(self.supported(selection)?))
+    }
+}
+
+/// Rejects the options that would have no effect on a count.
+fn check_count_options(request: &QueryRequest) -> Result<()> {
+    let options = [
+        ("limit", request.limit.is_some()),
+        ("keys_only", request.keys_only),
+        ("fields", !request.fields.is_empty()),
+    ];
+    let conflict = options.into_iter().find(|(_, is_set)| request.count_only && *is_set);
+    let Some((name, _)) = conflict else { return Ok(()) };
+
+    let message =
+        format!("count_only and {name} are mutually exclusive, because a count returns no items");
+    Err(Error::new(Reason::InvalidRequest, message).with("field", name))
+}
+
+/// Returns the length of the shortest prefix of `start` under which `caller` may read all keys, or
+/// `usize::MAX` if there is no such prefix.
+fn readable_from(caller: &Caller, start: &[u8]) -> usize {
+    // A binary search applies, because a longer prefix has a subset of the keys.
+    let (mut low, mut high) = (0, start.len() + 1);
+    while low < high {
+        let middle = usize::midpoint(low, high);
+        if may_read_prefix(caller, &start[..middle]) {
+            high = middle;
+        } else {
+            low = middle + 1;
+        }
+    }
+
+    if low <= start.len() { low } else { usize::MAX }
+}
+
+/// True if `caller` may read every key that starts with `prefix`.
+pub(in crate::api) fn may_read_prefix(caller: &Caller, prefix: &[u8]) -> bool {
+    caller.rights().is_none_or(|rights| {
+        rights.read.covers(KeyRange::new(prefix, beyond_prefix(prefix).as_deref()))
+    })
+}
+
+/// Moves the report of `page` into `plan`. The pages of one count read the same shards, so their
+/// shard counts are not added up.
+fn add_to_plan(plan: &mut QueryPlan, page: &mut ReadPage) {
+    let Some(report) = page.report.take() else { return };
+
+    plan.indexes.extend(report.indexes);
+    plan.indexes.sort_unstable();
+    plan.indexes.dedup();
+
+    plan.shards_read = plan.shards_read.max(report.shards);
+    plan.shards_scanned = plan.shards_scanned.max(report.scanned_shards);
+    plan.rows_examined += report.rows_examined;
+    if plan.scan_reason.is_empty() {
+        plan.scan_reason = report.scan_reason;
+    }
+}

@@ -1,0 +1,295 @@
+//! Partitions a backup into the numbered parts that a restore sends to each slice of the target
+//! cluster. A slice is the range of key hashes that one shard owns.
+//!
+//! The same backup and layout always give the same parts, so an interrupted restore can skip
+//! the parts that the cluster already has. Request ids are sent after all documents of a slice.
+//! Document parts therefore have the same numbers as in releases that restored no request ids, and
+//! either release can resume a restore that the other started.
+//!
+//! # Routing request ids
+//!
+//! Request ids are routed as in a split (`state_machine/split`). The id of a single-key write goes
+//! to the slice of its key, and any other id goes to every slice that takes over keys of the source
+//! shard. For a transaction, those slices include its new primary shard, which is the shard of its
+//! lowest key hash.
+//!
+//! A split also drops the fingerprint (the content hash) of a batch, so that any subset of the
+//! batch counts as a retry. That is only safe if all keys of the target slice come from one source
+//! shard. Otherwise the backup may contain only some shards' writes of a non-atomic (`per_shard`)
+//! batch, and a retry would be acknowledged without writing the rest. Slices with several source
+//! shards therefore keep the fingerprint, and reject a retry that differs.
+//!
+//! If the target has key groups, the id of a single-key write is routed like any other id, because
+//! its row does not identify the key's group. If the backup and the target have different rules,
+//! every slice takes over keys of every source shard.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::leases;
+use super::prepared::VerifiedBackup;
+use super::restore::{Row, read};
+use crate::cluster::{ShardLayout, slice_of};
+use crate::command::etcd::RecordMeta;
+use crate::command::lease_hash;
+use crate::error::{Error, Reason, Result};
+use crate::proto::admin::loaded_row::Value as LoadedValue;
+use crate::proto::admin::{LoadedEtcdRow, LoadedLease, LoadedRequestId, LoadedRow};
+use crate::state_machine::request_rows;
+use crate::state_machine::split::{RowDestination, copied};
+use crate::storage::{EntryRef, KeyRange};
+use crate::types::{LeaseId, Value};
+use crate::util::time::Timestamp;
+
+/// The version of the algorithm that divides a backup into numbered parts. Change it whenever any
+/// part would get different rows. It is included in the restore's fingerprint, so that an
+/// interrupted restore starts over if the algorithm has changed.
+pub(super) const SCHEME: u32 = 1;
+
+/// The target size in bytes of one part, the batch of rows that one restore request carries.
+const PART_BYTES: usize = 1 << 20;
+
+/// The total size in bytes of the rows buffered for all hash slices. A cluster with many slices
+/// gets smaller parts, so that the buffers fit.
+const BUFFERED_BYTES: usize = 64 << 20;
+
+/// The lower bound on the target size of a part, in bytes, however many hash slices there are.
+const PART_BYTES_MIN: usize = 64 << 10;
+
+/// The size that a lease or a leased key adds to its part, for the rows that the shard derives from
+/// it. This keeps a part of many small keys within the write limit of a log entry.
+const LEASE_BYTES: usize = 128;
+
+/// The size that a key adds to its part in etcd mode, for its metadata and its revision index row.
+const REVISION_BYTES: usize = 128;
+
+/// The rows of one restore request.
+#[derive(Debug, Clone)]
+pub(super) struct RestorePart {
+    pub(super) slice: u32,
+    /// The zero-based sequence number of this part within its hash slice.
+    pub(super) number: u64,
+    pub(super) rows: PartRows,
+}
+
+/// The documents, leases or request ids that one restore request carries.
+#[derive(Debug, Clone)]
+pub(super) enum PartRows {
+    Documents(Vec<LoadedRow>),
+    /// The documents of a backup in etcd mode.
+    EtcdDocuments(Vec<LoadedEtcdRow>),
+    Leases(Vec<LoadedLease>),
+    RequestIds(Vec<LoadedRequestId>),
+}
+
+/// Divides the backup into batches of rows for a cluster with this `layout`, and calls `emit`
+/// with each batch. Returns the total number of documents in the batches.
+pub(super) fn partition(
+    prepared: &VerifiedBackup,
+    layout: ShardLayout,
+    mut emit: impl FnMut(RestorePart) -> Result<()>,
+) -> Result<u64> {
+    let mut next = vec![0; layout.shards as usize];
+    let mut emit = |slice: u32, rows: PartRows| {
+        let number = next[slice as usize];
+        next[slice as usize] += 1;
+        emit(RestorePart { slice, number, rows })
+    };
+    let keys = if prepared.contents.etcd {
+        etcd_documents(prepared, |slice, rows| emit(slice, PartRows::EtcdDocuments(rows)))?
+    } else {
+        documents(prepared, layout, |slice, rows| emit(slice, PartRows::Documents(rows)))?
+    };
+    // Leases follow the documents, because their remaining time runs from when they are loaded.
+    let mut batcher =
+        Batcher::new(layout.shards, |slice, rows| emit(slice, PartRows::Leases(rows)));
+    leases::read(prepared, |id, lease| {
+        let bytes = LEASE_BYTES + lease.owner.len();
+        batcher.push(slice_of(lease_hash(id), layout.shards), lease, bytes)
+    })?;
+    batcher.finish()?;
+    // The base of a restore point has the ids of its own time.
+    if prepared.overlay.is_none() {
+        request_ids(prepared, layout, |slice, ids| emit(slice, PartRows::RequestIds(ids)))?;
+    }
+    Ok(keys)
+}
+
+fn documents(
+    prepared: &VerifiedBackup,
+    layout: ShardLayout,
+    emit: impl FnMut(u32, Vec<LoadedRow>) -> Result<()>,
+) -> Result<u64> {
+    let mut batcher = Batcher::new(layout.shards, emit);
+    let mut keys = 0;
+    read(prepared, KeyRange::ALL, |Row { key, value, meta, lives_ms }| {
+        let bytes = key.len() + value.bytes().len() + meta.lease.map_or(0, |_| LEASE_BYTES);
+        keys += 1;
+        let row = LoadedRow { lives_ms, ..loaded_row(key.to_owned(), value, &meta) };
+        batcher.push(layout.slice_of(key.as_bytes()), row, bytes)
+    })?;
+    batcher.finish()?;
+    Ok(keys)
+}
+
+fn etcd_documents(
+    prepared: &VerifiedBackup,
+    emit: impl FnMut(u32, Vec<LoadedEtcdRow>) -> Result<()>,
+) -> Result<u64> {
+    let mut batcher = Batcher::new(1, emit);
+    let mut keys = 0;
+    read(prepared, KeyRange::ALL, |Row { key, value, meta, .. }| {
+        let bytes = key.len() + value.bytes().len() + REVISION_BYTES;
+        keys += 1;
+        batcher.push(0, loaded_etcd_row(key.to_owned(), value, &meta), bytes)
+    })?;
+    batcher.finish()?;
+    Ok(keys)
+}
+
+fn loaded_row(key: String, value: Value, meta: &RecordMeta) -> LoadedRow {
+    let value = Some(match value {
+        Value::Json(text) => LoadedValue::Json(text),
+        Value::Raw(bytes) => LoadedValue::Raw(bytes),
+    });
+    let lease = meta.lease.map(LeaseId::get);
+    LoadedRow { key, value, version: meta.mod_revision, lives_ms: None, lease }
+}
+
+/// Builds the message that loads a document into a cluster in etcd mode.
+pub fn loaded_etcd_row(key: String, value: Value, meta: &RecordMeta) -> LoadedEtcdRow {
+    let mut loaded = LoadedEtcdRow::default();
+    loaded.row = Some(loaded_row(key, value, meta));
+    loaded.create_revision = meta.create_revision;
+    loaded.writes = meta.writes;
+    loaded
+}
+
+fn request_ids(
+    prepared: &VerifiedBackup,
+    layout: ShardLayout,
+    emit: impl FnMut(u32, Vec<LoadedRequestId>) -> Result<()>,
+) -> Result<()> {
+    let slices = layout.shards;
+    let mut batcher = Batcher::new(slices, emit);
+    let count = u32::try_from(prepared.shards.len()).expect("a cluster has few shards");
+    let shards = prepared.contents.shards.iter().zip(&prepared.shards);
+    for (index, (shard, rows)) in (0..).zip(shards) {
+        let source = HashSlice { index, count };
+        rows.read(request_rows::range(), |entry: EntryRef<'_>| {
+            let expires_ms = entry.expires_at.map_or(u64::MAX, Timestamp::as_millis);
+            let lives_ms = expires_ms.saturating_sub(shard.now_ms);
+            if lives_ms == 0 {
+                return Ok(());
+            }
+            let id = request_rows::id_of(entry.key).ok_or_else(|| {
+                let message = format!("shard {} has a malformed request id", shard.shard);
+                Error::new(Reason::Corruption, message)
+            })?;
+            let mut push = |slice: u32, result: &Bytes| {
+                let row = LoadedRequestId { id: id.to_owned(), result: result.clone(), lives_ms };
+                batcher.push(slice, row, id.len() + result.len())
+            };
+            let (needed, split_result) = copied(entry.key, entry.value, layout.key_groups)?;
+            if let RowDestination::At(hash) = needed {
+                return push(slice_of(hash, slices), &split_result);
+            }
+            let original = Bytes::copy_from_slice(entry.value);
+            if count > 1 && prepared.contents.key_groups != layout.key_groups {
+                return (0..slices).try_for_each(|index| push(index, &original));
+            }
+            source.overlapping(slices).try_for_each(|index| {
+                let is_split = source.strictly_contains(HashSlice { index, count: slices });
+                push(index, if is_split { &split_result } else { &original })
+            })
+        })?;
+    }
+    batcher.finish()
+}
+
+/// One of `count` equal slices of the hash space.
+#[derive(Debug, Clone, Copy)]
+struct HashSlice {
+    index: u32,
+    count: u32,
+}
+
+impl HashSlice {
+    /// Divides the hash space into `count` equal slices, and returns the indexes of the slices that
+    /// overlap `self`.
+    fn overlapping(self, count: u32) -> Range<u32> {
+        let scaled = |index: u32| u64::from(index) * u64::from(count);
+        let start = scaled(self.index) / u64::from(self.count);
+        let end = scaled(self.index + 1).div_ceil(u64::from(self.count));
+        let narrow = |index: u64| u32::try_from(index).expect("a slice index fits in u32");
+        narrow(start)..narrow(end)
+    }
+
+    /// True if `other` is smaller than this slice and lies entirely within it.
+    fn strictly_contains(self, other: Self) -> bool {
+        other.count > self.count && other.overlapping(self.count) == (self.index..self.index + 1)
+    }
+}
+
+/// Buffers rows for each target shard, and emits a shard's rows once they fill a restore request.
+struct Batcher<T, F> {
+    /// The buffered rows of each slice, and their size in bytes.
+    buffers: Vec<(Vec<T>, usize)>,
+    part_bytes: usize,
+    emit: F,
+}
+
+impl<T, F: FnMut(u32, Vec<T>) -> Result<()>> Batcher<T, F> {
+    fn new(slices: u32, emit: F) -> Self {
+        let part_bytes = BUFFERED_BYTES / (slices as usize).max(1);
+        let part_bytes = part_bytes.clamp(PART_BYTES_MIN, PART_BYTES);
+        Self { buffers: (0..slices).map(|_| (Vec::new(), 0)).collect(), part_bytes, emit }
+    }
+
+    fn push(&mut self, slice: u32, row: T, bytes: usize) -> Result<()> {
+        let buffer = &mut self.buffers[slice as usize];
+        buffer.0.push(row);
+        buffer.1 += bytes;
+        if buffer.1 < self.part_bytes {
+            return Ok(());
+        }
+        (self.emit)(slice, std::mem::take(buffer).0)
+    }
+
+    fn finish(mut self) -> Result<()> {
+        for (slice, (rows, _)) in (0..).zip(self.buffers) {
+            if !rows.is_empty() {
+                (self.emit)(slice, rows)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::key_hash;
+
+    #[test]
+    fn every_key_moves_to_an_overlapping_slice() {
+        let counts = [1, 2, 3, 4, 7, 16, 64];
+        for (from, to) in counts.into_iter().flat_map(|from| counts.map(|to| (from, to))) {
+            for number in 0..500_u32 {
+                let hash = key_hash(&number.to_le_bytes());
+                let source = HashSlice { index: slice_of(hash, from), count: from };
+                assert!(source.overlapping(to).contains(&slice_of(hash, to)), "{from} to {to}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_smaller_slices_inside_the_source_count_as_a_split() {
+        let source = HashSlice { index: 1, count: 2 };
+        let contains = |index, count| source.strictly_contains(HashSlice { index, count });
+        assert_eq!((source.overlapping(2), source.overlapping(3)), (1..2, 1..3));
+        assert!(contains(2, 3) && contains(2, 4) && contains(3, 4));
+        assert!(!contains(0, 1) && !contains(1, 2) && !contains(1, 3) && !contains(1, 4));
+    }
+}

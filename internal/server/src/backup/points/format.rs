@@ -1,0 +1,319 @@
+//! The files of restore points.
+//!
+//! | path | contents |
+//! |---|---|
+//! | `points/index/CLUSTER/TIME-ID-CHAIN-ANCHOR-INTERVAL-KIND.json` | a point's manifest, which is written last |
+//! | `points/index/CLUSTER/base` | the newest backup that has an anchor |
+//! | `points/data/CLUSTER/TIME-ID-CHAIN-NUMBER.seg` | a segment: one Zstandard frame with the rows of `shard/export` |
+//!
+//! The names alone determine the restorable windows and what a prune keeps, because reading a week
+//! of manifests from a bucket would take many minutes. Manifests and `base` are JSON with a checksum,
+//! like the manifest of a backup.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::backup::manifest::{seal, unseal};
+use crate::backup::target::BackupTarget;
+use crate::cluster::IndexCatalog;
+use crate::error::{Error, Reason, Result};
+use crate::raft::blocking::blocking;
+use crate::shard::export::ShardSummary;
+
+pub(super) const INDEX: &str = "points/index";
+pub(super) const DATA: &str = "points/data";
+
+/// The format version of a point's manifest and segments.
+pub(super) const VERSION: u32 = 1;
+
+/// Maximum size of a segment's rows. Written segments are much smaller.
+const ROW_BYTES_MAX: usize = 256 << 20;
+
+/// The fastest Zstandard level, because the archiver shares its node with clients.
+const COMPRESSION_LEVEL: i32 = 1;
+
+/// Identifies a restore point within its cluster. Ordered by time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PointName {
+    /// A time just after the point's snapshot. It increases along a chain.
+    pub time_ms: u64,
+    pub(super) id: u64,
+    pub(in crate::backup) chain: u64,
+    /// The time of the base's anchor, or 0 if the point has no base.
+    pub(super) anchor_ms: u64,
+    /// The interval between points, in seconds.
+    pub(super) interval: u64,
+    /// True if much more than one interval of changes lies between the predecessor and this point.
+    pub(super) follows_gap: bool,
+}
+
+/// A backup from which points can be restored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::backup) struct Base {
+    pub(in crate::backup) name: String,
+    pub(in crate::backup) anchor: PointName,
+}
+
+/// The contents of a restore point.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct PointManifest {
+    pub(super) version: u32,
+    pub(super) name: PointName,
+    /// `None` for the first point of a chain, which has no segments.
+    pub(super) predecessor: Option<PointName>,
+    pub(super) base: Option<Base>,
+    /// The number of points after the anchor, including this one.
+    pub(super) depth: u64,
+    pub(super) shards: Vec<PointShard>,
+    pub(super) segments: Vec<Segment>,
+    /// The cluster's secondary indexes, or `None` if it has never had any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) indexes: Option<IndexCatalog>,
+}
+
+/// A shard in a restore point.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct PointShard {
+    pub(super) shard: u32,
+    pub(super) summary: ShardSummary,
+    /// True if the segments list all leases of the shard. Otherwise they are as in the predecessor.
+    pub(super) lists_leases: bool,
+}
+
+/// The sizes and the checksum of a segment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Segment {
+    pub(super) bytes: u64,
+    row_bytes: usize,
+    crc32c: u32,
+}
+
+impl PointName {
+    pub(super) fn path(self, cluster: Uuid) -> String {
+        let kind = if self.follows_gap { "gap" } else { "next" };
+        format!(
+            "{INDEX}/{cluster}/{}-{}-{}-{kind}.json",
+            self.stem(),
+            self.anchor_ms,
+            self.interval
+        )
+    }
+
+    pub(super) fn segment_path(self, cluster: Uuid, number: usize) -> String {
+        format!("{DATA}/{cluster}/{}-{number}.seg", self.stem())
+    }
+
+    fn stem(self) -> String {
+        format!("{:013}-{:016x}-{:016x}", self.time_ms, self.id, self.chain)
+    }
+
+    /// Parses the path of a manifest. Returns `None` unless kvstore would generate exactly this path.
+    pub(super) fn of_path(path: &str) -> Option<(Uuid, Self)> {
+        let (cluster, stem, rest) = Self::split(path, INDEX)?;
+        let mut fields = rest.split('-');
+
+        let name = Self {
+            anchor_ms: fields.next()?.parse().ok()?,
+            interval: fields.next()?.parse().ok()?,
+            follows_gap: fields.next()? == "gap.json",
+            ..stem
+        };
+        (name.path(cluster) == path).then_some((cluster, name))
+    }
+
+    /// Like [`Self::of_path`], for a segment. Only the time, id and chain of the result are set.
+    pub(super) fn of_segment_path(path: &str) -> Option<Self> {
+        let (cluster, stem, rest) = Self::split(path, DATA)?;
+        let number = rest.strip_suffix(".seg")?.parse().ok()?;
+        (stem.segment_path(cluster, number) == path).then_some(stem)
+    }
+
+    fn split<'a>(path: &'a str, folder: &str) -> Option<(Uuid, Self, &'a str)> {
+        let (cluster, file) = path.strip_prefix(folder)?.strip_prefix('/')?.split_once('/')?;
+        let mut fields = file.splitn(4, '-');
+        let stem = Self {
+            time_ms: fields.next()?.parse().ok()?,
+            id: u64::from_str_radix(fields.next()?, 16).ok()?,
+            chain: u64::from_str_radix(fields.next()?, 16).ok()?,
+            anchor_ms: 0,
+            interval: 0,
+            follows_gap: false,
+        };
+        Some((Uuid::try_parse(cluster).ok()?, stem, fields.next()?))
+    }
+}
+
+impl Base {
+    /// Offers this backup to the cluster's archiver. The backup must be complete.
+    pub(in crate::backup) async fn publish(
+        &self,
+        target: &BackupTarget,
+        cluster: Uuid,
+    ) -> Result<()> {
+        write_json(target, &Self::path(cluster), self).await
+    }
+
+    /// Returns the backup that was published last.
+    pub(super) async fn published(target: &BackupTarget, cluster: Uuid) -> Result<Option<Self>> {
+        read_json(target, &Self::path(cluster)).await
+    }
+
+    fn path(cluster: Uuid) -> String {
+        format!("{INDEX}/{cluster}/base")
+    }
+}
+
+impl PointManifest {
+    pub(super) async fn write(&self, target: &BackupTarget, cluster: Uuid) -> Result<()> {
+        write_json(target, &self.name.path(cluster), self).await
+    }
+
+    /// Reads the manifest of the point `name`. Fails with CORRUPTION if it is missing or invalid.
+    pub(super) async fn read(
+        target: &BackupTarget,
+        cluster: Uuid,
+        name: PointName,
+    ) -> Result<Self> {
+        let path = name.path(cluster);
+        let manifest: Option<Self> = read_json(target, &path).await?;
+        let manifest = manifest.ok_or_else(|| corrupt(target, &path, "the file is missing"))?;
+
+        if manifest.version != VERSION {
+            let cause = format!(
+                "the restore point has version {}; this release reads version {VERSION}",
+                manifest.version
+            );
+            return Err(corrupt(target, &path, &cause));
+        }
+        // Times decrease strictly, so every walk along the predecessors ends.
+        if manifest.name != name
+            || manifest.predecessor.is_some_and(|it| it.time_ms >= name.time_ms)
+        {
+            return Err(corrupt(target, &path, "the file belongs to another restore point"));
+        }
+        Ok(manifest)
+    }
+}
+
+impl Segment {
+    /// Compresses and stores `rows`.
+    pub(super) async fn write(target: &BackupTarget, path: &str, rows: &[u8]) -> Result<Self> {
+        let content = zstd::bulk::compress(rows, COMPRESSION_LEVEL).map_err(|error| {
+            Error::new(Reason::Internal, format!("cannot compress a segment: {error}"))
+        })?;
+        target.write(path, &content).await?;
+
+        let bytes = content.len() as u64;
+        Ok(Self { bytes, row_bytes: rows.len(), crc32c: crc32c::crc32c(&content) })
+    }
+
+    /// Returns the segment's rows. Fails with CORRUPTION if the file is missing or invalid.
+    pub(super) async fn read(self, target: &BackupTarget, path: &str) -> Result<Vec<u8>> {
+        let content = target.read(path).await?;
+        let content = content.ok_or_else(|| corrupt(target, path, "the file is missing"))?;
+        if content.len() as u64 != self.bytes || crc32c::crc32c(&content) != self.crc32c {
+            return Err(corrupt(target, path, "the file's checksum does not match"));
+        }
+
+        let rows = blocking(|| zstd::bulk::decompress(&content, self.row_bytes.min(ROW_BYTES_MAX)));
+        rows.map_err(|error| corrupt(target, path, &error.to_string()))
+    }
+}
+
+async fn write_json(target: &BackupTarget, path: &str, value: &impl Serialize) -> Result<()> {
+    let json = serde_json::to_vec(value).expect("strings and numbers serialize to JSON");
+    target.write(path, &seal(json)).await
+}
+
+async fn read_json<T: DeserializeOwned>(target: &BackupTarget, path: &str) -> Result<Option<T>> {
+    let Some(content) = target.read(path).await? else { return Ok(None) };
+    let json = unseal(&content).map_err(|cause| corrupt(target, path, &cause))?;
+    serde_json::from_slice(json).map(Some).map_err(|error| {
+        corrupt(target, path, &format!("the file has an unsupported format: {error}"))
+    })
+}
+
+pub(super) fn corrupt(target: &BackupTarget, path: &str, cause: &str) -> Error {
+    Error::new(Reason::Corruption, format!("{}: {cause}", target.show(path)))
+}
+
+/// Formats a time as `--at` accepts it, such as `2026-12-28T09:41:00.250Z`.
+pub fn format_time(time_ms: u64) -> String {
+    let millis = i64::try_from(time_ms).unwrap_or(i64::MAX);
+    format!("{:.3}", jiff::Timestamp::from_millisecond(millis).unwrap_or(jiff::Timestamp::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn only_generated_paths_are_recognized(
+            (time_ms, id, chain, anchor_ms, follows_gap) in any::<(u64, u64, u64, u64, bool)>(),
+            extra in "[ -~]{1,3}",
+        ) {
+            let cluster = Uuid::from_u128(id.into());
+            let name = PointName { time_ms, id, chain, anchor_ms, interval: 10, follows_gap };
+            let path = name.path(cluster);
+            let segment = name.segment_path(cluster, 7);
+
+            prop_assert_eq!(PointName::of_path(&path), Some((cluster, name)));
+            prop_assert_eq!(PointName::of_segment_path(&segment).map(|it| it.id), Some(id));
+            prop_assert_eq!(PointName::of_path(&format!("{path}{extra}")), None);
+            prop_assert_eq!(PointName::of_segment_path(&format!("{segment}{extra}")), None);
+            prop_assert_eq!(PointName::of_path(&segment), None);
+        }
+    }
+
+    /// The bytes of format 1, which every later release must read.
+    #[tokio::test]
+    async fn point_of_format_1_is_readable() {
+        use crate::shard::export::ExportedRow;
+        use crate::util::coding::Cursor;
+
+        let path = "points/index/00000000-0000-0000-0000-000000000000/\
+            0000000002000-0000000000000002-0000000000000009-1000-10-next.json";
+        let anchor =
+            r#"{"timeMs":1000,"id":1,"chain":9,"anchorMs":0,"interval":10,"followsGap":false}"#;
+        let rows = b"\x01\x10\x02\x01a\x05\x0a\x01\x07\0\0\0\0\0\0\x001\x03\x01b\x04\x08\x3c\x01o";
+        let frame = [b"\x28\xb5\x2f\xfd\x20\x19\xc9\0\0", &rows[..]].concat();
+        let json = format!(
+            r#"{{"version":1,"name":{{"timeMs":2000,"id":2,"chain":9,"anchorMs":1000,"interval":10,"followsGap":false}},
+            "predecessor":{anchor},"base":{{"name":"b","anchor":{anchor}}},"depth":1,
+            "shards":[{{"shard":16,"listsLeases":true,"summary":{{"position":{{"next":4,"checksum":5}},
+            "nowMs":1999,"lastVersion":7,"leaseHash":3}}}}],
+            "segments":[{{"bytes":34,"rowBytes":25,"crc32c":{}}}]}}"#,
+            crc32c::crc32c(&frame)
+        );
+        let target = BackupTarget::in_memory(Arc::default(), None).await.expect("opens");
+        let (cluster, name) = PointName::of_path(path).expect("a point");
+        target.write(path, &seal(json.into_bytes())).await.expect("writes");
+        target.write(&name.segment_path(cluster, 0), &frame).await.expect("writes");
+
+        let manifest = PointManifest::read(&target, cluster, name).await.expect("format 1");
+        let read = manifest.segments[0].read(&target, &name.segment_path(cluster, 0)).await;
+
+        let read = read.expect("format 1");
+        let mut cursor = Cursor::new(&read);
+        let rows: Vec<_> = std::iter::from_fn(|| ExportedRow::read(&mut cursor)).collect();
+        let expected = [
+            ExportedRow::Shard(16),
+            ExportedRow::Document { key: "a", expires_ms: 5, row: b"\x01\x07\0\0\0\0\0\0\x001" },
+            ExportedRow::Absent { key: "b" },
+            ExportedRow::Lease { id: 8, ttl: 60, owner: "o" },
+        ];
+        assert_eq!(rows, expected);
+        assert_eq!(manifest.shards[0].summary.last_version, 7);
+        assert_eq!(format_time(name.time_ms), "1970-01-01T00:00:02.000Z");
+    }
+}

@@ -1,0 +1,37 @@
+//! Continuous backup: a **restore point** every few seconds, each as consistent as a backup.
+//!
+//! A point stores the current rows of the keys that have changed since its predecessor. Points with
+//! a common first point form a **chain**. A point is restored by laying its predecessors over a
+//! backup, its **base**. The base began after one of those predecessors, its **anchor**, and ended
+//! before the point's snapshot, so the points after the anchor cover every key in which the two differ.
+//!
+//! Replaying the change logs up to a time would be wrong, because the shards' clocks are independent
+//! and the parts of a cross-shard transaction are logged at different times.
+//!
+//! | topic | module |
+//! |---|---|
+//! | file names, manifests and segments | `format` |
+//! | restorable windows, selection by time, and retention | `index` |
+//! | writing one point | `writer` |
+//! | the node's background task, and its status | `archiver` |
+//! | reading a point for a restore | `overlay` |
+//! | `kvstore backup verify` | `verify` |
+
+mod archiver;
+mod format;
+#[cfg(any(test, feature = "testing"))]
+pub mod fuzzing;
+mod index;
+mod overlay;
+#[cfg(test)]
+pub(crate) mod simulated;
+mod verify;
+mod writer;
+
+pub(crate) use self::archiver::Archiver;
+pub(super) use self::archiver::ArchiverState;
+pub(super) use self::format::Base;
+pub use self::format::{PointName, format_time};
+pub use self::index::{PointIndex, RestoreTime};
+pub(super) use self::overlay::Overlay;
+pub use self::verify::check_points;

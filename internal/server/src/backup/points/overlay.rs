@@ -1,0 +1,296 @@
+//! Opens a restore point: verifies its base and the segments since the anchor, and loads the segments
+//! into a temporary engine, whose rows replace those of the base.
+//!
+//! | Row | Key | Value |
+//! |---|---|---|
+//! | document | `01`, key | the shard's clock (8), expiry time (8, 0 for none), the document's row; empty if the key is absent |
+//! | lease | `02`, id (8, big-endian) | TTL (4), owner |
+
+use std::collections::{BTreeMap, VecDeque};
+
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use uuid::Uuid;
+
+use super::format::{PointManifest, PointName, Segment, corrupt, format_time};
+use super::index::PointIndex;
+use crate::backup::scratch_engine::ScratchEngine;
+use crate::backup::target::BackupTarget;
+use crate::backup::{Progress, VerifiedBackup};
+use crate::error::{Error, Reason, Result};
+use crate::proto::admin::LoadedLease;
+use crate::raft::blocking::blocking;
+use crate::shard::export::ExportedRow;
+use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END, StoredDocument, document_key};
+use crate::storage::KeyRange;
+use crate::types::LeaseId;
+use crate::util::coding::Cursor;
+
+const LEASE: u8 = DOCUMENTS_END[0];
+
+/// Maximum concurrent reads of manifests.
+pub(super) const MANIFEST_READS_MAX: usize = 16;
+
+/// Maximum concurrent reads of segments.
+const SEGMENT_READS_MAX: usize = 4;
+
+/// The changes between a backup and a restore point.
+#[derive(Debug)]
+pub(in crate::backup) struct Overlay(ScratchEngine);
+
+/// A document of an overlay.
+pub(in crate::backup) struct OverlayDocument<'a> {
+    pub(in crate::backup) key: &'a str,
+    pub(in crate::backup) stored: StoredDocument<'a>,
+    pub(in crate::backup) expires_ms: Option<u64>,
+    /// The clock of the key's shard at the restore point.
+    pub(in crate::backup) now_ms: u64,
+}
+
+/// What a restore needs of the points after an anchor.
+pub(super) struct PointPath {
+    cluster: Uuid,
+    pub(super) base: String,
+    last: PointManifest,
+    /// The segments with their points and numbers, oldest first.
+    segments: VecDeque<(PointName, usize, Segment)>,
+    /// For each shard, the last point that lists its leases.
+    lease_sources: BTreeMap<u32, PointName>,
+}
+
+impl PointIndex {
+    /// Opens the restorable point `name`, and verifies everything that it needs.
+    ///
+    /// # Errors
+    ///
+    /// CORRUPTION, naming the file that is missing or corrupt.
+    pub async fn open(
+        &self,
+        target: &BackupTarget,
+        name: PointName,
+        progress: &dyn Progress,
+    ) -> Result<VerifiedBackup> {
+        let path = self.path_to(target, name).await?;
+        let base = VerifiedBackup::open(target, &path.base, progress).await?;
+        path.apply(target, base, ScratchEngine::open()?, progress).await
+    }
+
+    /// Returns the name of the backup on which the point `name` is based.
+    pub async fn base_of(&self, target: &BackupTarget, name: PointName) -> Result<String> {
+        let base = PointManifest::read(target, self.cluster, name).await?.base;
+        base.map(|base| base.name).ok_or_else(|| self.incomplete(target, name))
+    }
+
+    /// Reads the manifests from the anchor of `name` to `name`.
+    pub(super) async fn path_to(
+        &self,
+        target: &BackupTarget,
+        name: PointName,
+    ) -> Result<PointPath> {
+        let last = PointManifest::read(target, self.cluster, name).await?;
+        let base = last.base.clone().ok_or_else(|| self.incomplete(target, name))?;
+
+        // Read ahead, because one round trip per point would take minutes in a bucket. Points of
+        // other branches are skipped, so their errors do not matter.
+        let times = base.anchor.time_ms + 1..name.time_ms;
+        let candidates = self
+            .points
+            .iter()
+            .rev()
+            .filter(|it| it.chain == name.chain && times.contains(&it.time_ms));
+        let read = async |name: &PointName| {
+            (*name, PointManifest::read(target, self.cluster, *name).await)
+        };
+        let mut candidates = stream::iter(candidates).map(read).buffered(MANIFEST_READS_MAX);
+
+        let mut wanted = last.predecessor;
+        let mut path = PointPath {
+            cluster: self.cluster,
+            base: base.name,
+            last: last.clone(),
+            segments: VecDeque::new(),
+            lease_sources: BTreeMap::new(),
+        };
+        path.prepend(&last);
+        while let Some((candidate, manifest)) = candidates.next().await {
+            if Some(candidate) == wanted {
+                let manifest = manifest?;
+                wanted = manifest.predecessor;
+                path.prepend(&manifest);
+            }
+        }
+
+        match wanted {
+            Some(anchor) if anchor == base.anchor => Ok(path),
+            Some(missing) => {
+                Err(corrupt(target, &missing.path(self.cluster), "the file is missing"))
+            }
+            None => Err(self.incomplete(target, name)),
+        }
+    }
+
+    fn incomplete(&self, target: &BackupTarget, name: PointName) -> Error {
+        corrupt(target, &name.path(self.cluster), "the restore point does not lead to a backup")
+    }
+}
+
+impl PointPath {
+    fn prepend(&mut self, point: &PointManifest) {
+        for (number, segment) in point.segments.iter().enumerate().rev() {
+            self.segments.push_front((point.name, number, *segment));
+        }
+        for shard in point.shards.iter().filter(|shard| shard.lists_leases) {
+            self.lease_sources.entry(shard.shard).or_insert(point.name);
+        }
+    }
+
+    /// Loads the segments into `rows`, and turns `base` into the state of the last point.
+    pub(super) async fn apply(
+        &self,
+        target: &BackupTarget,
+        mut base: VerifiedBackup,
+        rows: ScratchEngine,
+        progress: &dyn Progress,
+    ) -> Result<VerifiedBackup> {
+        let last = &self.last;
+        let has_same_shards = base
+            .contents
+            .shards
+            .iter()
+            .map(|it| it.shard)
+            .eq(last.shards.iter().map(|it| it.shard));
+        let chain = base.contents.anchor.map(|anchor| anchor.chain);
+        if !has_same_shards || chain != Some(last.name.chain) || !base.contents.consistent {
+            let cause = format!("the backup {:?} is not the base of this restore point", self.base);
+            return Err(corrupt(target, &last.name.path(self.cluster), &cause));
+        }
+
+        base.overlay = Some(self.load(target, rows, progress).await?);
+        for (shard, point) in base.contents.shards.iter_mut().zip(&last.shards) {
+            shard.now_ms = point.summary.now_ms;
+            shard.last_version = shard.last_version.max(point.summary.last_version);
+        }
+        base.point_indexes = last.indexes.clone().unwrap_or_default();
+        base.name = format_time(last.name.time_ms);
+        base.contents.made_ms = last.name.time_ms;
+        base.checksum = crc32c::crc32c_append(base.checksum, &last.name.id.to_le_bytes());
+        Ok(base)
+    }
+
+    async fn load(
+        &self,
+        target: &BackupTarget,
+        mut rows: ScratchEngine,
+        progress: &dyn Progress,
+    ) -> Result<Overlay> {
+        // For each shard: its clock at the last point, and the point that lists its leases.
+        let shards = self.last.shards.iter().map(|shard| {
+            (shard.shard, (shard.summary.now_ms, self.lease_sources.get(&shard.shard).copied()))
+        });
+        let shards: BTreeMap<_, _> = shards.collect();
+
+        progress.begin(self.segments.iter().map(|(.., segment)| segment.bytes).sum());
+        let reads = self.segments.iter().copied().map(|(name, number, segment)| async move {
+            let path = name.segment_path(self.cluster, number);
+            let content = segment.read(target, &path).await?;
+            progress.advance(segment.bytes);
+            Ok::<_, Error>((name, path, content))
+        });
+
+        let mut reads = stream::iter(reads).buffered(SEGMENT_READS_MAX);
+        while let Some((name, path, content)) = reads.try_next().await? {
+            if !blocking(|| load_segment(&mut rows, &content, name, &shards))? {
+                return Err(corrupt(target, &path, "the segment has a malformed row"));
+            }
+        }
+        blocking(|| rows.commit())?;
+        Ok(Overlay(rows))
+    }
+}
+
+/// Stores the rows of a segment of `point`. Returns false if a row is malformed.
+fn load_segment(
+    rows: &mut ScratchEngine,
+    content: &[u8],
+    point: PointName,
+    shards: &BTreeMap<u32, (u64, Option<PointName>)>,
+) -> Result<bool> {
+    let mut cursor = Cursor::new(content);
+    let mut shard = None;
+    while !cursor.is_empty() {
+        match (ExportedRow::read(&mut cursor), shard) {
+            (Some(ExportedRow::Shard(id)), _) => shard = shards.get(&id).copied(),
+            (Some(ExportedRow::Document { key, expires_ms, row }), Some((now_ms, _)))
+                if StoredDocument::decode(row).is_some() =>
+            {
+                let value = [&now_ms.to_le_bytes(), &expires_ms.to_le_bytes(), row];
+                rows.put(&[&[DOCUMENT], key.as_bytes()], &value)?;
+            }
+            (Some(ExportedRow::Absent { key }), _) => {
+                rows.put(&[&[DOCUMENT], key.as_bytes()], &[])?;
+            }
+            (Some(ExportedRow::Lease { id, ttl, owner }), Some((_, source))) if id > 0 => {
+                if source == Some(point) {
+                    rows.put(
+                        &[&[LEASE], &id.to_be_bytes()],
+                        &[&ttl.to_le_bytes(), owner.as_bytes()],
+                    )?;
+                }
+            }
+            _ => return Ok(false),
+        }
+    }
+    Ok(true)
+}
+
+impl Overlay {
+    /// True if the overlay replaces or deletes the base's document `key`.
+    pub(in crate::backup) fn replaces(&self, key: &str) -> Result<bool> {
+        Ok(self.0.reader().get_with(&document_key(key.as_bytes()), &mut |_| {})?)
+    }
+
+    /// Visits the documents whose row keys are in `range`, in key order.
+    pub(in crate::backup) fn documents(
+        &self,
+        range: KeyRange<'_>,
+        mut visit: impl FnMut(OverlayDocument<'_>) -> Result<()>,
+    ) -> Result<()> {
+        fn decode<'a>(key: &'a [u8], value: &'a [u8]) -> Option<OverlayDocument<'a>> {
+            let mut cursor = Cursor::new(value);
+            Some(OverlayDocument {
+                key: std::str::from_utf8(key.get(1..)?).ok()?,
+                now_ms: cursor.u64()?,
+                expires_ms: Some(cursor.u64()?).filter(|at| *at > 0),
+                stored: StoredDocument::decode(cursor.rest())?,
+            })
+        }
+
+        let end = range.end.map_or(&DOCUMENTS_END[..], |end| end.min(&DOCUMENTS_END));
+        self.0.scan(KeyRange::new(range.start, Some(end)), |key, value| {
+            if value.is_empty() { Ok(()) } else { visit(decode(key, value).ok_or_else(malformed)?) }
+        })
+    }
+
+    /// Visits the leases. Each has its full TTL, because renewals are not archived.
+    pub(in crate::backup) fn leases(
+        &self,
+        mut visit: impl FnMut(LeaseId, LoadedLease) -> Result<()>,
+    ) -> Result<()> {
+        let decode = |key: &[u8], value: &[u8]| {
+            let id = LeaseId::new(u64::from_be_bytes(key.get(1..)?.try_into().ok()?))?;
+            let mut cursor = Cursor::new(value);
+            let granted_ttl = cursor.u32()?;
+            let owner = String::from_utf8(cursor.rest().to_vec()).ok()?;
+
+            let lives_ms = u64::from(granted_ttl) * 1_000;
+            Some((id, LoadedLease { id: id.get(), granted_ttl, lives_ms, owner }))
+        };
+        self.0.scan(KeyRange::new(&[LEASE], None), |key, value| {
+            let (id, lease) = decode(key, value).ok_or_else(malformed)?;
+            visit(id, lease)
+        })
+    }
+}
+
+fn malformed() -> Error {
+    Error::new(Reason::Corruption, "a temporary file of the restore has a malformed row")
+}

@@ -1,0 +1,453 @@
+//! Writes one restore point per round: takes a snapshot, exports its changes, and stores them.
+//!
+//! A writer continues from the newest manifest in the target. If two writers overlap after an
+//! election, the chain forks and both branches are valid, so writers need no fencing.
+//!
+//! Nothing here delays the trimming of change logs. If needed changes are gone, a new chain begins.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+use uuid::Uuid;
+
+use super::format::{Base, PointManifest, PointName, PointShard, Segment, VERSION};
+use super::index::{CLOCK_TOLERANCE_MS, IDLE_INTERVAL_MS, PointIndex};
+use crate::backup::Agent;
+use crate::backup::manifest::path_of;
+use crate::backup::target::BackupTarget;
+use crate::cluster::IndexCatalog;
+use crate::error::{Error, Reason, Result};
+use crate::injected_bugs::{self, Bug};
+use crate::node::ShardRoute;
+use crate::prelude::*;
+use crate::raft::types::random_id;
+use crate::router::{Router, Snapshot};
+use crate::shard::export::{ExportOutcome, ExportPage, ExportRequest, ExportedRow, page_bytes};
+use crate::types::ShardId;
+use crate::util::time::Clock;
+
+/// A segment ends once it has this many bytes of rows.
+fn segment_bytes() -> usize {
+    4 * page_bytes()
+}
+
+/// Maximum number of pages that are read concurrently.
+const READS_MAX: usize = 4;
+
+/// Timeout for a snapshot, and for one page excluding its transfer.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// After this many consecutive rounds whose snapshot has expired, a new chain begins, because the
+/// backlog is evidently too large to export.
+const EXPIRIES_MAX: u32 = 3;
+
+/// A chain needs a newer base beyond this many points, which bounds the work of a restore.
+const DEPTH_MAX: u64 = 20_000;
+
+/// Changes that are not archived for two intervals and this long make a gap.
+const GAP_SLACK: Duration = Duration::from_secs(5);
+
+/// Appends points to a cluster's chain.
+pub(super) struct PointWriter {
+    agent: Agent,
+    reads: Reads,
+    target: BackupTarget,
+    cluster: Uuid,
+    clock: Arc<dyn Clock>,
+    /// The last point, once it has been loaded or written.
+    head: Option<PointManifest>,
+    /// The last time at which `head` was known to contain all changes.
+    covered_ms: u64,
+    /// A published backup that is not a base of this branch.
+    rejected: Option<Base>,
+    expiries: u32,
+    /// The reason why the current chain began, until the chain is restorable.
+    pub(super) discontinuity: Option<String>,
+}
+
+/// Runs the router's reads.
+#[derive(Clone)]
+pub(super) struct Reads {
+    pub(super) router: Router,
+    /// The node's runtime, if the writer has another. Peer connections must not depend on a runtime
+    /// that blocks on the target.
+    pub(super) runtime: Option<Handle>,
+}
+
+/// A snapshot that is about to become a point. Dropping the round releases the snapshot.
+pub(super) struct Round {
+    reads: Reads,
+    pub(super) snapshot: Snapshot,
+    time_ms: u64,
+    /// The base, with the number of points between its anchor and this round.
+    base: Option<(Base, u64)>,
+    indexes: Option<IndexCatalog>,
+}
+
+impl Reads {
+    /// Runs a read whose response has up to about `bytes`.
+    async fn run<T, F>(&self, bytes: usize, read: impl FnOnce(Router, Instant) -> F) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        let deadline = Instant::now() + READ_TIMEOUT + ShardRoute::transfer_time(bytes);
+        let read = Box::pin(read(self.router.clone(), deadline));
+        let Some(runtime) = &self.runtime else { return read.await };
+
+        let result = AbortOnDropHandle::new(runtime.spawn(read)).await;
+        result.unwrap_or_else(|_| Err(Error::new(Reason::NotServing, "the node is stopping")))
+    }
+}
+
+impl Round {
+    async fn export(&self, shard: u32, request: ExportRequest) -> Result<ExportPage> {
+        let snapshot = self.snapshot.clone();
+        let export = |router: Router, deadline| async move {
+            router.export(&snapshot, ShardId(shard), request, deadline).await
+        };
+        self.reads.run(page_bytes(), export).await
+    }
+}
+
+impl Drop for Round {
+    fn drop(&mut self) {
+        let runtime = self.reads.runtime.clone().or_else(|| Handle::try_current().ok());
+        if let Some(runtime) = runtime {
+            let _context = runtime.enter();
+            self.reads.router.end_snapshot(self.snapshot.id, Duration::ZERO);
+        }
+    }
+}
+
+impl Drop for PointWriter {
+    fn drop(&mut self) {
+        self.set_head(None);
+    }
+}
+
+impl PointWriter {
+    pub(super) fn new(
+        agent: Agent,
+        reads: Reads,
+        target: BackupTarget,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Self> {
+        Ok(Self {
+            cluster: agent.node()?.cluster(),
+            agent,
+            reads,
+            target,
+            clock,
+            head: None,
+            covered_ms: 0,
+            rejected: None,
+            expiries: 0,
+            discontinuity: None,
+        })
+    }
+
+    /// True if the last point has a base.
+    pub(super) fn is_restorable(&self) -> bool {
+        self.head.as_ref().is_some_and(|head| head.base.is_some())
+    }
+
+    /// True if the chain needs a backup.
+    pub(super) fn needs_base(&self) -> bool {
+        self.head.as_ref().is_some_and(|head| head.base.is_none() || head.depth > DEPTH_MAX)
+    }
+
+    /// Takes the snapshot for the next point. Returns `None` if no point is needed.
+    pub(super) async fn begin(&mut self) -> Result<Option<Round>> {
+        let started_ms = self.clock.now().as_millis();
+        self.load_head(started_ms).await?;
+
+        let is_idle = self.is_idle(started_ms).await?;
+        if is_idle {
+            self.covered_ms = started_ms;
+        }
+        if is_idle && !self.needs_base() {
+            return Ok(None);
+        }
+
+        // The base must have been complete before the snapshot, so choose it first. This also
+        // spares the cluster a write pause while the target is broken.
+        let base = self.choose_base().await?;
+        let head_base = self.head.as_ref().and_then(|head| head.base.as_ref());
+        if is_idle && base.as_ref().map(|(base, _)| base) == head_base {
+            return Ok(None);
+        }
+
+        let take = |router: Router, deadline| async move { router.snapshot(deadline).await };
+        let snapshot = self.reads.run(0, take).await?;
+        let indexes = self.index_catalog()?;
+
+        // Read the clock afterwards, so that a point contains nothing later than its time.
+        let earliest_ms = self.head.as_ref().map_or(1, |head| head.name.time_ms + 1);
+        let time_ms = self.clock.now().as_millis().max(earliest_ms);
+        Ok(Some(Round { reads: self.reads.clone(), snapshot, time_ms, base, indexes }))
+    }
+
+    /// Stores the point of `round`, and returns its name.
+    pub(super) async fn finish(&mut self, round: &Round, interval: Duration) -> Result<PointName> {
+        let manifest = self.export(round, interval).await;
+        if manifest.as_ref().is_err_and(|error| error.reason() == Reason::SnapshotGone) {
+            self.expiries += 1;
+        }
+        let manifest = manifest?;
+        manifest.write(&self.target, self.cluster).await?;
+
+        let name = manifest.name;
+        if manifest.base.is_some() {
+            self.discontinuity = None;
+        }
+        self.expiries = 0;
+        self.covered_ms = name.time_ms;
+        self.set_head(Some(manifest));
+        Ok(name)
+    }
+
+    /// Replaces the last point, which is also the anchor for this node's backups.
+    fn set_head(&mut self, head: Option<PointManifest>) {
+        *self.agent.archiver().head.lock() = head.as_ref().map(|head| head.name);
+        self.head = head;
+    }
+
+    async fn load_head(&mut self, now_ms: u64) -> Result<()> {
+        // Later points would inherit the time of a head from a clock that was ahead.
+        let latest_ms = now_ms + CLOCK_TOLERANCE_MS;
+        if self.head.as_ref().is_some_and(|head| head.name.time_ms <= latest_ms) {
+            return Ok(());
+        }
+
+        self.set_head(None);
+        if let Some(name) = PointIndex::newest(&self.target, self.cluster, now_ms).await? {
+            let manifest = PointManifest::read(&self.target, self.cluster, name).await;
+            self.set_head(unless_corrupt(manifest)?);
+            self.covered_ms = name.time_ms;
+        }
+        Ok(())
+    }
+
+    /// Returns the cluster's index catalog, or `None` if the cluster has never had an index.
+    fn index_catalog(&self) -> Result<Option<IndexCatalog>> {
+        let state = self.agent.node()?.meta().state();
+        Ok(state.map(|state| state.indexes().clone()).filter(|catalog| !catalog.is_unused()))
+    }
+
+    /// True if the last point is recent, and neither a change log nor the indexes have changed since.
+    async fn is_idle(&self, now_ms: u64) -> Result<bool> {
+        let is_recent = |head: &&PointManifest| now_ms < head.name.time_ms + IDLE_INTERVAL_MS;
+        let Some(head) = self.head.as_ref().filter(is_recent) else { return Ok(false) };
+        if head.indexes != self.index_catalog()? {
+            return Ok(false);
+        }
+
+        let read = |router: Router, deadline| async move { router.change_log_ends(deadline).await };
+        let archived = head.shards.iter().map(|it| (ShardId(it.shard), it.summary.position.next));
+        Ok(self.reads.run(0, read).await?.into_iter().eq(archived))
+    }
+
+    /// Returns the newest usable base, and the number of points after its anchor.
+    async fn choose_base(&mut self) -> Result<Option<(Base, u64)>> {
+        let published = unless_corrupt(Base::published(&self.target, self.cluster).await)?;
+        let Some(head) = &self.head else { return Ok(None) };
+
+        let is_new =
+            |base: &Base| ![&head.base, &self.rejected].iter().any(|it| it.as_ref() == Some(base));
+        if let Some(mut base) = published.flatten().filter(is_new) {
+            if let Some(depth) = self.depth_of(head, base.anchor).await?
+                && self.exists(&base).await?
+            {
+                if injected_bugs::is(Bug::UnanchoredBase) {
+                    self.rejected = Some(base.clone());
+                    base.anchor = head.name;
+                }
+                return Ok(Some((base, depth)));
+            }
+            logging::debug!(?base, head = ?head.name, "a backup cannot be the base of this branch");
+            self.rejected = Some(base);
+        }
+
+        match &head.base {
+            Some(base) if self.exists(base).await? => Ok(Some((base.clone(), head.depth))),
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns the number of points after `anchor` up to `head`, if `anchor` is on this branch.
+    async fn depth_of(&self, head: &PointManifest, anchor: PointName) -> Result<Option<u64>> {
+        let mut name = Some(head.name).filter(|head| head.chain == anchor.chain);
+        let mut depth = 0;
+        while let Some(later) = name.filter(|name| name.time_ms > anchor.time_ms) {
+            let manifest = PointManifest::read(&self.target, self.cluster, later).await;
+            name = unless_corrupt(manifest)?.and_then(|manifest| manifest.predecessor);
+            depth += 1;
+        }
+        Ok((name == Some(anchor)).then_some(depth))
+    }
+
+    /// True unless the backup or its anchor has been removed from the target.
+    async fn exists(&self, base: &Base) -> Result<bool> {
+        Ok(self.target.has_magic(&path_of(&base.name), b"{").await?
+            && self.target.has_magic(&base.anchor.path(self.cluster), b"{").await?)
+    }
+
+    /// Stores the segments of a point, and returns its manifest.
+    async fn export(&mut self, round: &Round, interval: Duration) -> Result<PointManifest> {
+        let name = PointName {
+            time_ms: round.time_ms,
+            id: random_number(),
+            chain: random_number(),
+            anchor_ms: 0,
+            interval: interval.as_secs(),
+            follows_gap: false,
+        };
+        let first = PointManifest {
+            version: VERSION,
+            name,
+            predecessor: None,
+            base: None,
+            depth: 0,
+            shards: summarize(round).await?,
+            segments: Vec::new(),
+            indexes: round.indexes.clone(),
+        };
+        let Some(head) = &self.head else { return Ok(first) };
+
+        let ids =
+            |point: &PointManifest| point.shards.iter().map(|it| it.shard).collect::<Vec<_>>();
+        let cause = if ids(head) != ids(&first) {
+            "the cluster was split".to_owned()
+        } else if self.expiries >= EXPIRIES_MAX {
+            "snapshots expired before their changes were stored".to_owned()
+        } else {
+            let mut next = self.successor(head, &first, round, interval);
+            match self.store_segments(head, &mut next, round).await? {
+                None => return Ok(next),
+                Some(cause) => cause,
+            }
+        };
+
+        logging::warn!(
+            "continuous backup has a gap until the next backup completes, because {cause}"
+        );
+        self.discontinuity = Some(cause);
+        Ok(first)
+    }
+
+    /// Describes the point that follows `head` and has the state of `first`, without its segments.
+    fn successor(
+        &self,
+        head: &PointManifest,
+        first: &PointManifest,
+        round: &Round,
+        interval: Duration,
+    ) -> PointManifest {
+        let mut next = first.clone();
+        next.predecessor = Some(head.name);
+        next.name.chain = head.name.chain;
+
+        let uncovered = Duration::from_millis(round.time_ms.saturating_sub(self.covered_ms));
+        next.name.follows_gap = uncovered > 2 * interval + GAP_SLACK;
+
+        if let Some((base, depth)) = &round.base {
+            next.name.anchor_ms = base.anchor.time_ms;
+            next.base = Some(base.clone());
+            next.depth = depth + 1;
+        }
+
+        // A restore reads only the points after the anchor, so a new base needs all leases.
+        let has_new_base = next.base != head.base;
+        for (shard, earlier) in next.shards.iter_mut().zip(&head.shards) {
+            shard.lists_leases =
+                has_new_base || shard.summary.lease_hash != earlier.summary.lease_hash;
+        }
+        next
+    }
+
+    /// Exports the changes between `head` and `next`. Returns the cause if they are not all known.
+    async fn store_segments(
+        &self,
+        head: &PointManifest,
+        next: &mut PointManifest,
+        round: &Round,
+    ) -> Result<Option<String>> {
+        // The shards take turns, because a view that is not read expires.
+        let mut requests = VecDeque::new();
+        for (shard, earlier) in next.shards.iter().zip(&head.shards) {
+            requests.push_back((shard.shard, ExportRequest::Since(earlier.summary.position)));
+            if shard.lists_leases {
+                requests.push_back((shard.shard, ExportRequest::Leases { start: 0 }));
+            }
+        }
+
+        let mut rows = Vec::new();
+        while !requests.is_empty() {
+            let reads =
+                requests.drain(..requests.len().min(READS_MAX)).map(async |(shard, request)| {
+                    round.export(shard, request).await.map(|page| (shard, page))
+                });
+            let pages = try_join_all(reads).await?;
+
+            for (shard, page) in pages {
+                match page.outcome {
+                    ExportOutcome::More(request) => requests.push_back((shard, request)),
+                    ExportOutcome::Done => {}
+                    ExportOutcome::Discontinuity(cause) => return Ok(Some(cause)),
+                    ExportOutcome::Summary(_) => return Err(unexpected_page()),
+                }
+                if !page.rows.is_empty() {
+                    ExportedRow::Shard(shard).put(&mut rows);
+                    rows.extend_from_slice(&page.rows);
+                    self.agent.throttle().pass(page.rows.len()).await;
+                }
+            }
+
+            if rows.len() >= segment_bytes() || requests.is_empty() && !rows.is_empty() {
+                let path = next.name.segment_path(self.cluster, next.segments.len());
+                next.segments.push(Segment::write(&self.target, &path, &rows).await?);
+                rows.clear();
+            }
+        }
+        Ok(None)
+    }
+}
+
+async fn summarize(round: &Round) -> Result<Vec<PointShard>> {
+    let summarize = async |shard: &ShardId| {
+        let page = round.export(shard.0, ExportRequest::Summary).await?;
+        let ExportOutcome::Summary(summary) = page.outcome else { return Err(unexpected_page()) };
+        Ok(PointShard { shard: shard.0, summary, lists_leases: false })
+    };
+
+    let mut shards = Vec::new();
+    for chunk in round.snapshot.shards().collect::<Vec<_>>().chunks(READS_MAX) {
+        shards.extend(try_join_all(chunk.iter().map(summarize)).await?);
+    }
+    Ok(shards)
+}
+
+/// Treats a corrupt file as absent, so that a new chain or base replaces it.
+fn unless_corrupt<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.reason() == Reason::Corruption => {
+            logging::warn!(%error, "continuous backup ignores a corrupt file");
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
+}
+
+fn unexpected_page() -> Error {
+    Error::new(Reason::Internal, "a node returned the wrong kind of export page")
+}
+
+fn random_number() -> u64 {
+    u64::from_str_radix(&random_id()[..16], 16).expect("an id has 32 hexadecimal digits")
+}

@@ -1,0 +1,298 @@
+//! Runs the backups to `kvstore.backup.url`, scheduled and manual, and prunes this cluster's old ones.
+//!
+//! The schedule, the running job and the last failure are in the replicated cluster state. The meta
+//! group's leader starts a job when a backup is due, and `job` starts one on request. A job stays
+//! on its node during elections. The node runs the job again after a restart, and the leader takes
+//! the job over if the node is unreachable or degraded. Two attempts may then overlap and create one
+//! extra backup, which is safe (`claim`).
+//!
+//! Below cluster version 3 there are no jobs, and the leader runs scheduled backups directly.
+//!
+//! If a backup runs past further scheduled times, the backups due at those times are skipped.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::agent::Agent;
+use super::create::{Consistency, create_from};
+use super::node_target::{TargetSettings, on_thread};
+use super::points::Base;
+use super::prune::{Retention, prune_cluster};
+use super::source::Source;
+use super::{BackupError, BackupTarget, Progress as _};
+use crate::cluster::{BackupJob, ClusterState, CompletedBackup, ContinuousBackup, Feature};
+use crate::error::Result;
+use crate::node::Node;
+use crate::prelude::*;
+use crate::util::time::{Clock as _, SystemClock};
+
+/// Interval between checks of the schedule.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The delay before a failed scheduled backup is retried.
+const RETRY_AFTER: Duration = Duration::from_mins(5);
+
+/// The delay before a prune that a running backup has postponed is repeated. Waiting for the next
+/// scheduled prune is not enough, because another cluster's backup may overlap every one of them.
+const PRUNE_RETRY_AFTER: Duration = Duration::from_secs(45);
+
+/// How long the node of a job must be unreachable or degraded before the leader takes over.
+const TAKE_OVER_AFTER: Duration = Duration::from_secs(10);
+
+/// The background task that runs this node's backups.
+pub struct Scheduler {
+    /// The node's backup agent.
+    pub agent: Agent,
+    /// The name of the node's storage engine.
+    pub engine: String,
+    /// The backup target: `kvstore.backup.url`.
+    pub place: Option<String>,
+    /// The encryption key file: `kvstore.backup.key-file`.
+    pub key_file: Option<PathBuf>,
+}
+
+/// The result of an attempt. `made` and `error` are both set if only the prune failed.
+struct AttemptOutcome {
+    made: Option<CompletedBackup>,
+    error: Option<String>,
+    is_prune_postponed: bool,
+}
+
+impl AttemptOutcome {
+    const fn failed(error: String) -> Self {
+        Self { made: None, error: Some(error), is_prune_postponed: false }
+    }
+}
+
+impl Scheduler {
+    /// Runs until `stopping` is cancelled.
+    pub async fn run(self, stopping: CancellationToken) {
+        let target = TargetSettings { url: self.place.clone(), key_file: self.key_file.clone() };
+        self.agent.target().get_or_init(|| target);
+        let scheduler = Arc::new(self);
+        let (mut failed, mut unreachable) = (None::<Instant>, None);
+        let mut prune_postponed = None::<Instant>;
+        while stopping.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_some() {
+            if prune_postponed.is_some_and(|since| since.elapsed() >= PRUNE_RETRY_AFTER) {
+                prune_postponed = scheduler.retry_prune(&stopping).await.then(Instant::now);
+            }
+
+            let Ok(node) = scheduler.agent.node() else { continue };
+            let Some(state) = node.meta().state() else { continue };
+            let is_due = node.meta().is_led_here()
+                && is_due(&state)
+                && failed.is_none_or(|failed| failed.elapsed() >= RETRY_AFTER);
+            let job = if state.allows(Feature::BackupJobs) {
+                let claim = scheduler.claim(&state, is_due, &mut unreachable);
+                match stopping.run_until_cancelled(claim).await {
+                    Some(Ok(Some(job))) => Some(job),
+                    Some(Err(error)) => {
+                        logging::debug!(%error, "cannot claim the backup job");
+                        continue;
+                    }
+                    _ => continue,
+                }
+            } else if is_due {
+                None
+            } else {
+                continue;
+            };
+            let job = job.as_ref();
+            if let Some(outcome) = scheduler.attempt(node, job, &stopping).await {
+                if is_scheduled(job) {
+                    failed = outcome.made.is_none().then(Instant::now);
+                    prune_postponed = outcome.is_prune_postponed.then(Instant::now);
+                }
+                stopping.run_until_cancelled(record(node, job, outcome)).await;
+            }
+            scheduler.agent.progress().begin(0);
+        }
+    }
+
+    /// Claims the job that this node has to run now, if there is one. `unreachable` tracks since when
+    /// the node of a job has not responded.
+    async fn claim(
+        &self,
+        state: &ClusterState,
+        may_start: bool,
+        unreachable: &mut Option<(BackupJob, Instant)>,
+    ) -> Result<Option<BackupJob>> {
+        let node = self.agent.node()?;
+        let (meta, name, earlier) = (node.meta(), node.name(), unreachable.take());
+        let Some(job) = &state.backup_jobs().running else {
+            let start = |state: &mut ClusterState| {
+                if state.backup_jobs().running.is_some() || !is_due(state) {
+                    return Ok(None);
+                }
+                let job = state.start_backup(name, true, SystemClock.now().as_millis());
+                Ok(state.claim_backup(&job, name))
+            };
+            return if may_start { meta.change(start).await } else { Ok(None) };
+        };
+        if job.node != *name {
+            let is_degraded = meta.route().avoids(&job.node) && !meta.route().avoids(name);
+            if !meta.is_led_here() || !is_degraded && self.agent.progress_of(job).await.is_ok() {
+                return Ok(None);
+            }
+            let since =
+                earlier.filter(|(other, _)| other == job).map_or_else(Instant::now, |it| it.1);
+            *unreachable = Some((job.clone(), since));
+            if since.elapsed() < TAKE_OVER_AFTER {
+                return Ok(None);
+            }
+            logging::warn!(node = %job.node, "taking over the backup of an unreachable or degraded node");
+        }
+        meta.change(|state| Ok(state.claim_backup(job, name))).await
+    }
+
+    /// Runs one attempt. Returns `None` if the node is stopping or another node took the job over.
+    async fn attempt(
+        self: &Arc<Self>,
+        node: &Arc<Node>,
+        job: Option<&BackupJob>,
+        stopping: &CancellationToken,
+    ) -> Option<AttemptOutcome> {
+        if let Some(error) = job.and_then(BackupJob::exhausted) {
+            return Some(AttemptOutcome::failed(error));
+        }
+        let (scheduler, node) = (Arc::clone(self), Arc::clone(node));
+        let (job, stopping) = (job.cloned(), stopping.clone());
+        // Cancel within the thread, so that a shutdown waits until the thread has released the node.
+        let work = move || async move {
+            Ok(tokio::select! {
+                biased;
+                () = stopping.cancelled() => None,
+                () = superseded(&node, job.as_ref()) => None,
+                outcome = Box::pin(scheduler.create_and_prune(is_scheduled(job.as_ref()))) => {
+                    Some(outcome.unwrap_or_else(|error| AttemptOutcome::failed(error.to_string())))
+                }
+            })
+        };
+        let outcome = on_thread("backup", work).await;
+        outcome.unwrap_or_else(|error| Some(AttemptOutcome::failed(error.to_string())))
+    }
+
+    /// Creates a backup, and prunes old backups after a scheduled one. A failed prune is reported,
+    /// but the backup still counts as successful and is not retried early.
+    async fn create_and_prune(&self, scheduled: bool) -> Result<AttemptOutcome, BackupError> {
+        let (agent, begun) = (&self.agent, SystemClock.now());
+        let target = agent.target_settings()?.open().await?;
+        let node = agent.node()?;
+        let is_continuous = node.meta().state().is_some_and(|it| it.continuous_backup().is_some());
+        let anchor = if is_continuous {
+            agent.choose_anchor(&target, begun.as_millis()).await?
+        } else {
+            None
+        };
+
+        let source = Source::Node { agent, engine: &self.engine, scheduled, anchor };
+        let added =
+            create_from(&source, &target, None, Consistency::Required, agent.progress()).await?;
+        logging::info!(
+            name = added.name,
+            keys = added.contents.keys(),
+            new_bytes = added.new_bytes,
+            "created a {} backup",
+            kind(scheduled)
+        );
+        if let Some(anchor) = anchor {
+            Base { name: added.name.clone(), anchor }.publish(&target, node.cluster()).await?;
+        }
+
+        let pruned = if scheduled { self.prune(&target).await } else { Ok(false) };
+        let took = SystemClock.now().saturating_since(begun);
+        let made = CompletedBackup {
+            begun_ms: begun.as_millis(),
+            took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
+            added_bytes: added.new_bytes,
+        };
+        let is_prune_postponed = matches!(pruned, Ok(true));
+        let error = pruned.err().map(|error| format!("old backups were not removed: {error}"));
+        Ok(AttemptOutcome { made: Some(made), error, is_prune_postponed })
+    }
+
+    /// Applies the schedule's retention policy to this cluster's backups and restore points. Returns true if a running
+    /// backup has postponed the removal of their files.
+    async fn prune(&self, target: &BackupTarget) -> Result<bool> {
+        let node = self.agent.node()?;
+        let Some(state) = node.meta().state() else { return Ok(false) };
+        let retention = Retention {
+            backups: state.backups.as_ref().map(|plan| plan.keep).unwrap_or_default(),
+            points: state.continuous_backup().map(ContinuousBackup::retention),
+        };
+        if retention == Retention::default() {
+            return Ok(false);
+        }
+
+        Ok(prune_cluster(target, Some(node.cluster()), retention, false).await?.summary.postponed)
+    }
+
+    /// Repeats a postponed prune. Returns true if it was postponed again.
+    async fn retry_prune(self: &Arc<Self>, stopping: &CancellationToken) -> bool {
+        let scheduler = Arc::clone(self);
+        let stopping = stopping.clone();
+        let work = move || async move {
+            let prune = async {
+                let target = scheduler.agent.target_settings()?.open().await?;
+                scheduler.prune(&target).await
+            };
+            stopping.run_until_cancelled(Box::pin(prune)).await.unwrap_or(Ok(false))
+        };
+
+        on_thread("backup", work).await.unwrap_or_else(|error| {
+            logging::warn!(%error, "cannot remove unreferenced backup files; the next scheduled backup will retry");
+            false
+        })
+    }
+}
+
+fn is_due(state: &ClusterState) -> bool {
+    state.backups.as_ref().is_some_and(|plan| plan.is_due(SystemClock.now().as_millis()))
+}
+
+/// A backup without a job is a scheduled backup below cluster version 3.
+fn is_scheduled(job: Option<&BackupJob>) -> bool {
+    job.is_none_or(|job| job.scheduled)
+}
+
+const fn kind(scheduled: bool) -> &'static str {
+    if scheduled { "scheduled" } else { "manual" }
+}
+
+/// Waits until another node has taken `job` over.
+async fn superseded(node: &Node, job: Option<&BackupJob>) {
+    while !node
+        .meta()
+        .state()
+        .zip(job)
+        .is_some_and(|(state, job)| state.backup_jobs().supersedes(job))
+    {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Records the result of a backup in the cluster state. Retries for a job until there is a quorum,
+/// because the job would otherwise run again.
+async fn record(node: &Node, job: Option<&BackupJob>, outcome: AttemptOutcome) {
+    let AttemptOutcome { made, error, .. } = outcome;
+    if let Some(error) = &error {
+        logging::error!("the {} backup failed: {error}", kind(is_scheduled(job)));
+    }
+    let now_ms = SystemClock.now().as_millis();
+    let end = |state: &mut ClusterState| {
+        match job {
+            Some(job) => state.end_backup(job, made, error.as_deref(), now_ms),
+            None => state.note_backup(made, error.clone()),
+        }
+        Ok(())
+    };
+    let Err(failure) = node.meta().change(end).await else { return };
+    logging::warn!(error = %failure, "cannot record the backup result in the cluster state");
+    while job.is_some() && node.meta().change(end).await.is_err() {
+        sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,224 @@
+//! Serves the etcd port of a node in etcd mode, and publishes the port's URL.
+//!
+//! A node that knows its mode at startup opens the port together with its other ports. A joining
+//! node without any etcd setting learns the mode from the cluster state, and opens the port then.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Mutex, mpsc, watch};
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+use tower::Layer as _;
+
+use super::cluster::Cluster;
+use super::connection::Protocol;
+use super::identity::records_etcd_mode;
+use super::listen::{Listener, Shared};
+use super::storage::Storage;
+use super::tls::AcceptedStream;
+use super::{Error, limits, ports};
+use crate::api::{Api, EtcdPort, TraceLayer};
+use crate::config::{Engine, LoadedConfig};
+use crate::node::Node;
+use crate::telemetry::Health;
+use crate::util::fs::RealFileSystem;
+
+/// The delay between attempts to publish the port's URL.
+const PUBLISH_RETRY: Duration = Duration::from_millis(200);
+
+/// Returns the configuration with which the node starts. It is in etcd mode if the settings or the
+/// data directory say so. Writes nothing.
+///
+/// # Errors
+///
+/// When the settings contradict etcd mode, or configure the etcd port without that mode.
+pub fn effective_config(loaded: &LoadedConfig) -> Result<LoadedConfig, Error> {
+    let config = &loaded.config;
+    let is_recorded = config.storage.engine != Engine::Memory
+        && records_etcd_mode(&RealFileSystem, &config.storage.data_dir);
+    if is_recorded || loaded.etcd().enabled {
+        return in_etcd_mode(loaded);
+    }
+
+    match loaded.explicit_etcd_setting() {
+        None => Ok(loaded.clone()),
+        // The cluster rejects this node unless it is in etcd mode.
+        Some(_) if !config.cluster.join.is_empty() => in_etcd_mode(loaded),
+        Some(setting) => Err(Error::Unsupported(format!(
+            "{}: {} has no effect without etcd mode; remove it, or create the cluster with --etcd (kvstore.etcd.enabled)",
+            setting.origin, setting.key
+        ))),
+    }
+}
+
+fn in_etcd_mode(loaded: &LoadedConfig) -> Result<LoadedConfig, Error> {
+    loaded.in_etcd_mode().map_err(|problems| {
+        Error::Unsupported(format!(
+            "this node's cluster is in etcd mode, which these settings contradict:\n{problems}"
+        ))
+    })
+}
+
+/// Opens the etcd port, if `loaded` is in etcd mode.
+pub(super) async fn bind(loaded: &LoadedConfig) -> Result<Option<Listener>, Error> {
+    if loaded.etcd().enabled { open(loaded).await.map(Some) } else { Ok(None) }
+}
+
+async fn open(loaded: &LoadedConfig) -> Result<Listener, Error> {
+    let address = SocketAddr::new(loaded.config.server.address, loaded.etcd().port);
+    Listener::bind(ports::ETCD_NAME, address).await.map_err(|error| match error {
+        Error::Listen { name, address, source } => {
+            Error::Listen { name, address, source: ports::explained(source, ports::ETCD_KEY) }
+        }
+        other => other,
+    })
+}
+
+/// Everything that is needed to serve the etcd port.
+pub(super) struct EtcdServer {
+    loaded: LoadedConfig,
+    api: Api,
+    health: Arc<Health>,
+    cluster: Arc<Cluster>,
+    traced: TraceLayer,
+    shared: Shared,
+}
+
+impl EtcdServer {
+    pub(super) fn new(
+        loaded: &LoadedConfig,
+        api: &Api,
+        health: &Arc<Health>,
+        storage: &Storage,
+        traced: &TraceLayer,
+        shared: &Shared,
+    ) -> Self {
+        Self {
+            loaded: loaded.clone(),
+            api: api.clone(),
+            health: Arc::clone(health),
+            cluster: Arc::clone(&storage.cluster),
+            traced: traced.clone(),
+            shared: shared.clone(),
+        }
+    }
+
+    /// Serves `listener`, or else waits until the node inherits etcd mode and opens the port then.
+    /// The returned task ends when the port has drained at shutdown.
+    pub(super) fn start(self, listener: Option<Listener>) -> (EtcdHandle, JoinHandle<()>) {
+        let (opened, address) = watch::channel(listener.as_ref().map(|it| it.address));
+        let (failed, failure) = mpsc::channel(1);
+        let handle = EtcdHandle {
+            address,
+            failure: Arc::new(Mutex::new(failure)),
+            advertise_url: self.loaded.etcd().advertise_url,
+            scheme: if self.shared.tls.is_some() { "https" } else { "http" },
+        };
+
+        let task = match listener {
+            Some(listener) => self.serve(listener),
+            None => tokio::spawn(async move {
+                if let Err(error) = self.serve_once_inherited(opened).await {
+                    // Sending fails only if the server has stopped.
+                    let _ = failed.try_send(error);
+                }
+            }),
+        };
+        (handle, task)
+    }
+
+    async fn serve_once_inherited(
+        mut self,
+        opened: watch::Sender<Option<SocketAddr>>,
+    ) -> Result<(), Error> {
+        let entered = self.cluster.entered_etcd_mode();
+        if self.shared.stopping.run_until_cancelled(entered).await.is_none() {
+            return Ok(());
+        }
+
+        self.loaded = in_etcd_mode(&self.loaded)?;
+        let listener = open(&self.loaded).await?;
+        let address = listener.address;
+        let serving = self.serve(listener);
+        opened.send_replace(Some(address));
+        logging::info!(etcd = %address, "serving the etcd API");
+
+        // The panic hook has already reported any panic.
+        let _ = serving.await;
+        Ok(())
+    }
+
+    fn serve(self, listener: Listener) -> JoinHandle<()> {
+        let Self { loaded, api, health, traced, shared, .. } = self;
+        let config = &loaded.config;
+        api.enter_etcd_mode(loaded.etcd(), limits(config));
+
+        let port = EtcdPort::new(&api, health, &shared.in_flight, &config.cors, &config.node.host);
+        let service =
+            move |arrived: &AcceptedStream| traced.layer(port.connection(arrived.on_loopback));
+        listener.serve(service, Protocol::etcd(config, api.traffic_gate()), &shared)
+    }
+}
+
+/// The state of the etcd port, which never opens in an ordinary cluster.
+#[derive(Clone)]
+pub(super) struct EtcdHandle {
+    address: watch::Receiver<Option<SocketAddr>>,
+    failure: Arc<Mutex<mpsc::Receiver<Error>>>,
+    advertise_url: Option<String>,
+    scheme: &'static str,
+}
+
+impl EtcdHandle {
+    /// Returns the port's address, once the port is open.
+    pub(super) fn address(&self) -> Option<SocketAddr> {
+        *self.address.borrow()
+    }
+
+    /// Waits until the node has inherited etcd mode but cannot serve the port, and returns why.
+    pub(super) async fn failed(self) -> Error {
+        let failure = self.failure.lock().await.recv().await;
+        match failure {
+            Some(error) => error,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Keeps this node's URL in the cluster state current, once the port is open.
+    pub(super) async fn keep_published(mut self, node: Arc<Node>) {
+        if self.address.wait_for(Option::is_some).await.is_err() {
+            return;
+        }
+
+        loop {
+            let version = node.meta().version();
+            if self.publish(&node).await {
+                node.meta().changed(version).await;
+            } else {
+                sleep(PUBLISH_RETRY).await;
+            }
+        }
+    }
+
+    /// Publishes this node's URL if it has changed. Returns false if that must be retried.
+    pub(super) async fn publish(&self, node: &Node) -> bool {
+        let Some(address) = self.address() else { return true };
+        let Some(state) = node.meta().state() else { return true };
+        let Some(member) = state.members.get(node.name()) else { return true };
+
+        // Use the host at which the peers reach this node, because the port may listen on 0.0.0.0.
+        let host = member.address.rsplit_once(':').map_or(&*member.address, |(host, _)| host);
+        let derived = || format!("{}://{host}:{}", self.scheme, address.port());
+        let url = self.advertise_url.clone().unwrap_or_else(derived);
+        if state.etcd_url(node.name()) == Some(&url) {
+            return true;
+        }
+
+        let published = node.meta().change(|state| state.publish_etcd_url(node.name(), &url)).await;
+        published
+            .inspect_err(|error| logging::debug!(%error, "cannot publish the etcd URL"))
+            .is_ok()
+    }
+}

@@ -1,0 +1,252 @@
+//! Exports statistics about shards, peers, caches and backups as Prometheus metrics.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use prometheus::core::Collector;
+use prometheus::{Gauge, IntCounter, IntGauge, IntGaugeVec, Opts};
+
+use super::storage::Storage;
+use crate::cluster::BackupPlan;
+use crate::peers::SentBytes;
+use crate::raft;
+use crate::telemetry::{ExternalCounters, ExternalGauges, Health, Metrics, Status};
+use crate::util::fs::{FileSystem as _, RealFileSystem};
+
+/// Per-shard metrics are omitted in clusters with more shards than this.
+const SHARDS_MAX: u32 = 256;
+
+/// The metrics of each shard.
+const OF_SHARD: [(&str, &str); 4] = [
+    ("kvstore_raft_term", "Current Raft term of a shard"),
+    (
+        "kvstore_raft_applied_index",
+        "Index of the last log entry of a shard that this node has applied",
+    ),
+    ("kvstore_raft_is_leader", "1 if this node leads a shard, otherwise 0"),
+    (
+        "kvstore_raft_lag_entries",
+        "Log entries by which the slowest replica lags; reported by the leader",
+    ),
+];
+
+const NAMED: &str = "metric names are valid and unique";
+
+/// Registers the metrics of the node's components.
+pub(super) fn watch(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Storage) {
+    let build = Opts::new("kvstore_build_info", "Version and commit of the binary; always 1")
+        .const_label("version", env!("CARGO_PKG_VERSION"))
+        .const_label("commit", crate::build_stamp::current().commit);
+    let build = IntGauge::with_opts(build).expect(NAMED);
+    build.set(1);
+    register(metrics, build);
+    storage.cluster.metrics().register(metrics).expect(NAMED);
+
+    let cluster = Arc::clone(&storage.cluster);
+    let router = storage.router.clone();
+    let shards = ExternalGauges::new(OF_SHARD, "shard", move || {
+        let few = router.shard_count() <= SHARDS_MAX;
+        let shards = if few { cluster.shards() } else { Vec::new() };
+        shards.iter().map(shard_metrics).collect()
+    });
+    register(metrics, shards);
+
+    let cluster = Arc::clone(&storage.cluster);
+    let help = "Minimum round-trip time to a peer over the last few seconds";
+    let peers = ExternalGauges::new([("kvstore_peer_rtt_seconds", help)], "peer", move || {
+        let trips = cluster.round_trips().into_iter();
+        trips.map(|(node, time)| (node.0, [Some(time.as_secs_f64())])).collect()
+    });
+    register(metrics, peers);
+
+    let cluster = Arc::clone(&storage.cluster);
+    let help = "Time by which the clock of another node is ahead of this node's";
+    let clocks =
+        ExternalGauges::new([("kvstore_peer_clock_offset_seconds", help)], "peer", move || {
+            let offsets = cluster.clock_offsets().into_iter();
+            offsets.map(|(node, seconds)| (node.0, [Some(seconds)])).collect()
+        });
+    register(metrics, clocks);
+
+    let environment = Arc::clone(&storage.environment);
+    let help = "Estimated block cache lookups";
+    let cache = ("kvstore_cache_lookups_total", help);
+    register(
+        metrics,
+        ExternalCounters::new(cache, "result", move || {
+            let figures = environment.status().figures;
+            let result = |(figure, result): (&str, &str)| {
+                Some((Arc::from(result), to_count(*figures.get(figure)?)))
+            };
+            [("cache_hits", "hit"), ("cache_misses", "miss")]
+                .into_iter()
+                .filter_map(result)
+                .collect()
+        }),
+    );
+
+    watch_state(metrics, health, storage);
+    watch_backups(metrics, storage);
+    watch_checks(metrics, storage);
+    watch_peer_traffic(metrics, storage);
+}
+
+/// Creates and registers a gauge.
+pub(super) fn int_gauge(metrics: &Metrics, name: &str, help: &str) -> IntGauge {
+    let gauge = IntGauge::new(name, help).expect(NAMED);
+    register(metrics, gauge.clone());
+    gauge
+}
+
+/// Creates and registers a gauge with labels.
+pub(super) fn int_gauges(
+    metrics: &Metrics,
+    name: &str,
+    help: &str,
+    labels: &[&str],
+) -> IntGaugeVec {
+    let gauges = IntGaugeVec::new(Opts::new(name, help), labels).expect(NAMED);
+    register(metrics, gauges.clone());
+    gauges
+}
+
+/// Exports the message counts of the connections that this node opened, so that the sum over all
+/// nodes counts each message once.
+fn watch_peer_traffic(metrics: &Metrics, storage: &Storage) {
+    let export = |name, help, read: fn(&SentBytes) -> [u64; 2]| {
+        let cluster = Arc::clone(&storage.cluster);
+        let counters = ExternalCounters::new((name, help), "kind", move || {
+            let [requests, responses] = read(cluster.sent());
+            vec![(Arc::from("request"), requests), (Arc::from("response"), responses)]
+        });
+        register(metrics, counters);
+    };
+    let help = "Requests sent to other nodes, and responses received from them";
+    export("kvstore_peer_messages_total", help, SentBytes::message_counts);
+    let help = "Batches of peer requests sent and responses received; a batch is one socket write";
+    export("kvstore_peer_batches_total", help, SentBytes::batch_counts);
+}
+
+/// Exports the time since which every Raft group has passed a consistency check.
+fn watch_checks(metrics: &Metrics, storage: &Storage) {
+    let help = "Time since which every shard has passed a consistency check, in seconds since 1970";
+    let passed = int_gauge(metrics, "kvstore_check_last_success_timestamp_seconds", help);
+    let cluster = Arc::clone(&storage.cluster);
+    metrics.on_scrape(Box::new(move || {
+        let state = cluster.node().and_then(|node| node.meta().state());
+        let seconds = state.map_or(0, |state| state.all_checked_since_ms() / 1_000);
+        passed.set(i64::try_from(seconds).unwrap_or(i64::MAX));
+    }));
+}
+
+/// Registers the gauges for writability and free disk space.
+fn watch_state(metrics: &Metrics, health: &Arc<Health>, storage: &Storage) {
+    let help = "1 if this node accepts writes, otherwise 0";
+    let writable = int_gauge(metrics, "kvstore_writable", help);
+    let environment = Arc::clone(&storage.environment);
+    let health = Arc::downgrade(health);
+    metrics.on_scrape(Box::new(move || {
+        let is_up = || health.upgrade().is_some_and(|it| it.overall().status == Status::Up);
+        writable.set((environment.status().writable && is_up()).into());
+    }));
+
+    if let Some(data) = storage.data.clone() {
+        let help = "Bytes that are free on the disk of the data directory";
+        let free = int_gauge(metrics, "kvstore_disk_free_bytes", help);
+        metrics.on_scrape(Box::new(move || {
+            if let Ok(space) = RealFileSystem.space(&data) {
+                free.set(i64::try_from(space.available).unwrap_or(i64::MAX));
+            }
+        }));
+    }
+}
+
+/// Registers the metrics of scheduled backups. All nodes report the same values.
+#[expect(clippy::cast_precision_loss, reason = "Prometheus counts in f64")]
+fn watch_backups(metrics: &Metrics, storage: &Storage) {
+    let gauge = |name, help| {
+        let gauge = Gauge::new(name, help).expect(NAMED);
+        register(metrics, gauge.clone());
+        gauge
+    };
+    let help = "Completion time of the latest scheduled backup, in seconds since 1970";
+    let ended = gauge("kvstore_backup_last_success_timestamp_seconds", help);
+    let help = "Duration of the latest scheduled backup";
+    let took = gauge("kvstore_backup_duration_seconds", help);
+    let help = "Bytes that the latest scheduled backup added to the backup target";
+    let added = gauge("kvstore_backup_added_bytes", help);
+    let help = "Failed scheduled backups";
+    let failures = IntCounter::new("kvstore_backup_failures_total", help).expect(NAMED);
+    register(metrics, failures.clone());
+
+    let cluster = Arc::clone(&storage.cluster);
+    let counting = Mutex::new(());
+    metrics.on_scrape(Box::new(move || {
+        let known = cluster.backups().unwrap_or_default();
+        let BackupPlan { made_ms, took_ms, added_bytes, .. } = known;
+        ended.set(made_ms.saturating_add(took_ms) as f64 / 1e3);
+        took.set(took_ms as f64 / 1e3);
+        added.set(added_bytes as f64);
+
+        let _one_at_a_time = counting.lock();
+        failures.inc_by(known.failures.saturating_sub(failures.get()));
+    }));
+}
+
+pub(super) fn register(metrics: &Metrics, collector: impl Collector + 'static) {
+    metrics.register(Box::new(collector)).expect(NAMED);
+}
+
+/// Converts an engine counter to an integer.
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "counts are whole numbers, and not negative"
+)]
+fn to_count(figure: f64) -> u64 {
+    figure as u64
+}
+
+/// Returns a shard's label and metric values, in the order of [`OF_SHARD`].
+#[expect(clippy::cast_precision_loss, reason = "Prometheus counts in f64")]
+fn shard_metrics(status: &raft::Status) -> (String, [Option<f64>; OF_SHARD.len()]) {
+    let leads = status.leads && status.leader.is_some();
+    // If a replica has not responded to the leader yet, assume that it has no log entries.
+    let lag = status.lag.values().map(|lag| lag.unwrap_or(status.last_index)).max();
+    let figures = [
+        Some(status.term as f64),
+        Some(status.applied_index as f64),
+        Some(f64::from(u8::from(leads))),
+        leads.then(|| lag.unwrap_or_default() as f64),
+    ];
+    (status.group.0.to_string(), figures)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::cluster::NodeName;
+    use crate::raft::types::GroupId;
+
+    #[test]
+    fn only_the_leader_reports_replication_lag() {
+        let status = |leads, lag: &[Option<u64>]| raft::Status {
+            group: GroupId(7),
+            leader: Some(NodeName::from("n1")),
+            leads,
+            term: 3,
+            lag: (2..).zip(lag.iter().copied()).collect::<BTreeMap<_, _>>(),
+            last_index: 90,
+            applied_index: 80,
+            ..raft::Status::default()
+        };
+        let figures = |leads, lag: &[Option<u64>]| shard_metrics(&status(leads, lag)).1;
+        assert_eq!(shard_metrics(&status(true, &[])).0, "7");
+        assert_eq!(figures(true, &[]), [Some(3.0), Some(80.0), Some(1.0), Some(0.0)]);
+        assert_eq!(figures(true, &[Some(2), Some(5)])[3], Some(5.0));
+        assert_eq!(figures(true, &[Some(2), None])[3], Some(90.0), "no response yet");
+        assert_eq!(figures(false, &[]), [Some(3.0), Some(80.0), Some(0.0), None]);
+    }
+}

@@ -1,0 +1,434 @@
+//! The server: builds a node's components, spawns its long-lived tasks, and shuts them down in
+//! order.
+//!
+//! Startup opens the storage, then the ports, and then reports readiness. A failure at any step
+//! aborts startup with a single error and leaves nothing running.
+//!
+//! `shutdown` describes the steps of a shutdown and their deadlines.
+
+mod bootstrap;
+mod checks;
+mod cluster;
+mod connection;
+mod etcd;
+mod identity;
+mod listen;
+mod log;
+mod membership;
+mod metrics;
+mod monitor;
+mod peer_streams;
+mod populate;
+mod ports;
+mod process;
+mod readiness;
+mod recover;
+mod relay;
+mod restore;
+mod sharding;
+mod shutdown;
+mod staging;
+mod storage;
+mod tls;
+mod traces;
+mod unused;
+mod workers;
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
+use tower::Layer;
+use tower::layer::util::Stack;
+use tower::util::Either;
+
+use self::connection::Protocol;
+pub use self::etcd::effective_config;
+use self::etcd::{EtcdHandle, EtcdServer};
+pub use self::identity::FILE as IDENTITY;
+use self::listen::{Listener, Shared};
+use self::monitor::Monitor;
+use self::peer_streams::PeerStreamAcceptor;
+pub use self::process::{FILES_BESIDE_TABLES, raise_open_files};
+pub use self::process::{NO_RESTART_HELPS, run};
+pub use self::recover::recover_in_mode;
+pub use self::recover::{SurvivingCluster, recover};
+pub use self::restore::restore;
+pub use self::restore::restore_in_mode;
+use self::storage::Storage;
+use self::tls::{AcceptedStream, Kind, Tls};
+use self::traces::Exporter;
+use self::workers::{Threads, Workers};
+use crate::api::{
+    self, AdminApi, Admission, AdmissionLayer, Api, InFlight, NodeContext, Operations, TraceLayer,
+    Web,
+};
+use crate::config::{Config, LoadedConfig};
+use crate::peers::PeerService;
+use crate::proto::admin::ConfigValue;
+use crate::telemetry::{Health, Metrics};
+use crate::types::RequestLimits;
+
+/// An error that prevents a node from starting, running or stopping cleanly.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A port cannot be opened.
+    #[error("cannot listen for {name} on {address}: {source}")]
+    Listen {
+        /// The port's name.
+        name: &'static str,
+        /// The address.
+        address: SocketAddr,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// A file cannot be read or written.
+    #[error("cannot {operation} {}: {source}", path.display())]
+    File {
+        /// The failed operation.
+        operation: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// The data directory or backup belongs to another configuration, or is corrupt.
+    #[error("{0}")]
+    Foreign(String),
+    /// Another process has locked the data directory.
+    #[error("{0}")]
+    InUse(String),
+    /// The disk or a component failed while the node was running.
+    #[error(
+        "{0}; this node transfers leadership and exits; restart it to recover from the data on disk"
+    )]
+    Broken(String),
+    /// The storage engine cannot be opened, flushed or closed.
+    #[error("storage: {0}")]
+    Storage(String),
+    /// The configuration asks for something that this build does not support.
+    #[error("{0}")]
+    Unsupported(String),
+    /// The log cannot be written.
+    #[error("cannot open the log file: {0}")]
+    Log(io::Error),
+    /// A thread or signal handler cannot be created.
+    #[error("cannot create a thread or signal handler: {0}")]
+    Thread(io::Error),
+}
+
+impl Error {
+    fn file(operation: &'static str, path: &Path, source: io::Error) -> Self {
+        Self::File { operation, path: path.to_owned(), source }
+    }
+}
+
+/// A running node. Dropping it without [`Server::stop`] leaves tasks running until the runtime
+/// ends.
+pub struct Server {
+    /// The address that serves HTTP.
+    pub http_address: SocketAddr,
+    /// The address that serves gRPC, or `None` if gRPC is disabled.
+    pub grpc_address: Option<SocketAddr>,
+    etcd: EtcdHandle,
+    config: Config,
+    health: Arc<Health>,
+    api: Api,
+    storage: Storage,
+    ports: Vec<JoinHandle<()>>,
+    workers: Arc<Workers>,
+    tasks: Vec<JoinHandle<()>>,
+    /// Exports traces, if a collector is configured.
+    exporter: Option<Exporter>,
+    /// The task that joins the cluster. Set until it has completed.
+    joining: Option<JoinHandle<Result<(), Error>>>,
+    stopping: CancellationToken,
+}
+
+impl Server {
+    /// Starts a node. A standalone node is ready when this returns. Other nodes must first join
+    /// their cluster: see [`Self::joined`].
+    ///
+    /// # Errors
+    ///
+    /// See [`enum@Error`]. Nothing is left running.
+    pub async fn start(loaded: &LoadedConfig, metrics: Arc<Metrics>) -> Result<Self, Error> {
+        // Check before writing anything, so that a failed start leaves no directory behind.
+        let loaded = &Arc::new(effective_config(loaded)?);
+        ports::check(loaded)?;
+        let config = loaded.config.clone();
+        let tls = Tls::open(&config, &metrics)?;
+        let (tracer, exporter) = traces::start(&config, &metrics)?;
+
+        let stopping = CancellationToken::new();
+        let opened = Arc::clone(loaded);
+        let stopped = stopping.clone();
+        let storage = tokio::task::spawn_blocking(move || Storage::open(&opened, &stopped))
+            .await
+            .unwrap_or_else(|error| Err(Error::Storage(error.to_string())))?;
+        if let Some(tls) = &tls {
+            secure(&storage, tls, &metrics);
+        }
+        storage.cluster.service().trace_with(tracer.clone());
+        let traced = TraceLayer(tracer);
+
+        let (http, grpc) = bind(&config).await?;
+        let etcd = etcd::bind(loaded).await?;
+
+        let health = Arc::new(Health::new());
+        checks::register(&health, &storage, &config, &stopping);
+        let most = &config.limits;
+        let in_flight =
+            InFlight::new(most.in_flight_requests, most.in_flight_size, stopping.clone());
+        checks::watch(&metrics, &health, &storage, &in_flight, &config);
+        let monitor = Monitor::new(&config, &storage, tls.as_ref(), &health, &metrics);
+        metrics::watch(&metrics, &health, &storage);
+
+        let held = metrics.held.clone();
+        let grpc_port = grpc.as_ref().map_or(http.address.port(), |grpc| grpc.address.port());
+        let api = Api::new(
+            storage.router.clone(),
+            limits(&config),
+            Arc::clone(&metrics),
+            node(&config, &storage),
+            Arc::new(storage.cluster.view()),
+            stopping.clone(),
+        );
+        let operations = Operations {
+            health: Arc::clone(&health),
+            config: settings(loaded),
+            backups: config.backup.dir.clone(),
+            agent: storage.cluster.agent(),
+            observer: storage.cluster.observer(),
+        };
+
+        let routes = api::grpc_routes(&api, AdminApi::new(api.clone(), operations));
+        let dispatch = api::DirectRoute::to(api::kv_service(&api));
+        let actuator = api::actuator::router(metrics, Arc::clone(&health), actuator_info(&config));
+        let web = api::http_router(&api, routes.clone(), actuator);
+        let web = Web::new(web, &api.gate(), &in_flight, &config.cors, &config.node.host);
+
+        let workers = start_workers(&storage)?;
+        let shared = Shared {
+            connections: listen::connection_budget(config.http2.connections_max),
+            in_flight,
+            workers: Arc::clone(&workers),
+            stopping: stopping.clone(),
+            tls: tls.clone(),
+            held,
+            lanes: PeerStreamAcceptor {
+                service: storage.cluster.service(),
+                runtime: Handle::current(),
+            },
+        };
+
+        // The etcd port starts first, because it puts the API into etcd mode.
+        let (etcd, etcd_port) =
+            EtcdServer::new(loaded, &api, &health, &storage, &traced, &shared).start(etcd);
+
+        let http_address = http.address;
+        let grpc_address = grpc.as_ref().map(|grpc| grpc.address);
+        let protocol = |http1| Protocol::new(http1, &config, api.traffic_gate());
+        let gate = Stack::new(api.gate(), traced.clone());
+        let web = move |arrived: &AcceptedStream| traced.layer(web.connection(arrived.on_loopback));
+        let mut ports = vec![etcd_port, http.serve(web, protocol(true), &shared)];
+        let peers = storage.cluster.service();
+        let routes = grpc_service(&gate, routes, &dispatch, peers, &shared.in_flight);
+        ports.extend(grpc.map(|grpc| grpc.serve(routes, protocol(false), &shared)));
+
+        let mut tasks = storage.start_tasks(loaded, &stopping);
+        tasks.push(tokio::spawn(monitor.run(stopping.clone())));
+        tasks.push(tokio::spawn(api.clone().follow_node_health()));
+        tasks.extend(tls.map(|tls| tokio::spawn(tls.watch(stopping.clone()))));
+
+        let joining = tokio::spawn(Arc::clone(&storage.cluster).join(grpc_port));
+        let is_standalone = storage.cluster.is_standalone();
+        let mut server = Self {
+            http_address,
+            grpc_address,
+            etcd,
+            config,
+            health,
+            api,
+            storage,
+            ports,
+            workers,
+            tasks,
+            exporter,
+            joining: Some(joining),
+            stopping,
+        };
+        if is_standalone && let Err(error) = server.joined().await {
+            // Ignore a shutdown error, because nothing has been stored yet.
+            let _ = server.stop().await;
+            return Err(error);
+        }
+        Ok(server)
+    }
+
+    /// Waits until the node has joined its cluster. Returns immediately for a standalone node.
+    ///
+    /// # Errors
+    ///
+    /// When the configuration prevents the node from being a member. Call [`Self::stop`] then.
+    pub async fn joined(&mut self) -> Result<(), Error> {
+        let Some(joining) = &mut self.joining else { return Ok(()) };
+        let joined = joining.await;
+        // Clear the task handle even on failure, because `stop` must not await a finished task
+        // again.
+        self.joining = None;
+        joined.unwrap_or_else(|error| Err(Error::Storage(error.to_string())))?;
+        if let Some(node) = self.storage.cluster.node() {
+            if self.storage.cluster.is_standalone() {
+                // A standalone node needs no quorum, so its first client can already list it.
+                Box::pin(self.etcd.publish(node)).await;
+            }
+
+            let publishing = self.etcd.clone().keep_published(Arc::clone(node));
+            let stopping = self.stopping.clone();
+            self.tasks.push(tokio::spawn(async move {
+                let _ = stopping.run_until_cancelled(publishing).await;
+            }));
+        }
+        self.health.set_accepting(true);
+
+        let cluster = Arc::clone(&self.storage.cluster);
+        let workers = Arc::clone(&self.workers);
+        let stopping = self.stopping.clone();
+        self.tasks.push(tokio::spawn(async move {
+            let threads = Threads::new();
+            let share = |has_peers: bool| {
+                let clustered = threads.serving_in_cluster();
+                workers.share(if has_peers { clustered } else { threads.serving });
+            };
+            let _ = stopping.run_until_cancelled(cluster.watch_has_peers(share)).await;
+        }));
+
+        let cluster = Arc::clone(&self.storage.cluster);
+        let api = self.api.clone();
+        let stopping = self.stopping.clone();
+        self.tasks.push(tokio::spawn(async move {
+            if let Some(why) = stopping.run_until_cancelled(cluster.gone()).await {
+                logging::warn!("{why}");
+                api.close();
+            }
+        }));
+        Ok(())
+    }
+}
+
+/// Opens the HTTP port, and the gRPC port unless it is disabled.
+async fn bind(config: &Config) -> Result<(Listener, Option<Listener>), Error> {
+    let address = config.server.address;
+    let http = Listener::bind("HTTP", (address, config.server.port).into()).await?;
+    if !config.grpc.enabled {
+        return Ok((http, None));
+    }
+
+    let grpc = Listener::bind("gRPC", (address, config.grpc.port).into()).await?;
+    Ok((http, Some(grpc)))
+}
+
+/// Starts the threads that serve connections.
+fn start_workers(storage: &Storage) -> Result<Arc<Workers>, Error> {
+    let workers = Workers::start(Threads::new().serving).map_err(Error::Thread)?;
+    if !storage.cluster.is_standalone() {
+        // Limit the number of serving threads now instead of after joining, because clients may
+        // open long-lived connections before the node has joined.
+        workers.share(Threads::new().serving_in_cluster());
+    }
+    Ok(Arc::new(workers))
+}
+
+/// Configures peer TLS and client authentication from the security directory, including reloads.
+fn secure(storage: &Storage, tls: &Tls, metrics: &Metrics) {
+    storage.cluster.secure_with(Arc::clone(tls.security()));
+    let access = storage.cluster.access();
+    checks::watch_users(metrics, Arc::clone(&access));
+    tls.authenticate(access);
+}
+
+/// Returns a function that selects the gRPC services for a connection. With TLS, a peer reaches
+/// only the peer service, and a client reaches only the other services, through the authentication
+/// gate. No client credential grants access to the peer service, which is only on the gRPC port.
+fn grpc_service<G, R>(
+    gate: &G,
+    callers: Routes,
+    dispatch: &dyn Fn(Routes) -> R,
+    peers: PeerService,
+    in_flight: &Arc<InFlight>,
+) -> impl Fn(&AcceptedStream) -> Either<G::Service, Admission<Routes>> + Clone + Send + Sync + use<G, R>
+where
+    G: Layer<Admission<R>>,
+    G::Service: Clone + Send + Sync,
+{
+    let admission = AdmissionLayer(Arc::clone(in_flight));
+    let all = callers.clone().add_service(peers.clone().into_server());
+    let all = gate.layer(admission.layer(dispatch(all)));
+    let callers = gate.layer(admission.layer(dispatch(callers)));
+    move |arrived| match &arrived.kind {
+        Kind::Anybody => Either::Left(all.clone()),
+        Kind::Caller => Either::Left(callers.clone()),
+        Kind::Peer(secured) => {
+            let server = peers.clone().into_secured(secured.clone());
+            Either::Right(admission.layer(Routes::new(server).prepare()))
+        }
+    }
+}
+
+/// Returns the node information that the API needs.
+fn node(config: &Config, storage: &Storage) -> NodeContext {
+    NodeContext {
+        id: config.node.id.clone(),
+        started: Instant::now(),
+        environment: Arc::clone(&storage.environment),
+        data: storage.data.clone(),
+        access: storage.cluster.access(),
+        slow: config.slow,
+    }
+}
+
+fn limits(config: &Config) -> RequestLimits {
+    let limits = &config.limits;
+    RequestLimits {
+        key_bytes: limits.key_size,
+        value_bytes: limits.value_size,
+        batch_entries: limits.batch_entries,
+        batch_bytes: limits.batch_size,
+        page_items_default: limits.page_items_default,
+        page_items: limits.page_items,
+        page_bytes: limits.page_size,
+        request_bytes: limits.request_size,
+        session_operations: limits.session_operations,
+        session_bytes: limits.session_size,
+        watchers: limits.watchers,
+        deadline_default: limits.deadline_default,
+        deadline_max: limits.deadline_max,
+        leases: config.raft.leases,
+    }
+}
+
+fn settings(loaded: &LoadedConfig) -> Vec<ConfigValue> {
+    let value = |setting: &crate::config::Setting| ConfigValue {
+        key: setting.key.clone(),
+        value: setting.value.clone(),
+        origin: setting.origin.to_string(),
+    };
+    loaded.settings.iter().map(value).collect()
+}
+
+fn actuator_info(config: &Config) -> api::actuator::Info {
+    api::actuator::Info {
+        node: config.node.id.clone(),
+        host: config.node.host.clone(),
+        engine: config.storage.engine.as_str().to_owned(),
+        shards: config.hash_ring.shards,
+        limits: limits(config),
+    }
+}

@@ -1,0 +1,293 @@
+//! Samples this node every [`SAMPLE_INTERVAL`] to evaluate its alarms and measure its load. The
+//! observer (`api/admin/observe`), the health check and the metrics report the latest sample.
+//! Each sample is also appended to the metrics history (`api/admin/inspect`).
+//!
+//! Sampling runs on a blocking thread, because it queries the file system.
+
+mod alarm_events;
+mod disk;
+mod leaderless;
+mod leases;
+mod links;
+mod node_health;
+mod progress;
+mod recorder;
+mod shards;
+mod skew;
+mod stalls;
+
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::time::{MissedTickBehavior, interval};
+use tokio_util::sync::CancellationToken;
+
+use self::alarm_events::AlarmEvents;
+use self::leaderless::LeaderlessGroups;
+use self::leases::LeaseSampler;
+use self::links::BadLinks;
+use self::progress::ProgressTracker;
+use self::recorder::{Recorder, follower_lags};
+use self::skew::SkewDetector;
+use self::stalls::StallMeter;
+use super::cluster::Cluster;
+use super::metrics::int_gauges;
+use super::readiness::lag;
+use super::storage::Storage;
+use super::tls::Tls;
+use crate::api::Observer;
+use crate::cluster::NodeName;
+use crate::config::Config;
+use crate::net::tls::NodeSecurity;
+use crate::prelude::*;
+use crate::proto::raft::MetricsSample;
+use crate::storage::Environment;
+use crate::telemetry::alarms::{AlarmInputs, ExtendedInputs, ScheduledBackups, Trend};
+use crate::telemetry::{
+    Alarms, ComponentHealth, Counts, Handles, Health, Metrics, Observation, RecentRates, Status,
+    resident_memory_bytes,
+};
+use crate::util::fs::Space;
+use crate::util::time::{Clock as _, SystemClock};
+
+/// The sampling interval.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Number of samples over which rates are computed. The oldest and newest are ten seconds apart.
+const RATE_SAMPLES: usize = 6;
+
+/// The background task that samples the node and raises its alarms.
+pub(super) struct Monitor {
+    observer: Observer,
+    cluster: Arc<Cluster>,
+    environment: Arc<dyn Environment>,
+    metrics: Arc<Metrics>,
+    security: Option<Arc<NodeSecurity>>,
+    /// The data directory; `None` for an engine that keeps nothing on disk.
+    data: Option<PathBuf>,
+    disk_reserve: u64,
+    is_open: bool,
+    alarms: Alarms,
+    alarm_events: AlarmEvents,
+    trend: Trend,
+    leaderless: LeaderlessGroups,
+    progress: ProgressTracker,
+    bad_links: BadLinks,
+    skew: SkewDetector,
+    leases: LeaseSampler,
+    recorder: Recorder,
+    stalls: Arc<StallMeter>,
+    counts: VecDeque<(Instant, Counts)>,
+}
+
+impl Monitor {
+    /// Creates a node's monitor, and registers its alarms with `health` and `metrics`.
+    pub(super) fn new(
+        config: &Config,
+        storage: &Storage,
+        tls: Option<&Arc<Tls>>,
+        health: &Health,
+        metrics: &Arc<Metrics>,
+    ) -> Self {
+        let observer = storage.cluster.observer();
+        expose_alarms(&observer, health, metrics);
+        links::expose(Arc::clone(&storage.cluster), metrics);
+        node_health::expose(Arc::clone(&storage.cluster), metrics);
+
+        Self {
+            observer,
+            cluster: Arc::clone(&storage.cluster),
+            environment: Arc::clone(&storage.environment),
+            metrics: Arc::clone(metrics),
+            security: tls.map(|tls| Arc::clone(tls.security())),
+            data: storage.data.clone(),
+            disk_reserve: config.storage.disk_free_min,
+            is_open: !config.server.address.is_loopback()
+                && !config.security.keeps_out()
+                && config.cluster.secret.is_empty(),
+            alarms: Alarms::default(),
+            alarm_events: AlarmEvents::default(),
+            trend: Trend::default(),
+            leaderless: LeaderlessGroups::default(),
+            progress: ProgressTracker::default(),
+            bad_links: BadLinks::default(),
+            skew: SkewDetector::new(storage.router.clone()),
+            leases: LeaseSampler::new(storage.router.clone()),
+            recorder: Recorder::default(),
+            stalls: Arc::default(),
+            counts: VecDeque::new(),
+        }
+    }
+
+    /// Samples periodically until `stopping` is cancelled.
+    pub(super) async fn run(self, stopping: CancellationToken) {
+        let stalls = Arc::clone(&self.stalls);
+        tokio::select! {
+            () = self.sample_until(stopping) => {}
+            never = stalls.run() => match never {},
+        }
+    }
+
+    async fn sample_until(self, stopping: CancellationToken) {
+        let mut monitor = self;
+        let mut ticks = interval(SAMPLE_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
+        let mut running = true;
+        while running {
+            running = stopping.run_until_cancelled(ticks.tick()).await.is_some();
+            // A disk failure can stop the node between two samples, so take a final sample to log
+            // the alarm for that failure.
+            if !running && !monitor.is_read_only() {
+                return;
+            }
+
+            let look = move || {
+                monitor.sample(Instant::now());
+                monitor
+            };
+            monitor = match tokio::task::spawn_blocking(look).await {
+                Ok(monitor) => monitor,
+                // The panic hook has reported the panic, or the runtime is shutting down.
+                Err(_) => return,
+            };
+        }
+    }
+
+    fn is_read_only(&self) -> bool {
+        self.environment.failure().is_some() || self.cluster.log().poison.is_some()
+    }
+
+    fn sample(&mut self, now: Instant) {
+        let syncs = self.cluster.log().counts.sync_micros.buckets;
+        let pace = self.pace(Counts::new(&self.metrics, &syncs), now);
+        let disk = self.data.as_deref().and_then(disk::usable_space);
+        let (figures, leads) = self.alarm_inputs(pace, disk, now);
+        let alarms = self.alarms.evaluate(&figures, now);
+        if let Some(node) = self.cluster.node() {
+            for event in self.alarm_events.update(&alarms) {
+                node.events().record(event);
+            }
+        }
+
+        self.observer.note(Observation { alarms, pace, disk, leads });
+        self.record_history(&syncs, disk);
+    }
+
+    fn record_history(&mut self, syncs: &[u64], disk: Option<Space>) {
+        let ended = SystemClock.steady();
+        let Some(load) = self.recorder.sample(&self.metrics, syncs, Instant::now()) else { return };
+        let replicas = self.cluster.node().map(|node| node.status()).unwrap_or_default();
+        let sample = MetricsSample {
+            apply_lag: replicas.iter().map(lag).max().unwrap_or(0),
+            followers: replicas.iter().flat_map(follower_lags).collect(),
+            disk_used_bytes: self.data.as_ref().map(|data| self.recorder.disk_used(data)),
+            disk_free_bytes: disk.map(|disk| disk.available),
+            memory_bytes: resident_memory_bytes(),
+            stall_seconds: self.stalls.take().as_secs_f64(),
+            ..load
+        };
+
+        let history = self.observer.history();
+        history.set_operations(self.recorder.operations());
+        history.push(ended, sample);
+    }
+
+    /// Records `counts` and returns the rates over the recent samples.
+    fn pace(&mut self, counts: Counts, now: Instant) -> RecentRates {
+        let first = self.counts.front();
+        let pace = first.map(|(then, before)| counts.pace_since(before, now.duration_since(*then)));
+        self.counts.push_back((now, counts));
+        if self.counts.len() >= RATE_SAMPLES {
+            self.counts.pop_front();
+        }
+        pace.unwrap_or_default()
+    }
+
+    /// Returns the inputs for alarm evaluation, and the number of shards that the node leads.
+    fn alarm_inputs(
+        &mut self,
+        pace: RecentRates,
+        disk: Option<Space>,
+        now: Instant,
+    ) -> (ExtendedInputs, usize) {
+        let reserve = self.disk_reserve;
+        let backups = self.cluster.backups().map(|backups| ScheduledBackups {
+            every: Duration::from_secs(backups.every_seconds.into()),
+            made: backups.made(),
+            trouble: backups.trouble,
+        });
+        let certificates = self.security.as_ref().map(|it| it.current().overdue(SystemClock.now()));
+        let offsets = self.cluster.clock_offsets().into_iter();
+
+        let mut figures = ExtendedInputs::from(AlarmInputs {
+            now: SystemClock.now(),
+            is_read_only: self.is_read_only(),
+            disk,
+            disk_reserve: reserve,
+            disk_full_in: disk.and_then(|disk| self.trend.note(now, disk.available, reserve)),
+            sync_p99: pace.sync_p99,
+            backups,
+            certificates: certificates.unwrap_or_default(),
+            clock_offsets: offsets.map(|(node, seconds)| (node.0, seconds)).collect(),
+            handles: Handles::now(),
+            is_open: self.is_open,
+            skew: self.skew.sample(now),
+            ..AlarmInputs::default()
+        });
+        figures.leases = self.leases.sample(now);
+        figures.restore_points = self.cluster.agent().restore_point_lag();
+
+        let Some(node) = self.cluster.node() else { return (figures, 0) };
+        figures.damaged = node.damage();
+        let Some(state) = node.meta().state().filter(|state| !state.has_gone(node.name())) else {
+            return (figures, 0);
+        };
+
+        let is_up = |name: &NodeName| self.cluster.is_up(name);
+        let leads = shards::describe(&mut figures, node, &state, &is_up);
+        self.leaderless.retain_persistent(&mut figures.leaderless, now);
+
+        let is_severed = |peer: &NodeName| node.is_severed_from(peer);
+        figures.bad_links = self.bad_links.sample(&node.links(), is_severed, now);
+
+        let peers = state.members.keys().filter(|name| *name != node.name() && is_up(name));
+        let delivered = peers.map(|peer| (peer.clone(), self.cluster.delivered_bytes(peer)));
+        self.progress.sample(&mut figures, node, delivered.collect(), now);
+        (figures, leads)
+    }
+}
+
+/// Exposes the alarms in the health check and the metrics. Alarms do not affect the health status,
+/// because a load balancer would then remove every node for a cluster-wide alarm. The health check
+/// needs no authentication, so it shows only alarm names and severities.
+fn expose_alarms(observer: &Observer, health: &Health, metrics: &Metrics) {
+    let shown = observer.clone();
+    health.register(
+        "alarms",
+        Box::new(move || {
+            let observed = shown.newest();
+            let up = ComponentHealth::new(Status::Up);
+            observed
+                .alarms
+                .iter()
+                .fold(up, |health, alarm| health.detail(alarm.name, alarm.severity.as_str()))
+        }),
+    );
+
+    let help = "1 while an alarm is raised, otherwise 0, by name and severity";
+    let gauges = int_gauges(metrics, "kvstore_alarms", help, &["name", "severity"]);
+    let observer = observer.clone();
+    metrics.on_scrape(Box::new(move || {
+        let observed = observer.newest();
+        for (name, severity) in Alarms::names() {
+            let is_raised = observed.alarms.iter().any(|alarm| alarm.name == name);
+            gauges.with_label_values(&[name, severity.as_str()]).set(is_raised.into());
+        }
+    }));
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,233 @@
+//! Runs a node as a process: sets up logging, the runtime and signal handling.
+
+mod signals;
+mod watchdog;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use sd_notify::NotifyState;
+use tokio::runtime;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tracing::level_filters::LevelFilter;
+
+use self::watchdog::Watchdog;
+use super::shutdown::time_limit;
+use super::workers::Threads;
+use super::{Error, Server};
+use crate::config::{LoadedConfig, LogFormat, LogLevel, Logging, SyncMode};
+use crate::telemetry::{LogOptions, Metrics, logs};
+use crate::types::ShardId;
+
+/// File descriptors needed in addition to those for SSTables: connections, logs, and files being
+/// written.
+pub const FILES_BESIDE_TABLES: u64 = 500;
+
+/// Exit code for failures that need operator action before a restart: the directory was wiped, the
+/// node was removed from its cluster, or its configuration is invalid.
+pub const NO_RESTART_HELPS: u8 = 4;
+
+/// Exit code of a node that stopped because the state on its disk or in its memory may be wrong.
+/// Restarting the node recovers from the data on disk.
+const RESTART_HELPS: u8 = 5;
+
+/// Time allowed for a failed node to transfer leadership and stop.
+const GIVE_UP_WITHIN: Duration = Duration::from_secs(3);
+
+/// Runs a node in this process until SIGTERM, SIGINT or SIGQUIT, then shuts it down gracefully; see
+/// `signals`.
+///
+/// # Errors
+///
+/// See [`enum@Error`].
+pub fn run(loaded: &LoadedConfig) -> Result<(), Error> {
+    // Declared first, so that it stays armed while the runtime and the logger are dropped.
+    let watchdog = Watchdog::start().map_err(Error::Thread)?;
+    let log = logs::init(&log_options(&loaded.config.logging)).map_err(Error::Log)?;
+    // With N configured shards, the initial unsplit shard has id N, because its future child shards
+    // use the ids 0 to N - 1.
+    ShardId(loaded.config.hash_ring.shards).declare_unsplit();
+    let metrics = Arc::new(Metrics::new());
+    log.watch(&metrics);
+
+    let runtime = runtime::Builder::new_multi_thread()
+        .worker_threads(Threads::new().main)
+        .enable_all()
+        .thread_name("serve")
+        .build()
+        .map_err(Error::Thread)?;
+    let stop = {
+        let _context = runtime.enter();
+        signals::handle(log.file().cloned(), watchdog.clone(), time_limit(&loaded.config))
+            .map_err(Error::Thread)?
+    };
+
+    for note in &loaded.notes {
+        logging::info!("{note}");
+    }
+    for warning in &loaded.warnings {
+        logging::warn!("{warning}");
+    }
+    allow_open_files(loaded.config.storage.open_files_max as u64);
+
+    let sync = loaded.config.storage.sync;
+    if sync != SyncMode::Always {
+        logging::warn!(
+            "kvstore.storage.sync is {sync}: a power failure may lose acknowledged writes"
+        );
+    }
+
+    let address = loaded.config.server.address;
+    let cluster = &loaded.config.cluster;
+    if cluster.insecure && cluster.secret.is_empty() {
+        logging::warn!(
+            "INSECURE CLUSTER: kvstore.cluster.insecure is true and there is no kvstore.cluster.secret: anyone who can reach {address} can impersonate a node of this cluster, and read and change all its data"
+        );
+    }
+    if !address.is_loopback() && !loaded.config.security.keeps_out() {
+        logging::warn!(
+            "anyone who can reach {address} can read and change everything on this node; set kvstore.security.dir to require authentication"
+        );
+    }
+
+    runtime.block_on(serve(loaded, metrics, stop, &watchdog))
+}
+
+/// Raises the limit of open files to the system's maximum, and returns the limit.
+pub fn raise_open_files() -> u64 {
+    let limit = getrlimit(Resource::Nofile);
+    let raised = Rlimit { current: limit.maximum, ..limit };
+    let allowed = if setrlimit(Resource::Nofile, raised).is_ok() { raised } else { limit };
+    allowed.current.unwrap_or(u64::MAX)
+}
+
+/// Raises the open file limit. Warns if too few file descriptors would remain with the given number
+/// of SSTables open.
+fn allow_open_files(tables: u64) {
+    let allowed = raise_open_files();
+    if allowed < tables.saturating_add(FILES_BESIDE_TABLES) {
+        logging::warn!(
+            "this process may open {allowed} files (ulimit -n), of which SSTables may use {tables} (kvstore.storage.open-files-max): connections may be refused"
+        );
+    }
+}
+
+async fn serve(
+    loaded: &LoadedConfig,
+    metrics: Arc<Metrics>,
+    mut stop: watch::Receiver<bool>,
+    watchdog: &Watchdog,
+) -> Result<(), Error> {
+    let mut server = Server::start(loaded, metrics).await?;
+    // Notify systemd before joining, because an initial member may wait a long time for the others,
+    // and systemd would kill it.
+    notify_systemd(&[NotifyState::Ready]);
+
+    let announce = |server: &Server, message: &str| {
+        let config = &loaded.config;
+        logging::info!(
+            node = config.node.id,
+            version = env!("CARGO_PKG_VERSION"),
+            engine = config.storage.engine.as_str(),
+            data_dir = %config.storage.data_dir.display(),
+            shards = config.hash_ring.shards,
+            http = %server.http_address,
+            grpc = server.grpc_address.map(tracing::field::display),
+            etcd = server.etcd.address().map(tracing::field::display),
+            "{message}"
+        );
+    };
+
+    let mut broken = pin!(server.broken());
+    let cluster = &loaded.config.cluster;
+    if !(cluster.members.is_empty() && cluster.join.is_empty()) {
+        announce(&server, "waiting for the cluster");
+    }
+    tokio::select! {
+        biased;
+        () = wait_for_shutdown(&mut stop) => {}
+        error = &mut broken => return give_up(server, error, watchdog).await,
+        joined = server.joined() => {
+            if let Err(error) = joined {
+                watchdog.arm(time_limit(&loaded.config), error.exit_code());
+                // Ignore a shutdown error, because nothing has been stored yet.
+                let _ = server.stop().await;
+                return Err(error);
+            }
+
+            announce(&server, "ready");
+            tokio::select! {
+                () = wait_for_shutdown(&mut stop) => {}
+                error = &mut broken => return give_up(server, error, watchdog).await,
+            }
+        }
+    }
+
+    server.stop().await?;
+    logging::info!("stopped");
+    Ok(())
+}
+
+/// Waits for a shutdown signal.
+async fn wait_for_shutdown(stop: &mut watch::Receiver<bool>) {
+    // This cannot fail, because the signal task never exits.
+    let _ = stop.wait_for(|stop| *stop).await;
+    notify_systemd(&[NotifyState::Stopping]);
+}
+
+/// Reports the node's state to systemd, if the unit has `Type=notify`.
+fn notify_systemd(states: &[NotifyState<'_>]) {
+    if let Err(error) = sd_notify::notify(states) {
+        logging::warn!(%error, "cannot notify systemd");
+    }
+}
+
+/// Stops a node after a fatal error. Other nodes take over its shards. Writes that this node cannot
+/// flush are safe on the other replicas.
+async fn give_up(server: Server, error: Error, watchdog: &Watchdog) -> Result<(), Error> {
+    if matches!(error, Error::Broken(_)) {
+        logging::error!("{error}");
+    }
+    watchdog.arm(time_limit(&server.config).min(2 * GIVE_UP_WITHIN), error.exit_code());
+    let _ = timeout(GIVE_UP_WITHIN, server.stop()).await;
+    Err(error)
+}
+
+impl Error {
+    /// Returns the exit code for this error: [`NO_RESTART_HELPS`], [`RESTART_HELPS`], or 1.
+    pub const fn exit_code(&self) -> u8 {
+        match self {
+            Self::Foreign(_) | Self::Unsupported(_) => NO_RESTART_HELPS,
+            Self::Broken(_) => RESTART_HELPS,
+            _ => 1,
+        }
+    }
+}
+
+fn log_options(logging: &Logging) -> LogOptions {
+    LogOptions {
+        level: filter(logging.level),
+        levels: logging
+            .levels
+            .iter()
+            .map(|(logger, level)| (logger.clone(), filter(*level)))
+            .collect(),
+        json: logging.format == LogFormat::Json,
+        file: logging.file.clone(),
+        audit: logging.audit.clone(),
+    }
+}
+
+const fn filter(level: LogLevel) -> LevelFilter {
+    match level {
+        LogLevel::Off => LevelFilter::OFF,
+        LogLevel::Error => LevelFilter::ERROR,
+        LogLevel::Warn => LevelFilter::WARN,
+        LogLevel::Info => LevelFilter::INFO,
+        LogLevel::Debug => LevelFilter::DEBUG,
+        LogLevel::Trace => LevelFilter::TRACE,
+    }
+}

@@ -1,0 +1,160 @@
+//! Recovers a cluster that has permanently lost its quorum into a single standalone node.
+//!
+//! Data is read from the surviving nodes' directories (`node/recovery`), which are not modified,
+//! and written to an empty data directory (`populate`). An interrupted recovery therefore loses
+//! nothing and can be run again.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use uuid::Uuid;
+
+use super::Error;
+use super::identity::{self, ClusterRole, Identity};
+use super::log::LOG;
+use super::populate::{self, DirectoryState};
+use crate::cluster::{MembershipState, NodeName};
+use crate::config::{Config, Engine};
+use crate::node::{self, Recovery};
+use crate::prelude::*;
+use crate::util::fs::{FileSystem, RealFileSystem};
+
+/// A report of the data that can be recovered from a cluster's surviving data directories.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SurvivingCluster {
+    /// The nodes whose directories were given.
+    pub nodes: Vec<NodeName>,
+    /// The members of the cluster.
+    pub members: Vec<NodeName>,
+    /// The number of shards.
+    pub shards: usize,
+    /// The ids of the shards that are lost with all their keys.
+    pub lost: Vec<u32>,
+    /// A description of each corrupt replica that was skipped.
+    pub damaged: Vec<String>,
+    /// The number of log entries that are not known to be committed. Recovery may apply these
+    /// writes although they were never acknowledged.
+    pub uncertain: u64,
+}
+
+/// Reports which data can be recovered from `directories`. If `is_confirmed` is set, also writes
+/// that data to the configured data directory, under the node id of the first source directory.
+/// Performs blocking I/O.
+///
+/// # Errors
+///
+/// When the directories belong to different clusters, are in use, or are corrupt; when the data
+/// directory is not empty; or when a write fails. Nothing has changed in that case, except that the
+/// data directory may be partially filled. The next call clears it.
+pub fn recover(
+    directories: &[PathBuf],
+    config: &Config,
+    is_confirmed: bool,
+) -> Result<SurvivingCluster, Error> {
+    recover_in_mode(directories, config, is_confirmed, false)
+}
+
+/// As [`recover`], but if `requires_etcd_mode` is set, rejects an ordinary cluster.
+pub fn recover_in_mode(
+    directories: &[PathBuf],
+    config: &Config,
+    is_confirmed: bool,
+    requires_etcd_mode: bool,
+) -> Result<SurvivingCluster, Error> {
+    let failed = |error: crate::error::Error| Error::Foreign(error.to_string());
+    let fs: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
+    let mut first: Option<(Uuid, &Path, Identity)> = None;
+    let mut nodes: Vec<node::SurvivingNode> = Vec::new();
+    for directory in directories {
+        let (cluster, identity) = member(directory)?;
+        let name = NodeName(identity.node.clone());
+        let (known, other, _) = first.get_or_insert((cluster, directory.as_path(), identity));
+        if *known != cluster {
+            return Err(Error::Foreign(format!(
+                "{} and {} belong to different clusters",
+                other.display(),
+                directory.display()
+            )));
+        }
+
+        let parts = (directory.join(Engine::Lsm.as_str()), directory.join(LOG));
+        nodes.push(node::SurvivingNode::open(&fs, directory, parts, name).map_err(failed)?);
+    }
+    let Some((_, _, identity)) = first else {
+        return Err(Error::Unsupported(
+            "no data directory to recover from was specified".to_owned(),
+        ));
+    };
+
+    let recovery = Recovery::plan(nodes).map_err(failed)?;
+    if requires_etcd_mode && !recovery.is_etcd_mode() {
+        let message = "the cluster was not in etcd mode, and a recovery cannot change the mode; remove --etcd (kvstore.etcd.enabled)";
+        return Err(Error::Foreign(message.to_owned()));
+    }
+
+    let left = SurvivingCluster {
+        nodes: recovery.nodes().cloned().collect(),
+        members: recovery.members().cloned().collect(),
+        shards: recovery.count(),
+        lost: recovery.lost().iter().map(|shard| shard.0).collect(),
+        damaged: recovery.damaged(),
+        uncertain: recovery.uncertain(),
+    };
+
+    let data = &config.storage.data_dir;
+    let room = populate::classify(data)?;
+    if room == DirectoryState::Taken {
+        return Err(Error::Foreign(format!(
+            "{} is not empty; a cluster must be recovered into an empty data directory: set another kvstore.storage.data-dir",
+            data.display()
+        )));
+    }
+
+    if is_confirmed {
+        if room == DirectoryState::Free {
+            fill(&recovery, &identity, config)?;
+        }
+        populate::finish(data)?;
+    }
+    Ok(left)
+}
+
+/// Returns the cluster and the identity of a data directory.
+fn member(directory: &Path) -> Result<(Uuid, Identity), Error> {
+    let shown = directory.display();
+    let Some(identity) = Identity::read(&RealFileSystem, directory)? else {
+        let message = format!("{shown} is not a data directory: it has no {}", identity::FILE);
+        return Err(Error::Foreign(message));
+    };
+    let ClusterRole::Member(MembershipState::Formed(formed)) = &identity.place else {
+        return Err(Error::Foreign(format!(
+            "{shown} belongs to a node that is not a member of a cluster"
+        )));
+    };
+
+    if formed.members.len() == 1 {
+        return Err(Error::Foreign(format!(
+            "{shown} belongs to node {}, the only member of its cluster: start that node with this directory",
+            identity.node
+        )));
+    }
+    if identity.engine != Engine::Lsm.as_str() {
+        return Err(Error::Foreign(format!(
+            "{shown} was written by the engine {}; only data of the engine lsm can be recovered",
+            identity.engine
+        )));
+    }
+
+    Ok((formed.cluster, identity))
+}
+
+fn fill(recovery: &Recovery, identity: &Identity, config: &Config) -> Result<(), Error> {
+    let mut config = config.clone();
+    config.storage.engine = Engine::Lsm;
+    populate::fill(&config, recovery.users(), |environment, scratch| {
+        recovery.fill(environment, scratch).map_err(|error| error.to_string())
+    })?;
+
+    let identity = identity.clone().with_etcd_mode(recovery.is_etcd_mode());
+    identity.recovered(&RealFileSystem, &config.storage.data_dir, recovery.custom_layout())
+}

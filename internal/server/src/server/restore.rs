@@ -1,0 +1,121 @@
+//! Restores a local backup of a single node into an empty data directory.
+
+use std::io;
+use std::path::Path;
+
+use super::Error;
+use super::identity::Identity;
+use super::populate::{self, DirectoryState};
+use crate::access::{DOCUMENT_BYTES_MAX, Document};
+use crate::backup::{self, Manifest, shard_directory};
+use crate::cluster::{Capability, Feature, ShardLayout};
+use crate::config::{Config, Engine};
+use crate::util::fs::{FileSystem, RealFileSystem, read_file, replace_file};
+
+/// The file in a data directory that holds the users of a restored backup. The first start
+/// bootstraps the cluster with these users, and later starts do not need the file.
+pub(super) const USERS: &str = "access.json";
+
+/// Returns the initial users of a restored node, or `None` if none were restored.
+pub(super) fn users(fs: &dyn FileSystem, directory: &Path) -> Result<Option<Document>, Error> {
+    let path = directory.join(USERS);
+    match read_file(fs, &path, DOCUMENT_BYTES_MAX as u64) {
+        Ok(text) => Document::from_json(&text).map(Some).map_err(Error::Foreign),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Error::file("read", &path, error)),
+    }
+}
+
+/// Writes to a data directory the users with which its node will bootstrap a cluster.
+pub(super) fn write_users(directory: &Path, users: &Document) -> Result<(), Error> {
+    replace_file(&RealFileSystem, directory, USERS, users.to_json().as_bytes())
+        .map_err(|error| Error::file("write", &directory.join(USERS), error))
+}
+
+/// Verifies the backup in `path` and restores it into the data directory of `config`, which must be
+/// empty or missing. Performs blocking I/O.
+///
+/// # Errors
+///
+/// When the backup is corrupt, its engine or shard count differs from the configuration, the
+/// directory is not empty, or a write fails. A node refuses to start on a partially restored
+/// directory, and the next restore clears it.
+pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
+    restore_in_mode(path, config, false)
+}
+
+/// As [`restore`], but if `requires_etcd_mode` is set, rejects the backup of an ordinary node.
+pub fn restore_in_mode(
+    path: &Path,
+    config: &Config,
+    requires_etcd_mode: bool,
+) -> Result<Manifest, Error> {
+    let manifest = backup::verify(path).map_err(|error| Error::Foreign(error.to_string()))?;
+    if requires_etcd_mode && !manifest.etcd {
+        let message = "the backup is a copy of a node that was not in etcd mode, and a restore cannot change the mode; remove --etcd (kvstore.etcd.enabled)";
+        return Err(Error::Foreign(message.to_owned()));
+    }
+
+    let directory = &config.storage.data_dir;
+    if config.cluster.is_set() {
+        let message = "a single-node backup can only be restored into a standalone node; unset kvstore.cluster.members and kvstore.cluster.join";
+        return Err(Error::Unsupported(message.to_owned()));
+    }
+    if Engine::from_word(&manifest.engine) != Some(config.storage.engine) {
+        return Err(Error::Foreign(format!(
+            "the backup was made by the engine {}; set kvstore.storage.engine: {}",
+            manifest.engine, manifest.engine
+        )));
+    }
+
+    let needed = Feature::Leases.since();
+    if manifest.has_leases && config.cluster.version_max.is_some_and(|version| version < needed) {
+        return Err(Error::Foreign(format!(
+            "the backup has leases, which need cluster version {needed}; unset kvstore.cluster.version-max"
+        )));
+    }
+
+    let needed = Capability::EtcdMode.since();
+    if manifest.etcd && config.cluster.version_max.is_some_and(|version| version < needed) {
+        return Err(Error::Foreign(format!(
+            "the backup is in etcd mode, which needs cluster version {needed}; unset kvstore.cluster.version-max"
+        )));
+    }
+
+    let needed = Capability::Indexes.since();
+    if manifest.has_indexes && config.cluster.version_max.is_some_and(|version| version < needed) {
+        return Err(Error::Foreign(format!(
+            "the backup has indexes, which need cluster version {needed}; unset kvstore.cluster.version-max"
+        )));
+    }
+
+    // An unsplit shard can be split into any number of shards.
+    let slices = config.hash_ring.shards;
+    if manifest.shards != slices && manifest.shards != 1 {
+        return Err(Error::Foreign(format!(
+            "the backup has {} shards; set kvstore.hash-ring.shards: {}",
+            manifest.shards, manifest.shards
+        )));
+    }
+
+    if populate::classify(directory)? != DirectoryState::Free {
+        return Err(Error::Foreign(format!(
+            "{} is not empty; a backup must be restored into an empty data directory",
+            directory.display()
+        )));
+    }
+
+    let first = if manifest.shards == slices && !manifest.etcd { 0 } else { slices };
+    populate::fill(config, manifest.users.as_ref(), |environment, _| {
+        let install = |shard| {
+            environment.install(&shard_directory(first + shard), &path.join(shard_directory(shard)))
+        };
+        (0..manifest.shards).try_for_each(install).map_err(|error| error.to_string())
+    })?;
+
+    let layout =
+        manifest.key_groups.map(|rule| ShardLayout { shards: slices, key_groups: Some(rule) });
+    Identity::restored(&RealFileSystem, directory, config, layout, manifest.etcd)?;
+    populate::finish(directory)?;
+    Ok(manifest)
+}
