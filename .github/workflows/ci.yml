@@ -1,4 +1,4 @@
-# Runs the groups of .ci/run. Groups that need the optimized build share jobs, because that build is slow.
+# Runs .ci/run, and the steps of scripts/soak that need neither hours nor an idle machine.
 name: CI
 
 on:
@@ -15,26 +15,21 @@ concurrency:
 
 jobs:
   checks:
-    name: ${{ matrix.groups }}
+    name: ${{ matrix.command }}
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
-        groups:
-          - lint test simulations clippy
-          - long
-          - compat clients client-clusters console browser
-          - docs deploy faults etcd
-          - exhaustive
-          - packages
-          - archive
+        command:
+          - .ci/run
+          - scripts/soak faults deploy clients console
+          - scripts/soak packages
+          - scripts/soak archive
     # scripts/install needs Debian, and the tests mount file systems and start containers.
     container:
       image: rust:1.95-bookworm
       options: --privileged --init
-    env:
-      JSON_PATCH_TESTS: /tmp/json-patch-tests
     steps:
       - uses: actions/checkout@v4
         with:
@@ -56,12 +51,11 @@ jobs:
           path: |
             ~/.cache/kvstore-ci
             ~/.cache/kvstore-tools
-          key: ${{ matrix.groups }}-${{ hashFiles('Cargo.lock', 'scripts/install') }}
+          key: ${{ matrix.command }}-${{ hashFiles('Cargo.lock', 'scripts/install') }}
       - name: Prepare the container
         run: |
           apt-get update -qq
           apt-get install -y -qq python3-pip python3-venv
           rustup component add clippy rustfmt
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          git clone --depth 1 https://github.com/json-patch/json-patch-tests "$JSON_PATCH_TESTS"
-      - run: .ci/run ${{ matrix.groups }}
+      - run: ${{ matrix.command }}
