@@ -8,7 +8,7 @@ use kvstore::proto::v1::{PutRequest, put_request};
 use serde_json::Value;
 
 use crate::WAIT_TIMEOUT;
-use crate::operations::upgrade::{earlier, swap_binary};
+use crate::operations::upgrade::{at_version, swap_binary, upgrade_test};
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::operator::POLL_INTERVAL;
 use crate::support::scenario::TURN;
@@ -140,12 +140,11 @@ async fn schedule_is_rejected_if_the_nodes_do_not_share_the_target() {
 }
 
 /// Below cluster version 3, a backup cannot rely on nodes to report which shards they lead.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
-async fn backup_is_consistent_during_a_rolling_upgrade_of_five_nodes() {
+async fn backup_is_consistent_during_a_rolling_upgrade_of_five_nodes(older: PathBuf) {
     let _turn = TURN.lock().await;
-    let mut cluster = Cluster::start(&Setup { nodes: 5, ..earlier().shards(8) }).await;
+    let mut cluster = Cluster::start(&Setup { nodes: 5, ..at_version(older, "1").shards(8) }).await;
     let directory = tempfile::tempdir().expect("a temporary directory");
     swap_binary(&mut cluster, 0, None).await;
     cluster.done(&["backup", "create", directory.path().to_str().expect("text")]).await;
 }
+upgrade_test!(backup_is_consistent_during_a_rolling_upgrade_of_five_nodes);

@@ -1,12 +1,13 @@
 //! Backs up a cluster with leases, and restores the backup in every supported and unsupported way.
 
+use std::path::PathBuf;
 use std::process::Command;
 
 use kvstore::proto::v1::{
     GetLeaseRequest, GrantLeaseRequest, PutRequest, RevokeLeaseRequest, put_request,
 };
 
-use crate::operations::upgrade::{VERSION_MAX, earlier, release_0_2};
+use crate::operations::upgrade::{VERSION_MAX, upgrade_test};
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::scenario::TURN;
 use crate::watch::mirror::read;
@@ -26,9 +27,7 @@ async fn stored_keys(cluster: &Cluster) -> Vec<String> {
     read(&cluster.client(0)).await.0.into_keys().collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
-async fn restore_never_makes_leased_keys_permanent() {
+async fn restore_never_makes_leased_keys_permanent(older: PathBuf) {
     let _turn = TURN.lock().await;
     let directory = tempfile::tempdir().expect("a temporary directory");
     let place = directory.path().to_str().expect("text");
@@ -62,7 +61,6 @@ async fn restore_never_makes_leased_keys_permanent() {
         assert_eq!(stored_keys(&target).await, ["detached"]);
     }
 
-    let older = release_0_2().unwrap_or_else(|| earlier().program);
     for program in [Setup::of(1).program, older.clone()] {
         let target =
             Cluster::start(&Setup { program, ..Setup::of(1).with(&[(VERSION_MAX, "2")]) }).await;
@@ -86,3 +84,4 @@ async fn restore_never_makes_leased_keys_permanent() {
         }
     }
 }
+upgrade_test!(restore_never_makes_leased_keys_permanent);

@@ -2,6 +2,7 @@
 //!
 //! `KVSTORE_TEST_CLUSTER_ROUNDS=20` makes 200 backups.
 
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +15,7 @@ use serde_json::Value;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::membership::renewal::{QUICK, renew};
-use crate::operations::upgrade::{earlier, release_0_2, swap_binary};
+use crate::operations::upgrade::{at_version, swap_binary, upgrade_test};
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::scenario::TURN;
 use crate::watch::mirror::read;
@@ -130,11 +131,9 @@ async fn backups_preserve_write_order_while_leaders_are_killed() {
 
 /// Under load, a three-node cluster is upgraded, loses one node's data directory, is backed up, and
 /// is then destroyed.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
-async fn destroyed_cluster_is_restored_into_clusters_of_other_sizes() {
+async fn destroyed_cluster_is_restored_into_clusters_of_other_sizes(older: PathBuf) {
     let _turn = TURN.lock().await;
-    let mut cluster = Cluster::start(&earlier().shards(16).with(&QUICK)).await;
+    let mut cluster = Cluster::start(&at_version(older, "1").shards(16).with(&QUICK)).await;
     let directory = tempfile::tempdir().expect("a temporary directory");
     let place = directory.path().to_str().expect("text");
     let writer = Writer::start(cluster.client(0), |number| vec![format!("{number:09}")]);
@@ -174,16 +173,14 @@ async fn destroyed_cluster_is_restored_into_clusters_of_other_sizes() {
     );
     assert_eq!(counts[0], counts[1]);
 }
+upgrade_test!(destroyed_cluster_is_restored_into_clusters_of_other_sizes);
 
 /// Restores into nodes of an earlier release. Release 0.2.0 can neither load request ids nor pick a
 /// starting version above all earlier versions. The restore must warn if request ids are lost, and
 /// must still not reuse a version.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
-async fn restore_into_the_last_release_warns_and_reuses_no_version() {
+async fn restore_into_the_last_release_warns_and_reuses_no_version(older: PathBuf) {
     let _turn = TURN.lock().await;
-    let program = release_0_2().unwrap_or_else(|| earlier().program);
-    let setup = Setup { program, ..Setup::of(1) };
+    let setup = Setup { program: older, ..Setup::of(1) };
     let directory = tempfile::tempdir().expect("a temporary directory");
     let place = directory.path().to_str().expect("text");
     let add = ["txn", "--add", "hits=1", "--request-id", "once"];
@@ -207,3 +204,4 @@ async fn restore_into_the_last_release_warns_and_reuses_no_version() {
         newest = version;
     }
 }
+upgrade_test!(restore_into_the_last_release_warns_and_reuses_no_version);

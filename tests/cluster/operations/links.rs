@@ -1,10 +1,11 @@
 //! Tests how `doctor`, `node links`, the metrics and the alarms report broken and slow links.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::upgrade::{earlier_at, swap_binary};
+use super::upgrade::{at_version, swap_binary, upgrade_test};
 use crate::WAIT_TIMEOUT;
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::proxy::{Link, Network};
@@ -81,11 +82,9 @@ async fn broken_link_is_named_by_every_node() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
-async fn broken_link_is_named_during_an_upgrade() {
+async fn broken_link_is_named_during_an_upgrade(older: PathBuf) {
     let _turn = TURN.lock().await;
-    let mut cluster = Cluster::start(&earlier_at("4").proxied()).await;
+    let mut cluster = Cluster::start(&at_version(older, "4").proxied()).await;
     swap_binary(&mut cluster, 2, None).await;
     let network = open_network(&cluster);
     network.set(0, 1, CUT);
@@ -95,6 +94,7 @@ async fn broken_link_is_named_during_an_upgrade() {
     let has_own_links = |text: &str| text.contains(r#""unreported":["n1","n2"]"#);
     run_until(&cluster, 2, &["node", "links", "-o", "json"], has_own_links).await;
 }
+upgrade_test!(broken_link_is_named_during_an_upgrade);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]

@@ -1,8 +1,4 @@
 //! Tests rolling upgrades and rollbacks of a cluster.
-//!
-//! `KVSTORE_TEST_EARLIER` names the binary of the previous release, which supports cluster version
-//! 4; `scripts/earlier-program` builds it. Without the variable, the current binary stands in with
-//! a limit on its cluster version.
 
 use std::path::{Path, PathBuf};
 
@@ -24,15 +20,40 @@ const NEWEST: u64 = 5;
 /// The newest cluster version of the previous release, as a value of [`VERSION_MAX`].
 const PREVIOUS: &str = "4";
 
-/// Three nodes with the older binary, at cluster version 1.
-pub(crate) fn earlier() -> Setup {
-    earlier_at("1")
+/// Defines two long tests that call the function `$test` with the binary of the older nodes:
+///
+/// * `$test::with_earlier_release` uses [`earlier_release`].
+/// * `$test::with_current_binary` uses the current binary. It tests the limit on the cluster
+///   version, and shows nothing about compatibility with a release.
+macro_rules! upgrade_test {
+    ($test:ident) => {
+        mod $test {
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            #[ignore = "long"]
+            async fn with_earlier_release() {
+                Box::pin(super::$test($crate::operations::upgrade::earlier_release())).await;
+            }
+
+            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+            #[ignore = "long"]
+            async fn with_current_binary() {
+                Box::pin(super::$test($crate::support::process::current_program())).await;
+            }
+        }
+    };
+}
+pub(crate) use upgrade_test;
+
+/// Returns the binary of the previous release, which `KVSTORE_TEST_EARLIER` must name.
+pub(crate) fn earlier_release() -> PathBuf {
+    let path = std::env::var_os("KVSTORE_TEST_EARLIER").expect(
+        "set KVSTORE_TEST_EARLIER=$(scripts/build-earlier-release), or --skip with_earlier_release",
+    );
+    PathBuf::from(path)
 }
 
-pub(crate) fn earlier_at(version: &'static str) -> Setup {
-    let program =
-        std::env::var_os("KVSTORE_TEST_EARLIER").map_or_else(current_program, PathBuf::from);
-    println!("the older program is {}", program.display());
+/// Three nodes that run `program`, and are limited to a cluster version.
+pub(crate) fn at_version(program: PathBuf, version: &'static str) -> Setup {
     Setup { program, ..Setup::of(3).with(&[(VERSION_MAX, version)]) }
 }
 
@@ -81,12 +102,11 @@ pub(crate) async fn upgrade_to_newest(cluster: &mut Cluster, mixed: &MixedLoad, 
     version_gates::assert_accepted(cluster).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
-async fn previous_release_upgrades_under_mixed_load() {
+async fn previous_release_upgrades_under_mixed_load(older: PathBuf) {
     let from = PREVIOUS.parse().expect("a number");
+    let setup = at_version(older, PREVIOUS);
     let mut is_done = false;
-    let shared = run("rolling upgrade", earlier_at(PREVIOUS), async |scene: &mut Scene<'_>| {
+    let shared = run("rolling upgrade", setup, async |scene: &mut Scene<'_>| {
         if !std::mem::replace(&mut is_done, true) {
             let mixed = MixedLoad::new(scene.cluster);
             Box::pin(mixed.during(upgrade_to_newest(scene.cluster, &mixed, from))).await;
@@ -98,12 +118,10 @@ async fn previous_release_upgrades_under_mixed_load() {
     });
     assert_no_repeated_operation_failed(&shared.await);
 }
+upgrade_test!(previous_release_upgrades_under_mixed_load);
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
-async fn upgrade_and_rollback_under_load_are_linearizable() {
-    let setup = earlier_at(PREVIOUS);
-    let older = setup.program.clone();
+async fn upgrade_and_rollback_under_load_are_linearizable(older: PathBuf) {
+    let setup = at_version(older.clone(), PREVIOUS);
     let mut is_done = false;
     let shared = run("upgrade and rollback", setup, async |scene: &mut Scene<'_>| {
         if std::mem::replace(&mut is_done, true) {
@@ -126,6 +144,7 @@ async fn upgrade_and_rollback_under_load_are_linearizable() {
     });
     assert_no_repeated_operation_failed(&shared.await);
 }
+upgrade_test!(upgrade_and_rollback_under_load_are_linearizable);
 
 async fn version(cluster: &Cluster) -> u64 {
     let told = cluster.kvstore(&["cluster", "upgrade", "--output", "json"]).await;
@@ -133,9 +152,7 @@ async fn version(cluster: &Cluster) -> u64 {
     told["version"].as_u64().expect("a number")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
-async fn new_features_are_enabled_after_the_last_node_is_upgraded() {
+async fn new_features_are_enabled_after_the_last_node_is_upgraded(older: PathBuf) {
     let _turn = TURN.lock().await;
     let mut cluster = Cluster::start(&Setup::of(3).whole().with(&[(VERSION_MAX, "1")])).await;
     let count = ["txn", "--add", "visits=1"];
@@ -168,12 +185,13 @@ async fn new_features_are_enabled_after_the_last_node_is_upgraded() {
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
     cluster.stop_node(0).await;
-    cluster.nodes[0].program = earlier().program;
+    cluster.nodes[0].program = older;
     cluster.nodes[0].set(VERSION_MAX, PREVIOUS);
     cluster.nodes[0].start();
     assert_eq!(cluster.nodes[0].ended().await.code(), Some(4), "no restart helps");
     assert!(cluster.nodes[0].has_logged(&format!("belongs to a cluster with version {NEWEST}")));
 }
+upgrade_test!(new_features_are_enabled_after_the_last_node_is_upgraded);
 
 /// Key groups give a new cluster version 3 before its members have reported their releases.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

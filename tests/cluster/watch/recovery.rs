@@ -1,5 +1,6 @@
 //! Watches across a rollback of the data, a rolling upgrade, a frozen node and a lost quorum.
 
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -8,7 +9,7 @@ use kvstore::proto::v1::{Consistency, PutRequest, RangeRequest, WatchRequest, pu
 use tokio::time::{sleep, timeout};
 
 use crate::WAIT_TIMEOUT;
-use crate::operations::upgrade::{VERSION_MAX, earlier, swap_binary};
+use crate::operations::upgrade::{VERSION_MAX, swap_binary, upgrade_test};
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::process::channel;
 use crate::support::scenario::TURN;
@@ -102,11 +103,9 @@ async fn rollback_resets_only_the_tokens_of_the_lost_history() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
-async fn tokens_work_on_every_node_during_a_rolling_upgrade() {
+async fn tokens_work_on_every_node_during_a_rolling_upgrade(older: PathBuf) {
     let _turn = TURN.lock().await;
-    let setup = Setup { program: earlier().program, ..Setup::of(4).shards(4) };
+    let setup = Setup { program: older, ..Setup::of(4).shards(4) };
     let mut cluster = Cluster::start(&setup.with(&[(VERSION_MAX, "2")])).await;
     let mut token = snapshot_token(&cluster).await;
     for step in 0..=4 {
@@ -124,6 +123,7 @@ async fn tokens_work_on_every_node_during_a_rolling_upgrade() {
     }
     assert!(token.as_str() >= "Ag", "{token} does not have format 2");
 }
+upgrade_test!(tokens_work_on_every_node_during_a_rolling_upgrade);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
