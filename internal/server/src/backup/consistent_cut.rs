@@ -188,6 +188,8 @@ impl Agent {
             let paused = requests.into_iter().map(|request| self.pause(run, request));
             leaders.extend(try_join_all(paused).await?.concat());
         }
+        assert_eq!(leaders.len(), shards.len(), "every shard is paused before any checkpoint");
+
         let take = |(shard, node): (u32, NodeName)| async move {
             self.ask_for::<ShardCheckpoint>(&node, BackupRequest::Take { run, shard, held: true })
                 .await

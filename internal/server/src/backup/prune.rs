@@ -158,7 +158,7 @@ async fn prune_now(
         contents.insert(name.as_str(), listed);
     }
 
-    let mut kept = BTreeSet::new();
+    let mut kept: BTreeSet<&str> = BTreeSet::new();
     for (id, backups) in &clusters {
         let has_rules = keep.backups != RetentionPolicy::default();
         if has_rules && cluster.is_none_or(|cluster| cluster == *id) {
@@ -166,6 +166,9 @@ async fn prune_now(
         } else {
             kept.extend(backups.iter().map(|(name, _)| *name));
         }
+
+        let (newest, _) = backups.last().expect("a listed cluster has a backup");
+        assert!(kept.contains(*newest), "every rule keeps a cluster's newest backup");
     }
 
     // List the points after the backups, so that the anchor of every listed backup is known. Remove

@@ -135,6 +135,11 @@ impl PointIndex {
 
 impl PointPath {
     fn prepend(&mut self, point: &PointManifest) {
+        // `PointManifest::read` rejects a manifest whose predecessor is not older.
+        if let Some((later, ..)) = self.segments.front() {
+            assert!(point.name.time_ms < later.time_ms, "segments are applied oldest first");
+        }
+
         for (number, segment) in point.segments.iter().enumerate().rev() {
             self.segments.push_front((point.name, number, *segment));
         }

@@ -200,6 +200,7 @@ impl PointWriter {
             self.expiries += 1;
         }
         let manifest = manifest?;
+        self.assert_chained(&manifest);
         manifest.write(&self.target, self.cluster).await?;
 
         let name = manifest.name;
@@ -210,6 +211,26 @@ impl PointWriter {
         self.covered_ms = name.time_ms;
         self.set_head(Some(manifest));
         Ok(name)
+    }
+
+    /// Asserts that a new point either begins a chain or directly follows the head. A broken link
+    /// would otherwise be stored, and found only when a restore needs the point.
+    ///
+    /// The head may have been read from the target, so this must hold whatever the head contains.
+    fn assert_chained(&self, point: &PointManifest) {
+        let anchor_ms = point.base.as_ref().map_or(0, |base| base.anchor.time_ms);
+        assert_eq!(point.name.anchor_ms, anchor_ms, "a point's name has the time of its anchor");
+
+        let Some(predecessor) = point.predecessor else {
+            assert!(point.base.is_none(), "the first point of a chain has no base");
+            assert!(point.segments.is_empty(), "the first point of a chain has no changes");
+            return;
+        };
+
+        let head = self.head.as_ref().map(|head| head.name);
+        assert_eq!(Some(predecessor), head, "a point follows the head");
+        assert_eq!(point.name.chain, predecessor.chain, "a point is in its predecessor's chain");
+        assert!(point.name.time_ms > predecessor.time_ms, "times increase along a chain");
     }
 
     /// Replaces the last point, which is also the anchor for this node's backups.
@@ -378,6 +399,8 @@ impl PointWriter {
         next: &mut PointManifest,
         round: &Round,
     ) -> Result<Option<String>> {
+        assert_eq!(next.shards.len(), head.shards.len(), "a split begins a new chain");
+
         // The shards take turns, because a view that is not read expires.
         let mut requests = VecDeque::new();
         for (shard, earlier) in next.shards.iter().zip(&head.shards) {
@@ -415,6 +438,8 @@ impl PointWriter {
                 rows.clear();
             }
         }
+
+        assert!(rows.is_empty(), "every exported row is in a segment");
         Ok(None)
     }
 }
