@@ -26,77 +26,17 @@
 //! | `raft` | one replica with its log and state; `peers` connects it to the other replicas |
 //! | `state_machine` | applies commands to a storage engine |
 
+pub mod api;
+pub mod backup;
 mod build_stamp;
+pub mod cli;
 mod compat;
-
-/// gRPC and REST.
-pub mod api {
-    pub use crate::compat::api::*;
-    pub use kvstore_internal_server::api::*;
-}
-
-/// Backups.
-pub mod backup {
-    pub use crate::compat::backup::*;
-    pub use kvstore_internal_server::backup::*;
-    /// Node copies.
-    pub mod copy {
-        pub use crate::compat::backup_copy::*;
-        pub use kvstore_internal_server::backup::copy::*;
-    }
-}
-
-/// The command line.
-pub mod cli {
-    pub use kvstore_internal_cli::cli::*;
-}
-
-/// A node.
-pub mod node {
-    pub use crate::compat::node::*;
-    pub use kvstore_internal_db::node::*;
-}
-
-/// Raft.
-pub mod raft {
-    pub use crate::compat::raft::*;
-    pub use kvstore_internal_db::raft::*;
-    /// Messages.
-    pub mod message {
-        pub use crate::compat::raft_message::*;
-        pub use kvstore_internal_db::raft::message::*;
-    }
-
-    /// Replica state.
-    pub mod state {
-        pub use crate::compat::raft_state::*;
-        pub use kvstore_internal_db::raft::state::*;
-    }
-}
-
-/// The router.
-pub mod router {
-    pub use crate::compat::router::*;
-    pub use kvstore_internal_db::router::*;
-}
-
-/// The server.
-pub mod server {
-    pub use crate::compat::server::*;
-    pub use kvstore_internal_server::server::*;
-}
-
-/// Shards.
-pub mod shard {
-    pub use crate::compat::shard::*;
-    pub use kvstore_internal_db::shard::*;
-}
-
-/// The state machine.
-pub mod state_machine {
-    pub use crate::compat::state_machine::*;
-    pub use kvstore_internal_db::state_machine::*;
-}
+pub mod node;
+pub mod raft;
+pub mod router;
+pub mod server;
+pub mod shard;
+pub mod state_machine;
 
 pub use kvstore_bench as bench;
 pub use kvstore_config as config;

@@ -1,3 +1,9 @@
-//! The REST router, peer protocol messages and node TLS of kvstore.
+//! Extends `kvstore-client` with what a node needs: the REST router, the peer protocol's
+//! messages, node TLS and certificate issuing.
+//!
+//! This facade exports the released items of `kvstore-internal-net`. Programs use it through the
+//! `kvstore` crate.
 
-pub use kvstore_internal_net::*;
+mod compat;
+pub mod net;
+pub mod proto;

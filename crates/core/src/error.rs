@@ -1,0 +1,3 @@
+//! Request errors.
+
+pub use kvstore_internal_core::error::{Error, Kind, Reason, Result};
