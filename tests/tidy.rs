@@ -137,6 +137,10 @@ fn convention_violations_are_detected() {
         1
     );
     assert_eq!(broken("internal/db/src/lost/mod.rs", "//! Not in the table.\n"), 1);
+    assert_eq!(
+        broken("internal/db/src/shard/mod.rs", "//! A shard.\ntracing::warn!(%error);\n"),
+        1
+    );
     let storage = |text: &str| broken("crates/storage/src/wal/mod.rs", text);
     assert_eq!(storage("//! A log.\nuse crate::util::time::Clock;\n"), 0);
     assert_eq!(storage("//! A log.\nuse crate::storage::Error;\n"), 1);
@@ -273,6 +277,7 @@ fn check(file: &Path, text: &str, findings: &mut Vec<String>) {
         find(1, format!("module {module} has no rank in tests/tidy.rs"));
         return;
     };
+    let tests_start = text.lines().take_while(|line| *line != "mod tests {").count();
     for (number, line) in text.lines().enumerate().map(|(index, line)| (index + 1, line)) {
         let code = line.split("//").next().unwrap_or_default();
         for imported in imported_modules(code) {
@@ -286,10 +291,23 @@ fn check(file: &Path, text: &str, findings: &mut Vec<String>) {
         if !KNOW_GRPC.contains(&module) && code.contains("tonic::") {
             find(number, format!("{module} mentions tonic"));
         }
+        if file.starts_with("internal") && number <= tests_start && uses_default_log_target(code) {
+            find(number, "logs under an internal target; use the macros of `logging`".to_owned());
+        }
         if module != "net" && CONNECTS.iter().any(|connect| code.contains(connect)) {
             find(number, "opens a connection; only net does".to_owned());
         }
     }
+}
+
+/// True if a line calls a log macro of `tracing` whose first argument is not a target.
+fn uses_default_log_target(code: &str) -> bool {
+    ["error", "warn", "info", "debug"].iter().any(|level| {
+        let call = code.split_once(&format!("tracing::{level}!("));
+        call.is_some_and(|(_, arguments)| {
+            !arguments.is_empty() && !arguments.starts_with("target:")
+        })
+    })
 }
 
 /// Returns the modules that a line of code names after `crate::` or after the storage crate's name,

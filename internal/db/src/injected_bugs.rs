@@ -1,8 +1,8 @@
 //! Known bugs that tests inject to validate the simulations: a simulation that cannot find them
 //! proves nothing.
 //!
-//! Each bug is a plausible shortcut in the code. In non-test builds [`is`] is constant false, so
-//! the buggy branches are compiled out.
+//! Each bug is a plausible shortcut in the code. Outside tests and the `simulation` feature, [`is`] is
+//! constant false, so the buggy branches are compiled out.
 
 #[cfg(any(test, feature = "simulation"))]
 use std::cell::Cell;

@@ -136,7 +136,7 @@ impl<'a> Client<'a> {
         };
         world.count("requests");
         if let Err(error) = &response {
-            tracing::debug!(node, %error, "a request failed");
+            logging::debug!(node, %error, "a request failed");
             match error.kind() {
                 Kind::Invalid | Kind::Corruption => {
                     world.record.violate(format!("node {node} failed a valid request: {error}"));

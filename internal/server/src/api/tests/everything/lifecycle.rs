@@ -124,7 +124,7 @@ impl<'a> Operator<'a> {
 
     async fn run_phase(&mut self, phase: Phase) -> Check {
         self.world.phase.set(phase.name());
-        tracing::info!("{}", phase.name());
+        logging::info!("{}", phase.name());
         match phase {
             Phase::Standalone => self.disturb().await,
             Phase::GrowToThree => {

@@ -221,7 +221,7 @@ impl Operator<'_> {
         while stage(self.cluster) < target && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
-        tracing::info!(stage = ?stage(self.cluster), "injecting a fault into the split");
+        logging::info!(stage = ?stage(self.cluster), "injecting a fault into the split");
         self.world.count("fault: during the split");
     }
 
