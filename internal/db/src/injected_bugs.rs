@@ -11,10 +11,6 @@ use crate::util::time::Timestamp;
 
 /// An injectable bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[cfg_attr(
-    not(any(test, feature = "simulation")),
-    expect(dead_code, reason = "only tests inject bugs")
-)]
 pub enum Bug {
     /// The log is not synced: written data counts as durable.
     SkippedSync,
@@ -190,7 +186,8 @@ pub fn is(bug: Bug) -> bool {
 
 /// True if this bug is injected into the current thread.
 #[cfg(not(any(test, feature = "simulation")))]
-pub(crate) const fn is(_: Bug) -> bool {
+#[inline]
+pub const fn is(_: Bug) -> bool {
     false
 }
 
