@@ -459,7 +459,7 @@ pub impl Meta {
     ///
     /// # Errors
     ///
-    /// As [`Self::confirmed`].
+    /// As [`Meta::confirmed`].
     async fn confirm_users(&self) -> Result<()> {
         let confirmed = tokio::time::timeout(self.change_timeout, self.confirmed()).await;
         confirmed.map_err(|_| late())??;

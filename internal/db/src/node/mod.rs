@@ -395,7 +395,7 @@ pub impl Node {
         &self.settings
     }
 
-    /// As [`Self::start`], with a choice of whether downtime counts toward TTLs.
+    /// As [`Node::start`], with a choice of whether downtime counts toward TTLs.
     /// `is_etcd_mode` is true if the data directory records etcd mode.
     async fn start_with(
         downtime: Downtime,
@@ -483,7 +483,7 @@ pub impl Node {
         self.routes.first()?.key_groups()
     }
 
-    /// Sets the node's split settings. Must be called at most once, before [`Self::start_tasks`].
+    /// Sets the node's split settings. Must be called at most once, before [`Node::start_tasks`].
     fn set_split_policy(&self, policy: SplitPolicy) {
         assert!(self.split_policy.set(policy).is_ok(), "the split policy is already set");
     }
@@ -493,7 +493,7 @@ pub impl Node {
         self.split_policy.get().copied().unwrap_or_default()
     }
 
-    /// Like [`Self::answer_with`], with a handler for each protocol.
+    /// Like [`Node::answer_with`], with a handler for each protocol.
     fn set_peer_handlers(&self, handlers: PeerHandlers) {
         let first = self.peer_handlers.set(handlers).is_ok();
         assert!(first, "the request handler is already set");

@@ -158,7 +158,7 @@ impl Node {
 
 #[easy_ext::ext(NodeUsersExt)]
 pub impl Node {
-    /// The first half of [`Self::change_users`], which commits the change.
+    /// The first half of [`Node::change_users`], which commits the change.
     async fn commit_users<T>(
         &self,
         transition: impl FnMut(&mut Document) -> std::result::Result<T, TransitionError>,

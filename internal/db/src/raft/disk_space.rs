@@ -218,7 +218,7 @@ impl DiskSpace {
 
 #[easy_ext::ext(DiskSpaceExt)]
 pub impl DiskSpace {
-    /// Returns the latest result of [`Self::pressure`], without a system call.
+    /// Returns the latest result of [`DiskSpace::pressure`], without a system call.
     fn last_pressure(&self) -> DiskPressure {
         *self.last_pressure.lock()
     }

@@ -155,7 +155,7 @@ impl Router {
 
 #[easy_ext::ext(RouterDeleteRangeExt)]
 pub impl Router {
-    /// As [`Self::delete_range`], with commands of the given size. Counts the deleted keys in
+    /// As [`Router::delete_range`], with commands of the given size. Counts the deleted keys in
     /// `progress`, which the caller can still read after it has dropped the future.
     async fn delete_range_with(
         &self,

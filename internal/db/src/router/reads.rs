@@ -415,7 +415,7 @@ pub impl Router {
     ///
     /// # Errors
     ///
-    /// As [`Self::read_key`]; LIMIT_EXCEEDED if the keys and values exceed `bytes_max` bytes.
+    /// As [`RouterGetExt::read_key`]; LIMIT_EXCEEDED if the keys and values exceed `bytes_max` bytes.
     async fn read_keys(
         &self,
         mut keys: Vec<Key>,
@@ -437,7 +437,7 @@ pub impl Router {
     ///
     /// # Errors
     ///
-    /// As [`Self::read_key`]; SNAPSHOT_GONE if the query's snapshot has expired.
+    /// As [`RouterGetExt::read_key`]; SNAPSHOT_GONE if the query's snapshot has expired.
     async fn read_page(
         &self,
         query: Query,

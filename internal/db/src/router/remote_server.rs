@@ -66,7 +66,7 @@ impl RemoteReadServer {
 
 #[easy_ext::ext(RemoteReadServerExt)]
 pub impl RemoteReadServer {
-    /// Like [`Self::new`], but `scale` adjusts the default memory budget to this node's memory.
+    /// Like [`RemoteReadServer::new`], but `scale` adjusts the default memory budget to this node's memory.
     fn scaled(router: Router, scale: impl FnOnce(usize) -> usize) -> Self {
         let bytes_max = scale(MEMORY_BUDGET_BYTES);
         let kibibytes = Semaphore::new(bytes_max.div_ceil(1024));

@@ -563,11 +563,11 @@ impl Router {
 
 #[easy_ext::ext(RouterSnapshotExt)]
 pub impl Router {
-    /// As [`Self::read_keys`], but reads all `keys` at a single point in time.
+    /// As [`RouterReadsExt::read_keys`], but reads all `keys` at a single point in time.
     ///
     /// # Errors
     ///
-    /// As [`Self::read_keys`].
+    /// As [`RouterReadsExt::read_keys`].
     async fn read_keys_atomically(
         &self,
         mut keys: Vec<Key>,

@@ -106,7 +106,7 @@ impl Router {
 
 #[easy_ext::ext(RouterStatisticsExt)]
 pub impl Router {
-    /// Like [`Self::figures`], but counts the keys of idle shards. `peers_can_count` is false while
+    /// Like [`Router::figures`], but counts the keys of idle shards. `peers_can_count` is false while
     /// the cluster version allows nodes that would reject the request.
     async fn counts(&self, peers_can_count: bool) -> Result<ClusterCounts> {
         let slices = self.slices();

@@ -477,7 +477,7 @@ impl ShardRoute {
 
 #[easy_ext::ext(ShardRouteExt)]
 pub impl ShardRoute {
-    /// The key group rule of [`Self::layout`].
+    /// The key group rule of [`ShardRoute::layout`].
     fn key_groups(&self) -> Option<KeyGroups> {
         self.layout()?.key_groups
     }

@@ -177,7 +177,7 @@ pub trait ShardRouteReadsExt {
     /// Waits until [`Self::avoids`] is true for `node`.
     async fn until_avoided(&self, node: &NodeName);
 
-    /// Like [`Self::ask`], for a small response that `node` has in memory. Uses the control lane,
+    /// Like [`ShardRoute::ask`], for a small response that `node` has in memory. Uses the control lane,
     /// which is already connected and has no backlog of client requests.
     fn ask_control(
         &self,

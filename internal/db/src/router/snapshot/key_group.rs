@@ -86,7 +86,7 @@ impl Router {
 
 #[easy_ext::ext(RouterSnapshotKeyGroupExt)]
 pub impl Router {
-    /// As [`Self::snapshot`], but the snapshot is valid only for the range of `query`.
+    /// As [`Router::snapshot`], but the snapshot is valid only for the range of `query`.
     async fn snapshot_for(&self, query: &Query, deadline: Instant) -> Result<Snapshot> {
         let slices = self.slices();
         if let Some(shard) = slices.shard_of_group(query.range()) {
