@@ -1,21 +1,34 @@
 //! Compiles the parts of the top-level `proto/` that only a node needs: the private protocols
 //! and the etcd API (tonic), the REST router and OpenAPI document (rest_over_grpc), and the descriptor
-//! sets for reflection. `kvstore-client` generates the public messages and services.
+//! sets for reflection. `kvstore-client` generates the released public messages and services, and this
+//! script generates their working modules (docs/internals/protobuf.md).
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
+use prost_types::FileDescriptorSet;
 use rest_over_grpc::build::{DescriptorOptions, Generator, OpenApiInfo, ServiceDefinition};
+
+use self::released::Record;
+use self::working::Package;
 
 #[path = "../../clients/rust/build/default_methods.rs"]
 mod default_methods;
 #[path = "build/etcd_schema.rs"]
 mod etcd_schema;
+#[path = "build/forwarding.rs"]
+mod forwarding;
+#[path = "../../clients/rust/build/json.rs"]
+mod json;
 #[path = "build/openapi.rs"]
 mod openapi;
+#[path = "../../clients/rust/build/released.rs"]
+mod released;
 #[path = "build/routes.rs"]
 mod routes;
+#[path = "../../clients/rust/build/working.rs"]
+mod working;
 
 const PROTO: &str = "../../proto";
 
@@ -31,11 +44,11 @@ const PACKAGES: [&str; 2] = ["kvstore.v1", "kvstore.admin.v1"];
 /// each service, so later services cannot be added. A node's own REST transport serves all of them.
 const TRANSCODED: [&str; 2] = ["KvService", "AdminService"];
 
-/// Protocols used only between nodes and for exporting traces, each with its gRPC codec.
-const PRIVATE: [(&str, &str); 2] = [
-    ("kvstore/raft/v1/raft.proto", "crate::proto::peer_codec::PeerCodec"),
-    ("opentelemetry/proto/collector/trace/v1/trace_service.proto", "tonic_prost::ProstCodec"),
-];
+/// The protocol between nodes.
+const PEER: &str = "kvstore/raft/v1/raft.proto";
+
+/// The protocol for exporting traces.
+const OTLP: &str = "opentelemetry/proto/collector/trace/v1/trace_service.proto";
 
 /// The etcd v3 API.
 const ETCD: [&str; 3] = ["etcd/rpc.proto", "etcd/lock.proto", "etcd/election.proto"];
@@ -58,23 +71,72 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(out_dir.join("descriptors.bin"), &descriptors)?;
     fs::write(out_dir.join("routes.rs"), routes::generate(&compiler.descriptor_pool()))?;
 
-    for (file, codec) in PRIVATE {
-        let mut private = protox::Compiler::new([PROTO])?;
-        private.include_source_info(true).open_file(file)?;
-        let builder = tonic_prost_build::configure().bytes(".").codec_path(codec);
-        builder.compile_fds(private.file_descriptor_set())?;
-    }
+    let record = Record::load();
+    let public = compiler.file_descriptor_set();
+    let mut rules = generate_public(&public, &record, &out_dir)?;
+    rules += &generate_peer(&record, &out_dir)?;
+    fs::write(out_dir.join("forwarding.rs"), forwarding::generate(&rules))?;
 
+    tonic_prost_build::configure().bytes(".").compile_fds(parse(OTLP)?)?;
     generate_etcd(&out_dir)?;
 
     generate_rest(&descriptors, &out_dir)?;
+    for file in public.file.iter().filter(|file| PACKAGES.contains(&file.package())) {
+        let rest_trait = out_dir.join(format!("{}.rest.rs", file.package()));
+        default_methods::add(&rest_trait, file, &record, UNIMPLEMENTED)?;
+    }
 
     let generated =
         PACKAGES.map(|package| fs::read_to_string(out_dir.join(format!("{package}.openapi.json"))));
     let generated = generated.into_iter().collect::<Result<Vec<_>, _>>()?;
-    let document = openapi::complete(&generated, &compiler.file_descriptor_set())?;
+    let document = openapi::complete(&generated, &public)?;
     fs::write(out_dir.join("openapi.json"), document)?;
     Ok(())
+}
+
+/// Parses a file that has no imports.
+fn parse(file: &str) -> Result<FileDescriptorSet, protox::Error> {
+    let mut compiler = protox::Compiler::new([PROTO])?;
+    Ok(compiler.include_source_info(true).open_file(file)?.file_descriptor_set())
+}
+
+/// Generates the working modules of the public API, and returns their [`forwarding::rules`].
+fn generate_public(
+    current: &FileDescriptorSet,
+    record: &Record,
+    out_dir: &Path,
+) -> Result<String, Box<dyn Error>> {
+    let released = record.freeze(current);
+    let directory = out_dir.join("working");
+    let builder = json::derive_for_range(tonic_prost_build::configure())
+        .bytes(".")
+        .codec_path("crate::proto::codec::PublicCodec")
+        .extern_path(".google.rpc", "::tonic_types");
+
+    let mut rules = String::new();
+    for (name, module) in PACKAGES.into_iter().zip(["v1", "admin"]) {
+        let package = Package::compare(name, current, &released);
+        let released_module = format!("crate::compat::proto::{module}");
+        package.generate(builder.clone(), true, &released_module, &directory)?;
+        rules += &forwarding::rules(&package, module);
+
+        let copies = Vec::from_iter(package.copies);
+        fs::write(directory.join(format!("{name}.serde.rs")), json::generate(current, &copies)?)?;
+    }
+    Ok(rules)
+}
+
+/// Generates both modules of the peer protocol, and returns their [`forwarding::rules`].
+fn generate_peer(record: &Record, out_dir: &Path) -> Result<String, Box<dyn Error>> {
+    let current = parse(PEER)?;
+    let released = record.freeze(&current);
+    let builder =
+        tonic_prost_build::configure().bytes(".").codec_path("crate::proto::peer_codec::PeerCodec");
+    record.mark_non_exhaustive(builder.clone(), &released).compile_fds(released.clone())?;
+
+    let package = Package::compare("kvstore.raft.v1", &current, &released);
+    package.generate(builder, true, "crate::compat::proto::raft", &out_dir.join("working"))?;
+    Ok(forwarding::rules(&package, "raft"))
 }
 
 /// Generates an OpenAPI document for each package, and the REST router of [`TRANSCODED`].
@@ -88,9 +150,7 @@ fn generate_rest(descriptors: &[u8], out_dir: &Path) -> Result<(), Box<dyn Error
     // The generator always writes Rust code too, which this second run replaces.
     let transcoded = services()?.into_iter().filter(|it| TRANSCODED.contains(&it.trait_name()));
     builder().emit_openapi_spec(None).build().add_all(transcoded).write(out_dir)?;
-
-    let rest_trait = out_dir.join("kvstore.v1.rest.rs");
-    default_methods::add(&rest_trait, default_methods::KV_SERVICE, UNIMPLEMENTED)
+    Ok(())
 }
 
 /// Generates the messages and services of the etcd API.

@@ -1,41 +1,45 @@
-//! Gives default bodies to the service methods that release 0.3.0 added, so that implementations
-//! written for 0.2.0 compile. `kvstore-net` uses this module for the REST traits too.
+//! Gives default bodies to the methods that a service has gained, so that earlier implementations
+//! of its gRPC and REST traits compile.
 //!
 //! tonic's `generate_default_stubs` is unsuitable, because it removes the associated stream types.
 
-use std::error::Error;
-use std::fs;
 use std::path::Path;
+use std::{fs, io};
 
-/// The methods that 0.3.0 added to `KvService`.
-pub(crate) const KV_SERVICE: &[&str] = &[
-    "touch",
-    "patch",
-    "count",
-    "grant_lease",
-    "renew_leases",
-    "revoke_lease",
-    "get_lease",
-    "list_leases",
-];
+use heck::ToSnakeCase as _;
+use protox::prost_reflect::prost_types::FileDescriptorProto;
 
-/// Gives `body` to the `methods` of the first trait in the generated `file`.
-pub(crate) fn add(file: &Path, methods: &[&str], body: &str) -> Result<(), Box<dyn Error>> {
+use crate::released::Record;
+
+/// Gives `body` to the trait methods in the generated `file`, except those that `record` lists.
+pub(crate) fn add(
+    file: &Path,
+    definitions: &FileDescriptorProto,
+    record: &Record,
+    body: &str,
+) -> io::Result<()> {
     let mut code = fs::read_to_string(file)?;
 
-    for method in methods {
-        let (start, end) = find_declaration(&code, method)
-            .ok_or_else(|| format!("{} declares no trait method {method}", file.display()))?;
-        code.replace_range(end..=end, &format!(" {{ {body} }}"));
-        code.insert_str(start, "#[allow(unused_variables)] ");
+    for service in &definitions.service {
+        for rpc in &service.method {
+            // A REST trait declares only the RPCs that have a route.
+            if !record.lists(definitions.package(), service.name(), rpc.name())
+                && let Some((start, end)) = find_declaration(&code, service.name(), rpc.name())
+            {
+                code.replace_range(end..=end, &format!(" {{ {body} }}"));
+                code.insert_str(start, "#[allow(unused_variables)] ");
+            }
+        }
     }
 
-    Ok(fs::write(file, code)?)
+    fs::write(file, code)
 }
 
 /// Returns the offsets of the first keyword and the final semicolon of a method's declaration.
-fn find_declaration(code: &str, method: &str) -> Option<(usize, usize)> {
-    let in_trait = code.find("pub trait ")?;
+fn find_declaration(code: &str, service: &str, rpc: &str) -> Option<(usize, usize)> {
+    let in_trait = code.find(&format!("pub trait {service}"))?;
+    let method = rpc.to_snake_case();
+
     // tonic formats its output, and rest_over_grpc separates all tokens with spaces.
     let forms = [format!("async fn {method}("), format!("fn {method} (")];
     let start = in_trait + forms.iter().find_map(|form| code[in_trait..].find(form))?;

@@ -1,7 +1,8 @@
 //! The generated protobuf API: messages, gRPC services, proto3 JSON, the REST router, and their
 //! descriptors.
 
-pub use kvstore_internal_net::proto::{DESCRIPTORS, OPENAPI, admin, otlp, raft, rest, v1};
+pub use kvstore_internal_net::compat::proto::{admin, raft, rest, v1};
+pub use kvstore_internal_net::proto::{DESCRIPTORS, OPENAPI, otlp};
 #[doc(hidden)]
 pub use kvstore_internal_net::proto::{codec, etcd};
 

@@ -5,7 +5,7 @@
 //!
 //! This crate is internal and has no stable API. Use the `kvstore-net` crate instead.
 
-mod compat;
+pub mod compat;
 pub mod net;
 pub mod proto;
 

@@ -1,9 +1,8 @@
-//! The generated protobuf API: messages, gRPC services, proto3 JSON, the REST router, and their
+//! The generated protobuf API: messages, gRPC services, proto3 JSON, the REST routes, and their
 //! descriptors.
 //!
-//! The public messages and services come from `kvstore-client`, and `build.rs` generates the rest.
-//! The modules mirror the protobuf packages, because the generated REST router refers to messages
-//! by those paths. Other code uses the short names [`v1`], [`admin`], [`raft`] and [`otlp`].
+//! [`v1`], [`admin`] and [`raft`] are the working modules, which have everything in `proto/`. They share
+//! their unchanged types with the released modules in [`crate::compat::proto`].
 
 #[doc(hidden)]
 pub mod etcd_schema;
@@ -12,11 +11,10 @@ pub mod peer_codec;
 #[doc(hidden)]
 pub mod routes;
 
-pub use kvstore::admin::v1 as admin;
-pub use kvstore::raft::v1 as raft;
-pub use kvstore::v1;
 #[doc(hidden)]
 pub use kvstore_client::proto::codec;
+
+pub use self::working::{admin, raft, v1};
 
 #[allow(
     missing_docs,
@@ -28,21 +26,17 @@ pub use kvstore_client::proto::codec;
     clippy::unwrap_used,
     reason = "generated code"
 )]
-mod kvstore {
+mod working {
     pub mod v1 {
-        pub use kvstore_client::proto::v1::*;
-        include!(concat!(env!("OUT_DIR"), "/kvstore.v1.rest.rs"));
+        include!(concat!(env!("OUT_DIR"), "/working/kvstore.v1.rs"));
+        include!(concat!(env!("OUT_DIR"), "/working/kvstore.v1.serde.rs"));
     }
     pub mod admin {
-        pub mod v1 {
-            pub use kvstore_client::proto::admin::*;
-            include!(concat!(env!("OUT_DIR"), "/kvstore.admin.v1.rest.rs"));
-        }
+        include!(concat!(env!("OUT_DIR"), "/working/kvstore.admin.v1.rs"));
+        include!(concat!(env!("OUT_DIR"), "/working/kvstore.admin.v1.serde.rs"));
     }
     pub mod raft {
-        pub mod v1 {
-            include!(concat!(env!("OUT_DIR"), "/kvstore.raft.v1.rs"));
-        }
+        include!(concat!(env!("OUT_DIR"), "/working/kvstore.raft.v1.rs"));
     }
 }
 
@@ -87,22 +81,6 @@ pub mod etcd {
     /// The encoded descriptors of these packages, for gRPC reflection.
     pub const DESCRIPTORS: &[u8] =
         include_bytes!(concat!(env!("OUT_DIR"), "/etcd_descriptors.bin"));
-}
-
-/// A REST router over the annotated methods of `KvService` and `AdminService`, for programs that
-/// implement these services themselves.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    clippy::all,
-    clippy::pedantic,
-    clippy::allow_attributes_without_reason,
-    rustdoc::redundant_explicit_links,
-    reason = "generated code"
-)]
-pub mod rest {
-    use super::kvstore;
-    include!(concat!(env!("OUT_DIR"), "/transcoder.rest.rs"));
 }
 
 /// The encoded descriptors of all public proto files and their imports, for gRPC reflection.

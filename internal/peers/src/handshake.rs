@@ -36,7 +36,7 @@
 //!
 //! 1. `kvstore peer 2 caller` or `kvstore peer 2 callee`, with 3 instead of 2 over TLS.
 //! 2. From the hello: version, node, incarnation, to, nonce, cluster, number of members, the
-//!    members, shards, revision.
+//!    members, shards (with etcd mode, see `compat::hello`), revision.
 //! 3. The challenge's nonce and, over TLS, the channel binding key.
 //! 4. For the callee only, from the welcome: node, incarnation, cluster, number of members,
 //!    each member's name and incarnation, token, age, revision.
@@ -57,6 +57,7 @@ use super::rejection::{PeerRejection, Reason};
 use crate::cluster::{
     ClusterIdentity, Incarnation, MembershipState, NAME_BYTES_MAX, NodeName, is_name, list,
 };
+use crate::compat;
 use crate::proto::raft::{Challenge, Hello, Member, Proof, Welcome};
 use crate::util::coding::{put_slice, put_varint};
 
@@ -117,7 +118,7 @@ impl Secret {
         for member in &hello.members {
             put_slice(&mut said, member.as_bytes());
         }
-        put_varint(&mut said, hello.shards.into());
+        put_varint(&mut said, compat::hello::shards_and_mode(hello).into());
         put_varint(&mut said, hello.revision);
         put_slice(&mut said, &challenge.nonce);
         if let Some(channel) = &self.channel {
@@ -226,7 +227,7 @@ impl ClientHandshake {
     }
 
     pub(super) fn hello(&self) -> Hello {
-        self.hello.clone()
+        compat::hello::outgoing(self.hello.clone())
     }
 
     /// Computes the client's proof for `challenge`.
@@ -320,6 +321,7 @@ pub(super) enum Claim {
 impl ServerHandshake {
     /// Validates the client's hello. `is_secured` is true if it arrived over TLS.
     pub(super) fn new(hello: Hello, is_secured: bool) -> Result<Self, PeerRejection> {
+        let hello = compat::hello::incoming(hello);
         let malformed = || PeerRejection::malformed("the hello");
         let version = if is_secured { SECURED } else { PLAIN };
         if hello.version != version || hello.nonce.len() != RANDOM_BYTES {
@@ -389,8 +391,8 @@ impl ServerHandshake {
             Claims::Formed { cluster, .. } if cluster != ours.cluster => {
                 return Err(another_cluster(&self.node, cluster, &who.node, ours.cluster));
             }
-            Claims::Joining if self.shards() != who.shards => {
-                return Err(shards_differ(&self.node, self.shards(), who.shards));
+            Claims::Joining if self.hello.shards != who.shards => {
+                return Err(shards_differ(&self.node, self.hello.shards, who.shards));
             }
             _ => {}
         }
@@ -404,7 +406,7 @@ impl ServerHandshake {
         ours: &BTreeSet<NodeName>,
         theirs: &BTreeSet<NodeName>,
     ) -> Result<(), PeerRejection> {
-        if theirs == ours && self.shards() == who.shards {
+        if theirs == ours && self.hello.shards == who.shards {
             return Ok(());
         }
         Err(PeerRejection::new(
@@ -413,7 +415,7 @@ impl ServerHandshake {
                 "node {} wants to form a cluster of {} with {} shards, but node {} wants a cluster of {} with {} shards; set the same kvstore.cluster.members and kvstore.hash-ring.shards on all nodes",
                 self.node,
                 list(theirs),
-                self.shards(),
+                self.hello.shards,
                 who.node,
                 list(ours),
                 who.shards

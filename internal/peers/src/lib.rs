@@ -89,7 +89,6 @@ pub use self::tls_info::TlsInfo;
 use self::transport::IN_FLIGHT_BYTES_MAX;
 pub use self::transport::RequestHandler;
 pub use self::wire::{GREETING, Io};
-pub use crate::compat::root::*;
 
 /// Maximum size of a message on the wire: the in-flight limit plus framing overhead.
 const MESSAGE_BYTES_MAX: usize = IN_FLIGHT_BYTES_MAX + (1 << 20);

@@ -81,7 +81,7 @@ struct Inner {
     logged: Mutex<HashMap<String, Instant>>,
 }
 
-type Steps<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+pub(crate) type Steps<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 impl PeerService {
     /// Creates a service that serves the peers of `local` until `stopping` is cancelled, and writes

@@ -25,7 +25,6 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use crate::cluster::NodeName;
-pub use crate::compat::transport::*;
 use crate::progress::Progress;
 
 /// Maximum total size of the requests awaiting replies, per node and lane (traffic class).

@@ -7,6 +7,7 @@
 pub mod api;
 pub mod backup;
 pub mod build_stamp;
+mod compat;
 pub mod server;
 #[cfg(test)]
 #[path = "../../../crates/storage/src/storage/lsm/testing.rs"]

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::request::{Call, awaitable, encode, options};
 use super::{Client, Entry, Result};
-use crate::proto::v1 as pb;
+use crate::proto::working::v1 as pb;
 
 impl Client {
     /// Stores many documents atomically, and returns their number. If a key is repeated, its last

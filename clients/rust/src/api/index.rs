@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::request::{Call, awaitable};
 use super::{Client, Error, Index, Result};
-use crate::proto::v1 as pb;
+use crate::proto::working::v1 as pb;
 
 impl Client {
     /// Creates an index on one to four fields, given as JSON Pointers, and waits for its build.

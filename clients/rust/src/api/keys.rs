@@ -8,8 +8,8 @@ use serde::de::DeserializeOwned;
 
 use super::request::{Call, awaitable, encode, options, seconds};
 use super::{Client, Entry, Result};
-use crate::proto::v1 as pb;
-use crate::proto::v1::put_request::Content;
+use crate::proto::working::v1 as pb;
+use crate::proto::working::v1::put_request::Content;
 
 impl Client {
     /// Reads a key. Returns `None` if the key does not exist.

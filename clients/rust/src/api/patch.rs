@@ -4,8 +4,8 @@ use serde::Serialize;
 
 use super::request::{Call, awaitable, encode, options};
 use super::{Client, Result};
-use crate::proto::v1 as pb;
-use crate::proto::v1::patch_request::Patch as Format;
+use crate::proto::working::v1 as pb;
+use crate::proto::working::v1::patch_request::Patch as Format;
 
 impl Client {
     /// Applies a JSON Merge Patch (RFC 7396) atomically, and returns the key's new version.

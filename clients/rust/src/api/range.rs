@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::request::{Call, awaitable, options};
 use super::{Client, Entry, Result, ResultStream};
-use crate::proto::v1 as pb;
+use crate::proto::working::v1 as pb;
 use crate::raw;
 
 /// The server's default page size. A larger limit is not sent as the page size, because it could

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::{Error, Result};
-use crate::proto::v1 as pb;
+use crate::proto::working::v1 as pb;
 use crate::raw;
 
 /// Timeouts are capped at ten years, so that `Duration::MAX` does not overflow a deadline.

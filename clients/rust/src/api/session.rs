@@ -10,8 +10,8 @@ use self::sealed::Sealed;
 use super::builders::{BatchGet, BatchPut, Delete, Get, Patch, Put, Touch};
 use super::request::awaitable;
 use super::{Client, Entry, Error, ErrorKind, Result};
-use crate::proto::v1::session_request::Operation;
-use crate::proto::v1::session_response::Result as Response;
+use crate::proto::working::v1::session_request::Operation;
+use crate::proto::working::v1::session_response::Result as Response;
 use crate::raw;
 
 impl Client {

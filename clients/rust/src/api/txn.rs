@@ -2,8 +2,8 @@
 
 use super::request::{Call, awaitable, options};
 use super::{Client, Condition, Entry, Error, Op, Result};
-use crate::proto::v1 as pb;
-use crate::proto::v1::operation_result::Kind;
+use crate::proto::working::v1 as pb;
+use crate::proto::working::v1::operation_result::Kind;
 
 impl Client {
     /// Checks conditions and executes operations atomically, on keys in any shards.

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::call::{Backoff, CallPolicy};
 use super::{Client, Failure, kv};
-use crate::proto::v1::DeleteRangeRequest;
+use crate::proto::working::v1::DeleteRangeRequest;
 
 impl Client {
     /// Deletes the keys in a range. Returns the total count that the nodes reported.

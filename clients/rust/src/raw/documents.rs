@@ -2,7 +2,9 @@
 
 use super::call::CallPolicy;
 use super::{Client, Failure, kv, request_id};
-use crate::proto::v1::{CountRequest, PatchRequest, PatchResponse, TouchRequest, TouchResponse};
+use crate::proto::working::v1::{
+    CountRequest, PatchRequest, PatchResponse, TouchRequest, TouchResponse,
+};
 
 impl Client {
     /// Sets or removes a key's TTL. Adds a `request_id` if there is none.

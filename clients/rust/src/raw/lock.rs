@@ -16,7 +16,7 @@ use tonic::Code;
 
 use super::lease::{CLEANUP_TIMEOUT, LEASE_NOT_FOUND, RevokeOnDrop};
 use super::{Client, Failure, Lease, Watch, request_id};
-use crate::proto::v1::{
+use crate::proto::working::v1::{
     Condition, DeleteRequest, EventKind, GetRingRequest, Item, PutRequest, RevokeLeaseRequest,
     WatchRequest, condition, put_request,
 };

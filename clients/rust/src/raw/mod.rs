@@ -71,14 +71,14 @@ pub(crate) use self::stream::Stream;
 pub use self::watch::Watch;
 #[doc(hidden)]
 pub use crate::endpoint::connect;
-use crate::proto;
-use crate::proto::admin::admin_service_client::AdminServiceClient;
-use crate::proto::admin::maintenance_service_client::MaintenanceServiceClient;
-use crate::proto::admin::{
+use crate::proto::working;
+use crate::proto::working::admin::admin_service_client::AdminServiceClient;
+use crate::proto::working::admin::maintenance_service_client::MaintenanceServiceClient;
+use crate::proto::working::admin::{
     BackupSchedule, ReadBackupRequest, UpdateClusterSettingsRequest, UpdateClusterSettingsResponse,
 };
-use crate::proto::v1::kv_service_client::KvServiceClient;
-use crate::proto::v1::{
+use crate::proto::working::v1::kv_service_client::KvServiceClient;
+use crate::proto::working::v1::{
     BatchGetRequest, BatchGetResponse, BatchPutRequest, BatchPutResponse, DeleteRequest,
     DeleteResponse, GetRequest, GetResponse, GetRingRequest, GetRingResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, ScanRequest, TxnRequest, TxnResponse, WatchRequest,
@@ -125,15 +125,15 @@ struct Shared {
     closed: CancellationToken,
 }
 
-/// Defines the client methods for unary RPCs whose messages are in the given module of [`proto`].
+/// Defines the client methods for unary RPCs whose messages are in the given module of [`working`].
 macro_rules! unary {
     (in $module:ident; $($(#[$doc:meta])* $name:ident: $service:ident($request:ident) -> $response:ident, $policy:ident;)+) => {
         $(
             $(#[$doc])*
             pub fn $name(
                 &self,
-                request: proto::$module::$request,
-            ) -> BoxFuture<'_, Result<proto::$module::$response, Failure>> {
+                request: working::$module::$request,
+            ) -> BoxFuture<'_, Result<working::$module::$response, Failure>> {
                 // The future is boxed so that the RPC is compiled once, instead of once per CLI
                 // command that uses it.
                 Box::pin(async move {

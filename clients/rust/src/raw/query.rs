@@ -9,8 +9,8 @@ use tonic::Code;
 use super::call::CallPolicy;
 use super::failure::Origin;
 use super::{Channel, Client, Failure, RESPONSE_BYTES_MAX};
-use crate::proto::v1::query_service_client::QueryServiceClient;
-use crate::proto::v1::{
+use crate::proto::working::v1::query_service_client::QueryServiceClient;
+use crate::proto::working::v1::{
     CreateIndexRequest, CreateIndexResponse, DropIndexRequest, DropIndexResponse, Index,
     ListIndexesRequest, ListIndexesResponse, QueryRequest, QueryResponse,
 };

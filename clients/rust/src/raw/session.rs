@@ -15,9 +15,9 @@ use tonic::{Code, Request, Status};
 use super::call::{CallPolicy, Target};
 use super::{Client, Failure, Stream, kv};
 use crate::Endpoint;
-use crate::proto::v1::session_request::Operation;
-use crate::proto::v1::session_response::Result as Response;
-use crate::proto::v1::{SessionRequest, SessionResponse};
+use crate::proto::working::v1::session_request::Operation;
+use crate::proto::working::v1::session_response::Result as Response;
+use crate::proto::working::v1::{SessionRequest, SessionResponse};
 
 /// An open session. Dropping it half-closes the stream, so outstanding responses still arrive.
 #[derive(Debug)]

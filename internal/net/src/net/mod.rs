@@ -13,4 +13,3 @@ pub use kvstore_client::raw::{
 };
 
 pub use self::channel::{ChannelClosed, KeepAlive, open, open_over, root};
-pub use crate::compat::net::*;

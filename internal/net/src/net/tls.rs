@@ -41,7 +41,6 @@ pub use self::node::{
 };
 #[doc(hidden)]
 pub use self::revocable::{Certified, Revocable, TrustWatch};
-pub use crate::compat::net_tls::*;
 
 /// Name of the file with the JWT issuer's public keys.
 pub const ISSUER_KEYS: &str = "jwks.json";

@@ -78,7 +78,7 @@ fn count_fields(mut encoded: &[u8], nested: Option<u32>, left: &mut usize) -> Op
 }
 
 /// A gRPC codec that encodes `T`, and decodes `U` with [`decode`].
-pub(super) struct PeerCodec<T, U>(PhantomData<(T, U)>);
+pub(crate) struct PeerCodec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for PeerCodec<T, U> {
     fn default() -> Self {

@@ -1,45 +1,23 @@
 //! Keeps nodes that disagree about etcd mode out of one cluster.
-//!
-//! The hello cannot grow, so a bootstrapping or joining node that requires the mode sets the top
-//! bit of its shard count. Releases without the mode compare the whole number, and therefore also
-//! reject such a node.
 
 use super::{Claim, ClientHandshake, PeerIdentity, ServerHandshake};
+use crate::compat;
 use crate::rejection::{PeerRejection, Reason};
-
-/// The bit of the hello's shard count that requires etcd mode.
-const ETCD_MODE: u32 = 1 << 31;
 
 impl ClientHandshake {
     /// Announces the local node's `etcd_mode`, unless the node is already a member.
     pub(crate) fn in_mode(mut self, etcd_mode: Option<bool>) -> Self {
-        if etcd_mode == Some(true) && self.hello.cluster.is_empty() {
-            self.hello.shards |= ETCD_MODE;
-        }
+        self.hello.requires_etcd_mode = etcd_mode == Some(true) && self.hello.cluster.is_empty();
         self
     }
 
-    /// Replaces the message of an older release, which reports [`ETCD_MODE`] as a shard count.
+    /// Rewords the rejection of a release that does not support etcd mode.
     pub(crate) fn explain(&self, rejection: PeerRejection) -> PeerRejection {
-        let shards = self.hello.shards;
-        if shards & ETCD_MODE == 0 || !rejection.message.contains(&format!("{shards} shards")) {
-            return rejection;
-        }
-
-        let message = format!(
-            "node {} requires etcd mode, but another node runs an older release, which does not support that mode; create a new cluster with this release on all nodes",
-            self.hello.node
-        );
-        PeerRejection::new(rejection.reason, message)
+        compat::hello::explain(&self.hello, rejection)
     }
 }
 
 impl ServerHandshake {
-    /// Returns the client's shard count.
-    pub(super) const fn shards(&self) -> u32 {
-        self.hello.shards & !ETCD_MODE
-    }
-
     /// Checks that an authenticated client can belong to the cluster of this node, whose mode is
     /// `etcd_mode`. A joining node that does not require the mode inherits it.
     pub(crate) fn check_etcd_mode(
@@ -47,7 +25,6 @@ impl ServerHandshake {
         who: &PeerIdentity,
         etcd_mode: Option<bool>,
     ) -> Result<(), PeerRejection> {
-        let is_required = self.hello.shards & ETCD_MODE != 0;
         let differ = |with, without| {
             let message = format!(
                 "node {with} is configured for etcd mode, but node {without} is not; start either all initial members or none with --etcd (kvstore.etcd.enabled)"
@@ -55,7 +32,7 @@ impl ServerHandshake {
             Err(PeerRejection::new(Reason::MembersDiffer, message))
         };
 
-        match (self.claim(), is_required, etcd_mode) {
+        match (self.claim(), self.hello.requires_etcd_mode, etcd_mode) {
             (_, true, None) => {
                 let message = format!("node {} has not received the cluster state yet", who.node);
                 Err(PeerRejection::new(Reason::NotReady, message))
@@ -80,6 +57,8 @@ mod tests {
 
     use super::*;
     use crate::cluster::{Incarnation, MembershipState, NodeName};
+    use crate::handshake::Secret;
+    use crate::proto::raft::Hello;
 
     fn who(name: &str) -> PeerIdentity {
         PeerIdentity { node: name.into(), incarnation: Incarnation(Uuid::nil()), shards: 16 }
@@ -96,7 +75,7 @@ mod tests {
 
         let hello = calling.in_mode(Some(client)).hello();
         let handshake = ServerHandshake::new(hello, false).expect("a valid hello");
-        assert_eq!(handshake.shards(), 16);
+        assert_eq!(handshake.hello.shards, 16);
         handshake.check_etcd_mode(&who("n1"), server).err().map(|rejection| rejection.reason)
     }
 
@@ -105,6 +84,34 @@ mod tests {
         for mode in [false, true] {
             assert_eq!(rejection(false, mode, Some(mode)), None);
             assert_eq!(rejection(false, mode, Some(!mode)), Some(Reason::MembersDiffer));
+        }
+    }
+
+    fn joining(etcd_mode: bool) -> ClientHandshake {
+        ClientHandshake::new(&who("n2"), &MembershipState::Joining, None).in_mode(Some(etcd_mode))
+    }
+
+    #[test]
+    fn etcd_mode_survives_the_hello_of_release_0_4_0() {
+        for (mode, shards) in [(false, 16), (true, 0x8000_0010)] {
+            let released = joining(mode).hello().into_released();
+            assert_eq!(released.shards, shards);
+
+            let server = ServerHandshake::new(released.into(), false).expect("a valid hello");
+            assert_eq!((server.hello.shards, server.hello.requires_etcd_mode), (16, mode));
+        }
+    }
+
+    #[test]
+    fn proof_covers_etcd_mode() {
+        let secret = Secret::new("secret");
+        for (sent, received) in [(false, false), (false, true), (true, false), (true, true)] {
+            let client = joining(sent);
+            let hello = Hello { shards: 16, requires_etcd_mode: received, ..client.hello() };
+            let server = ServerHandshake::new(hello, false).expect("a valid hello");
+
+            let proof = client.prove(&secret, &server.challenge()).expect("a valid challenge");
+            assert_eq!(server.proves(&secret, &proof), sent == received);
         }
     }
 

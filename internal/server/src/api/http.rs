@@ -14,7 +14,6 @@ use tower::Layer as _;
 use tower_http::cors::{AllowOrigin, Cors, CorsLayer};
 
 use super::Api;
-use super::grpc::lock_ttl;
 use super::middleware::admission::{Admission, AdmissionLayer, InFlight};
 use super::middleware::auth::{AuthLayer, AuthService};
 use super::middleware::cross_origin::{OriginPolicy, OriginService};
@@ -24,6 +23,7 @@ use super::middleware::trace::{TRACE_PARENT, TRACE_STATE};
 use super::rest::Rest;
 use super::rest::console;
 use super::rest::sse::LAST_EVENT_ID;
+use crate::compat::lock_ttl;
 use crate::config;
 use crate::proto::OPENAPI;
 

@@ -60,6 +60,7 @@ pub use self::admin::{AdminApi, Operations};
 pub(crate) use self::etcd::EtcdPort;
 pub use self::etcd::etcd_value;
 pub(crate) use self::etcd::paths::{ETCD_STREAM_WINDOW, is_etcd_path};
+pub(crate) use self::grpc::buffers::ResponseStream;
 pub(crate) use self::grpc::direct::DirectRoute;
 pub use self::grpc::routes::grpc_routes;
 pub(crate) use self::grpc::routes::kv_service;

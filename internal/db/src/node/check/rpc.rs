@@ -1,9 +1,5 @@
 //! The peer RPC of consistency checks. A request or response is the byte [`KIND`] followed by a
 //! protobuf message, and travels in a `Request::Ask`. Nodes send it only from cluster version 3 on.
-//!
-//! Released messages cannot gain fields, so a replica appends its faulty indexes to the encoded
-//! response as a second message. Release 0.3.0 skips them as an unknown field. Without faulty indexes,
-//! nothing is appended.
 
 use bytes::Bytes;
 use prost::Message;
@@ -12,7 +8,7 @@ use crate::cluster::NodeName;
 use crate::node::Node;
 use crate::proto::raft::check_request::Action;
 use crate::proto::raft::check_response::Outcome;
-use crate::proto::raft::{CheckRequest, CheckResponse};
+use crate::proto::raft::{self, CheckRequest, CheckResponse};
 use crate::raft::ask::AskKind;
 use crate::raft::types::GroupId;
 use crate::state_machine::indexes::audit::IndexFault;
@@ -31,39 +27,19 @@ pub(super) struct Reply {
     pub(super) index_faults: Vec<IndexFault>,
 }
 
-/// The message that follows a `CheckResponse`, which reserves its field number.
-#[derive(Message)]
-struct ResponseExtension {
-    #[prost(message, repeated, tag = "16")]
-    index_faults: Vec<IndexFaultMessage>,
-}
-
-/// The encoding of an [`IndexFault`].
-#[derive(Message)]
-struct IndexFaultMessage {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(string, tag = "2")]
-    description: String,
-}
-
 impl Reply {
     fn encode(self) -> Bytes {
-        let message = |IndexFault { name, description }| IndexFaultMessage { name, description };
+        let message = |IndexFault { name, description }| raft::IndexFault { name, description };
         let index_faults = self.index_faults.into_iter().map(message).collect();
-
-        let response = encode(&CheckResponse { outcome: Some(self.outcome) });
-        [&response[..], &ResponseExtension { index_faults }.encode_to_vec()].concat().into()
+        encode(&CheckResponse { outcome: Some(self.outcome), index_faults })
     }
 
     fn decode(message: &[u8]) -> Option<Self> {
-        let outcome = decode::<CheckResponse>(message)?.outcome?;
-        let extension = decode::<ResponseExtension>(message)?;
-
-        let fault = |IndexFaultMessage { name, description }| IndexFault { name, description };
+        let CheckResponse { outcome, index_faults } = decode(message)?;
+        let fault = |raft::IndexFault { name, description }| IndexFault { name, description };
         Some(Self {
-            outcome,
-            index_faults: extension.index_faults.into_iter().map(fault).collect(),
+            outcome: outcome?,
+            index_faults: index_faults.into_iter().map(fault).collect(),
         })
     }
 }
@@ -140,24 +116,24 @@ mod tests {
     use super::*;
     use crate::proto::raft::CheckResult;
 
+    #[test]
+    fn index_faults_keep_their_released_encoding() {
+        let reply = || Reply {
+            outcome: Outcome::Finished(CheckResult::default()),
+            index_faults: vec![IndexFault { name: "n".into(), description: "d".into() }],
+        };
+        // Field 4 is empty, and field 16 has two strings.
+        let released = [KIND, 0x22, 0, 0x82, 1, 6, 0x0a, 1, b'n', 0x12, 1, b'd'];
+
+        assert_eq!(reply().encode(), &released[..]);
+        assert_eq!(Reply::decode(&released), Some(reply()));
+    }
+
     proptest! {
         #[test]
         fn arbitrary_bytes_never_panic_the_decoder(bytes: Vec<u8>) {
             let message = [&[KIND], bytes.as_slice()].concat();
             let _ = (decode::<CheckRequest>(&message), Reply::decode(&message));
-        }
-
-        #[test]
-        fn index_faults_are_invisible_to_the_released_decoder(name: String, description: String) {
-            let outcome = Outcome::Finished(CheckResult::default());
-            let released = CheckResponse { outcome: Some(outcome.clone()) };
-            prop_assert_eq!(Reply::from(outcome.clone()).encode(), encode(&released));
-
-            let index_faults = vec![IndexFault { name, description }];
-            let reply = || Reply { outcome: outcome.clone(), index_faults: index_faults.clone() };
-            let message = reply().encode();
-            prop_assert_eq!(decode(&message), Some(released));
-            prop_assert_eq!(Reply::decode(&message), Some(reply()));
         }
 
         #[test]

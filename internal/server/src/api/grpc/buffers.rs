@@ -29,7 +29,7 @@ pub struct ResponseStream<T>(Arc<Mutex<Option<Messages<T>>>>);
 type Messages<T> = BoxStream<'static, Result<T, Status>>;
 
 impl<T> ResponseStream<T> {
-    pub(super) fn new(messages: Messages<T>) -> Self {
+    pub(crate) fn new(messages: Messages<T>) -> Self {
         Self(Arc::new(Mutex::new(Some(messages))))
     }
 }

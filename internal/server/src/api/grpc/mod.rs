@@ -11,7 +11,6 @@ pub(super) mod buffers;
 pub(super) mod direct;
 pub(super) mod encoded;
 pub(super) mod health;
-pub(super) mod lock_ttl;
 mod messages;
 mod ordering;
 pub(super) mod routes;
@@ -28,6 +27,7 @@ use super::call::{self, Call};
 use super::memory::CallMemory;
 use super::operations::Unary as _;
 use super::{Api, status};
+use crate::compat::lock_ttl;
 use crate::error::Error;
 use crate::proto::v1::{
     self, ScanRequest, ScanResponse, SessionRequest, SessionResponse, WatchRequest, WatchResponse,

@@ -1,10 +1,12 @@
 //! The `kvstore-lock-ttl` response header of GetRing, from which clients take the default TTL of a
 //! lock. Only the server knows how long an election can block renewals.
+//!
+//! Released clients read this header. New values belong in fields of the response.
 
 use std::time::Duration;
 
 /// Carries the default TTL, in seconds.
-pub(in crate::api) const HEADER: &str = "kvstore-lock-ttl";
+pub(crate) const HEADER: &str = "kvstore-lock-ttl";
 
 /// A leader can fail just before a renewal, when a third of the TTL has passed, and `kvstore lock`
 /// stops its command at 80 %. This factor leaves 4.7 election timeouts between the two. A failover
@@ -15,7 +17,7 @@ const ELECTION_TIMEOUTS: u32 = 10;
 const MINIMUM: Duration = Duration::from_secs(10);
 
 /// Returns the default TTL in seconds, rounded up.
-pub(super) fn seconds(election_timeout: Duration) -> u64 {
+pub(crate) fn seconds(election_timeout: Duration) -> u64 {
     let ttl = (election_timeout * ELECTION_TIMEOUTS).max(MINIMUM);
     ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0)
 }

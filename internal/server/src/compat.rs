@@ -1,0 +1,4 @@
+//! Released types and entry points, which convert to and from the working types.
+
+pub(crate) mod lock_ttl;
+mod services;
