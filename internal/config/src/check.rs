@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use super::settings::Config;
-use super::value;
+use super::{NodeSettings, value};
 
 /// Maximum length of the secret, in bytes.
 const SECRET_BYTES_MAX: usize = 1_024;
@@ -17,95 +17,101 @@ pub(super) type Conflict = (&'static str, String);
 
 /// A constraint on the configuration. The tuple holds the keys that the constraint reads, a
 /// predicate that is true on violation, and the error message. The error names the first key.
-type Rule = (&'static [&'static str], fn(&Config) -> bool, &'static str);
+type Rule = (&'static [&'static str], fn(&NodeSettings) -> bool, &'static str);
 
 const RULES: &[Rule] = &[
     (
         &["kvstore.raft.election-timeout", "kvstore.raft.heartbeat-interval"],
-        |c| c.raft.election_timeout < 3 * c.raft.heartbeat_interval,
+        |s| s.base.raft.election_timeout < 3 * s.base.raft.heartbeat_interval,
         "has to be at least three times kvstore.raft.heartbeat-interval",
     ),
     (
         &["kvstore.grpc.port", "server.port", "kvstore.grpc.enabled"],
-        |c| c.grpc.enabled && c.grpc.port != 0 && c.grpc.port == c.server.port,
+        |s| s.base.grpc.enabled && s.base.grpc.port != 0 && s.base.grpc.port == s.base.server.port,
         "equals server.port; the two ports must differ",
     ),
     (
         &["kvstore.limits.page-items-default", "kvstore.limits.page-items"],
-        |c| c.limits.page_items_default > c.limits.page_items,
+        |s| s.base.limits.page_items_default > s.base.limits.page_items,
         "is more than kvstore.limits.page-items",
     ),
     (
         &["kvstore.limits.deadline-default", "kvstore.limits.deadline-max"],
-        |c| c.limits.deadline_default > c.limits.deadline_max,
+        |s| s.base.limits.deadline_default > s.base.limits.deadline_max,
         "is longer than kvstore.limits.deadline-max",
     ),
     (
         &["kvstore.limits.value-size", "kvstore.limits.request-size"],
-        |c| c.limits.value_size > c.limits.request_size,
+        |s| s.base.limits.value_size > s.base.limits.request_size,
         "is more than kvstore.limits.request-size",
     ),
     (
         &["kvstore.limits.batch-size", "kvstore.limits.request-size"],
-        |c| c.limits.batch_size > c.limits.request_size,
+        |s| s.base.limits.batch_size > s.base.limits.request_size,
         "is more than kvstore.limits.request-size",
     ),
     (
         &["kvstore.limits.request-size", "kvstore.limits.in-flight-size"],
-        |c| c.limits.request_size > c.limits.in_flight_size,
+        |s| s.base.limits.request_size > s.base.limits.in_flight_size,
         "is more than kvstore.limits.in-flight-size",
     ),
     (
         &["kvstore.hash-ring.key-group-delimiter", "kvstore.hash-ring.key-group-segments"],
-        |c| c.hash_ring.key_group_delimiter != '/' && c.hash_ring.key_group_segments == 0,
+        |s| s.base.hash_ring.key_group_delimiter != '/' && s.base.hash_ring.key_group_segments == 0,
         "has no effect without kvstore.hash-ring.key-group-segments",
     ),
     (
         &["kvstore.hash-ring.key-group-segments", "kvstore.cluster.version-max"],
-        |c| c.hash_ring.key_group_segments > 0 && c.cluster.version_max.is_some_and(|it| it < 3),
+        |s| {
+            s.base.hash_ring.key_group_segments > 0
+                && s.base.cluster.version_max.is_some_and(|it| it < 3)
+        },
         "needs cluster version 3, but kvstore.cluster.version-max is lower",
     ),
     (
         &["kvstore.cluster.join", "kvstore.cluster.members"],
-        |c| !c.cluster.join.is_empty() && !c.cluster.members.is_empty(),
+        |s| !s.base.cluster.join.is_empty() && !s.base.cluster.members.is_empty(),
         "is set together with kvstore.cluster.members: a node either creates a cluster or joins one",
     ),
     (
         &["kvstore.node.host", "kvstore.cluster.join"],
-        |c| is_loopback(&c.node.host) && !c.cluster.join.iter().all(|seed| is_loopback(seed)),
+        |s| {
+            is_loopback(&s.base.node.host)
+                && !s.base.cluster.join.iter().all(|seed| is_loopback(seed))
+        },
         "is a loopback address, but kvstore.cluster.join lists remote nodes; set it (or NODE_HOST) to a name or address at which they can reach this node",
     ),
     (
         &["kvstore.raft.enabled", "kvstore.cluster.join", "kvstore.cluster.members"],
-        |c| !c.raft.enabled && c.cluster.is_set(),
+        |s| !s.base.raft.enabled && s.base.cluster.is_set(),
         "is false, but kvstore.cluster.members or kvstore.cluster.join is set",
     ),
     (
         &["kvstore.grpc.enabled", "kvstore.cluster.join", "kvstore.cluster.members"],
-        |c| !c.grpc.enabled && c.cluster.is_set(),
+        |s| !s.base.grpc.enabled && s.base.cluster.is_set(),
         "is false, but cluster nodes communicate over the gRPC port",
     ),
     (
         &["kvstore.cluster.members", "kvstore.node.id"],
-        |c| {
-            let members = &c.cluster.members;
-            !members.is_empty() && members.iter().all(|member| member.node != c.node.id)
+        |s| {
+            let members = &s.base.cluster.members;
+            !members.is_empty() && members.iter().all(|member| member.node != s.base.node.id)
         },
         "does not include this node's id (kvstore.node.id)",
     ),
     (
         &["kvstore.cluster.members"],
-        |c| !all_differ(c.cluster.members.iter().map(|member| member.node.as_str())),
+        |s| !all_differ(s.base.cluster.members.iter().map(|member| member.node.as_str())),
         "names a node twice",
     ),
     (
         &["kvstore.cluster.members"],
-        |c| !all_differ(c.cluster.members.iter().map(|member| member.address.as_str())),
+        |s| !all_differ(s.base.cluster.members.iter().map(|member| member.address.as_str())),
         "gives two nodes the same address",
     ),
     (
         &["kvstore.cluster.secret-file", "kvstore.cluster.secret"],
-        |c| c.cluster.secret_file.is_some() && !c.cluster.secret.is_empty(),
+        |s| s.base.cluster.secret_file.is_some() && !s.base.cluster.secret.is_empty(),
         "is set together with kvstore.cluster.secret",
     ),
     (
@@ -119,9 +125,9 @@ const RULES: &[Rule] = &[
             "kvstore.security.dir",
             "kvstore.security.required",
         ],
-        |c| {
-            let open = !c.server.address.is_loopback() && !c.security.keeps_out();
-            let cluster = &c.cluster;
+        |s| {
+            let open = !s.base.server.address.is_loopback() && !s.base.security.keeps_out();
+            let cluster = &s.base.cluster;
             let without = cluster.secret.is_empty() && cluster.secret_file.is_none();
             cluster.is_set() && open && without && !cluster.insecure
         },
@@ -129,22 +135,22 @@ const RULES: &[Rule] = &[
     ),
     (
         &["kvstore.security.peer-certificates", "kvstore.security.dir"],
-        |c| c.security.peer_certificates && c.security.dir.is_none(),
+        |s| s.base.security.peer_certificates && s.base.security.dir.is_none(),
         "is true, but kvstore.security.dir, which holds the certificates, is not set",
     ),
     (
         &["kvstore.security.jwt.issuer", "kvstore.security.dir"],
-        |c| !c.security.jwt.issuer.is_empty() && c.security.dir.is_none(),
+        |s| !s.base.security.jwt.issuer.is_empty() && s.base.security.dir.is_none(),
         "is set, but kvstore.security.dir, which enables authentication, is not set",
     ),
     (
         &["kvstore.security.jwt.jwks-url", "kvstore.security.jwt.issuer"],
-        |c| !c.security.jwks_url.is_empty() && c.security.jwt.issuer.is_empty(),
+        |s| !s.base.security.jwks_url.is_empty() && s.base.security.jwt.issuer.is_empty(),
         "is set, but kvstore.security.jwt.issuer is not set",
     ),
     (
         &["kvstore.security.jwt.audience", "kvstore.security.jwt.issuer"],
-        |c| !c.security.jwt.issuer.is_empty() && c.security.jwt.audience.is_empty(),
+        |s| !s.base.security.jwt.issuer.is_empty() && s.base.security.jwt.audience.is_empty(),
         "is missing: without it, tokens that were issued for other services would be accepted",
     ),
 ];
@@ -160,13 +166,13 @@ fn all_differ<'a>(mut names: impl Iterator<Item = &'a str>) -> bool {
     names.all(|name| seen.insert(name))
 }
 
-/// Returns the constraints that `config` violates. Skips a constraint if it depends on an invalid
+/// Returns the constraints that `settings` violate. Skips a constraint if it depends on an invalid
 /// setting (a key for which `is_bad` returns true), because that setting's error is already
 /// reported.
-pub(super) fn conflicts(config: &Config, is_bad: &dyn Fn(&str) -> bool) -> Vec<Conflict> {
+pub(super) fn conflicts(settings: &NodeSettings, is_bad: &dyn Fn(&str) -> bool) -> Vec<Conflict> {
     RULES
         .iter()
-        .filter(|(keys, broken, _)| !keys.iter().any(|key| is_bad(key)) && broken(config))
+        .filter(|(keys, broken, _)| !keys.iter().any(|key| is_bad(key)) && broken(settings))
         .map(|(keys, _, why)| (keys[0], (*why).to_owned()))
         .collect()
 }

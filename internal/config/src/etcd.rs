@@ -2,13 +2,13 @@
 //! it.
 //!
 //! A node that joins or restarts inherits the mode from its cluster, so the server applies the mode
-//! with [`LoadedConfig::in_etcd_mode`] even if `kvstore.etcd.enabled` is not set.
+//! with [`NodeSettings::in_etcd_mode`] even if `kvstore.etcd.enabled` is not set.
 
 use std::time::Duration;
 
 use super::keys::show_size;
 use super::layers::row;
-use super::{ConfigError, KEYS, LoadedConfig, Origin, Problem, Setting, value};
+use super::{ConfigError, KEYS, NodeSettings, Origin, Problem, Setting};
 use crate::cluster::Capability;
 
 const ENABLED: &str = "kvstore.etcd.enabled";
@@ -34,44 +34,27 @@ pub struct EtcdSettings {
 }
 
 impl EtcdSettings {
-    /// Parses the validated `settings`. A missing key has its default value.
-    fn read(settings: &[Setting]) -> Self {
-        let text = |key: &str| {
-            let setting = settings.iter().find(|setting| setting.key == key);
-            let default = KEYS[row(key).expect("the table has the key")].default;
-            setting.map_or(default, |setting| setting.value.trim())
-        };
-        let port = value::count(text(PORT)).and_then(|port| u16::try_from(port).ok());
-        let interval = value::duration(text(PROGRESS_NOTIFY_INTERVAL));
-
+    /// Returns placeholder values for the key table to overwrite.
+    pub(super) const fn blank() -> Self {
         Self {
-            enabled: value::switch(text(ENABLED)).expect("the switch was validated"),
-            port: port.expect("the port was validated"),
-            advertise_url: Some(text(ADVERTISE_URL).to_owned()).filter(|url| !url.is_empty()),
-            progress_notify_interval: interval.expect("the interval was validated"),
+            enabled: false,
+            port: 0,
+            advertise_url: None,
+            progress_notify_interval: Duration::ZERO,
         }
     }
 }
 
 impl Default for EtcdSettings {
     fn default() -> Self {
-        Self::read(&[])
+        NodeSettings::default().etcd
     }
 }
 
-#[doc(hidden)]
-impl LoadedConfig {
-    /// Returns the settings of etcd mode.
-    pub fn etcd(&self) -> EtcdSettings {
-        EtcdSettings::read(&self.settings)
-    }
-
+impl NodeSettings {
     /// Returns a setting of the etcd port that was given explicitly, and so needs etcd mode.
     pub fn explicit_etcd_setting(&self) -> Option<&Setting> {
-        let keys = [PORT, ADVERTISE_URL, PROGRESS_NOTIFY_INTERVAL];
-        let is_explicit =
-            |it: &&Setting| keys.contains(&it.key.as_str()) && it.origin != Origin::Default;
-        self.settings.iter().find(is_explicit)
+        self.listing.iter().find(|setting| needs_etcd_mode(setting))
     }
 
     /// Returns this configuration for a node in etcd mode. Idempotent.
@@ -80,13 +63,13 @@ impl LoadedConfig {
     ///
     /// Lists the settings that contradict the mode.
     pub fn in_etcd_mode(&self) -> Result<Self, ConfigError> {
-        if self.etcd().enabled {
+        if self.etcd.enabled {
             return Ok(self.clone());
         }
 
-        let mut loaded = self.clone();
-        loaded.derive(ENABLED, "true".to_owned(), "the cluster");
-        loaded.with_etcd_defaults().map(Self::fitted_to_volume)
+        let mut settings = self.clone();
+        settings.derive(ENABLED, "true".to_owned(), "the cluster");
+        settings.with_etcd_defaults().map(Self::fitted_to_volume)
     }
 
     /// Raises the defaults that etcd mode changes, and rejects contradicting settings.
@@ -96,7 +79,7 @@ impl LoadedConfig {
             return Err(ConfigError { problems });
         }
 
-        let value_bytes = VALUE_BYTES.min(self.config.limits.request_size);
+        let value_bytes = VALUE_BYTES.min(self.base.limits.request_size);
         for (key, text) in [
             ("kvstore.limits.value-size", show_size(value_bytes as u64)),
             ("kvstore.watch.history-time", "1h".to_owned()),
@@ -111,14 +94,14 @@ impl LoadedConfig {
 
     fn derive(&mut self, key: &str, text: String, source: &'static str) {
         let index = row(key).expect("the table has the key");
-        KEYS[index].apply(&mut self.config, &text).expect("the value is within the key's bounds");
-        self.settings[index].value = text;
-        self.settings[index].origin = Origin::Found(source);
+        KEYS[index].apply(self, &text).expect("the value is within the key's bounds");
+        self.listing[index].value = text;
+        self.listing[index].origin = Origin::Found(source);
     }
 
     fn etcd_conflicts(&self) -> Vec<Problem> {
-        let config = &self.config;
-        let port = self.etcd().port;
+        let config = &self.base;
+        let port = self.etcd.port;
         let is_port_taken =
             port == config.server.port || config.grpc.enabled && port == config.grpc.port;
         let needed_version = Capability::EtcdMode.since();
@@ -156,28 +139,34 @@ impl LoadedConfig {
 
         let problem = |(key, _, message): (&str, bool, &str)| {
             let index = row(key).expect("the table has the key");
-            let origin = Some(self.settings[index].origin.clone());
+            let origin = Some(self.listing[index].origin.clone());
             Problem { origin, key: key.to_owned(), message: message.to_owned() }
         };
         rules.into_iter().filter(|(_, is_broken, _)| *is_broken).map(problem).collect()
     }
 }
 
+/// True if `setting` configures the etcd port, and was given explicitly.
+pub(super) fn needs_etcd_mode(setting: &Setting) -> bool {
+    let keys = [PORT, ADVERTISE_URL, PROGRESS_NOTIFY_INTERVAL];
+    keys.contains(&setting.key.as_str()) && setting.origin != Origin::Default
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Sources, load};
+    use crate::{Sources, load_settings};
 
     const ON: &str = "kvstore.etcd.enabled=true";
 
-    fn loaded(set: &[&str]) -> Result<LoadedConfig, ConfigError> {
+    fn loaded(set: &[&str]) -> Result<NodeSettings, ConfigError> {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let set = set.iter().map(ToString::to_string).collect();
-        load(&Sources { working_dir: directory.path().into(), set, ..Sources::default() })
+        load_settings(&Sources { working_dir: directory.path().into(), set, ..Sources::default() })
     }
 
-    fn limits(loaded: &LoadedConfig) -> (usize, Duration, u64) {
-        let config = &loaded.config;
+    fn limits(loaded: &NodeSettings) -> (usize, Duration, u64) {
+        let config = &loaded.base;
         (config.limits.value_size, config.watch.history_time, config.watch.history_size)
     }
 
@@ -200,8 +189,8 @@ mod tests {
         let inherited = loaded(&[]).expect("valid").in_etcd_mode().expect("no conflicts");
         let explicit = loaded(&[ON]).expect("valid").fitted_to_volume();
 
-        assert_eq!(inherited.config, explicit.config);
-        assert_eq!(inherited.etcd(), EtcdSettings { enabled: true, ..EtcdSettings::default() });
+        assert_eq!(inherited.base, explicit.base);
+        assert_eq!(inherited.etcd, EtcdSettings { enabled: true, ..EtcdSettings::default() });
         assert_eq!(inherited.explicit_etcd_setting(), None);
     }
 
@@ -227,7 +216,7 @@ mod tests {
     fn etcd_port_settings_are_parsed_and_bounded() {
         let url = "kvstore.etcd.advertise-url=https://etcd.example:443";
         let interval = "kvstore.etcd.progress-notify-interval=100ms";
-        let settings = loaded(&[ON, "kvstore.etcd.port=0", url, interval]).expect("valid").etcd();
+        let settings = loaded(&[ON, "kvstore.etcd.port=0", url, interval]).expect("valid").etcd;
         assert_eq!(settings.port, 0);
         assert_eq!(settings.advertise_url.as_deref(), Some("https://etcd.example:443"));
         assert_eq!(settings.progress_notify_interval, Duration::from_millis(100));

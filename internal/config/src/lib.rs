@@ -1,5 +1,5 @@
 //! Configuration loading: merges files, environment variables and command-line options into one
-//! typed [`Config`].
+//! typed [`NodeSettings`].
 //!
 //! This crate is internal to kvstore. Use it through the `kvstore` crate.
 //!
@@ -63,6 +63,7 @@ pub use settings::{
 pub use table::{KEYS, REPLICATION_FACTOR_MAX};
 pub use value::{duration, endpoint, size};
 
+pub use crate::compat::loaded::{LoadedConfig, load};
 pub use crate::compat::root::*;
 use layers::{Item, Layers, Target, row};
 use memory::DerivedSetting;
@@ -132,19 +133,38 @@ pub struct Setting {
     pub ignored: Option<&'static str>,
 }
 
-/// A valid configuration.
+/// The complete, valid configuration of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LoadedConfig {
-    /// The parsed values of all settings.
-    pub config: Config,
-    /// All values with their origin: the keys in the order of [`KEYS`], then loggers, then ignored
-    /// keys.
-    pub settings: Vec<Setting>,
-    /// Informational messages to log. They list the files that were read or searched for, the
-    /// profiles that have no file, and the ignored keys of other applications.
+pub struct NodeSettings {
+    /// The settings of the released [`Config`], which cannot gain fields.
+    pub base: Config,
+    /// `kvstore.etcd.*`.
+    pub etcd: EtcdSettings,
+    /// All values as text with their origin: the keys in the order of [`KEYS`], then loggers, then
+    /// ignored keys.
+    pub listing: Vec<Setting>,
+    /// Informational messages to log, such as the files that were read.
     pub notes: Vec<String>,
     /// Warnings to log about values that may not do what the user intended.
     pub warnings: Vec<String>,
+}
+
+impl Default for NodeSettings {
+    /// Returns the documented defaults, which the key table writes over placeholder values.
+    fn default() -> Self {
+        let mut settings = Self {
+            base: Config::blank(),
+            etcd: EtcdSettings::blank(),
+            listing: listing(HashMap::new()),
+            notes: Vec::new(),
+            warnings: Vec::new(),
+        };
+
+        for key in KEYS {
+            key.apply(&mut settings, key.default).expect("every default value is valid");
+        }
+        settings
+    }
 }
 
 /// Returns this process's environment variables. Skips names that are not valid UTF-8, because they
@@ -159,9 +179,9 @@ pub fn environment() -> Vec<(String, String)> {
 
 /// Loads and validates the configuration from all layers. On failure, the error lists every
 /// problem.
-pub fn load(sources: &Sources) -> Result<LoadedConfig, ConfigError> {
+pub fn load_settings(sources: &Sources) -> Result<NodeSettings, ConfigError> {
     let Layers { items, mut problems, notes, mut warnings } = Layers::read(sources);
-    let mut config = Config::default();
+    let mut settings = NodeSettings::default();
     let mut bad: HashSet<Target> = HashSet::new();
     let last: HashMap<Target, usize> =
         items.iter().enumerate().map(|(index, item)| (item.target.clone(), index)).collect();
@@ -181,7 +201,7 @@ pub fn load(sources: &Sources) -> Result<LoadedConfig, ConfigError> {
         let resolved = resolved.and_then(|text| {
             if effective { normalize_value(item, text, sources, &mut warnings) } else { Ok(text) }
         });
-        match resolved.and_then(|text| apply(&mut config, item, &text).map(|()| text)) {
+        match resolved.and_then(|text| apply(&mut settings, item, &text).map(|()| text)) {
             Ok(_) if item.ignored == Some(layers::UNRELATED_KEY_REASON) => {}
             Ok(text) => {
                 values.insert(item.target.clone(), setting(item, &text));
@@ -198,23 +218,25 @@ pub fn load(sources: &Sources) -> Result<LoadedConfig, ConfigError> {
         }
     }
 
-    traces::resolve(&mut config.traces, &mut values, sources, &mut warnings);
+    traces::resolve(&mut settings.base.traces, &mut values, sources, &mut warnings);
 
     let is_set = |key: &str| row(key).is_some_and(|index| last.contains_key(&Target::Key(index)));
     for DerivedSetting { key, text, origin } in
-        memory::derive_budgets(&config, sources.memory, is_set)
+        memory::derive_budgets(&settings.base, sources.memory, is_set)
     {
         let index = row(key).expect("the table has the key");
-        KEYS[index].apply(&mut config, &text).expect("budgets are within the bounds of their keys");
+        KEYS[index]
+            .apply(&mut settings, &text)
+            .expect("budgets are within the bounds of their keys");
         let setting = Setting { key: key.to_owned(), value: text, origin, ignored: None };
         values.insert(Target::Key(index), setting);
     }
-    warnings.extend(memory::warn(&config, sources.memory));
+    warnings.extend(memory::warn(&settings.base, sources.memory));
 
     let is_bad = |key: &str| row(key).is_some_and(|index| bad.contains(&Target::Key(index)));
-    let mut conflicts = check::conflicts(&config, &is_bad);
+    let mut conflicts = check::conflicts(&settings, &is_bad);
     if conflicts.is_empty() && !is_bad("kvstore.cluster.secret-file") {
-        conflicts.extend(check::read_secret(&mut config, &sources.working_dir).err());
+        conflicts.extend(check::read_secret(&mut settings.base, &sources.working_dir).err());
     }
     for (key, message) in conflicts {
         let value = row(key).and_then(|index| values.get(&Target::Key(index)));
@@ -224,12 +246,14 @@ pub fn load(sources: &Sources) -> Result<LoadedConfig, ConfigError> {
     if !problems.is_empty() {
         return Err(ConfigError { problems });
     }
-    if config.logging.file.is_none() {
-        config.logging.file = config.logging.directory.as_ref().map(|path| path.join(LOG_FILE));
+
+    let logging = &mut settings.base.logging;
+    if logging.file.is_none() {
+        logging.file = logging.directory.as_ref().map(|path| path.join(LOG_FILE));
     }
 
-    let loaded = LoadedConfig { config, settings: listing(values), notes, warnings };
-    if loaded.etcd().enabled { loaded.with_etcd_defaults() } else { Ok(loaded) }
+    let settings = NodeSettings { listing: listing(values), notes, warnings, ..settings };
+    if settings.etcd.enabled { settings.with_etcd_defaults() } else { Ok(settings) }
 }
 
 /// Resolves a placeholder name to an environment variable, or else to a key's value in any layer,
@@ -306,8 +330,8 @@ fn normalize_value(
     path
 }
 
-/// Parses and validates the value `text` of one setting, and stores it in `config`.
-fn apply(config: &mut Config, item: &Item, text: &str) -> Result<(), String> {
+/// Parses and validates the value `text` of one setting, and stores it in `settings`.
+fn apply(settings: &mut NodeSettings, item: &Item, text: &str) -> Result<(), String> {
     let refuse = |secret: bool, not: keys::NotAllowed| {
         let value =
             if secret { "the value".to_owned() } else { format!("\"{}\"", names::shown(text)) };
@@ -318,7 +342,7 @@ fn apply(config: &mut Config, item: &Item, text: &str) -> Result<(), String> {
     match &item.target {
         Target::Key(index) => {
             let key = &KEYS[*index];
-            key.apply(config, text.trim()).map_err(|not| refuse(key.secret, not))
+            key.apply(settings, text.trim()).map_err(|not| refuse(key.secret, not))
         }
         Target::Logger(logger) => {
             let level = keys::level(text.trim()).ok_or_else(|| {
@@ -330,8 +354,8 @@ fn apply(config: &mut Config, item: &Item, text: &str) -> Result<(), String> {
                     keys::NotAllowed { allowed, suggestion: suggestion.map(str::to_owned) },
                 )
             })?;
-            config.logging.levels.retain(|(known, _)| known != logger);
-            config.logging.levels.push((logger.clone(), level));
+            settings.base.logging.levels.retain(|(known, _)| known != logger);
+            settings.base.logging.levels.push((logger.clone(), level));
             Ok(())
         }
         Target::Foreign(_) => Ok(()),

@@ -5,6 +5,9 @@
 //! defines each key's description, default and bounds, and loaded values have been validated
 //! against those bounds.
 //!
+//! These structs are released and cannot gain fields. New settings belong in
+//! [`NodeSettings`](super::NodeSettings).
+//!
 //! Invariant: a [`Config`] comes from [`Config::default`] or from loading. A section's
 //! `Default` is only a blank value for the table to fill in, and does not hold the documented
 //! defaults.

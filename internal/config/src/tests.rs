@@ -77,17 +77,17 @@ fn shown(loaded: &LoadedConfig, key: &str) -> (String, String) {
 #[test]
 fn every_row_of_the_table_takes_its_default_and_its_bounds() {
     for key in KEYS {
-        let mut config = Config::blank();
-        assert!(key.apply(&mut config, key.default).is_ok(), "default of {}", key.path);
+        let mut settings = NodeSettings::default();
+        assert!(key.apply(&mut settings, key.default).is_ok(), "default of {}", key.path);
         let (keys::Kind::Count(min, max, _)
         | keys::Kind::Size(min, max, _)
         | keys::Kind::Duration(min, max, _)) = key.kind
         else {
             continue;
         };
-        assert!(key.apply(&mut config, &min.to_string()).is_ok(), "minimum of {}", key.path);
-        assert!(key.apply(&mut config, &max.to_string()).is_ok(), "maximum of {}", key.path);
-        assert!(key.apply(&mut config, &(max + 1).to_string()).is_err(), "above {}", key.path);
+        assert!(key.apply(&mut settings, &min.to_string()).is_ok(), "minimum of {}", key.path);
+        assert!(key.apply(&mut settings, &max.to_string()).is_ok(), "maximum of {}", key.path);
+        assert!(key.apply(&mut settings, &(max + 1).to_string()).is_err(), "above {}", key.path);
     }
 }
 
@@ -495,8 +495,8 @@ fn a_placeholder_that_is_overridden_need_not_resolve() {
 proptest! {
     #[test]
     fn arbitrary_values_never_panic(row in 0..KEYS.len(), text in "\\PC{0,40}") {
-        let mut config = Config::default();
-        let _ = KEYS[row].apply(&mut config, &text);
+        let mut settings = NodeSettings::default();
+        let _ = KEYS[row].apply(&mut settings, &text);
     }
 
     #[test]

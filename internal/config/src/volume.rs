@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::keys::show_size;
 use super::layers::row;
 use super::util::fs::{FileSystem as _, RealFileSystem};
-use super::{Engine, KEYS, LoadedConfig, Origin};
+use super::{Engine, KEYS, NodeSettings, Origin};
 
 /// Derived sizes are multiples of this size.
 const GRANULE_BYTES: u64 = 256 << 10;
@@ -17,9 +17,8 @@ const GRANULE_BYTES: u64 = 256 << 10;
 const ARCHIVED_HISTORY_TIME: Duration = Duration::from_hours(1);
 const ARCHIVED_HISTORY_BYTES: u64 = 1 << 30;
 
-impl LoadedConfig {
+impl NodeSettings {
     /// Lowers the sizes that are not set explicitly, so that they suit the data directory's volume.
-    #[doc(hidden)]
     #[must_use]
     pub fn fitted_to_volume(mut self) -> Self {
         if let Some(volume_bytes) = self.volume_bytes() {
@@ -30,13 +29,12 @@ impl LoadedConfig {
 
     /// Returns the time and size limits of a change log while continuous backup is enabled. The
     /// defaults are higher then, because a trimmed change makes a gap in the restore points.
-    #[doc(hidden)]
     pub fn archived_history_limits(&self) -> (Duration, u64) {
         self.archived_history_limits_on(self.volume_bytes())
     }
 
     fn archived_history_limits_on(&self, volume_bytes: Option<u64>) -> (Duration, u64) {
-        let watch = &self.config.watch;
+        let watch = &self.base.watch;
         let raised_bytes = volume_bytes.map_or(0, |bytes| bytes / self.history_divisor());
 
         let mut limits = (watch.history_time, watch.history_size);
@@ -51,7 +49,7 @@ impl LoadedConfig {
 
     /// Returns the size of the data directory's volume, if it is known and the engine uses it.
     fn volume_bytes(&self) -> Option<u64> {
-        let storage = &self.config.storage;
+        let storage = &self.base.storage;
         let directory = std::path::absolute(&storage.data_dir).unwrap_or_default();
 
         // The data directory may not exist yet. Some network file systems report a size of zero.
@@ -62,19 +60,19 @@ impl LoadedConfig {
     /// The change logs of all shards may take a quarter of the volume. etcd mode has one shard,
     /// whose change log shares that quarter with the revision index.
     fn history_divisor(&self) -> u64 {
-        if self.etcd().enabled {
+        if self.etcd.enabled {
             return 8;
         }
-        4 * u64::from(self.config.hash_ring.shards).max(16)
+        4 * u64::from(self.base.hash_ring.shards).max(16)
     }
 
     pub(super) fn is_default(&self, key: &str) -> bool {
         let index = row(key).expect("the table has the key");
-        matches!(self.settings[index].origin, Origin::Default | Origin::Found(_))
+        matches!(self.listing[index].origin, Origin::Default | Origin::Found(_))
     }
 
     fn fit_to(&mut self, volume_bytes: u64) {
-        let config = &self.config;
+        let config = &self.base;
         let (storage, raft) = (&config.storage, &config.raft);
         let divisors = [
             ("kvstore.storage.disk-free-min", storage.disk_free_min, 8),
@@ -88,10 +86,11 @@ impl LoadedConfig {
             let bytes = (volume_bytes / divisor / GRANULE_BYTES).max(1) * GRANULE_BYTES;
             let index = row(key).expect("the table has the key");
             let is_default = self.is_default(key);
-            let (setting, text) = (&mut self.settings[index], show_size(bytes));
+            let text = show_size(bytes);
             // A size is out of range only on a volume of a few megabytes, which cannot hold a node.
-            if is_default && bytes < current && KEYS[index].apply(&mut self.config, &text).is_ok() {
-                (setting.value, setting.origin) = (text, Origin::Found("size of the volume"));
+            if is_default && bytes < current && KEYS[index].apply(self, &text).is_ok() {
+                self.listing[index].value = text;
+                self.listing[index].origin = Origin::Found("size of the volume");
             }
         }
     }
@@ -100,17 +99,17 @@ impl LoadedConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Config, Sources, load};
+    use crate::{Config, Sources, load_settings};
 
     fn fitted(volume_bytes: u64, set: &[&str]) -> Config {
-        loaded(volume_bytes, set).config
+        loaded(volume_bytes, set).base
     }
 
-    fn loaded(volume_bytes: u64, set: &[&str]) -> LoadedConfig {
+    fn loaded(volume_bytes: u64, set: &[&str]) -> NodeSettings {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let set = set.iter().map(ToString::to_string).collect();
         let sources = Sources { working_dir: directory.path().into(), set, ..Sources::default() };
-        let mut loaded = load(&sources).expect("valid settings");
+        let mut loaded = load_settings(&sources).expect("valid settings");
         loaded.fit_to(volume_bytes);
         loaded
     }

@@ -8,7 +8,7 @@ use clap::builder::ArgPredicate;
 
 use super::error::Result;
 use crate::api::timestamp_hint;
-use crate::config::{self, LoadedConfig, Sources};
+use crate::config::{self, NodeSettings, Sources};
 use crate::net::tls::CallerSecurity;
 use crate::net::{Client, Endpoint};
 use crate::proto::v1::Consistency;
@@ -57,7 +57,7 @@ pub(super) struct ConfigArgs {
 
 impl ConfigArgs {
     /// Loads and merges all configuration sources.
-    pub(super) fn load(self) -> Result<LoadedConfig> {
+    pub(super) fn load(self) -> Result<NodeSettings> {
         let options = [
             ("--port", "server.port", self.port),
             ("--grpc-port", "kvstore.grpc.port", self.grpc_port),
@@ -79,7 +79,7 @@ impl ConfigArgs {
             environment: config::environment(),
             memory: config::memory(),
         };
-        Ok(config::load(&sources)?.fitted_to_volume())
+        Ok(config::load_settings(&sources)?.fitted_to_volume())
     }
 }
 

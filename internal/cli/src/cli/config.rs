@@ -56,12 +56,12 @@ impl Args {
             })?;
             found.values.into_iter().map(ConfigRow::from).collect()
         } else {
-            let loaded = crate::server::effective_config(&self.config.load()?)?;
-            for warning in loaded.warnings {
+            let settings = crate::server::resolve_etcd_mode(&self.config.load()?)?;
+            for warning in settings.warnings {
                 // Ignore a closed pipe.
                 let _ = writeln!(std::io::stderr(), "kvstore: {warning}");
             }
-            loaded.settings.into_iter().map(ConfigRow::from).collect()
+            settings.listing.into_iter().map(ConfigRow::from).collect()
         };
         show(output, &values, self.form.is_json())
     }

@@ -5,7 +5,7 @@
 //! closed pipe (`kvstore scan | head`) ends a command silently.
 //!
 //! Each group of commands has its own module, and [`Command`] lists them. Client commands run on a
-//! single-threaded runtime, while `serve` builds its own runtime (`server::run`).
+//! single-threaded runtime, while `serve` builds its own runtime (`server::run_node`).
 
 mod access;
 mod admin;

@@ -33,11 +33,9 @@ pub(super) struct Recover {
 
 impl Recover {
     pub(super) fn run(self, output: &mut Output) -> Result<()> {
-        let loaded = self.config.load()?;
-        let is_etcd = loaded.etcd().enabled;
-        let left =
-            server::recover_in_mode(&self.directories, &loaded.config, self.accept_loss, is_etcd)?;
-        let data = loaded.config.storage.data_dir.display();
+        let settings = self.config.load()?;
+        let left = server::recover_cluster(&self.directories, &settings, self.accept_loss)?;
+        let data = settings.base.storage.data_dir.display();
         if self.form.is_json() {
             output.json(&json!({
                 "recovered": self.accept_loss,

@@ -5,7 +5,7 @@ use std::path;
 
 use super::args::ConfigArgs;
 use super::error::{Error, Result};
-use crate::config::{Config, Engine, LoadedConfig};
+use crate::config::{Config, Engine, NodeSettings};
 use crate::server;
 
 /// Serves a node until it is stopped.
@@ -15,19 +15,19 @@ pub(super) fn serve(args: ConfigArgs) -> Result<()> {
 
 /// Handles `kvstore` without a command: runs a node, after printing a greeting if on a terminal.
 pub(super) fn serve_by_default(args: ConfigArgs) -> Result<()> {
-    let loaded = args.load().map_err(Error::of_settings)?;
+    let settings = args.load().map_err(Error::of_settings)?;
     if std::io::stdout().is_terminal() {
         // An invalid configuration is reported when the node starts.
-        let etcd = server::effective_config(&loaded).ok().map(|loaded| loaded.etcd());
+        let etcd = server::resolve_etcd_mode(&settings).ok().map(|settings| settings.etcd);
         let etcd_port = etcd.filter(|etcd| etcd.enabled).map(|etcd| etcd.port);
         // Ignore a closed terminal.
-        let _ = writeln!(std::io::stderr(), "{}", greeting(&loaded.config, etcd_port));
+        let _ = writeln!(std::io::stderr(), "{}", greeting(&settings.base, etcd_port));
     }
-    run(&loaded)
+    run(&settings)
 }
 
-fn run(loaded: &LoadedConfig) -> Result<()> {
-    server::run(loaded).map_err(Error::of_node)
+fn run(settings: &NodeSettings) -> Result<()> {
+    server::run_node(settings).map_err(Error::of_node)
 }
 
 fn greeting(config: &Config, etcd_port: Option<u16>) -> String {

@@ -1,6 +1,6 @@
-//! Keys for etcd mode. `Config` cannot grow, so `crate::etcd` reads their values.
+//! Keys for etcd mode.
 
-use super::{DAY, key};
+use super::{DAY, is_non_empty, key, narrow};
 use crate::keys::{Key, Kind};
 use crate::value;
 
@@ -9,25 +9,27 @@ pub(super) const KEYS: &[Key] = &[
         "kvstore.etcd.enabled",
         "false",
         "create the cluster in etcd mode, which serves the etcd v3 API and never splits; fixed when the cluster is created, and inherited by nodes that join or restart",
-        Kind::Switch(|_, _| {}),
+        Kind::Switch(|s, v| s.etcd.enabled = v),
     ),
     key(
         "kvstore.etcd.port",
         "2379",
         "port for etcd's gRPC API and JSON gateway; 0 picks a free port",
-        Kind::Count(0, 65_535, |_, _| {}),
+        Kind::Count(0, 65_535, |s, v| s.etcd.port = narrow(v)),
     ),
     key(
         "kvstore.etcd.advertise-url",
         "",
         "URL at which etcd clients reach this node, as MemberList reports it; if empty, it consists of the node's host and kvstore.etcd.port",
-        Kind::Text("http://HOST:PORT, https://HOST:PORT, or nothing", is_url, |_, _| {}),
+        Kind::Text("http://HOST:PORT, https://HOST:PORT, or nothing", is_url, |s, v| {
+            s.etcd.advertise_url = is_non_empty(v).then(|| v.into());
+        }),
     ),
     key(
         "kvstore.etcd.progress-notify-interval",
         "10m",
         "how often an idle etcd watch that asked for progress notifications receives one",
-        Kind::Duration(100, DAY, |_, _| {}),
+        Kind::Duration(100, DAY, |s, v| s.etcd.progress_notify_interval = v),
     ),
 ];
 

@@ -8,7 +8,7 @@ pub(super) const KEYS: &[Key] = &[
         "kvstore.backup.dir",
         "./backups",
         "the only directory under which this node writes requested backups; if empty, such backups are rejected",
-        Kind::Path(false, |c, v| c.backup.dir = v),
+        Kind::Path(false, |s, v| s.base.backup.dir = v),
     ),
     key(
         "kvstore.backup.url",
@@ -17,37 +17,37 @@ pub(super) const KEYS: &[Key] = &[
         Kind::Text(
             "s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH, a directory, or nothing",
             |v| v.split_once("://").is_none_or(|(kind, _)| ["s3", "gs", "az"].contains(&kind)),
-            |c, v| c.backup.url = is_non_empty(v).then(|| v.into()),
+            |s, v| s.base.backup.url = is_non_empty(v).then(|| v.into()),
         ),
     ),
     key(
         "kvstore.backup.key-file",
         "",
         "file with the 32-byte key that encrypts backups to kvstore.backup.url; empty disables encryption",
-        Kind::Path(false, |c, v| c.backup.key_file = v),
+        Kind::Path(false, |s, v| s.base.backup.key_file = v),
     ),
     key(
         "kvstore.backup.rate",
         "64MB",
         "rate limit for this node's reads across all backups, in bytes per second",
-        Kind::Size(MB, TB, |c, v| c.backup.rate = v),
+        Kind::Size(MB, TB, |s, v| s.base.backup.rate = v),
     ),
     key(
         "kvstore.check.interval",
         "24h",
         "time between scheduled consistency checks of each shard; 0 disables the schedule",
-        Kind::Duration(0, 365 * DAY, |c, v| c.check.interval = above_zero(v)),
+        Kind::Duration(0, 365 * DAY, |s, v| s.base.check.interval = above_zero(v)),
     ),
     key(
         "kvstore.check.start-delay",
         "5m",
         "how long after startup this node waits before it starts scheduled consistency checks",
-        Kind::Duration(0, DAY, |c, v| c.check.start_delay = v),
+        Kind::Duration(0, DAY, |s, v| s.base.check.start_delay = v),
     ),
     key(
         "kvstore.check.rate",
         "32MB",
         "rate limit for this node's reads across all consistency checks, in bytes per second",
-        Kind::Size(MB, GB, |c, v| c.check.rate = v),
+        Kind::Size(MB, GB, |s, v| s.base.check.rate = v),
     ),
 ];

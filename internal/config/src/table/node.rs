@@ -12,51 +12,51 @@ pub(super) const KEYS: &[Key] = &[
         "server.address",
         "127.0.0.1",
         "IP address on which the HTTP and gRPC ports listen",
-        Kind::Address(|c, v| c.server.address = v),
+        Kind::Address(|s, v| s.base.server.address = v),
     ),
     key(
         "server.port",
         "8080",
         "HTTP port for REST, gRPC-Web and /actuator; 0 picks a free port",
-        Kind::Count(0, 65_535, |c, v| c.server.port = narrow(v)),
+        Kind::Count(0, 65_535, |s, v| s.base.server.port = narrow(v)),
     )
     .aliases(&["NODE_PORT"]),
     key(
         "logging.level",
         "info",
         "default log level; override it per module with logging.level.{logger}, for example logging.level.kvstore.raft",
-        Kind::Level(|c, v| c.logging.level = v),
+        Kind::Level(|s, v| s.base.logging.level = v),
     ),
     key(
         "logging.format",
         "text",
         "log format: human-readable text, or one JSON object per line",
-        Kind::Word(LogFormat::WORDS, |c, v| c.logging.format = word(LogFormat::from_word(v))),
+        Kind::Word(LogFormat::WORDS, |s, v| s.base.logging.format = word(LogFormat::from_word(v))),
     ),
     key(
         "logging.file.name",
         "",
         "file to write the log to, in addition to standard output; empty disables it",
-        Kind::Path(false, |c, v| c.logging.file = v),
+        Kind::Path(false, |s, v| s.base.logging.file = v),
     ),
     key(
         "logging.file.path",
         "",
         "directory in which to write the log as kvstore.log, unless logging.file.name is set",
-        Kind::Path(false, |c, v| c.logging.directory = v),
+        Kind::Path(false, |s, v| s.base.logging.directory = v),
     ),
     key(
         "kvstore.memory",
         "2GB",
         "memory budget of this node, from which the memtable, block cache, in-flight request and connection limits are derived; if unset, capped at the memory of the machine or container",
-        Kind::Size(Memory::LEAST, TB, |c, v| c.memory = Memory(v)),
+        Kind::Size(Memory::LEAST, TB, |s, v| s.base.memory = Memory(v)),
     ),
     key(
         "kvstore.node.id",
         "node1",
         "name of this node, unique in the cluster",
-        Kind::Text("1 to 64 characters of A-Z a-z 0-9 . _ -", is_name, |c, v| {
-            c.node.id = v.into();
+        Kind::Text("1 to 64 characters of A-Z a-z 0-9 . _ -", is_name, |s, v| {
+            s.base.node.id = v.into();
         }),
     )
     .aliases(&["NODE_ID"]),
@@ -64,8 +64,8 @@ pub(super) const KEYS: &[Key] = &[
         "kvstore.node.host",
         "127.0.0.1",
         "host name or IP address that this node advertises to other nodes",
-        Kind::Text("a host name or address without port", value::host, |c, v| {
-            c.node.host = v.into();
+        Kind::Text("a host name or address without port", value::host, |s, v| {
+            s.base.node.host = v.into();
         }),
     )
     .aliases(&["NODE_HOST"]),
@@ -76,13 +76,13 @@ pub(super) const KEYS: &[Key] = &[
         Kind::Text(
             "1 to 64 characters of A-Z a-z 0-9 . _ -, or nothing",
             |v| v.is_empty() || is_name(v),
-            |c, v| c.node.zone = is_non_empty(v).then(|| v.into()),
+            |s, v| s.base.node.zone = is_non_empty(v).then(|| v.into()),
         ),
     ),
     key(
         "kvstore.node.weight",
         "100",
         "relative share of replicas placed on this node; weight 200 gets twice as many as weight 100",
-        Kind::Count(1, Weight::MAX.0 as u64, |c, v| c.node.weight = narrow(v)),
+        Kind::Count(1, Weight::MAX.0 as u64, |s, v| s.base.node.weight = narrow(v)),
     ),
 ];

@@ -188,7 +188,7 @@ mod tests {
 
     use super::*;
     use crate::cluster::{Incarnation, JoiningNode, MembershipState};
-    use crate::config::Member;
+    use crate::config::{Member, NodeSettings};
     use crate::peers::{AdmissionHandler, AdmissionResult, PeerService};
     use crate::util::fs::RealFileSystem;
 
@@ -294,7 +294,8 @@ mod tests {
         /// then forms or joins the cluster.
         fn start(&self, index: usize) -> Running {
             let config = self.config(index);
-            let data = DataDirectory::open(&RealFileSystem, &config).expect("its own directory");
+            let settings = NodeSettings::from_config(&config);
+            let data = DataDirectory::open(&RealFileSystem, &settings).expect("its own directory");
             let local = local(&data.identity, &config).expect("addresses");
             let runtime = tokio::runtime::Builder::new_multi_thread()
                 .worker_threads(1)
@@ -471,7 +472,8 @@ mod tests {
         nodes.into_iter().for_each(Running::kill);
         let mut config = world.config(2);
         config.cluster.join = vec!["127.0.0.1:9".to_owned()];
-        let data = DataDirectory::open(&RealFileSystem, &config).expect("its own directory");
+        let settings = NodeSettings::from_config(&config);
+        let data = DataDirectory::open(&RealFileSystem, &settings).expect("its own directory");
         let local = local(&data.identity, &config).expect("addresses");
         let formed = form(data, &fs(), &local, false).await.expect("it is on its disk").1;
         assert_eq!(formed, Some(joined.0));
@@ -501,7 +503,8 @@ mod tests {
         let world = World::new(2);
         let (_nodes, _) = world.found().await;
         let config = world.config(2);
-        let data = DataDirectory::open(&RealFileSystem, &config).expect("its own directory");
+        let settings = NodeSettings::from_config(&config);
+        let data = DataDirectory::open(&RealFileSystem, &settings).expect("its own directory");
         let local = local(&data.identity, &config).expect("addresses");
         // Delete the directory while the node has it open.
         std::fs::remove_dir_all(&config.storage.data_dir).expect("it is there");

@@ -20,7 +20,7 @@ use super::storage::Storage;
 use super::tls::AcceptedStream;
 use super::{Error, limits, ports};
 use crate::api::{Api, EtcdPort, TraceLayer};
-use crate::config::{Engine, LoadedConfig};
+use crate::config::{Engine, NodeSettings};
 use crate::node::Node;
 use crate::telemetry::Health;
 use crate::util::fs::RealFileSystem;
@@ -28,24 +28,24 @@ use crate::util::fs::RealFileSystem;
 /// The delay between attempts to publish the port's URL.
 const PUBLISH_RETRY: Duration = Duration::from_millis(200);
 
-/// Returns the configuration with which the node starts. It is in etcd mode if the settings or the
-/// data directory say so. Writes nothing.
+/// Returns the settings with which the node starts, because a node that restarts inherits etcd mode
+/// from its data directory. Writes nothing.
 ///
 /// # Errors
 ///
 /// When the settings contradict etcd mode, or configure the etcd port without that mode.
-pub fn effective_config(loaded: &LoadedConfig) -> Result<LoadedConfig, Error> {
-    let config = &loaded.config;
+pub fn resolve_etcd_mode(settings: &NodeSettings) -> Result<NodeSettings, Error> {
+    let config = &settings.base;
     let is_recorded = config.storage.engine != Engine::Memory
         && records_etcd_mode(&RealFileSystem, &config.storage.data_dir);
-    if is_recorded || loaded.etcd().enabled {
-        return in_etcd_mode(loaded);
+    if is_recorded || settings.etcd.enabled {
+        return in_etcd_mode(settings);
     }
 
-    match loaded.explicit_etcd_setting() {
-        None => Ok(loaded.clone()),
+    match settings.explicit_etcd_setting() {
+        None => Ok(settings.clone()),
         // The cluster rejects this node unless it is in etcd mode.
-        Some(_) if !config.cluster.join.is_empty() => in_etcd_mode(loaded),
+        Some(_) if !config.cluster.join.is_empty() => in_etcd_mode(settings),
         Some(setting) => Err(Error::Unsupported(format!(
             "{}: {} has no effect without etcd mode; remove it, or create the cluster with --etcd (kvstore.etcd.enabled)",
             setting.origin, setting.key
@@ -53,21 +53,21 @@ pub fn effective_config(loaded: &LoadedConfig) -> Result<LoadedConfig, Error> {
     }
 }
 
-fn in_etcd_mode(loaded: &LoadedConfig) -> Result<LoadedConfig, Error> {
-    loaded.in_etcd_mode().map_err(|problems| {
+fn in_etcd_mode(settings: &NodeSettings) -> Result<NodeSettings, Error> {
+    settings.in_etcd_mode().map_err(|problems| {
         Error::Unsupported(format!(
             "this node's cluster is in etcd mode, which these settings contradict:\n{problems}"
         ))
     })
 }
 
-/// Opens the etcd port, if `loaded` is in etcd mode.
-pub(super) async fn bind(loaded: &LoadedConfig) -> Result<Option<Listener>, Error> {
-    if loaded.etcd().enabled { open(loaded).await.map(Some) } else { Ok(None) }
+/// Opens the etcd port, if the node is in etcd mode.
+pub(super) async fn bind(settings: &NodeSettings) -> Result<Option<Listener>, Error> {
+    if settings.etcd.enabled { open(settings).await.map(Some) } else { Ok(None) }
 }
 
-async fn open(loaded: &LoadedConfig) -> Result<Listener, Error> {
-    let address = SocketAddr::new(loaded.config.server.address, loaded.etcd().port);
+async fn open(settings: &NodeSettings) -> Result<Listener, Error> {
+    let address = SocketAddr::new(settings.base.server.address, settings.etcd.port);
     Listener::bind(ports::ETCD_NAME, address).await.map_err(|error| match error {
         Error::Listen { name, address, source } => {
             Error::Listen { name, address, source: ports::explained(source, ports::ETCD_KEY) }
@@ -78,7 +78,7 @@ async fn open(loaded: &LoadedConfig) -> Result<Listener, Error> {
 
 /// Everything that is needed to serve the etcd port.
 pub(super) struct EtcdServer {
-    loaded: LoadedConfig,
+    settings: NodeSettings,
     api: Api,
     health: Arc<Health>,
     cluster: Arc<Cluster>,
@@ -88,7 +88,7 @@ pub(super) struct EtcdServer {
 
 impl EtcdServer {
     pub(super) fn new(
-        loaded: &LoadedConfig,
+        settings: &NodeSettings,
         api: &Api,
         health: &Arc<Health>,
         storage: &Storage,
@@ -96,7 +96,7 @@ impl EtcdServer {
         shared: &Shared,
     ) -> Self {
         Self {
-            loaded: loaded.clone(),
+            settings: settings.clone(),
             api: api.clone(),
             health: Arc::clone(health),
             cluster: Arc::clone(&storage.cluster),
@@ -113,7 +113,7 @@ impl EtcdServer {
         let handle = EtcdHandle {
             address,
             failure: Arc::new(Mutex::new(failure)),
-            advertise_url: self.loaded.etcd().advertise_url,
+            advertise_url: self.settings.etcd.advertise_url.clone(),
             scheme: if self.shared.tls.is_some() { "https" } else { "http" },
         };
 
@@ -138,8 +138,8 @@ impl EtcdServer {
             return Ok(());
         }
 
-        self.loaded = in_etcd_mode(&self.loaded)?;
-        let listener = open(&self.loaded).await?;
+        self.settings = in_etcd_mode(&self.settings)?;
+        let listener = open(&self.settings).await?;
         let address = listener.address;
         let serving = self.serve(listener);
         opened.send_replace(Some(address));
@@ -151,9 +151,9 @@ impl EtcdServer {
     }
 
     fn serve(self, listener: Listener) -> JoinHandle<()> {
-        let Self { loaded, api, health, traced, shared, .. } = self;
-        let config = &loaded.config;
-        api.enter_etcd_mode(loaded.etcd(), limits(config));
+        let Self { settings, api, health, traced, shared, .. } = self;
+        let config = &settings.base;
+        api.enter_etcd_mode(settings.etcd.clone(), limits(config));
 
         let port = EtcdPort::new(&api, health, &shared.in_flight, &config.cors, &config.node.host);
         let service =

@@ -61,7 +61,7 @@ use super::{Error, unused};
 use crate::cluster::{
     ClusterIdentity, Feature, Incarnation, MembershipState, NodeName, Release, ShardLayout, list,
 };
-use crate::config::Config;
+use crate::config::{Config, NodeSettings};
 use crate::util::fs::{DirLock, FileSystem, LOCK_FILE, read_sealed, write_sealed};
 
 pub const FILE: &str = "identity.json";
@@ -233,23 +233,15 @@ pub(super) struct DataDirectory {
 }
 
 impl DataDirectory {
-    /// Opens or creates the data directory of `config`, without requiring etcd mode.
-    #[cfg(test)]
-    pub(super) fn open(fs: &dyn FileSystem, config: &Config) -> Result<Self, Error> {
-        Self::open_in_mode(fs, config, false)
-    }
-
-    /// Opens or creates the data directory of `config`.
+    /// Opens or creates the configured data directory.
     ///
     /// # Errors
     ///
     /// [`Error::Foreign`], with advice, when it does not belong to the node and cluster of
-    /// `config`. [`Error::InUse`] when another process has locked it.
-    pub(super) fn open_in_mode(
-        fs: &dyn FileSystem,
-        config: &Config,
-        requires_etcd_mode: bool,
-    ) -> Result<Self, Error> {
+    /// `settings`. [`Error::InUse`] when another process has locked it.
+    pub(super) fn open(fs: &dyn FileSystem, settings: &NodeSettings) -> Result<Self, Error> {
+        let config = &settings.base;
+        let requires_etcd_mode = settings.etcd.enabled;
         let path = &config.storage.data_dir;
         fs.create_dir_all(path).map_err(|source| Error::file("create", path, source))?;
 

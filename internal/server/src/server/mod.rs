@@ -49,18 +49,16 @@ use tower::layer::util::Stack;
 use tower::util::Either;
 
 use self::connection::Protocol;
-pub use self::etcd::effective_config;
+pub use self::etcd::resolve_etcd_mode;
 use self::etcd::{EtcdHandle, EtcdServer};
 pub use self::identity::FILE as IDENTITY;
 use self::listen::{Listener, Shared};
 use self::monitor::Monitor;
 use self::peer_streams::PeerStreamAcceptor;
 pub use self::process::{FILES_BESIDE_TABLES, raise_open_files};
-pub use self::process::{NO_RESTART_HELPS, run};
-pub use self::recover::recover_in_mode;
-pub use self::recover::{SurvivingCluster, recover};
-pub use self::restore::restore;
-pub use self::restore::restore_in_mode;
+pub use self::process::{NO_RESTART_HELPS, run_node};
+pub use self::recover::{SurvivingCluster, recover_cluster};
+pub use self::restore::restore_node;
 use self::storage::Storage;
 use self::tls::{AcceptedStream, Kind, Tls};
 use self::traces::Exporter;
@@ -69,7 +67,8 @@ use crate::api::{
     self, AdminApi, Admission, AdmissionLayer, Api, InFlight, NodeContext, Operations, TraceLayer,
     Web,
 };
-use crate::config::{Config, LoadedConfig};
+pub use crate::compat::entry_points::{recover, restore, run};
+use crate::config::{Config, NodeSettings};
 use crate::peers::PeerService;
 use crate::proto::admin::ConfigValue;
 use crate::telemetry::{Health, Metrics};
@@ -158,16 +157,19 @@ impl Server {
     /// # Errors
     ///
     /// See [`enum@Error`]. Nothing is left running.
-    pub async fn start(loaded: &LoadedConfig, metrics: Arc<Metrics>) -> Result<Self, Error> {
+    pub(crate) async fn start_node(
+        settings: &NodeSettings,
+        metrics: Arc<Metrics>,
+    ) -> Result<Self, Error> {
         // Check before writing anything, so that a failed start leaves no directory behind.
-        let loaded = &Arc::new(effective_config(loaded)?);
-        ports::check(loaded)?;
-        let config = loaded.config.clone();
+        let settings = &Arc::new(resolve_etcd_mode(settings)?);
+        ports::check(settings)?;
+        let config = settings.base.clone();
         let tls = Tls::open(&config, &metrics)?;
         let (tracer, exporter) = traces::start(&config, &metrics)?;
 
         let stopping = CancellationToken::new();
-        let opened = Arc::clone(loaded);
+        let opened = Arc::clone(settings);
         let stopped = stopping.clone();
         let storage = tokio::task::spawn_blocking(move || Storage::open(&opened, &stopped))
             .await
@@ -179,7 +181,7 @@ impl Server {
         let traced = TraceLayer(tracer);
 
         let (http, grpc) = bind(&config).await?;
-        let etcd = etcd::bind(loaded).await?;
+        let etcd = etcd::bind(settings).await?;
 
         let health = Arc::new(Health::new());
         checks::register(&health, &storage, &config, &stopping);
@@ -202,7 +204,7 @@ impl Server {
         );
         let operations = Operations {
             health: Arc::clone(&health),
-            config: settings(loaded),
+            config: config_values(settings),
             backups: config.backup.dir.clone(),
             agent: storage.cluster.agent(),
             observer: storage.cluster.observer(),
@@ -230,7 +232,7 @@ impl Server {
 
         // The etcd port starts first, because it puts the API into etcd mode.
         let (etcd, etcd_port) =
-            EtcdServer::new(loaded, &api, &health, &storage, &traced, &shared).start(etcd);
+            EtcdServer::new(settings, &api, &health, &storage, &traced, &shared).start(etcd);
 
         let http_address = http.address;
         let grpc_address = grpc.as_ref().map(|grpc| grpc.address);
@@ -242,7 +244,7 @@ impl Server {
         let routes = grpc_service(&gate, routes, &dispatch, peers, &shared.in_flight);
         ports.extend(grpc.map(|grpc| grpc.serve(routes, protocol(false), &shared)));
 
-        let mut tasks = storage.start_tasks(loaded, &stopping);
+        let mut tasks = storage.start_tasks(settings, &stopping);
         tasks.push(tokio::spawn(monitor.run(stopping.clone())));
         tasks.push(tokio::spawn(api.clone().follow_node_health()));
         tasks.extend(tls.map(|tls| tokio::spawn(tls.watch(stopping.clone()))));
@@ -414,13 +416,13 @@ fn limits(config: &Config) -> RequestLimits {
     }
 }
 
-fn settings(loaded: &LoadedConfig) -> Vec<ConfigValue> {
+fn config_values(settings: &NodeSettings) -> Vec<ConfigValue> {
     let value = |setting: &crate::config::Setting| ConfigValue {
         key: setting.key.clone(),
         value: setting.value.clone(),
         origin: setting.origin.to_string(),
     };
-    loaded.settings.iter().map(value).collect()
+    settings.listing.iter().map(value).collect()
 }
 
 fn actuator_info(config: &Config) -> api::actuator::Info {

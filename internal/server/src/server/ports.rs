@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use tokio::net::TcpSocket;
 
 use super::Error;
-use crate::config::LoadedConfig;
+use crate::config::NodeSettings;
 
 /// The etcd port's name and setting, for error messages.
 pub(super) const ETCD_NAME: &str = "etcd clients";
@@ -15,12 +15,12 @@ pub(super) const ETCD_KEY: &str = "kvstore.etcd.port (KVSTORE_ETCD_PORT, --etcd-
 
 /// Checks that the node's ports can be bound. Does not listen on them, so that no client can
 /// connect during the check.
-pub(super) fn check(loaded: &LoadedConfig) -> Result<(), Error> {
-    let config = &loaded.config;
+pub(super) fn check(settings: &NodeSettings) -> Result<(), Error> {
+    let config = &settings.base;
     let http = ("HTTP", config.server.port, "server.port (NODE_PORT, --port)");
     let grpc = ("gRPC", config.grpc.port, "kvstore.grpc.port (KVSTORE_GRPC_PORT, --grpc-port)");
     let grpc = config.grpc.enabled.then_some(grpc);
-    let etcd = loaded.etcd();
+    let etcd = &settings.etcd;
     let etcd = etcd.enabled.then_some((ETCD_NAME, etcd.port, ETCD_KEY));
 
     for (name, port, key) in std::iter::once(http).chain(grpc).chain(etcd) {

@@ -18,7 +18,7 @@ use self::watchdog::Watchdog;
 use super::shutdown::time_limit;
 use super::workers::Threads;
 use super::{Error, Server};
-use crate::config::{LoadedConfig, LogFormat, LogLevel, Logging, SyncMode};
+use crate::config::{LogFormat, LogLevel, Logging, NodeSettings, SyncMode};
 use crate::telemetry::{LogOptions, Metrics, logs};
 use crate::types::ShardId;
 
@@ -43,13 +43,13 @@ const GIVE_UP_WITHIN: Duration = Duration::from_secs(3);
 /// # Errors
 ///
 /// See [`enum@Error`].
-pub fn run(loaded: &LoadedConfig) -> Result<(), Error> {
+pub fn run_node(settings: &NodeSettings) -> Result<(), Error> {
     // Declared first, so that it stays armed while the runtime and the logger are dropped.
     let watchdog = Watchdog::start().map_err(Error::Thread)?;
-    let log = logs::init(&log_options(&loaded.config.logging)).map_err(Error::Log)?;
+    let log = logs::init(&log_options(&settings.base.logging)).map_err(Error::Log)?;
     // With N configured shards, the initial unsplit shard has id N, because its future child shards
     // use the ids 0 to N - 1.
-    ShardId(loaded.config.hash_ring.shards).declare_unsplit();
+    ShardId(settings.base.hash_ring.shards).declare_unsplit();
     let metrics = Arc::new(Metrics::new());
     log.watch(&metrics);
 
@@ -61,39 +61,39 @@ pub fn run(loaded: &LoadedConfig) -> Result<(), Error> {
         .map_err(Error::Thread)?;
     let stop = {
         let _context = runtime.enter();
-        signals::handle(log.file().cloned(), watchdog.clone(), time_limit(&loaded.config))
+        signals::handle(log.file().cloned(), watchdog.clone(), time_limit(&settings.base))
             .map_err(Error::Thread)?
     };
 
-    for note in &loaded.notes {
+    for note in &settings.notes {
         logging::info!("{note}");
     }
-    for warning in &loaded.warnings {
+    for warning in &settings.warnings {
         logging::warn!("{warning}");
     }
-    allow_open_files(loaded.config.storage.open_files_max as u64);
+    allow_open_files(settings.base.storage.open_files_max as u64);
 
-    let sync = loaded.config.storage.sync;
+    let sync = settings.base.storage.sync;
     if sync != SyncMode::Always {
         logging::warn!(
             "kvstore.storage.sync is {sync}: a power failure may lose acknowledged writes"
         );
     }
 
-    let address = loaded.config.server.address;
-    let cluster = &loaded.config.cluster;
+    let address = settings.base.server.address;
+    let cluster = &settings.base.cluster;
     if cluster.insecure && cluster.secret.is_empty() {
         logging::warn!(
             "INSECURE CLUSTER: kvstore.cluster.insecure is true and there is no kvstore.cluster.secret: anyone who can reach {address} can impersonate a node of this cluster, and read and change all its data"
         );
     }
-    if !address.is_loopback() && !loaded.config.security.keeps_out() {
+    if !address.is_loopback() && !settings.base.security.keeps_out() {
         logging::warn!(
             "anyone who can reach {address} can read and change everything on this node; set kvstore.security.dir to require authentication"
         );
     }
 
-    runtime.block_on(serve(loaded, metrics, stop, &watchdog))
+    runtime.block_on(serve(settings, metrics, stop, &watchdog))
 }
 
 /// Raises the limit of open files to the system's maximum, and returns the limit.
@@ -116,18 +116,18 @@ fn allow_open_files(tables: u64) {
 }
 
 async fn serve(
-    loaded: &LoadedConfig,
+    settings: &NodeSettings,
     metrics: Arc<Metrics>,
     mut stop: watch::Receiver<bool>,
     watchdog: &Watchdog,
 ) -> Result<(), Error> {
-    let mut server = Server::start(loaded, metrics).await?;
+    let mut server = Server::start_node(settings, metrics).await?;
     // Notify systemd before joining, because an initial member may wait a long time for the others,
     // and systemd would kill it.
     notify_systemd(&[NotifyState::Ready]);
 
     let announce = |server: &Server, message: &str| {
-        let config = &loaded.config;
+        let config = &settings.base;
         logging::info!(
             node = config.node.id,
             version = env!("CARGO_PKG_VERSION"),
@@ -142,7 +142,7 @@ async fn serve(
     };
 
     let mut broken = pin!(server.broken());
-    let cluster = &loaded.config.cluster;
+    let cluster = &settings.base.cluster;
     if !(cluster.members.is_empty() && cluster.join.is_empty()) {
         announce(&server, "waiting for the cluster");
     }
@@ -152,7 +152,7 @@ async fn serve(
         error = &mut broken => return give_up(server, error, watchdog).await,
         joined = server.joined() => {
             if let Err(error) = joined {
-                watchdog.arm(time_limit(&loaded.config), error.exit_code());
+                watchdog.arm(time_limit(&settings.base), error.exit_code());
                 // Ignore a shutdown error, because nothing has been stored yet.
                 let _ = server.stop().await;
                 return Err(error);

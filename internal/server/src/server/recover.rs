@@ -14,7 +14,7 @@ use super::identity::{self, ClusterRole, Identity};
 use super::log::LOG;
 use super::populate::{self, DirectoryState};
 use crate::cluster::{MembershipState, NodeName};
-use crate::config::{Config, Engine};
+use crate::config::{Config, Engine, NodeSettings};
 use crate::node::{self, Recovery};
 use crate::prelude::*;
 use crate::util::fs::{FileSystem, RealFileSystem};
@@ -46,21 +46,12 @@ pub struct SurvivingCluster {
 /// When the directories belong to different clusters, are in use, or are corrupt; when the data
 /// directory is not empty; or when a write fails. Nothing has changed in that case, except that the
 /// data directory may be partially filled. The next call clears it.
-pub fn recover(
+pub fn recover_cluster(
     directories: &[PathBuf],
-    config: &Config,
+    settings: &NodeSettings,
     is_confirmed: bool,
 ) -> Result<SurvivingCluster, Error> {
-    recover_in_mode(directories, config, is_confirmed, false)
-}
-
-/// As [`recover`], but if `requires_etcd_mode` is set, rejects an ordinary cluster.
-pub fn recover_in_mode(
-    directories: &[PathBuf],
-    config: &Config,
-    is_confirmed: bool,
-    requires_etcd_mode: bool,
-) -> Result<SurvivingCluster, Error> {
+    let config = &settings.base;
     let failed = |error: crate::error::Error| Error::Foreign(error.to_string());
     let fs: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
     let mut first: Option<(Uuid, &Path, Identity)> = None;
@@ -87,7 +78,7 @@ pub fn recover_in_mode(
     };
 
     let recovery = Recovery::plan(nodes).map_err(failed)?;
-    if requires_etcd_mode && !recovery.is_etcd_mode() {
+    if settings.etcd.enabled && !recovery.is_etcd_mode() {
         let message = "the cluster was not in etcd mode, and a recovery cannot change the mode; remove --etcd (kvstore.etcd.enabled)";
         return Err(Error::Foreign(message.to_owned()));
     }

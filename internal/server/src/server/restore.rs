@@ -9,7 +9,7 @@ use super::populate::{self, DirectoryState};
 use crate::access::{DOCUMENT_BYTES_MAX, Document};
 use crate::backup::{self, Manifest, shard_directory};
 use crate::cluster::{Capability, Feature, ShardLayout};
-use crate::config::{Config, Engine};
+use crate::config::{Engine, NodeSettings};
 use crate::util::fs::{FileSystem, RealFileSystem, read_file, replace_file};
 
 /// The file in a data directory that holds the users of a restored backup. The first start
@@ -32,26 +32,18 @@ pub(super) fn write_users(directory: &Path, users: &Document) -> Result<(), Erro
         .map_err(|error| Error::file("write", &directory.join(USERS), error))
 }
 
-/// Verifies the backup in `path` and restores it into the data directory of `config`, which must be
+/// Verifies the backup in `path` and restores it into the configured data directory, which must be
 /// empty or missing. Performs blocking I/O.
 ///
 /// # Errors
 ///
-/// When the backup is corrupt, its engine or shard count differs from the configuration, the
+/// When the backup is corrupt, its engine, mode or shard count contradicts the settings, the
 /// directory is not empty, or a write fails. A node refuses to start on a partially restored
 /// directory, and the next restore clears it.
-pub fn restore(path: &Path, config: &Config) -> Result<Manifest, Error> {
-    restore_in_mode(path, config, false)
-}
-
-/// As [`restore`], but if `requires_etcd_mode` is set, rejects the backup of an ordinary node.
-pub fn restore_in_mode(
-    path: &Path,
-    config: &Config,
-    requires_etcd_mode: bool,
-) -> Result<Manifest, Error> {
+pub fn restore_node(path: &Path, settings: &NodeSettings) -> Result<Manifest, Error> {
+    let config = &settings.base;
     let manifest = backup::verify(path).map_err(|error| Error::Foreign(error.to_string()))?;
-    if requires_etcd_mode && !manifest.etcd {
+    if settings.etcd.enabled && !manifest.etcd {
         let message = "the backup is a copy of a node that was not in etcd mode, and a restore cannot change the mode; remove --etcd (kvstore.etcd.enabled)";
         return Err(Error::Foreign(message.to_owned()));
     }

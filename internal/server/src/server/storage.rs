@@ -12,7 +12,7 @@ use super::cluster::{Cluster, engine_reserve};
 use super::identity::DataDirectory;
 use crate::backup::Scheduler;
 use crate::backup::points::Archiver;
-use crate::config::{Config, Engine, LoadedConfig, SyncMode};
+use crate::config::{Config, Engine, NodeSettings, SyncMode};
 use crate::error::Reason;
 use crate::prelude::*;
 use crate::router::Router;
@@ -40,12 +40,15 @@ pub(super) struct Storage {
 impl Storage {
     /// Opens or creates the data directory. Performs blocking I/O. Must be called on the runtime
     /// that will run the Raft groups.
-    pub(super) fn open(loaded: &LoadedConfig, stopping: &CancellationToken) -> Result<Self, Error> {
-        let config = &loaded.config;
+    pub(super) fn open(
+        settings: &NodeSettings,
+        stopping: &CancellationToken,
+    ) -> Result<Self, Error> {
+        let config = &settings.base;
         let in_memory = config.storage.engine == Engine::Memory;
         let fs: Arc<dyn FileSystem> =
             if in_memory { Arc::new(MemoryFileSystem::new()) } else { Arc::new(RealFileSystem) };
-        let directory = DataDirectory::open_in_mode(&*fs, config, loaded.etcd().enabled)?;
+        let directory = DataDirectory::open(&*fs, settings)?;
         let environment = open_environment(config)?;
         let shared = Arc::clone(&environment);
         let cluster = Cluster::open(config, fs, directory, shared, stopping.clone())?;
@@ -58,14 +61,14 @@ impl Storage {
     /// configured, sync the Raft log periodically.
     pub(super) fn start_tasks(
         &self,
-        loaded: &LoadedConfig,
+        settings: &NodeSettings,
         stopping: &CancellationToken,
     ) -> Vec<JoinHandle<()>> {
-        let config = &loaded.config;
+        let config = &settings.base;
         let usual = (config.watch.history_time, config.watch.history_size);
-        let archived = loaded.archived_history_limits();
+        let archived = settings.archived_history_limits();
         // A node whose settings contradict etcd mode stops when it inherits the mode.
-        let etcd = loaded.in_etcd_mode().map_or(archived, |it| it.archived_history_limits());
+        let etcd = settings.in_etcd_mode().map_or(archived, |it| it.archived_history_limits());
         let cluster = Arc::clone(&self.cluster);
         let limits = move || {
             // Until the state is known, keep what continuous backup may need.

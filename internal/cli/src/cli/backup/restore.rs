@@ -161,11 +161,10 @@ impl Restore {
             )));
         }
 
-        let loaded = self.config.load()?;
-        let is_etcd = loaded.etcd().enabled;
-        let manifest = server::restore_in_mode(Path::new(&self.place), &loaded.config, is_etcd)?;
+        let settings = self.config.load()?;
+        let manifest = server::restore_node(Path::new(&self.place), &settings)?;
 
-        let directory = loaded.config.storage.data_dir.display();
+        let directory = settings.base.storage.data_dir.display();
         let said = format!(
             "restored into {directory}: {}; a node copy has no backup schedule or cluster settings",
             summary(&manifest)

@@ -8,7 +8,7 @@ use rustix::process::{Resource, getrlimit};
 use super::{ConfigArgs, modes};
 use crate::cli::findings::Finding;
 use crate::config::{Config, Engine};
-use crate::server::{FILES_BESIDE_TABLES, IDENTITY, effective_config};
+use crate::server::{FILES_BESIDE_TABLES, IDENTITY, resolve_etcd_mode};
 
 /// The mounts of this process, on Linux.
 const MOUNTS: &str = "/proc/self/mountinfo";
@@ -21,8 +21,8 @@ const REMOTE: [&str; 8] = ["nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "gluster
 
 /// Returns the findings for this machine. Skips the checks if it has no data directory.
 pub(super) fn check_machine(config: ConfigArgs) -> Vec<Finding> {
-    let config = match config.load().and_then(|loaded| Ok(effective_config(&loaded)?)) {
-        Ok(loaded) => loaded.config,
+    let config = match config.load().and_then(|settings| Ok(resolve_etcd_mode(&settings)?)) {
+        Ok(settings) => settings.base,
         Err(error) => {
             let text = format!("kvstore serve would not start: {error}").replace('\n', "; ");
             return vec![Finding::warn(

@@ -35,7 +35,7 @@ impl World {
     fn but(&self, change: impl FnOnce(&mut Config)) -> Result<Identity, String> {
         let mut config = self.config.clone();
         change(&mut config);
-        let opened = DataDirectory::open(&RealFileSystem, &config);
+        let opened = open_directory(&config);
         opened.map(|data| data.identity).map_err(|error| error.to_string())
     }
 
@@ -49,6 +49,10 @@ impl World {
         let directory = self.directory.path().display().to_string();
         refusal.strip_prefix(&directory).expect("it names the directory").to_owned()
     }
+}
+
+fn open_directory(config: &Config) -> Result<DataDirectory, Error> {
+    DataDirectory::open(&RealFileSystem, &NodeSettings::from_config(config))
 }
 
 /// Changes the configuration to that of a joining node.
@@ -146,7 +150,7 @@ fn member_needs_no_setting_once_its_cluster_is_formed() {
         member.refusal(|config| config.cluster.members.clear()),
         " began to form a cluster of n1, n2 and n3, but kvstore.cluster.members says nothing; restore the original member list, or empty the directory: nothing is stored in it yet"
     );
-    let mut data = DataDirectory::open(&RealFileSystem, &member.config).expect("the same");
+    let mut data = open_directory(&member.config).expect("the same");
     let cluster = formed(&["n1", "n2", "n3"]);
     data.set_formed(&RealFileSystem, cluster.clone()).expect("a writable directory");
     drop(data);
@@ -166,7 +170,7 @@ fn a_member_keeps_its_incarnation_and_its_cluster_and_may_move() {
         " began to form a cluster of n1, n2 and n3, but kvstore.cluster.members says n1 and n3; restore the original member list, or empty the directory: nothing is stored in it yet"
     );
 
-    let mut data = DataDirectory::open(&RealFileSystem, &world.config).expect("the same");
+    let mut data = open_directory(&world.config).expect("the same");
     let cluster = formed(&["n1", "n2", "n3"]);
     data.set_formed(&RealFileSystem, cluster.clone()).expect("a writable directory");
     let expected =
@@ -181,7 +185,7 @@ fn a_member_keeps_its_incarnation_and_its_cluster_and_may_move() {
 #[test]
 fn members_come_and_go_after_a_cluster_is_formed() {
     let world = World::new().members(&["n1", "n2", "n3"]);
-    let mut data = DataDirectory::open(&RealFileSystem, &world.config).expect("fresh");
+    let mut data = open_directory(&world.config).expect("fresh");
     let founders = formed(&["n1", "n2", "n3"]);
     data.set_formed(&RealFileSystem, founders.clone()).expect("a writable directory");
     let later = ClusterIdentity { revision: 7, members: formed(&["n1", "n4"]).members, ..founders };
@@ -194,7 +198,7 @@ fn members_come_and_go_after_a_cluster_is_formed() {
     assert_eq!(other.expect("any member list is accepted").place, expected);
     assert_eq!(world.but(join).expect("an address").place, expected);
 
-    let mut data = DataDirectory::open(&RealFileSystem, &world.config).expect("the same");
+    let mut data = open_directory(&world.config).expect("the same");
     let file = world.directory.path().join(FILE);
     std::fs::remove_file(&file).expect("it is there");
     data.set_formed(&RealFileSystem, later).expect("nothing to do");
@@ -216,7 +220,7 @@ fn directory_stays_joining_until_it_is_admitted() {
 
     let mut config = world.config.clone();
     join(&mut config);
-    let mut data = DataDirectory::open(&RealFileSystem, &config).expect("the same");
+    let mut data = open_directory(&config).expect("the same");
     let cluster = ClusterIdentity { revision: 3, ..formed(&["n1", "n2"]) };
     data.set_formed(&RealFileSystem, cluster.clone()).expect("a writable directory");
     drop(data);
@@ -227,7 +231,7 @@ fn directory_stays_joining_until_it_is_admitted() {
 #[test]
 fn second_process_on_a_directory_is_refused_and_changes_nothing() {
     let world = World::new();
-    let first = DataDirectory::open(&RealFileSystem, &world.config).expect("a fresh directory");
+    let first = open_directory(&world.config).expect("a fresh directory");
     assert_eq!(
         world.refusal(|_| {}),
         " is in use by another process; stop that process, or set another kvstore.storage.data-dir"
@@ -360,7 +364,8 @@ fn a_damaged_identity_is_refused_wherever_it_is_damaged() {
 fn etcd_mode_is_recorded_with_the_cluster_and_excludes_older_releases() {
     let world = World::new().members(&["n1", "n2"]);
     let directory = world.directory.path();
-    let mut data = DataDirectory::open_in_mode(&RealFileSystem, &world.config, true).expect("new");
+    let settings = NodeSettings::from_config(&world.config).in_etcd_mode().expect("no conflicts");
+    let mut data = DataDirectory::open(&RealFileSystem, &settings).expect("new");
     assert!(!records_etcd_mode(&RealFileSystem, directory), "the node has no cluster yet");
 
     data.set_formed(&RealFileSystem, formed(&["n1", "n2"])).expect("a writable directory");
