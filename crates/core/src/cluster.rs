@@ -3,9 +3,10 @@
 
 #[doc(hidden)]
 pub use kvstore_internal_core::cluster::{
-    BackupJob, BackupJobs, Capability, CheckOutcome, ContinuousBackup, FailedBackup,
-    INDEX_FIELDS_MAX, INDEXES_MAX, INDEXES_PER_KEY_MAX, IndexCatalog, IndexDefinition, ShardLayout,
-    SplitPostponement, SplitPreference, SplitRequest, describe_key_groups,
+    BackupJob, BackupJobs, CheckOutcome, ContinuousBackup, FailedBackup, INDEX_FIELDS_MAX,
+    INDEXES_MAX, INDEXES_PER_KEY_MAX, IndexCatalog, IndexDefinition,
+    ReleasedCapability as Capability, ShardLayout, SplitPostponement, SplitPreference,
+    SplitRequest, describe_key_groups,
 };
 pub use kvstore_internal_core::cluster::{
     BackupPlan, ClusterIdentity, ClusterState, CompletedBackup, Epoch, Feature, Incarnation,

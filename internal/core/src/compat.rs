@@ -4,6 +4,8 @@
 //! Enums, traits and tuple structs are re-exported under their old names, because a type alias would
 //! not cover their variants, implementations and constructors. rustc cannot warn about those uses.
 
+pub(crate) mod features;
+
 pub(crate) mod access {
     #[doc(hidden)]
     #[deprecated(since = "0.3.0", note = "renamed to `ChangeRecord`")]

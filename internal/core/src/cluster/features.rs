@@ -3,8 +3,8 @@
 //!
 //! Adjacent releases can run in one cluster, which allows rolling upgrades. Each node reports the
 //! cluster versions that its binary supports (`Release`), and the cluster state stores the active
-//! version (`state/version`). A node uses a [`Feature`] or a [`Capability`] only once the cluster
-//! has reached the version that introduces it.
+//! version (`state/version`). A node uses a [`Capability`] only once the cluster has reached
+//! the version that introduces it.
 //!
 //! A release that adds a feature must also add a cluster version. As an exception, it may reuse the
 //! previous release's cluster version if no feature requires that version yet.
@@ -18,9 +18,9 @@ const OLDEST: u32 = 1;
 /// The newest cluster version that this binary supports.
 pub(super) const NEWEST: u32 = 5;
 
-/// A feature of cluster version 2 or 3, which older releases do not understand.
+/// A feature that older releases do not understand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Feature {
+pub enum Capability {
     /// Commands with conditions on many keys.
     Transactions,
     /// Restoring a backup by replicating its data through the Raft log.
@@ -61,65 +61,6 @@ pub enum Feature {
     NodeInspection,
     /// The running backup in the cluster state, and peer requests for its progress.
     BackupJobs,
-}
-
-impl Feature {
-    /// Returns the cluster version that introduces the feature.
-    pub const fn since(self) -> u32 {
-        match self {
-            Self::Transactions
-            | Self::Restores
-            | Self::Watch
-            | Self::DeleteRange
-            | Self::Snapshots => 2,
-            Self::ConsistencyChecks
-            | Self::DeterministicDeletes
-            | Self::SplitClock
-            | Self::DiskFullNotices
-            | Self::TokenChecksums
-            | Self::ClockSync
-            | Self::ExactCounts
-            | Self::ShardLayouts
-            | Self::Documents
-            | Self::Leases
-            | Self::NodeInspection
-            | Self::BackupChecks
-            | Self::BackupJobs
-            | Self::SharedBarriers => 3,
-        }
-    }
-
-    /// Returns the feature's name for use in messages.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Transactions => "transactions",
-            Self::Restores => "full backup restores",
-            Self::Watch => "watches",
-            Self::DeleteRange => "range deletes",
-            Self::Snapshots => "reads with SNAPSHOT",
-            Self::ConsistencyChecks => "consistency checks",
-            Self::DeterministicDeletes => "multi-key delete commands",
-            Self::ClockSync => "TTLs that count downtime",
-            Self::SplitClock => "splits with exact expiry times",
-            Self::DiskFullNotices => "full disk notices",
-            Self::SharedBarriers => "shared write barriers",
-            Self::BackupChecks => "backup checks",
-            Self::BackupJobs => "backups on request",
-            Self::TokenChecksums => "watch tokens with checksums",
-            Self::ExactCounts => "exact key counts",
-            Self::ShardLayouts => "key groups and custom shard counts",
-            Self::Documents => "patches, queries and TTL updates",
-            Self::Leases => "leases",
-            Self::NodeInspection => "metrics and details of other nodes",
-        }
-    }
-}
-
-/// A feature of cluster version 4 or later. These are not variants of [`Feature`], because that
-/// enum was released as exhaustive, so a new variant would break programs that match on it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Capability {
     /// Nodes exchange health reports, and a degraded node gives up its leaderships.
     NodeHealth,
     /// Maintenance mode, in which a node keeps its replicas but leads no group.
@@ -148,6 +89,25 @@ impl Capability {
     /// Returns the cluster version that introduces the capability.
     pub const fn since(self) -> u32 {
         match self {
+            Self::Transactions
+            | Self::Restores
+            | Self::Watch
+            | Self::DeleteRange
+            | Self::Snapshots => 2,
+            Self::ConsistencyChecks
+            | Self::DeterministicDeletes
+            | Self::SplitClock
+            | Self::DiskFullNotices
+            | Self::TokenChecksums
+            | Self::ClockSync
+            | Self::ExactCounts
+            | Self::ShardLayouts
+            | Self::Documents
+            | Self::Leases
+            | Self::NodeInspection
+            | Self::BackupChecks
+            | Self::BackupJobs
+            | Self::SharedBarriers => 3,
             Self::NodeHealth
             | Self::Cordons
             | Self::MeteredConditions
@@ -165,6 +125,25 @@ impl Capability {
     /// Returns the capability's name for use in messages.
     pub const fn name(self) -> &'static str {
         match self {
+            Self::Transactions => "transactions",
+            Self::Restores => "full backup restores",
+            Self::Watch => "watches",
+            Self::DeleteRange => "range deletes",
+            Self::Snapshots => "reads with SNAPSHOT",
+            Self::ConsistencyChecks => "consistency checks",
+            Self::DeterministicDeletes => "multi-key delete commands",
+            Self::ClockSync => "TTLs that count downtime",
+            Self::SplitClock => "splits with exact expiry times",
+            Self::DiskFullNotices => "full disk notices",
+            Self::SharedBarriers => "shared write barriers",
+            Self::BackupChecks => "backup checks",
+            Self::BackupJobs => "backups on request",
+            Self::TokenChecksums => "watch tokens with checksums",
+            Self::ExactCounts => "exact key counts",
+            Self::ShardLayouts => "key groups and custom shard counts",
+            Self::Documents => "patches, queries and TTL updates",
+            Self::Leases => "leases",
+            Self::NodeInspection => "metrics and details of other nodes",
             Self::NodeHealth => "node health reports",
             Self::Cordons => "cordons",
             Self::MeteredConditions => "metered conditions",
@@ -177,6 +156,17 @@ impl Capability {
             Self::Indexes => "indexes and queries",
             Self::LinkHealth => "link health reports",
         }
+    }
+}
+
+/// A view of the cluster version, such as the cluster state or a node.
+pub trait VersionGate {
+    /// Returns the active cluster version, or `None` if it is not known yet.
+    fn active_version(&self) -> Option<u32>;
+
+    /// True if all nodes are known to understand `capability`.
+    fn has_capability(&self, capability: Capability) -> bool {
+        self.active_version().is_some_and(|version| version >= capability.since())
     }
 }
 

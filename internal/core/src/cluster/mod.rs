@@ -41,9 +41,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
-#[doc(hidden)]
-pub use self::features::Capability;
-pub use self::features::{Feature, Release};
+pub use self::features::{Capability, Release, VersionGate};
 #[doc(hidden)]
 pub use self::indexes::{
     INDEX_FIELDS_MAX, INDEXES_MAX, INDEXES_PER_KEY_MAX, IndexCatalog, IndexDefinition,
@@ -62,9 +60,10 @@ pub use self::state::{
 pub use self::state::{
     BackupPlan, ClusterState, CompletedBackup, JoiningNode, NODES_MAX, NodeLifecycle, NodeRecord,
     ReplicaChange, ReplicaNumber, Replicas, RetentionPolicy, Settings, Shard, TransitionError,
-    UnsplitShard,
+    UnsplitShard, check_zone_diversity,
 };
 pub use crate::compat::cluster::*;
+pub use crate::compat::features::{Capability as ReleasedCapability, Feature};
 use crate::util::coding::put_slice;
 
 /// Longest name of a node or a zone.

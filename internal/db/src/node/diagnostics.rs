@@ -11,7 +11,7 @@ use futures::future::join_all;
 use prost::Message as _;
 
 use super::Node;
-use crate::cluster::{Capability, NodeName};
+use crate::cluster::{Capability, NodeName, VersionGate as _};
 use crate::prelude::*;
 use crate::proto::admin::{NodeHealth, PeerLink};
 use crate::raft::ask::AskKind;
@@ -74,7 +74,7 @@ pub impl Node {
 
     /// Returns the links of each peer that responds. Empty below cluster version 5.
     async fn collect_links(&self) -> BTreeMap<String, Vec<PeerLink>> {
-        if !self.meta.state().is_some_and(|state| state.supports(Capability::LinkHealth)) {
+        if !self.meta.state().is_some_and(|state| state.has_capability(Capability::LinkHealth)) {
             return BTreeMap::new();
         }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use super::Node;
-use crate::cluster::Feature;
+use crate::cluster::{Capability, VersionGate as _};
 use crate::peers::transport::Lane;
 use crate::raft::DiskPressure;
 use crate::raft::ask::AskKind;
@@ -54,7 +54,8 @@ impl Node {
     }
 
     fn send_disk_full_notices(&self) {
-        let state = self.meta.state().filter(|state| state.allows(Feature::DiskFullNotices));
+        let state =
+            self.meta.state().filter(|state| state.has_capability(Capability::DiskFullNotices));
         let Some(state) = state else { return };
         let settings = &self.settings;
         let envelope = Envelope::of_caller(settings.cluster, GroupId::META);

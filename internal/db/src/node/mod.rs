@@ -108,7 +108,7 @@ pub use self::shared_barrier::{Admission, GATE, PAUSE_MAX, pause_writes};
 pub use self::takeover::{is_empty, take_over};
 pub use self::write_barrier::{WriteBarrier, hold};
 use crate::access::{Access, Document};
-use crate::cluster::{Capability, ClusterState, Feature, KeyGroups, Replicas};
+use crate::cluster::{ClusterState, KeyGroups, Replicas, VersionGate};
 use crate::error::{Error, Reason, Result};
 use crate::peers::transport::RequestHandler;
 use crate::prelude::*;
@@ -222,6 +222,12 @@ pub struct Node {
     bootstrap: Option<Bootstrap>,
 }
 
+impl VersionGate for Node {
+    fn active_version(&self) -> Option<u32> {
+        self.meta.state()?.active_version()
+    }
+}
+
 impl Node {
     /// Starts all replicas of this node. Blocks while opening them.
     ///
@@ -294,17 +300,6 @@ impl Node {
     /// The handle for reading and updating the cluster state.
     pub const fn meta(&self) -> &Arc<Meta> {
         &self.meta
-    }
-
-    /// Returns true if all nodes of the cluster support `feature`.
-    pub fn allows(&self, feature: Feature) -> bool {
-        self.meta.state().is_some_and(|state| state.allows(feature))
-    }
-
-    /// Returns true if all nodes of the cluster support `capability`.
-    #[doc(hidden)]
-    pub fn supports(&self, capability: Capability) -> bool {
-        self.meta.state().is_some_and(|state| state.supports(capability))
     }
 
     fn has_entered_etcd_mode(&self) -> bool {

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Node;
 use crate::access::Document;
-use crate::cluster::{ClusterState, Feature, Replicas};
+use crate::cluster::{Capability, ClusterState, Replicas, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
@@ -200,8 +200,8 @@ impl Node {
                 route.set_replicas(voters.cloned().unwrap_or_default());
             }
 
-            route.barrier().set_mixed(!state.allows(Feature::SharedBarriers));
-            route.set_token_checksums(state.allows(Feature::TokenChecksums));
+            route.barrier().set_mixed(!state.has_capability(Capability::SharedBarriers));
+            route.set_token_checksums(state.has_capability(Capability::TokenChecksums));
             if let Some(replica) = self.replica(id) {
                 replica.state().set_version_4_rules(self.has_version_4_rules());
             }

@@ -32,7 +32,7 @@ use uuid::Uuid;
 
 use self::setback::{SKEW_MAX, Setback, SetbackTracker};
 use super::Node;
-use crate::cluster::{Capability, Feature};
+use crate::cluster::{Capability, VersionGate as _};
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
 use crate::raft::Settings;
@@ -75,7 +75,7 @@ pub(super) struct SavedClocks {
 struct ClockFile {
     version: u32,
     cluster: Uuid,
-    /// True if the cluster version allows [`Feature::ClockSync`]. Saved here because shards may
+    /// True if the cluster version allows [`Capability::ClockSync`]. Saved here because shards may
     /// elect their leaders before the node has loaded the cluster state.
     peers_can_sync: bool,
     /// Likewise for the entry rules of cluster version 4, under which a participant discards the
@@ -234,13 +234,15 @@ impl Node {
             epoch: saved.sync.unwrap_or_default().epoch,
         });
         state.clock().recover(machine.steady(), saved, self.settings.election_timeout / 2);
-        state.clock().set_peers_can_sync(file.peers_can_sync || self.allows(Feature::ClockSync));
+        state
+            .clock()
+            .set_peers_can_sync(file.peers_can_sync || self.has_capability(Capability::ClockSync));
     }
 
     /// True if new entries may use the rules of cluster version 4, even before a restarted node has
     /// loaded the cluster state.
     pub(super) fn has_version_4_rules(&self) -> bool {
-        self.supports(Capability::MeteredConditions)
+        self.has_capability(Capability::MeteredConditions)
             || self.saved_clocks.lock().file.has_version_4_rules
     }
 
@@ -273,8 +275,8 @@ pub impl Node {
     fn save_clocks(&self, is_stopping: bool) -> bool {
         let machine = &self.settings.clock;
         let replicas = self.replicas();
-        let peers_can_sync =
-            self.allows(Feature::ClockSync) || self.saved_clocks.lock().file.peers_can_sync;
+        let peers_can_sync = self.has_capability(Capability::ClockSync)
+            || self.saved_clocks.lock().file.peers_can_sync;
 
         let mut shards = BTreeMap::new();
         for replica in &replicas {

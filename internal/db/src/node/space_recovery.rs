@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 use super::Node;
 use super::check::ReplicaStatus;
-use crate::cluster::{Capability, ClusterState};
+use crate::cluster::{Capability, ClusterState, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::peers::transport::Lane;
 use crate::raft::Replica;
@@ -46,7 +46,7 @@ impl Node {
         let mut was_blocked = false;
         loop {
             sleep(POLL_INTERVAL).await;
-            let state = self.meta.state().filter(|it| it.supports(Capability::NodeHealth));
+            let state = self.meta.state().filter(|it| it.has_capability(Capability::NodeHealth));
             let Some(state) = state else { continue };
             let mut blocked = self.replicas();
             blocked.retain(|it| it.is_blocked_by_space() && it.voters().contains(&it.id()));

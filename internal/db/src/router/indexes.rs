@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::typed_read::Read;
 use super::{Freshness, Router, wait};
-use crate::cluster::{Capability, ClusterState, IndexCatalog};
+use crate::cluster::{Capability, ClusterState, IndexCatalog, VersionGate as _};
 use crate::command::IndexCommand;
 use crate::error::Result;
 use crate::node::Node;
@@ -181,7 +181,7 @@ async fn maintain_shard(shard: &Shard, node: Arc<Node>, steps: &Semaphore) {
 
 /// Takes the next step for one shard. Returns false if there was nothing to do.
 async fn step(shard: &Shard, node: &Node) -> Result<bool> {
-    let state = node.meta().state().filter(|state| state.supports(Capability::Indexes));
+    let state = node.meta().state().filter(|state| state.has_capability(Capability::Indexes));
     let Some(state) = state else { return Ok(false) };
 
     // Usually this node's copy of the cluster state only lags, and the transition changes nothing.

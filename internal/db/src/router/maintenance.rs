@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::Router;
 pub use super::indexes::maintain_indexes;
 pub use super::leases::timers::maintain_leases;
-use crate::cluster::Feature;
+use crate::cluster::Capability;
 use crate::shard::ChangeLogLimits;
 
 /// Interval between checks for expired keys. A key is removed well within a second of expiring.
@@ -26,13 +26,13 @@ const TRANSACTIONS_TICK: Duration = Duration::from_millis(250);
 /// Also releases idle snapshots.
 pub async fn maintain_change_logs(
     router: Router,
-    allows: impl Fn(Feature) -> bool,
+    allows: impl Fn(Capability) -> bool,
     limits: impl Fn() -> ChangeLogLimits,
     stopping: CancellationToken,
 ) {
     // Poll at `TICK`, which is shorter than `HISTORY_TICK`, because a new node's first clients may
     // want to start a watch immediately.
-    while !allows(Feature::Watch) {
+    while !allows(Capability::Watch) {
         if stopping.run_until_cancelled(sleep(TICK)).await.is_none() {
             return;
         }

@@ -10,7 +10,7 @@ use crate::util::coding::{Cursor, put_slice, put_varint};
 /// Maximum number of rows that one node examines for one page.
 const ROWS_MAX: usize = 100_000;
 
-/// Which documents of a range a read returns, and in what form. Needs `Feature::Documents`.
+/// Which documents of a range a read returns, and in what form. Needs `Capability::Documents`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Selection {
     /// The tests that a document must pass.

@@ -51,6 +51,7 @@ use futures::{Stream, StreamExt as _};
 use kvstore_internal_core::operations::Rpc;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::admin::capabilities::version_too_low;
 pub use self::admin::cluster::{ClusterAdmin, ClusterFuture, UserChangeResult, UserMutation};
 pub(crate) use self::admin::inspect::history::add_histogram;
 pub use self::admin::member::Member;

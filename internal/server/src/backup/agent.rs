@@ -31,7 +31,7 @@ use super::rpc::{self, BackupRequest, decode_answer, encode_answer, from_json, t
 use super::target::is_name;
 use super::target_check::PROBE_TIMEOUT;
 use super::throttle::Throttle;
-use crate::cluster::{Feature, NodeName};
+use crate::cluster::{Capability, NodeName, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::node::{Admission, GATE, Node, PAUSE_MAX, pause_writes};
 use crate::peers::RequestHandler;
@@ -291,7 +291,7 @@ impl Agent {
         file: String,
     ) -> Result<FileVerdict> {
         let local = self.node()?;
-        if node != local.name() && !local.allows(Feature::BackupChecks) {
+        if node != local.name() && !local.has_capability(Capability::BackupChecks) {
             let message = "verifying a file on another node needs cluster version 3; run `kvstore cluster upgrade`";
             return Err(Error::new(Reason::FailedPrecondition, message));
         }

@@ -51,7 +51,7 @@ impl Progress for JobProgress {
 
 impl Agent {
     /// Starts a manual backup on this node, or returns the running backup. Calls `authorize` just
-    /// before the change, because the checks can take seconds. Needs `Feature::BackupJobs`.
+    /// before the change, because the checks can take seconds. Needs `Capability::BackupJobs`.
     pub(crate) async fn start_job(
         &self,
         authorize: impl FnOnce() -> Result<()>,

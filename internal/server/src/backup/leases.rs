@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::BackupError;
 use super::prepared::VerifiedBackup;
-use crate::cluster::Feature;
+use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
 use crate::net::Client;
 use crate::proto::admin::{ListNodesRequest, LoadedLease};
@@ -82,7 +82,7 @@ pub(super) async fn check_target(
 
 /// Fails unless a cluster of this `version` supports leases.
 pub(super) fn check_version(version: u32) -> Result<()> {
-    let needed = Feature::Leases.since();
+    let needed = Capability::Leases.since();
     if version >= needed {
         return Ok(());
     }

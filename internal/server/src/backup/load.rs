@@ -27,7 +27,7 @@ use super::agent::{Agent, RestoreState};
 use super::leases::check_version;
 use super::load_etcd::check_etcd_document;
 use super::rpc::BackupRequest;
-use crate::cluster::{ClusterState, Feature, KeyGroups, slice_of};
+use crate::cluster::{Capability, ClusterState, KeyGroups, VersionGate as _, slice_of};
 use crate::command::{CopiedRow, Split, TtlSeconds, lease_hash};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
@@ -100,7 +100,7 @@ impl Agent {
 
     /// True unless the cluster is known to have neither leases nor leased keys.
     pub(crate) async fn may_have_leases(&self) -> bool {
-        if self.node().is_ok_and(|node| !node.allows(Feature::Leases)) {
+        if self.node().is_ok_and(|node| !node.has_capability(Capability::Leases)) {
             return false;
         }
         let Ok(shards) = self.serving() else { return true };

@@ -43,11 +43,11 @@ pub(super) enum BackupRequest {
     Look { shard: u32 },
     /// Describes the node's replicas. Release 0.2.0 rejects this request.
     Replicas,
-    /// Verifies an SSTable of a checkpoint. Needs `Feature::BackupChecks`.
+    /// Verifies an SSTable of a checkpoint. Needs `Capability::BackupChecks`.
     Verify { run: Uuid, shard: u32, file: String },
-    /// Runs one step of a check of `kvstore.backup.url`. Needs `Feature::BackupChecks`.
+    /// Runs one step of a check of `kvstore.backup.url`. Needs `Capability::BackupChecks`.
     Probe { id: Uuid, step: ProbeStep },
-    /// Returns the progress of the node's backup job. Needs `Feature::BackupJobs`.
+    /// Returns the progress of the node's backup job. Needs `Capability::BackupJobs`.
     Progress,
     /// Reads all documents of a shard, to verify a migration. Sent only in etcd mode.
     Census { shard: u32 },

@@ -24,7 +24,9 @@ use super::points::Base;
 use super::prune::{Retention, prune_cluster};
 use super::source::Source;
 use super::{BackupError, BackupTarget, Progress as _};
-use crate::cluster::{BackupJob, ClusterState, CompletedBackup, ContinuousBackup, Feature};
+use crate::cluster::{
+    BackupJob, Capability, ClusterState, CompletedBackup, ContinuousBackup, VersionGate as _,
+};
 use crate::error::Result;
 use crate::node::Node;
 use crate::prelude::*;
@@ -86,7 +88,7 @@ impl Scheduler {
             let is_due = node.meta().is_led_here()
                 && is_due(&state)
                 && failed.is_none_or(|failed| failed.elapsed() >= RETRY_AFTER);
-            let job = if state.allows(Feature::BackupJobs) {
+            let job = if state.has_capability(Capability::BackupJobs) {
                 let claim = scheduler.claim(&state, is_due, &mut unreachable);
                 match stopping.run_until_cancelled(claim).await {
                     Some(Ok(Some(job))) => Some(job),

@@ -16,7 +16,7 @@ use super::agent::Agent;
 use super::node_target::{TargetSettings, on_thread, unusable};
 use super::rpc::BackupRequest;
 use super::target::Depth;
-use crate::cluster::{ClusterState, Feature, NodeName, RetentionPolicy};
+use crate::cluster::{Capability, ClusterState, NodeName, RetentionPolicy, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 
@@ -78,7 +78,7 @@ impl Agent {
     pub(crate) async fn check_target(&self) -> Result<()> {
         let (local, id) = (self.node()?, Uuid::new_v4());
         let mut nodes = vec![local.name().clone()];
-        if local.allows(Feature::BackupChecks) {
+        if local.has_capability(Capability::BackupChecks) {
             nodes = self.survey().await?.nodes().cloned().collect();
             nodes.retain(|node| node == local.name() || !local.meta().route().avoids(node));
         }

@@ -30,7 +30,7 @@ use super::staging;
 use crate::access::Access;
 use crate::api::{Member, Observer};
 use crate::backup::{Agent, BackupServer};
-use crate::cluster::{self, BackupPlan, Feature, NodeName};
+use crate::cluster::{self, BackupPlan, NodeName};
 use crate::config::{Config, Engine, SyncMode};
 use crate::error::Reason;
 use crate::net::tls::NodeSecurity;
@@ -254,11 +254,6 @@ impl Cluster {
             // with an empty data directory claims the same node id.
             move |node: &NodeName| local.is_wiped(node) && !connected.is_connected(node),
         )
-    }
-
-    /// True if all nodes of the cluster are known to support `feature`.
-    pub(super) fn allows(&self, feature: Feature) -> bool {
-        self.node.get().is_some_and(|node| node.allows(feature))
     }
 
     /// Returns the state of the log that the groups share.

@@ -59,7 +59,7 @@ use uuid::Uuid;
 pub(super) use self::etcd_mode::records_etcd_mode;
 use super::{Error, unused};
 use crate::cluster::{
-    ClusterIdentity, Feature, Incarnation, MembershipState, NodeName, Release, ShardLayout, list,
+    Capability, ClusterIdentity, Incarnation, MembershipState, NodeName, Release, ShardLayout, list,
 };
 use crate::config::{Config, NodeSettings};
 use crate::util::fs::{DirLock, FileSystem, LOCK_FILE, read_sealed, write_sealed};
@@ -317,7 +317,7 @@ impl Identity {
     /// Sets the layout. A custom layout raises the cluster version, so that older releases refuse
     /// to open the directory.
     fn with_layout(self, layout: Option<ShardLayout>) -> Self {
-        let needed = layout.map_or(1, |_| Feature::ShardLayouts.since());
+        let needed = layout.map_or(1, |_| Capability::ShardLayouts.since());
         Self { layout, cluster_version: self.cluster_version.max(needed), ..self }
     }
 

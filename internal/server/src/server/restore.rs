@@ -8,7 +8,7 @@ use super::identity::Identity;
 use super::populate::{self, DirectoryState};
 use crate::access::{DOCUMENT_BYTES_MAX, Document};
 use crate::backup::{self, Manifest, shard_directory};
-use crate::cluster::{Capability, Feature, ShardLayout};
+use crate::cluster::{Capability, ShardLayout};
 use crate::config::{Engine, NodeSettings};
 use crate::util::fs::{FileSystem, RealFileSystem, read_file, replace_file};
 
@@ -60,7 +60,7 @@ pub fn restore_node(path: &Path, settings: &NodeSettings) -> Result<Manifest, Er
         )));
     }
 
-    let needed = Feature::Leases.since();
+    let needed = Capability::Leases.since();
     if manifest.has_leases && config.cluster.version_max.is_some_and(|version| version < needed) {
         return Err(Error::Foreign(format!(
             "the backup has leases, which need cluster version {needed}; unset kvstore.cluster.version-max"

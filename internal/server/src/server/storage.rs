@@ -12,6 +12,7 @@ use super::cluster::{Cluster, engine_reserve};
 use super::identity::DataDirectory;
 use crate::backup::Scheduler;
 use crate::backup::points::Archiver;
+use crate::cluster::VersionGate as _;
 use crate::config::{Config, Engine, NodeSettings, SyncMode};
 use crate::error::Reason;
 use crate::prelude::*;
@@ -87,7 +88,8 @@ impl Storage {
             // Snapshot reads may pin as much memory as the live memtables are allowed to use.
             router.limit_snapshot_memory((4 * config.storage.memtable_max_size).max(16 << 20));
         }
-        let allows = move |feature| cluster.allows(feature);
+        let allows =
+            move |capability| cluster.node().is_some_and(|node| node.has_capability(capability));
         let history = maintain_change_logs(router, allows, limits, stopping.clone());
 
         let cluster = Arc::clone(&self.cluster);

@@ -2,7 +2,7 @@
 //!
 //! A cluster has at most one job, whether scheduled or manual. A node claims the job before each
 //! attempt. The job's id and attempt number are a fencing token: a node that was replaced cannot
-//! record a result. All transitions need `Feature::BackupJobs`.
+//! record a result. All transitions need `Capability::BackupJobs`.
 
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, TransitionError, UnknownFields, refuse};
-use crate::cluster::Capability;
+use crate::cluster::{Capability, VersionGate as _};
 
 /// The allowed retention in seconds: one minute to 366 days.
 const RETENTION_SECONDS: RangeInclusive<u32> = 60..=366 * 24 * 3_600;
@@ -93,7 +93,7 @@ impl ClusterState {
         interval_seconds: u32,
     ) -> Result<(), TransitionError> {
         ContinuousBackup::validate(retention_seconds, interval_seconds)?;
-        if !self.supports(Capability::ContinuousBackup) {
+        if !self.has_capability(Capability::ContinuousBackup) {
             return refuse(format!(
                 "continuous backup needs version {} of the cluster; run `kvstore cluster upgrade` to find nodes with an older release",
                 Capability::ContinuousBackup.since()

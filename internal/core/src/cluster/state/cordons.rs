@@ -4,7 +4,7 @@
 //! gives up its leaderships, and is not replaced automatically however long it is down.
 
 use super::{ClusterState, NodeLifecycle, NodeName, ReplicaNumber, Shard, TransitionError, refuse};
-use crate::cluster::Capability;
+use crate::cluster::{Capability, VersionGate as _};
 
 #[doc(hidden)]
 impl ClusterState {
@@ -26,7 +26,7 @@ impl ClusterState {
         meta_voters: &[ReplicaNumber],
     ) -> Result<(), TransitionError> {
         let node = self.node(name)?;
-        if !self.supports(Capability::Cordons) {
+        if !self.has_capability(Capability::Cordons) {
             return refuse(format!(
                 "cordons need version {} of the cluster; run `kvstore cluster upgrade` to find nodes with an older release",
                 Capability::Cordons.since()

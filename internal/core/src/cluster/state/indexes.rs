@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use super::{ClusterState, TransitionError, refuse};
-use crate::cluster::{Capability, INDEXES_MAX, INDEXES_PER_KEY_MAX, IndexCatalog, IndexDefinition};
+use crate::cluster::{
+    Capability, INDEXES_MAX, INDEXES_PER_KEY_MAX, IndexCatalog, IndexDefinition, VersionGate as _,
+};
 
 #[doc(hidden)]
 impl ClusterState {
@@ -18,7 +20,7 @@ impl ClusterState {
     ///
     /// Fails below cluster version 4, if another definition has the name, or at a limit.
     pub fn create_index(&mut self, definition: &IndexDefinition) -> Result<bool, TransitionError> {
-        if !self.supports(Capability::Indexes) {
+        if !self.has_capability(Capability::Indexes) {
             return refuse(format!(
                 "indexes need version {} of the cluster; run `kvstore cluster upgrade` to find nodes with an older release",
                 Capability::Indexes.since()
@@ -53,7 +55,8 @@ impl ClusterState {
     /// Replaces the catalog with a shard's if that is newer, which happens only if the shard's data
     /// comes from another cluster, as after a recovery.
     pub fn adopt_indexes(&mut self, catalog: &IndexCatalog) {
-        if catalog.generation > self.indexes.generation && self.supports(Capability::Indexes) {
+        if catalog.generation > self.indexes.generation && self.has_capability(Capability::Indexes)
+        {
             self.indexes = catalog.clone();
         }
     }

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, FORMAT_WHOLE, ReplicaNumber, Shard, TransitionError, refuse};
-use crate::cluster::{Capability, Epoch, Placement};
+use crate::cluster::{Capability, Epoch, Placement, VersionGate as _};
 use crate::types::ShardId;
 
 /// The record of a cancelled split.
@@ -32,7 +32,7 @@ impl ClusterState {
         self.check_splittable()?;
 
         let configured = self.unsplit_id().0;
-        let is_supported = self.supports(Capability::SplitCancellation);
+        let is_supported = self.has_capability(Capability::SplitCancellation);
         let Some(whole) = &mut self.whole else {
             return refuse(
                 "the split is complete and cannot be undone; to change the layout, restore a backup into a new cluster",

@@ -16,7 +16,8 @@ use super::{
     ClusterState, FORMAT_CUSTOM_LAYOUT, JoiningNode, NodeName, Settings, TransitionError, refuse,
 };
 use crate::cluster::{
-    Epoch, Feature, KeyGroups, Placement, ShardLayout, describe_key_groups, list,
+    Capability, Epoch, KeyGroups, Placement, ShardLayout, VersionGate as _, describe_key_groups,
+    list,
 };
 use crate::types::ShardId;
 
@@ -89,7 +90,7 @@ impl ClusterState {
     /// True if [`Self::publish_split_preference`] would change the state.
     pub fn lacks_split_preference(&self, node: &NodeName, preference: SplitPreference) -> bool {
         self.awaits_split()
-            && self.allows(Feature::ShardLayouts)
+            && self.has_capability(Capability::ShardLayouts)
             && self.members.contains_key(node)
             && self.split_preferences.get(node).copied().unwrap_or_default() != preference
     }
@@ -215,10 +216,12 @@ impl ClusterState {
         }
         let shards = request.shards.unwrap_or(configured);
         let layout = ShardLayout { shards, key_groups: first.map(|(_, rule)| rule) };
-        if layout != ShardLayout::ungrouped(configured) && !self.allows(Feature::ShardLayouts) {
+        if layout != ShardLayout::ungrouped(configured)
+            && !self.has_capability(Capability::ShardLayouts)
+        {
             return refuse(format!(
                 "a split into {layout} needs cluster version {}; run `kvstore cluster upgrade` to find nodes with an older release",
-                Feature::ShardLayouts.since()
+                Capability::ShardLayouts.since()
             ));
         }
         Ok(layout)
@@ -255,7 +258,7 @@ impl ClusterState {
     fn record_layout(&mut self, configured: u32, layout: ShardLayout) {
         if layout != ShardLayout::ungrouped(configured) {
             self.format = FORMAT_CUSTOM_LAYOUT;
-            self.version = self.version.max(Feature::ShardLayouts.since());
+            self.version = self.version.max(Capability::ShardLayouts.since());
             self.key_groups = layout.key_groups;
             self.configured_shards = (configured != layout.shards).then_some(configured);
         }

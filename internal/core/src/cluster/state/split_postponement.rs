@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, TransitionError, refuse};
-use crate::cluster::Capability;
+use crate::cluster::{Capability, VersionGate as _};
 
 /// The operator's latest postponement. The default means that there never was one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +39,7 @@ impl ClusterState {
         if self.whole.is_none() {
             return refuse("the cluster is already split, so there is no split to postpone");
         }
-        if !self.supports(Capability::SplitPostponement) {
+        if !self.has_capability(Capability::SplitPostponement) {
             return refuse(format!(
                 "postponing a split needs cluster version {}; run `kvstore cluster upgrade`, or restart a node with kvstore.hash-ring.split: manual",
                 Capability::SplitPostponement.since()

@@ -12,7 +12,7 @@
 //! ([`Settings::upgrade_by_hand`](super::Settings)).
 
 use super::{ClusterState, JoiningNode, TransitionError, refuse};
-use crate::cluster::features::{Capability, Feature};
+use crate::cluster::features::VersionGate;
 use crate::cluster::list;
 
 /// The version of a new cluster until all initial members have reported their releases.
@@ -23,18 +23,13 @@ pub(super) const fn first() -> u32 {
     1
 }
 
+impl VersionGate for ClusterState {
+    fn active_version(&self) -> Option<u32> {
+        self.has_version().then_some(self.version)
+    }
+}
+
 impl ClusterState {
-    /// True if all nodes understand `feature`.
-    pub fn allows(&self, feature: Feature) -> bool {
-        self.version >= feature.since()
-    }
-
-    /// True if all nodes understand `capability`.
-    #[doc(hidden)]
-    pub fn supports(&self, capability: Capability) -> bool {
-        self.version >= capability.since()
-    }
-
     /// True once the initial members have reported their releases, which decides the version.
     pub fn has_version(&self) -> bool {
         self.version != UNDECIDED
@@ -105,8 +100,8 @@ mod tests {
     use super::super::tests::newcomer;
     use super::super::{Settings, Weight};
     use super::*;
-    use crate::cluster::Release;
     use crate::cluster::features::NEWEST;
+    use crate::cluster::{Capability, Release};
 
     fn speaking(name: &str, newest: u32) -> JoiningNode {
         let program = Release { release: "0.9.0".to_owned(), oldest: 1, newest };
@@ -123,10 +118,10 @@ mod tests {
         let silent = |name| JoiningNode { program: None, ..newcomer(name) };
         let mut state = founded(&[speaking("n1", 3), silent("n2")]);
         assert_eq!(state.version, UNDECIDED);
-        assert!(!state.allows(Feature::Transactions));
+        assert!(!state.has_capability(Capability::Transactions));
         state.admit(speaking("n2", 2)).expect("it is a founder");
         assert_eq!(state.version, 2);
-        assert!(state.allows(Feature::Transactions));
+        assert!(state.has_capability(Capability::Transactions));
     }
 
     #[test]

@@ -16,52 +16,51 @@ enum FailureDomain<'a> {
     Node(&'a NodeName),
 }
 
-impl ClusterState {
-    /// Checks that the nodes in `reached` can replace the node `name` without a loss of zone
-    /// diversity.
-    ///
-    /// # Errors
-    ///
-    /// Explains why the node must remain a member, and what the operator can do.
-    #[doc(hidden)]
-    pub fn check_zone_diversity(
-        &self,
-        name: &NodeName,
-        reached: &BTreeSet<NodeName>,
-    ) -> Result<(), TransitionError> {
-        let node = self.node(name)?;
-        if self.members.values().all(|other| other.zone == node.zone) {
-            return Ok(());
-        }
-
-        let domain = self.failure_domain(name);
-        let is_spare = |other: &&NodeName| *other != name && reached.contains(*other);
-
-        // Placement fills the zones evenly, so the node holds its zone's `rank`-th replica of a shard.
-        let holders = self.count_by_domain(self.usable().filter(is_spare));
-        let rank = holders.get(&domain).map_or(1, |count| count + 1);
-        let slots: usize = holders.values().map(|count| rank.min(*count)).sum();
-        let shards_need_node = self.usable().any(|other| other == name)
-            && slots < self.settings.replication_factor as usize;
-
-        // A node without shards can still be the meta group's tiebreaker.
-        let may_vote = |other: &&NodeName| {
-            matches!(self.members[*other].life, NodeLifecycle::Member | NodeLifecycle::Draining)
-        };
-        let voters = self.count_by_domain(self.members.keys().filter(may_vote).filter(is_spare));
-        let meta_needs_node =
-            may_vote(&name) && !voters.contains_key(&domain) && voters.len() < FAULT_TOLERANT_MIN;
-
-        if !shards_need_node && !meta_needs_node {
-            return Ok(());
-        }
-        let own_zone = node.zone.as_ref().map(|zone| format!("zone {} or ", zone.0));
-        refuse(format!(
-            "that would reduce zone diversity; restart it, add a node in {}a new zone, or run: kvstore node remove {name} --force",
-            own_zone.unwrap_or_default()
-        ))
+/// Checks that the nodes in `reached` can replace the node `name` without a loss of zone
+/// diversity.
+///
+/// # Errors
+///
+/// Explains why the node must remain a member, and what the operator can do.
+pub fn check_zone_diversity(
+    state: &ClusterState,
+    name: &NodeName,
+    reached: &BTreeSet<NodeName>,
+) -> Result<(), TransitionError> {
+    let node = state.node(name)?;
+    if state.members.values().all(|other| other.zone == node.zone) {
+        return Ok(());
     }
 
+    let domain = state.failure_domain(name);
+    let is_spare = |other: &&NodeName| *other != name && reached.contains(*other);
+
+    // Placement fills the zones evenly, so the node holds its zone's `rank`-th replica of a shard.
+    let holders = state.count_by_domain(state.usable().filter(is_spare));
+    let rank = holders.get(&domain).map_or(1, |count| count + 1);
+    let slots: usize = holders.values().map(|count| rank.min(*count)).sum();
+    let shards_need_node = state.usable().any(|other| other == name)
+        && slots < state.settings.replication_factor as usize;
+
+    // A node without shards can still be the meta group's tiebreaker.
+    let may_vote = |other: &&NodeName| {
+        matches!(state.members[*other].life, NodeLifecycle::Member | NodeLifecycle::Draining)
+    };
+    let voters = state.count_by_domain(state.members.keys().filter(may_vote).filter(is_spare));
+    let meta_needs_node =
+        may_vote(&name) && !voters.contains_key(&domain) && voters.len() < FAULT_TOLERANT_MIN;
+
+    if !shards_need_node && !meta_needs_node {
+        return Ok(());
+    }
+    let own_zone = node.zone.as_ref().map(|zone| format!("zone {} or ", zone.0));
+    refuse(format!(
+        "that would reduce zone diversity; restart it, add a node in {}a new zone, or run: kvstore node remove {name} --force",
+        own_zone.unwrap_or_default()
+    ))
+}
+
+impl ClusterState {
     fn failure_domain<'a>(&'a self, name: &'a NodeName) -> FailureDomain<'a> {
         self.members[name].zone.as_ref().map_or(FailureDomain::Node(name), FailureDomain::Zone)
     }
@@ -97,7 +96,7 @@ mod tests {
 
         let settings = Settings { replication_factor, ..Settings::default() };
         let state = ClusterState::found(nodes, SHARDS, settings);
-        state.check_zone_diversity(&"n0".into(), &reached).is_ok()
+        check_zone_diversity(&state, &"n0".into(), &reached).is_ok()
     }
 
     #[test]

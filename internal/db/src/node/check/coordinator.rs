@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::rpc::Reply;
 use super::{GroupReport, ReplicaReport, ReplicaStatus, Verdict, new_id};
-use crate::cluster::{CheckOutcome, ClusterState, Feature};
+use crate::cluster::{Capability, CheckOutcome, ClusterState, VersionGate as _};
 use crate::command::{Change, Command};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
@@ -68,7 +68,7 @@ impl Node {
     /// Returns a shard's voters, or all replicas of the meta group. A shard's learners are left out
     /// because they exist only while they catch up.
     fn replicas_in(&self, state: &ClusterState, group: GroupId) -> Result<Vec<ReplicaReport>> {
-        require_feature(state)?;
+        require_capability(state)?;
         let missing = || Error::new(Reason::FailedPrecondition, format!("{group} does not exist"));
 
         let mut replicas = Vec::new();
@@ -297,13 +297,13 @@ pub impl Node {
 }
 
 /// Fails unless every node can decode the check's command and messages.
-pub(super) fn require_feature(state: &ClusterState) -> Result<()> {
-    if state.allows(Feature::ConsistencyChecks) {
+pub(super) fn require_capability(state: &ClusterState) -> Result<()> {
+    if state.has_capability(Capability::ConsistencyChecks) {
         return Ok(());
     }
     let message = format!(
         "consistency checks need cluster version {}; run `kvstore cluster upgrade`",
-        Feature::ConsistencyChecks.since()
+        Capability::ConsistencyChecks.since()
     );
     Err(Error::new(Reason::FailedPrecondition, message))
 }

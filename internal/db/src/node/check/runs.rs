@@ -11,9 +11,9 @@ use std::time::Duration;
 use prost::Message as _;
 use tokio::time::sleep;
 
-use super::coordinator::require_feature;
+use super::coordinator::require_capability;
 use super::{GroupReport, Verdict, new_id};
-use crate::cluster::{Feature, NodeName};
+use crate::cluster::{Capability, NodeName, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::prelude::*;
@@ -50,7 +50,7 @@ impl Node {
         let state = self.meta.state().ok_or_else(|| {
             Error::new(Reason::NotServing, "this node has not loaded the cluster's state yet")
         })?;
-        require_feature(&state)?;
+        require_capability(&state)?;
         let mut groups = state.serving().map(|(id, _)| GroupId(id.0));
         let Some(shard) = shard else {
             return Ok(std::iter::once(GroupId::META).chain(groups).collect());
@@ -196,7 +196,7 @@ pub impl Node {
             sleep(SCHEDULE_PAUSE).await;
             let now_ms = self.settings.clock.now().as_millis();
             let is_due = self.meta.is_led_here()
-                && self.allows(Feature::ConsistencyChecks)
+                && self.has_capability(Capability::ConsistencyChecks)
                 && self.meta.state().is_some_and(|it| it.due_check(now_ms, interval_ms).is_some());
             if !is_due {
                 continue;

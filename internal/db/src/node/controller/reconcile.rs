@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout};
 
 use super::split_countdown::{Countdown, PostponementTimer};
 use super::split_policy::{SplitAnnouncer, SplitSpaceGate, SplitTimer};
-use crate::cluster::{ClusterState, NodeLifecycle, NodeName};
+use crate::cluster::{ClusterState, NodeLifecycle, NodeName, check_zone_diversity};
 use crate::error::Result;
 use crate::node::Node;
 use crate::prelude::*;
@@ -263,7 +263,7 @@ async fn give_up(
 
     for name in watch.replaceable_for(patience) {
         let replace = |state: &mut ClusterState| {
-            state.check_zone_diversity(&name, reached)?;
+            check_zone_diversity(state, &name, reached)?;
             state.give_up(&name)
         };
         match replace(&mut state.clone()) {

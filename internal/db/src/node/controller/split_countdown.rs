@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::cluster::{Capability, ClusterState, ShardLayout, SplitPostponement};
+use crate::cluster::{Capability, ClusterState, ShardLayout, SplitPostponement, VersionGate as _};
 use crate::error::Result;
 use crate::node::Node;
 use crate::prelude::*;
@@ -134,7 +134,7 @@ impl Node {
 
         let countdown = if leader == *self.name() {
             self.own_countdown()
-        } else if state.supports(Capability::SplitPostponement) {
+        } else if state.has_capability(Capability::SplitPostponement) {
             let request = Bytes::from_static(SPLIT_COUNTDOWN_REQUEST);
             let limit = self.settings.election_timeout + self.round_trip_allowance(&leader);
             let call = self.meta.route().ask_control(&leader, request, limit);

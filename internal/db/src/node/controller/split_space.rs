@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Capability, ClusterState, NodeName};
+use crate::cluster::{Capability, ClusterState, NodeName, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::prelude::*;
@@ -58,7 +58,7 @@ impl Node {
 
     /// Returns the members' reports, with `None` for a node that did not respond.
     async fn space_reports(&self, state: &ClusterState) -> BTreeMap<NodeName, Option<SpaceReport>> {
-        let asks_peers = state.supports(Capability::SplitCancellation);
+        let asks_peers = state.has_capability(Capability::SplitCancellation);
         let nodes: Vec<_> = state
             .members
             .keys()

@@ -46,7 +46,9 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cluster::{Capability, ClusterState, Feature, KeyGroups, TransitionError, slice_of};
+use crate::cluster::{
+    Capability, ClusterState, KeyGroups, TransitionError, VersionGate as _, slice_of,
+};
 use crate::command::{Command, CopiedRow, IndexCommand, Split};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
@@ -190,7 +192,7 @@ impl Source<'_> {
 
     /// Frees the space of the copies, and stops filling the disks.
     async fn give_up(&self) -> Result<()> {
-        let can_cancel = || self.node.supports(Capability::SplitCancellation);
+        let can_cancel = || self.node.has_capability(Capability::SplitCancellation);
         if can_cancel() {
             logging::error!(
                 "cancelling the split because a disk is full; free disk space, then run `kvstore cluster split`"
@@ -317,7 +319,9 @@ impl<'a> Attempt<'a> {
         // Start tracking changes before the first row is read.
         let notes = replica.state().track_changes();
         attempt.reset().await?;
-        if node.allows(Feature::SplitClock) && !injected_bugs::is(Bug::RelativeExpiryAtSplit) {
+        if node.has_capability(Capability::SplitClock)
+            && !injected_bugs::is(Bug::RelativeExpiryAtSplit)
+        {
             attempt.origin = Some(replica.now());
             attempt.step_all(|| Split::AlignClock { attempt: number, elapsed_ms: 0 }).await?;
         } else {

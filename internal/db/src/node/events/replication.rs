@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::pages::PageRing;
 use super::{Event, EventKind, range_deletes};
-use crate::cluster::Capability;
+use crate::cluster::{Capability, VersionGate as _};
 use crate::command::{Command, Outcome};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
@@ -69,7 +69,7 @@ impl Node {
 
     /// False while the disk is full, because the meta group would write into the disk's reserve.
     fn may_write_events(&self) -> bool {
-        self.supports(Capability::Events)
+        self.has_capability(Capability::Events)
             && self.settings.room.last_pressure() != DiskPressure::Full
     }
 
@@ -137,7 +137,7 @@ pub impl Node {
                 self.name()
             ));
         }
-        if !self.supports(Capability::Events) {
+        if !self.has_capability(Capability::Events) {
             warnings.push(format!(
                 "below cluster version {}, a node lists only its own events since it started; run `kvstore cluster upgrade`",
                 Capability::Events.since()

@@ -28,7 +28,7 @@ pub(super) use self::connectivity::LinkMonitor;
 use self::detector::Detector;
 use self::meters::Meters;
 use super::Node;
-use crate::cluster::{Capability, ClusterState};
+use crate::cluster::{Capability, ClusterState, VersionGate as _};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::health::{Connectivity, Degradation, LinkHealth, NodeHealth};
 use crate::raft::types::{NodeName, next_heartbeat};
@@ -78,13 +78,13 @@ impl Node {
     fn monitored_cluster(&self) -> Option<Arc<ClusterState>> {
         let state = self.meta.state()?;
         let is_monitored = state.members.len() > 1
-            && state.supports(Capability::NodeHealth)
+            && state.has_capability(Capability::NodeHealth)
             && !injected_bugs::is(Bug::UnmonitoredHealth);
         is_monitored.then_some(state)
     }
 
     fn compares_links(&self) -> bool {
-        self.monitored_cluster().is_some_and(|state| state.supports(Capability::LinkHealth))
+        self.monitored_cluster().is_some_and(|state| state.has_capability(Capability::LinkHealth))
             && !injected_bugs::is(Bug::UncomparedLinks)
     }
 

@@ -31,7 +31,7 @@ pub(in crate::router) enum ReadRequest {
     },
     /// Shard statistics.
     Figures,
-    /// Shard statistics, with exact counts where possible. Needs `Feature::ExactCounts`.
+    /// Shard statistics, with exact counts where possible. Needs `Capability::ExactCounts`.
     Counts,
     /// Change log entries.
     Changes {
@@ -43,7 +43,7 @@ pub(in crate::router) enum ReadRequest {
     },
     /// Which of these cross-shard transactions the primary shard has committed.
     Decisions(Vec<TxnId>),
-    /// Lease state. Needs `Feature::Leases`.
+    /// Lease state. Needs `Capability::Leases`.
     Leases(LeaseQuery),
     /// A read of a shard in etcd mode.
     Etcd(EtcdRead),

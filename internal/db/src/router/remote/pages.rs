@@ -26,7 +26,7 @@ use crate::util::coding::{Cursor, put_slice, put_varint};
 const REVERSE: u8 = 1;
 const KEYS_ONLY: u8 = 2;
 const BOUNDED: u8 = 4;
-/// Needs `Feature::Documents`. Earlier releases reject a request with this flag.
+/// Needs `Capability::Documents`. Earlier releases reject a request with this flag.
 const SELECTED: u8 = 8;
 /// Needs `Capability::Indexes`. Earlier releases reject a request with this flag.
 const EXTENSIONS: u8 = 16;

@@ -15,7 +15,7 @@ use crate::api::status;
 use crate::backup::{
     Agent, FilePart, LoadRow, PART_BYTES, ShardCheckpoint, create_copy, key_group_rule,
 };
-use crate::cluster::{Feature, NodeName};
+use crate::cluster::{Capability, NodeName};
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::loaded_row::Value as LoadedValue;
 use crate::proto::admin::{
@@ -276,7 +276,7 @@ impl Handler<'_> {
     ) -> Result<BeginRestoreResponse> {
         self.begin(CLUSTER, &format!("fingerprint {}", request.fingerprint)).map(drop)?;
         self.admin.api.check_serving()?;
-        self.admin.cluster().check_feature(Feature::Restores)?;
+        self.admin.cluster().check_capability(Capability::Restores)?;
         let agent = &self.admin.operations.agent;
 
         // Check before and after, because the split may end in between.

@@ -9,7 +9,7 @@ use crate::access::Permission::Admin;
 use crate::api::call;
 use crate::api::kv::validate;
 use crate::api::middleware::admin_call::describe_change;
-use crate::cluster::Feature;
+use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::{
     AddNodeRequest, AddNodeResponse, AddTokenRequest, AddTokenResponse, CompactRequest,
@@ -120,7 +120,7 @@ impl<'a> Handler<'a> {
     ) -> Result<StartCheckResponse> {
         self.begin(&shard_or(request.shard, CLUSTER), "").map(drop)?;
         self.admin.api.check_serving()?;
-        self.admin.cluster().check_feature(Feature::ConsistencyChecks)?;
+        self.admin.cluster().check_capability(Capability::ConsistencyChecks)?;
         self.admin.cluster().start_check(request.shard.map(ShardId)).await
     }
 
@@ -161,7 +161,7 @@ impl<'a> Handler<'a> {
     pub(super) async fn start_backup(&self, _: StartBackupRequest) -> Result<StartBackupResponse> {
         self.begin_cluster_change(CLUSTER, "").await?;
         self.admin.api.check_serving()?;
-        self.admin.cluster().check_feature(Feature::BackupJobs)?;
+        self.admin.cluster().check_capability(Capability::BackupJobs)?;
 
         let authorize = || self.admin.api.authorize(&self.caller, Admin).map(drop);
         let response = self.admin.operations.agent.start_job(authorize).await?;

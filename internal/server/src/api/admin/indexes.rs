@@ -150,7 +150,7 @@ impl Api {
 
     /// Returns the local member, if its cluster supports indexes.
     fn index_member(&self) -> Result<&Member> {
-        self.check_capability(Capability::Indexes)?;
+        self.0.cluster.check_capability(Capability::Indexes)?;
         self.0.cluster.as_member().ok_or_else(|| {
             Error::new(Reason::FailedPrecondition, "this server does not support indexes")
         })

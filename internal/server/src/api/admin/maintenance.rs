@@ -8,7 +8,7 @@ use super::{AdminApi, CLUSTER, pending_split};
 use crate::api::call::Call;
 use crate::api::kv::validate;
 use crate::api::middleware::admin_call::describe_change;
-use crate::cluster::{Feature, NodeName};
+use crate::cluster::{Capability, NodeName};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::proto::admin::{
@@ -58,7 +58,7 @@ impl Handler<'_> {
         })?;
         let from = validate::lease_page_token(&page_token)?;
         self.admin.api.check_serving()?;
-        self.admin.cluster().check_feature(Feature::Leases)?;
+        self.admin.cluster().check_capability(Capability::Leases)?;
 
         let deadline =
             Call::new(self.caller.clone(), &self.headers, self.admin.api.limits()).deadline;

@@ -21,7 +21,7 @@ use crate::api::admin::cluster::{
 };
 use crate::api::admin::split;
 use crate::api::middleware::admin_call::change_committed;
-use crate::cluster::{BackupPlan, ClusterState, Feature, TransitionError, list};
+use crate::cluster::{BackupPlan, Capability, ClusterState, Feature, TransitionError, list};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::prelude::*;
@@ -249,28 +249,11 @@ impl ClusterAdmin for Member {
     }
 
     fn check_feature(&self, feature: Feature) -> Result<()> {
-        let node = self.node()?;
-        if node.allows(feature) {
-            return Ok(());
-        }
-        if !node.meta().state().is_some_and(|state| state.has_version()) {
-            return Err(version_unknown());
-        }
-        let message = format!(
-            "{} need version {} of the cluster; run `kvstore cluster upgrade` to find nodes with an older release",
-            feature.name(),
-            feature.since()
-        );
-        Err(Error::new(Reason::FailedPrecondition, message))
+        self.check_capability(Capability::from_feature(feature))
     }
 
     fn confirm_feature(&self, feature: Feature) -> ClusterFuture<bool> {
-        let meta = self.node().map(|node| Arc::clone(node.meta()));
-        async move {
-            let state = meta?.confirmed().await?;
-            if state.has_version() { Ok(state.allows(feature)) } else { Err(version_unknown()) }
-        }
-        .boxed()
+        self.confirm_capability(Capability::from_feature(feature))
     }
 
     fn finish_upgrade(&self) -> ClusterFuture<u32> {
@@ -335,10 +318,5 @@ impl ClusterAdmin for Member {
 
 fn not_joined() -> Error {
     let message = "this node has not joined its cluster yet";
-    Error::new(Reason::NotServing, message)
-}
-
-fn version_unknown() -> Error {
-    let message = "this node does not know the cluster version yet, because it has just started or the cluster is new; nothing was changed; try again";
     Error::new(Reason::NotServing, message)
 }

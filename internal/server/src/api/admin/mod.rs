@@ -25,6 +25,7 @@
 
 mod authorize;
 pub(super) mod backups;
+pub(super) mod capabilities;
 mod changes;
 pub(super) mod cluster;
 mod continuous_backup;

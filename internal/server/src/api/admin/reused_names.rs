@@ -5,7 +5,7 @@ use tokio::time::Instant;
 use super::cluster::UserMutation;
 use crate::access::{Caller, Document, Permission};
 use crate::api::Api;
-use crate::cluster::{Capability, Feature, key_hash};
+use crate::cluster::{Capability, key_hash};
 use crate::command::LeaseUser;
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
@@ -16,7 +16,7 @@ use crate::types::LeaseId;
 impl Api {
     /// True if the cluster has user incarnations and lease shares.
     pub(in crate::api) fn has_lease_shares(&self) -> bool {
-        self.0.cluster.ring().cluster_version >= Capability::LeaseShares.since()
+        self.0.cluster.check_capability(Capability::LeaseShares).is_ok()
     }
 
     /// Extends `set_user`, so that it gives the user an incarnation if it reuses a deleted name.
@@ -46,7 +46,7 @@ impl Api {
         let name = &request.name;
         let could_inherit = !self.has_lease_shares()
             && request.disabled != Some(true)
-            && self.0.cluster.check_feature(Feature::Leases).is_ok()
+            && self.0.cluster.check_capability(Capability::Leases).is_ok()
             && self.0.cluster.users().is_ok_and(|users| users.was_deleted(name));
         if !could_inherit {
             return Ok(());

@@ -5,7 +5,7 @@ use kvstore_internal_core::operations::Rpc;
 use super::delete_record::{Bounds, DeleteRecord};
 use crate::access::{Permission, allow};
 use crate::api::{Api, call::Call};
-use crate::cluster::Feature;
+use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::proto::v1::{DeleteRangeRequest, DeleteRangeResponse};
@@ -28,9 +28,9 @@ impl Api {
                 return Err(Error::new(Reason::InvalidRequest, message).with("field", "all"));
             }
             let query = self.key_query(&start_key, &end_key, Some(&prefix), false, true)?;
-            self.0.cluster.check_feature(Feature::DeleteRange)?;
+            self.0.cluster.check_capability(Capability::DeleteRange)?;
             let router = self.router(allow(&call.caller, Permission::WriteRange(query.range()))?);
-            let commands = match self.0.cluster.check_feature(Feature::DeterministicDeletes) {
+            let commands = match self.0.cluster.check_capability(Capability::DeterministicDeletes) {
                 Ok(()) => DeleteCommands::ManyKeys,
                 Err(_) => DeleteCommands::OneKey,
             };

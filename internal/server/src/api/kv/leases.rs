@@ -6,7 +6,7 @@ use kvstore_internal_core::operations::Rpc;
 use super::validate;
 use crate::access::{Caller, Grant, Permission, allow, principal_name};
 use crate::api::{Api, call::Call};
-use crate::cluster::Feature;
+use crate::cluster::Capability;
 use crate::command::{LeaseRef, LeaseUser, TtlSeconds};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
@@ -127,7 +127,7 @@ impl Api {
     }
 
     fn lease_router(&self, granted: Grant) -> Result<&Router> {
-        self.0.cluster.check_feature(Feature::Leases)?;
+        self.0.cluster.check_capability(Capability::Leases)?;
         Ok(self.router(granted))
     }
 }

@@ -36,7 +36,7 @@ use kvstore_json::Pointer;
 use super::memory::{COVERED_BYTES, CallMemory};
 use super::{Api, call::Call};
 use crate::access::{Caller, Permission, allow};
-use crate::cluster::Feature;
+use crate::cluster::Capability;
 use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
@@ -235,7 +235,7 @@ impl Api {
     /// later. A node that has just started may have no cluster version or an outdated one, so it
     /// falls back to per-shard batches only after a quorum confirms the lower version.
     fn batch_atomicity(&self) -> Atomicity {
-        if self.0.cluster.check_feature(Feature::Transactions).is_ok() {
+        if self.0.cluster.check_capability(Capability::Transactions).is_ok() {
             return Atomicity::Required;
         }
         if injected_bugs::is(Bug::VersionNotLoaded) {
@@ -243,7 +243,7 @@ impl Api {
         }
         let cluster = Arc::clone(&self.0.cluster);
         Atomicity::IfSupported(Box::new(move || {
-            let is_supported = cluster.confirm_feature(Feature::Transactions);
+            let is_supported = cluster.confirm_capability(Capability::Transactions);
             Box::pin(is_supported.inspect_ok(|is_supported| {
                 static WARNING: Once = Once::new();
                 if !is_supported {
@@ -395,7 +395,7 @@ impl Api {
             let most = self.read_bytes(keys.len(), false);
             call.memory.reserve_response(most, call.deadline).await?;
             let items = if validate::is_snapshot(request.consistency) {
-                self.0.cluster.check_feature(Feature::Snapshots)?;
+                self.0.cluster.check_capability(Capability::Snapshots)?;
                 let router = router.charging(call.memory.account());
                 Box::pin(router.read_keys_atomically(keys, limits.page_bytes, call.deadline))
                     .await?
@@ -443,7 +443,7 @@ impl Api {
     /// Returns storage and operation statistics.
     pub(super) async fn stats(&self, _: StatsRequest, call: Call) -> Result<StatsResponse> {
         let router = self.router(allow(&call.caller, Permission::Observe)?);
-        let peers_can_count = self.0.cluster.check_feature(Feature::ExactCounts).is_ok();
+        let peers_can_count = self.0.cluster.check_capability(Capability::ExactCounts).is_ok();
         let counts = router.counts(peers_can_count).await?;
         let api = self.clone();
         let collected = tokio::task::spawn_blocking(move || api.collect_stats(counts)).await;

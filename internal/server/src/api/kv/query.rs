@@ -81,7 +81,7 @@ impl Api {
 
         // Authorize the range before a page token narrows it, because the plan depends on its bounds.
         allow(caller, Permission::ReadRange(query.range())).map(drop)?;
-        self.check_capability(Capability::Indexes)?;
+        self.0.cluster.check_capability(Capability::Indexes)?;
         Ok(query.selecting(self.supported(selection)?))
     }
 }

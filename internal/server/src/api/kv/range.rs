@@ -10,7 +10,7 @@ use crate::access::{Permission, allow};
 use crate::api::Api;
 use crate::api::call::Call;
 use crate::budget::Charge;
-use crate::cluster::Feature;
+use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::proto::v1::{self, RangeRequest, RangeResponse};
@@ -99,7 +99,7 @@ impl Api {
         let charge = selection::charge(query.selection(), &call.memory)?;
         let mut new_snapshot = None;
         if is_first && wants_snapshot {
-            self.0.cluster.check_feature(Feature::Snapshots)?;
+            self.0.cluster.check_capability(Capability::Snapshots)?;
             let snapshot = self.0.snapshots.take(router, &query, &call.memory, call.deadline);
             let snapshot = Box::pin(snapshot).await?;
             query = query.within(snapshot.id);

@@ -16,7 +16,7 @@ use crate::api::kv::RunningCall;
 use crate::api::kv::{selection, snapshots, validate};
 use crate::api::memory::{CallMemory, ELEMENT_BYTES};
 use crate::budget::Charge;
-use crate::cluster::Feature;
+use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::proto::v1::{ScanRequest, ScanResponse};
@@ -95,7 +95,7 @@ impl Api {
         allow(&call.caller, Permission::ReadRange(query.range())).map(drop)?;
         let wants_snapshot = validate::is_snapshot(consistency);
         if wants_snapshot {
-            self.0.cluster.check_feature(Feature::Snapshots)?;
+            self.0.cluster.check_capability(Capability::Snapshots)?;
         }
         Ok(State {
             _selection: selection::charge(query.selection(), &call.memory)?,

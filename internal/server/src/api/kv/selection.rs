@@ -10,7 +10,7 @@ use super::validate;
 use crate::api::Api;
 use crate::api::memory::{CallMemory, ELEMENT_BYTES};
 use crate::budget::Charge;
-use crate::cluster::{Capability, Feature};
+use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{self, FieldTest, membership_test};
 use crate::router::Selection;
@@ -29,33 +29,13 @@ impl Api {
         if selection == Selection::default() {
             return Ok(None);
         }
-        self.0.cluster.check_feature(Feature::Documents)?;
+        self.0.cluster.check_capability(Capability::Documents)?;
         Ok(Some(Arc::new(selection)))
-    }
-
-    /// Checks that all nodes support `capability`.
-    pub(in crate::api) fn check_capability(&self, capability: Capability) -> Result<()> {
-        // A node that does not know the cluster version yet must ask the client to retry.
-        if let Err(error) = self.0.cluster.check_feature(Feature::Documents)
-            && error.reason() == Reason::NotServing
-        {
-            return Err(error);
-        }
-        if self.0.cluster.ring().cluster_version >= capability.since() {
-            return Ok(());
-        }
-
-        let message = format!(
-            "{} need version {} of the cluster; run `kvstore cluster upgrade` to find nodes with an older release",
-            capability.name(),
-            capability.since()
-        );
-        Err(Error::new(Reason::FailedPrecondition, message))
     }
 
     /// Validates the pointer of a Get.
     pub(super) fn get_pointer(&self, text: &str) -> Result<Box<Pointer>> {
-        self.0.cluster.check_feature(Feature::Documents)?;
+        self.0.cluster.check_capability(Capability::Documents)?;
         validate::pointer(text).map(Box::new)
     }
 }

@@ -14,7 +14,7 @@ use crate::api::kv::operation_errors::operation_error;
 use crate::api::kv::validate;
 use crate::api::memory::{COVERED_BYTES, ELEMENT_BYTES};
 use crate::api::{Api, call::Call};
-use crate::cluster::Feature;
+use crate::cluster::Capability;
 use crate::command::{Condition, Operation, OperationResult, Predicate, Txn, TxnOutcome, Update};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
@@ -59,7 +59,7 @@ impl Api {
         call: &Call,
     ) -> Result<(ResponseContext, impl Future<Output = Result<TxnOutcome>> + use<>)> {
         self.check_serving()?;
-        self.0.cluster.check_feature(Feature::Transactions)?;
+        self.0.cluster.check_capability(Capability::Transactions)?;
         let limits = self.limits();
         let TxnRequest { conditions, operations, otherwise, request_id } = request;
         validate::batch_entries(
@@ -98,10 +98,10 @@ impl Api {
         let granted = allow(&call.caller, Permission::Each { read: &read, write: &write })?;
         let tests_lease = txn.conditions.iter().any(|it| matches!(it.test, Predicate::Lease(_)));
         if tests_lease || txn.leases().next().is_some() {
-            self.0.cluster.check_feature(Feature::Leases)?;
+            self.0.cluster.check_capability(Capability::Leases)?;
         }
         if txn.needs_version_3() {
-            self.0.cluster.check_feature(Feature::Documents)?;
+            self.0.cluster.check_capability(Capability::Documents)?;
             charge_parsed(txn, call)?;
         }
         Ok(self.router(granted))

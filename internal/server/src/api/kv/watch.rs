@@ -33,7 +33,7 @@ use crate::api::kv::RunningCall;
 use crate::api::kv::{selection, validate};
 use crate::api::memory::{CallMemory, ELEMENT_BYTES};
 use crate::budget::{Charge, ClientId, Share};
-use crate::cluster::Feature;
+use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::proto::v1::{PollRequest, PollResponse, WatchRequest, WatchResponse};
@@ -286,7 +286,7 @@ impl Api {
         if ending.is_cancelled() || self.0.traffic.is_closed() {
             return Err(ended(self));
         }
-        self.0.cluster.check_feature(Feature::Watch)?;
+        self.0.cluster.check_capability(Capability::Watch)?;
         let ranges = filter.ranges().map(|range| 3 * range.start.len() + RANGE_BYTES);
         let terms = format.selection.as_deref().map(selection::memory_bytes);
         let bytes = ranges.chain(terms).sum();

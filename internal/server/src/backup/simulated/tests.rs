@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::backup::tests::Play;
-use crate::cluster::{Feature, KeyGroups, ShardLayout};
+use crate::cluster::{Capability, KeyGroups, ShardLayout, VersionGate as _};
 use crate::command::{
     Change, Command, LeaseCommand, Operation, Outcome, TtlSeconds, Txn, new_lease_id,
 };
@@ -267,7 +267,7 @@ fn lease_moves_to_its_new_home_with_its_owner_and_remaining_time() {
         let target = TestCluster::start(3, 1, epoch).await;
         let agent = target.agent();
         wait("the cluster has its version", || {
-            agent.node().is_ok_and(|node| node.allows(Feature::Leases))
+            agent.node().is_ok_and(|node| node.has_capability(Capability::Leases))
         })
         .await;
         assert!(!agent.may_have_leases().await);

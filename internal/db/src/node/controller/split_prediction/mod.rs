@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use self::survey::{RowVisitor, WorkLimit, survey};
-use crate::cluster::{Capability, ShardLayout, SplitRequest};
+use crate::cluster::{Capability, ShardLayout, SplitRequest, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::prelude::*;
@@ -172,7 +172,7 @@ pub impl Node {
         let is_usable =
             |node: &&_| self.settings.transport.reaches(node) && !self.meta.route().avoids(node);
         let holder = voters.values().find(is_usable).ok_or_else(no_replica)?;
-        if !state.supports(Capability::SplitPostponement) {
+        if !state.has_capability(Capability::SplitPostponement) {
             return Err(rejected(format!(
                 "below cluster version {}, only a node that stores the keys can predict the shard sizes; send the request to node {holder}",
                 Capability::SplitPostponement.since()

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use self::series::Grid;
 use super::AdminApi;
 use crate::api::kv::validate;
-use crate::cluster::{Feature, NodeName};
+use crate::cluster::{Capability, NodeName};
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::{
     GetMetricsHistoryRequest, GetMetricsHistoryResponse, ListClusterSlowResponse, ListSlowResponse,
@@ -147,7 +147,7 @@ impl AdminApi {
         let body = if node.0 == self.node_id() {
             self.clone().serve_query(query).await?
         } else {
-            self.cluster().check_feature(Feature::NodeInspection)?;
+            self.cluster().check_capability(Capability::NodeInspection)?;
             let peers = self.operations.observer.peers();
             let limit = limit + peers.round_trip_allowance(node);
             let sent = peers.ask(node, peer::encode_request(query), limit);

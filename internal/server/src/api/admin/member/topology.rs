@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{ClusterAdmin as _, Member, SPLITTING};
-use crate::cluster::{ClusterState, NodeLifecycle, NodeName, ReplicaChange, Shard};
+use crate::cluster::{
+    ClusterState, NodeLifecycle, NodeName, ReplicaChange, Shard, check_zone_diversity,
+};
 use crate::prelude::*;
 use crate::proto::admin::{self, ListNodesResponse, ShardChange};
 use crate::proto::v1::{GetRingResponse, KeyGroups, RingNode, RingShard};
@@ -66,7 +68,7 @@ impl Member {
         }
 
         let reached = state.members.keys().filter(|node| self.is_up(node)).cloned().collect();
-        let reason = state.check_zone_diversity(name, &reached).err()?;
+        let reason = check_zone_diversity(state, name, &reached).err()?;
         Some(format!("it is not replaced automatically, because {reason}"))
     }
 

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::api::{self, AdminApi, Api, Member, Observer, Operations};
 use crate::backup::{self, Agent};
 use crate::budget::{Account, Budget, ClientId};
-use crate::cluster::{ShardLayout, SplitPreference};
+use crate::cluster::{ShardLayout, SplitPreference, VersionGate as _};
 use crate::config::EtcdSettings;
 use crate::node::sim::{Cluster, NodeIndex, Shape};
 use crate::node::{Node, ShardRoute, SplitPolicy};
@@ -118,7 +118,7 @@ impl Deployment {
 
         let stopping = CancellationToken::new();
         let of_task = Arc::clone(node);
-        let allows = move |feature| of_task.allows(feature);
+        let allows = move |capability| of_task.has_capability(capability);
         let history = self.history;
         spawn(maintain_change_logs(router.clone(), allows, move || history, stopping.clone()));
         let of_task = Arc::clone(node);

@@ -19,7 +19,7 @@ use super::deployment::Deployment;
 use super::lifecycle::{Extent, Operator};
 use super::workloads::{self, Workload};
 use super::world::World;
-use crate::cluster::{KeyGroups, ShardLayout};
+use crate::cluster::{KeyGroups, ShardLayout, VersionGate as _};
 use crate::node::LogLimits;
 use crate::node::sim::{Invariants, Shape, panics, shape, simulate};
 use crate::shard::ChangeLogLimits;
@@ -194,8 +194,10 @@ async fn load(client: &Client<'_>) -> Check {
 
 /// True if the cluster version allows the operations of `workload`.
 fn is_enabled(client: &Client<'_>, workload: &dyn Workload) -> bool {
-    let allows = |feature| client.deployment.cluster.state().is_some_and(|it| it.allows(feature));
-    workload.feature().is_none_or(allows)
+    let allows = |capability| {
+        client.deployment.cluster.state().is_some_and(|it| it.has_capability(capability))
+    };
+    workload.capability().is_none_or(allows)
 }
 
 fn check_coverage(client: &Client<'_>) -> Check {

@@ -6,7 +6,7 @@ use tokio::time::timeout;
 use super::super::client::Client;
 use super::backups::CREATE_MAX;
 use super::{Profile, Step, Workload};
-use crate::cluster::{Feature, NodeName};
+use crate::cluster::{Capability, NodeName, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 
 pub(super) struct BackupFiles {
@@ -27,7 +27,7 @@ async fn verify(client: &Client<'_>) -> Result<bool> {
         let mut result = Err(Error::new(Reason::NotServing, "no shard has an SSTable"));
         if let Some((node, shard, file)) = table {
             let is_local = node == *at.node.name();
-            let is_allowed = is_local || at.node.allows(Feature::BackupChecks);
+            let is_allowed = is_local || at.node.has_capability(Capability::BackupChecks);
             result = at.agent.verify_file(&node, cut.run, shard, file).await;
             match &result {
                 Ok(verdict) if verdict.corrupt || !is_allowed => world.record.violate(format!(
@@ -62,7 +62,7 @@ impl Workload for BackupFiles {
     fn finish<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
         Box::pin(async move {
             let state = client.deployment.cluster.state();
-            if state.is_some_and(|state| state.allows(Feature::BackupChecks))
+            if state.is_some_and(|state| state.has_capability(Capability::BackupChecks))
                 && !client.until_ok("VerifyBackupFile", async || verify(client).await).await?
             {
                 return Err("VerifyBackupFile reports that a shard has one replica".to_owned());

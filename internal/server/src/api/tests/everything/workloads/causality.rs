@@ -22,7 +22,7 @@ use super::super::world::{Snapshot, World};
 use super::requests::{get, less_than, store, txn};
 use super::watch::WATCH_MAX;
 use super::{Profile, Step, Workload};
-use crate::cluster::{Feature, placement_hash, slice_of};
+use crate::cluster::{Capability, VersionGate as _, placement_hash, slice_of};
 use crate::proto::v1::{
     BatchGetRequest, Consistency, CountRequest, FieldTest, Item, RangeRequest, ScanRequest,
     TxnRequest, WatchRequest, field_test, operation_result, scan_response,
@@ -101,7 +101,12 @@ impl Chain {
 
     /// Counts the twin if it is below some number, and the copy if it has reached that number.
     async fn check_count(&self, client: &Client<'_>, level: Consistency) -> Check {
-        if !client.deployment.cluster.state().is_some_and(|it| it.allows(Feature::Documents)) {
+        if !client
+            .deployment
+            .cluster
+            .state()
+            .is_some_and(|it| it.has_capability(Capability::Documents))
+        {
             return Ok(());
         }
 

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use super::super::Check;
 use super::super::client::{Client, TIMEOUT};
 use super::{Profile, Step, Workload};
-use crate::cluster::Feature;
+use crate::cluster::{Capability, VersionGate as _};
 use crate::node::check::Verdict;
 use crate::prelude::*;
 
@@ -26,7 +26,7 @@ impl Workload for ConsistencyChecks {
     fn finish<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
         Box::pin(async move {
             let state = client.deployment.cluster.state();
-            if !state.is_some_and(|state| state.allows(Feature::ConsistencyChecks)) {
+            if !state.is_some_and(|state| state.has_capability(Capability::ConsistencyChecks)) {
                 return Ok(());
             }
             let deadline = Instant::now() + TIMEOUT;

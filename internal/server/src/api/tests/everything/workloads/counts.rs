@@ -2,7 +2,7 @@
 
 use super::super::client::Client;
 use super::{Profile, Step, Workload};
-use crate::cluster::Feature;
+use crate::cluster::{Capability, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 
@@ -25,7 +25,7 @@ impl Workload for Counts {
     fn finish<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
         Box::pin(async move {
             let state = client.deployment.cluster.state();
-            if !state.is_some_and(|state| state.allows(Feature::ExactCounts)) {
+            if !state.is_some_and(|state| state.has_capability(Capability::ExactCounts)) {
                 return Ok(());
             }
             let estimated = || Error::new(Reason::NotServing, "the count is an estimate");
@@ -45,7 +45,7 @@ impl Workload for Counts {
 /// Returns the number of keys according to a random node, unless it is an estimate.
 async fn exact_keys(client: &Client<'_>) -> Result<Option<u64>> {
     let counts = client
-        .call(async |at, _| at.router.counts(at.node.allows(Feature::ExactCounts)).await)
+        .call(async |at, _| at.router.counts(at.node.has_capability(Capability::ExactCounts)).await)
         .await?;
     Ok(counts.is_exact.then(|| counts.shards.iter().map(|shard| shard.statistics.keys).sum()))
 }

@@ -10,7 +10,7 @@ use super::super::Check;
 use super::super::client::Client;
 use super::requests::{batch, keys};
 use super::{Profile, Step, Workload};
-use crate::cluster::Capability;
+use crate::cluster::{Capability, VersionGate as _};
 use crate::error::{Error, Reason};
 use crate::node::Node;
 use crate::node::events::EventKind;
@@ -112,7 +112,11 @@ impl Workload for Events {
 
     fn finish<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
         Box::pin(async move {
-            if !client.deployment.cluster.state().is_some_and(|it| it.supports(Capability::Events))
+            if !client
+                .deployment
+                .cluster
+                .state()
+                .is_some_and(|it| it.has_capability(Capability::Events))
             {
                 return Ok(());
             }

@@ -16,7 +16,7 @@ use super::super::client::{Client, TIMEOUT};
 use super::super::world::{Moment, Snapshot, World};
 use super::requests::{batch, condition, keys, txn};
 use super::{Profile, Step, Workload};
-use crate::cluster::Feature;
+use crate::cluster::Capability;
 use crate::proto::v1::condition::Test;
 use crate::proto::v1::{BatchPutRequest, Consistency, TxnRequest};
 
@@ -44,7 +44,7 @@ impl Lifetime {
     /// version 3.
     fn may_be_extended(&self, world: &World) -> bool {
         world.split.get().is_some_and(|split| {
-            split.cluster_version < Feature::SplitClock.since()
+            split.cluster_version < Capability::SplitClock.since()
                 && self.expired.is_some_and(|expired| expired > split.started)
                 && split.ended.is_none_or(|ended| self.sent < ended)
         })

@@ -9,7 +9,7 @@ use super::super::client::Client;
 use super::expiry::TOLERANCE_MS;
 use super::requests::{condition, get, put, store, txn};
 use super::{Profile, Step, Workload};
-use crate::cluster::Feature;
+use crate::cluster::Capability;
 use crate::error::Reason;
 use crate::proto::v1::condition::Test;
 use crate::proto::v1::{
@@ -88,8 +88,8 @@ impl Workload for FencedLock {
         Profile { clients: 2, think_ms: 3_000, required: &["lock: guarded write"] }
     }
 
-    fn feature(&self) -> Option<Feature> {
-        Some(Feature::Leases)
+    fn capability(&self) -> Option<Capability> {
+        Some(Capability::Leases)
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {

@@ -15,7 +15,7 @@ use super::super::deployment::Deployment;
 use super::super::world::World;
 use super::requests::{batch, delete, keys, store, txn};
 use super::{Profile, Step, Workload};
-use crate::cluster::Feature;
+use crate::cluster::{Capability, VersionGate as _};
 use crate::error::{Error, Reason};
 use crate::node::sim::{Cluster, NodeIndex, Shape, shape, simulate, wait};
 use crate::proto::v1::{Consistency, DeleteRangeRequest};
@@ -35,7 +35,7 @@ impl FullDisk {
 }
 
 fn sends_notices(cluster: &Cluster) -> bool {
-    cluster.state().is_some_and(|state| state.allows(Feature::DiskFullNotices))
+    cluster.state().is_some_and(|state| state.has_capability(Capability::DiskFullNotices))
 }
 
 /// Returns the nodes that have a replica of the first shard and do not lead it.

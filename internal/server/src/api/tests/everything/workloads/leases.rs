@@ -14,7 +14,7 @@ use super::expiry::TOLERANCE_MS;
 use super::requests::{keys, merge, put, store, store_with, touch, txn};
 use super::{Profile, Step, Workload};
 use crate::access::{Permission, allow};
-use crate::cluster::Feature;
+use crate::cluster::Capability;
 use crate::command::TtlSeconds;
 use crate::error::Reason;
 use crate::prelude::*;
@@ -223,7 +223,7 @@ async fn revoke_by_owner(client: &Client<'_>) -> Check {
     let owner = format!("owner-{}", client.world.unique());
     let ttl = TtlSeconds::new(10).expect("positive");
     let revoked = client.call(async |at, call| {
-        at.api.0.cluster.check_feature(Feature::Leases)?;
+        at.api.0.cluster.check_capability(Capability::Leases)?;
         let router = at.api.router(allow(&call.caller, Permission::Admin)?);
         // The low limit makes the grant take a census if its home has another lease.
         let limit = LeaseLimit { leases: 1, has_shares: at.api.has_lease_shares() };
@@ -295,8 +295,8 @@ impl Workload for Leases {
         Profile { clients: 2, think_ms: 500, required: &["lease: attached"] }
     }
 
-    fn feature(&self) -> Option<Feature> {
-        Some(Feature::Leases)
+    fn capability(&self) -> Option<Capability> {
+        Some(Capability::Leases)
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {

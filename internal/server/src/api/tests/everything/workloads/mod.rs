@@ -38,7 +38,7 @@ use super::Check;
 use super::client::Client;
 use super::run::has_key_groups;
 use super::world::{Snapshot, World};
-use crate::cluster::Feature;
+use crate::cluster::Capability;
 
 /// An asynchronous check.
 pub(super) type Step<'a> = LocalBoxFuture<'a, Check>;
@@ -58,8 +58,8 @@ pub(super) struct Profile {
 pub(super) trait Workload {
     fn profile(&self) -> Profile;
 
-    /// The feature that the workload needs. Its clients start once the cluster version allows it.
-    fn feature(&self) -> Option<Feature> {
+    /// The capability that the workload needs. Its clients start once the cluster has it.
+    fn capability(&self) -> Option<Capability> {
         None
     }
 

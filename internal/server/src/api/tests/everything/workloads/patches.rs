@@ -8,7 +8,7 @@ use super::super::client::Client;
 use super::super::world::{Snapshot, World};
 use super::requests::{add_with, condition, keys, less_than, merge, store, txn};
 use super::{Profile, Step, Workload};
-use crate::cluster::Feature;
+use crate::cluster::Capability;
 use crate::proto::v1::condition::Test;
 use crate::proto::v1::{AddOperation, PatchRequest, TxnRequest, patch_request};
 
@@ -84,8 +84,8 @@ impl Workload for Patches {
         Profile { clients: 1, think_ms: 1_500, required: &["patch"] }
     }
 
-    fn feature(&self) -> Option<Feature> {
-        Some(Feature::Documents)
+    fn capability(&self) -> Option<Capability> {
+        Some(Capability::Documents)
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {

@@ -16,7 +16,7 @@ use super::super::client::Client;
 use super::requests::{less_than, store, txn};
 use super::watch::WATCH_MAX;
 use super::{Profile, Step, Workload};
-use crate::cluster::Feature;
+use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{
     Consistency, CountRequest, EventKind, Item, RangeRequest, TxnRequest, WatchRequest, item,
@@ -170,8 +170,8 @@ impl Workload for Queries {
         Profile { clients: 1, think_ms: 3_000, required: &["query: range"] }
     }
 
-    fn feature(&self) -> Option<Feature> {
-        Some(Feature::Documents)
+    fn capability(&self) -> Option<Capability> {
+        Some(Capability::Documents)
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {

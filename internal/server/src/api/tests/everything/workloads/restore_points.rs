@@ -17,7 +17,7 @@ use super::super::deployment::COPIES;
 use super::backups::CREATE_MAX;
 use super::{Profile, Step, Workload};
 use crate::backup::points::simulated::{SimArchive, SimWriter};
-use crate::cluster::Capability;
+use crate::cluster::{Capability, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::proto::v1::{PutRequest, put_request};
@@ -109,7 +109,11 @@ fn tolerate<T>(result: Option<Result<Result<T>>>) -> Check<Option<T>> {
 }
 
 fn is_supported(client: &Client<'_>) -> bool {
-    client.deployment.cluster.state().is_some_and(|it| it.supports(Capability::ContinuousBackup))
+    client
+        .deployment
+        .cluster
+        .state()
+        .is_some_and(|it| it.has_capability(Capability::ContinuousBackup))
 }
 
 impl Workload for RestorePoints {

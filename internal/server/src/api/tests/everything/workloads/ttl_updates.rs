@@ -10,7 +10,7 @@ use super::super::Check;
 use super::super::client::Client;
 use super::requests::{add_with, delete, keys, store_with, touch, txn};
 use super::{Profile, Step, Workload};
-use crate::cluster::Feature;
+use crate::cluster::Capability;
 use crate::error::Reason;
 use crate::proto::v1::{AddOperation, BatchGetRequest, PutOperation, TouchRequest, TxnRequest};
 
@@ -85,8 +85,8 @@ impl Workload for TtlUpdates {
         Profile { clients: 1, think_ms: 1_500, required: &["touch"] }
     }
 
-    fn feature(&self) -> Option<Feature> {
-        Some(Feature::Documents)
+    fn capability(&self) -> Option<Capability> {
+        Some(Capability::Documents)
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {

@@ -27,7 +27,7 @@ use super::super::Check;
 use super::super::client::Client;
 use super::super::world::{Moment, Snapshot, World};
 use super::{Profile, Step, Workload};
-use crate::cluster::{Capability, Feature};
+use crate::cluster::{Capability, VersionGate as _};
 use crate::error::{Error, Reason};
 use crate::proto::v1::{Consistency, ListIndexesRequest};
 use crate::router::ScanReport;
@@ -49,7 +49,7 @@ pub(super) struct Indexes {
 }
 
 fn is_supported(client: &Client<'_>) -> bool {
-    client.deployment.cluster.state().is_some_and(|state| state.supports(Capability::Indexes))
+    client.deployment.cluster.state().is_some_and(|state| state.has_capability(Capability::Indexes))
 }
 
 /// True if `error` is the rejection of an ordered query that has the metadata entry `name`.
@@ -272,8 +272,8 @@ impl Workload for Indexes {
     }
 
     /// The simulation upgrades from version 2 to the newest version, which enables indexes too.
-    fn feature(&self) -> Option<Feature> {
-        Some(Feature::Documents)
+    fn capability(&self) -> Option<Capability> {
+        Some(Capability::Documents)
     }
 
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {

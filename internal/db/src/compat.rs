@@ -1,0 +1,3 @@
+//! Released types and entry points, which convert to and from the working types.
+
+mod features;
