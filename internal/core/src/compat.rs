@@ -4,6 +4,7 @@
 //! Enums, traits and tuple structs are re-exported under their old names, because a type alias would
 //! not cover their variants, implementations and constructors. rustc cannot warn about those uses.
 
+pub(crate) mod alarms;
 pub(crate) mod features;
 
 pub(crate) mod access {

@@ -44,7 +44,7 @@ use crate::net::tls::NodeSecurity;
 use crate::prelude::*;
 use crate::proto::raft::MetricsSample;
 use crate::storage::Environment;
-use crate::telemetry::alarms::{AlarmInputs, ExtendedInputs, ScheduledBackups, Trend};
+use crate::telemetry::alarms::{AlarmSignals, AlarmsExt as _, ScheduledBackups, Trend};
 use crate::telemetry::{
     Alarms, ComponentHealth, Counts, Handles, Health, Metrics, Observation, RecentRates, Status,
     resident_memory_bytes,
@@ -164,8 +164,8 @@ impl Monitor {
         let syncs = self.cluster.log().counts.sync_micros.buckets;
         let pace = self.pace(Counts::new(&self.metrics, &syncs), now);
         let disk = self.data.as_deref().and_then(disk::usable_space);
-        let (figures, leads) = self.alarm_inputs(pace, disk, now);
-        let alarms = self.alarms.evaluate(&figures, now);
+        let (signals, leads) = self.alarm_inputs(pace, disk, now);
+        let alarms = self.alarms.update(&signals, now);
         if let Some(node) = self.cluster.node() {
             for event in self.alarm_events.update(&alarms) {
                 node.events().record(event);
@@ -212,7 +212,7 @@ impl Monitor {
         pace: RecentRates,
         disk: Option<Space>,
         now: Instant,
-    ) -> (ExtendedInputs, usize) {
+    ) -> (AlarmSignals, usize) {
         let reserve = self.disk_reserve;
         let backups = self.cluster.backups().map(|backups| ScheduledBackups {
             every: Duration::from_secs(backups.every_seconds.into()),
@@ -222,7 +222,7 @@ impl Monitor {
         let certificates = self.security.as_ref().map(|it| it.current().overdue(SystemClock.now()));
         let offsets = self.cluster.clock_offsets().into_iter();
 
-        let mut figures = ExtendedInputs::from(AlarmInputs {
+        let mut signals = AlarmSignals {
             now: SystemClock.now(),
             is_read_only: self.is_read_only(),
             disk,
@@ -235,28 +235,28 @@ impl Monitor {
             handles: Handles::now(),
             is_open: self.is_open,
             skew: self.skew.sample(now),
-            ..AlarmInputs::default()
-        });
-        figures.leases = self.leases.sample(now);
-        figures.restore_points = self.cluster.agent().restore_point_lag();
+            leases: self.leases.sample(now),
+            restore_points: self.cluster.agent().restore_point_lag(),
+            ..AlarmSignals::default()
+        };
 
-        let Some(node) = self.cluster.node() else { return (figures, 0) };
-        figures.damaged = node.damage();
+        let Some(node) = self.cluster.node() else { return (signals, 0) };
+        signals.damaged = node.damage();
         let Some(state) = node.meta().state().filter(|state| !state.has_gone(node.name())) else {
-            return (figures, 0);
+            return (signals, 0);
         };
 
         let is_up = |name: &NodeName| self.cluster.is_up(name);
-        let leads = shards::describe(&mut figures, node, &state, &is_up);
-        self.leaderless.retain_persistent(&mut figures.leaderless, now);
+        let leads = shards::describe(&mut signals, node, &state, &is_up);
+        self.leaderless.retain_persistent(&mut signals.leaderless, now);
 
         let is_severed = |peer: &NodeName| node.is_severed_from(peer);
-        figures.bad_links = self.bad_links.sample(&node.links(), is_severed, now);
+        signals.bad_links = self.bad_links.sample(&node.links(), is_severed, now);
 
         let peers = state.members.keys().filter(|name| *name != node.name() && is_up(name));
         let delivered = peers.map(|peer| (peer.clone(), self.cluster.delivered_bytes(peer)));
-        self.progress.sample(&mut figures, node, delivered.collect(), now);
-        (figures, leads)
+        self.progress.sample(&mut signals, node, delivered.collect(), now);
+        (signals, leads)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Built-in alarms, which report problems of a node or its cluster together with a remedy.
 //!
-//! [`table`] defines the alarms. Every few seconds the server collects [`AlarmInputs`] and passes
-//! them to [`Alarms::look`]. Raised alarms appear in the log, `kvstore status`, the health
+//! [`table`] defines the alarms. Every few seconds the server collects [`AlarmSignals`] and passes
+//! them to [`AlarmsExt::update`]. Raised alarms appear in the log, `kvstore status`, the health
 //! endpoint, `kvstore_alarms` and `AdminService.Observe`.
 //!
 //! To avoid flapping, an alarm is raised only after its condition has held for some time, and
@@ -17,10 +17,11 @@ mod tests;
 use std::time::{Duration, Instant};
 
 #[doc(hidden)]
-pub use self::table::{AlarmDefinition, DEFINITIONS, ExtendedInputs};
-pub use self::table::{AlarmInputs, ScheduledBackups};
+pub use self::table::{AlarmDefinition, DEFINITIONS};
+pub use self::table::{AlarmSignals, ScheduledBackups};
 pub use self::trend::Trend;
 use super::Episode;
+pub use crate::compat::alarms::{AlarmInputs, ExtendedInputs};
 pub use crate::compat::telemetry_alarms::*;
 
 /// How long a condition must be false before its alarm clears.
@@ -90,19 +91,18 @@ impl Alarms {
     pub fn names() -> impl Iterator<Item = (&'static str, Severity)> {
         DEFINITIONS.iter().map(|row| (row.name, row.severity))
     }
+}
 
+/// The unreleased methods of [`Alarms`].
+#[easy_ext::ext(AlarmsExt)]
+pub impl Alarms {
     /// Evaluates all alarms against `inputs`, and logs those that are raised or cleared. Returns
     /// the active alarms, with the most urgent first.
-    pub fn look(&mut self, inputs: &AlarmInputs, now: Instant) -> Vec<Alarm> {
-        self.evaluate(&inputs.clone().into(), now)
-    }
-
-    /// As [`Self::look`], with the inputs of all alarms.
-    #[doc(hidden)]
-    pub fn evaluate(&mut self, inputs: &ExtendedInputs, now: Instant) -> Vec<Alarm> {
+    fn update(&mut self, inputs: &AlarmSignals, now: Instant) -> Vec<Alarm> {
         for (row, alarm) in DEFINITIONS.iter().zip(&mut self.0) {
             alarm.look(row, inputs, now);
         }
+
         let raised = DEFINITIONS.iter().zip(&self.0).filter(|(_, alarm)| alarm.raised.is_open());
         let mut raised: Vec<_> = raised
             .map(|(row, alarm)| Alarm {
@@ -118,7 +118,7 @@ impl Alarms {
 }
 
 impl AlarmState {
-    fn look(&mut self, row: &AlarmDefinition, inputs: &ExtendedInputs, now: Instant) {
+    fn look(&mut self, row: &AlarmDefinition, inputs: &AlarmSignals, now: Instant) {
         let is_raised = self.raised.is_open();
         let AlarmDefinition { name, remedy, .. } = row;
         let Some(text) = (row.condition)(inputs, is_raised) else {

@@ -3,7 +3,6 @@
 //! A new alarm needs a row here and a mention in `proto/kvstore/admin/v1/admin.proto`. The alarm
 //! reference is generated from this table. Names never change, because Prometheus rules use them.
 
-use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use super::Severity::{self, Page, Warn};
@@ -39,7 +38,7 @@ const EXPIRES_WITHIN: Duration = Duration::from_hours(14 * 24);
 /// The observations of a node and its cluster from which alarms are evaluated. Unknown values keep
 /// their default, which raises no alarm.
 #[derive(Debug, Clone, Default)]
-pub struct AlarmInputs {
+pub struct AlarmSignals {
     /// The time of the observations.
     pub now: Timestamp,
     /// Shards on the node without a leader.
@@ -81,15 +80,7 @@ pub struct AlarmInputs {
     pub is_open: bool,
     /// The shard whose size or load exceeds the mean of the node's other shards by the largest
     /// factor: that factor, and a description.
-    #[doc(hidden)]
     pub skew: Option<(u64, String)>,
-}
-
-/// [`AlarmInputs`] and the inputs of later alarms. The released struct is exhaustive, so it cannot
-/// gain fields.
-#[derive(Debug, Clone, Default)]
-pub struct ExtendedInputs {
-    base: AlarmInputs,
     /// The members that are degraded, each with the reason.
     pub degraded: Vec<String>,
     /// The shard with the most leases: their number, and a description.
@@ -105,26 +96,6 @@ pub struct ExtendedInputs {
     pub stalled_replicas: Vec<String>,
     /// Running nodes to which this node has a bad link, each with the link's state.
     pub bad_links: Vec<String>,
-}
-
-impl From<AlarmInputs> for ExtendedInputs {
-    fn from(base: AlarmInputs) -> Self {
-        Self { base, ..Self::default() }
-    }
-}
-
-impl Deref for ExtendedInputs {
-    type Target = AlarmInputs;
-
-    fn deref(&self) -> &AlarmInputs {
-        &self.base
-    }
-}
-
-impl DerefMut for ExtendedInputs {
-    fn deref_mut(&mut self) -> &mut AlarmInputs {
-        &mut self.base
-    }
 }
 
 /// The status of scheduled backups.
@@ -151,7 +122,7 @@ pub struct AlarmDefinition {
     /// Returns the alarm's text if the condition holds. The `bool` argument is true if the alarm is
     /// already raised, in which case the function uses the threshold for clearing the alarm
     /// (hysteresis).
-    pub(super) condition: fn(&ExtendedInputs, bool) -> Option<String>,
+    pub(super) condition: fn(&AlarmSignals, bool) -> Option<String>,
     pub remedy: &'static str,
 }
 

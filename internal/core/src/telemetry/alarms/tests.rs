@@ -13,8 +13,8 @@ const DAY: Duration = Duration::from_hours(24);
 const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 
 /// Returns the inputs of a healthy node, with every value known.
-fn healthy() -> ExtendedInputs {
-    AlarmInputs {
+fn healthy() -> AlarmSignals {
+    AlarmSignals {
         now: NOW,
         disk: Some(Space { total: 1_000 << 20, available: 500 << 20 }),
         disk_reserve: 100 << 20,
@@ -30,13 +30,12 @@ fn healthy() -> ExtendedInputs {
         clock_offsets: vec![("n2".to_owned(), -0.5)],
         handles: Some(Handles { open: 100.0, max: 1_000.0 }),
         skew: Some((2, "shard-3 has 200 MiB".to_owned())),
-        ..AlarmInputs::default()
+        ..AlarmSignals::default()
     }
-    .into()
 }
 
 /// Returns the inputs of a healthy node, modified by `change`.
-fn healthy_except(change: impl FnOnce(&mut ExtendedInputs)) -> ExtendedInputs {
+fn healthy_except(change: impl FnOnce(&mut AlarmSignals)) -> AlarmSignals {
     let mut inputs = healthy();
     change(&mut inputs);
     inputs
@@ -48,7 +47,7 @@ fn names(raised: &[Alarm]) -> Vec<&'static str> {
 
 /// Returns, for each alarm, its name, a fragment of its text, and inputs that raise it.
 #[expect(clippy::too_many_lines, reason = "it is a table with a row for each alarm")]
-fn alarm_cases() -> Vec<(&'static str, &'static str, ExtendedInputs)> {
+fn alarm_cases() -> Vec<(&'static str, &'static str, AlarmSignals)> {
     let some = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
     let disk = |mebibytes: u64| Some(Space { total: 1_000 << 20, available: mebibytes << 20 });
     let ends = |at| vec![("tls.crt", at)];
@@ -171,15 +170,15 @@ fn each_alarm_is_raised_by_its_inputs_and_cleared() {
     assert_eq!(troubles.iter().map(|(name, ..)| *name).collect::<Vec<_>>(), known);
     for (row, (name, part, inputs)) in DEFINITIONS.iter().zip(troubles) {
         let (mut alarms, start) = (Alarms::default(), Instant::now());
-        assert_eq!(names(&alarms.evaluate(&healthy(), start)), [""; 0], "{name}");
-        let first = alarms.evaluate(&inputs, start);
+        assert_eq!(names(&alarms.update(&healthy(), start)), [""; 0], "{name}");
+        let first = alarms.update(&inputs, start);
         assert_eq!(first.is_empty(), !row.after.is_zero(), "{name}: it has to hold");
         let due = start + row.after;
-        let raised = alarms.evaluate(&inputs, due);
+        let raised = alarms.update(&inputs, due);
         assert_eq!(names(&raised), [name]);
         assert!(raised[0].text.contains(part), "{name}: {}", raised[0].text);
-        assert_eq!(names(&alarms.evaluate(&healthy(), due + SECOND)), [name], "it may come back");
-        let over = alarms.evaluate(&healthy(), due + CLEAR_AFTER);
+        assert_eq!(names(&alarms.update(&healthy(), due + SECOND)), [name], "it may come back");
+        let over = alarms.update(&healthy(), due + CLEAR_AFTER);
         assert_eq!(names(&over), [""; 0], "{name} is over");
     }
 }
@@ -190,7 +189,7 @@ fn flapping_condition_raises_no_alarm() {
     let elects = healthy_except(|it| it.leaderless = vec!["shard-3".to_owned()]);
     for second in 0..100 {
         let inputs = if second % 9 == 8 { healthy() } else { elects.clone() };
-        assert_eq!(names(&alarms.evaluate(&inputs, start + SECOND * second)), [""; 0]);
+        assert_eq!(names(&alarms.update(&inputs, start + SECOND * second)), [""; 0]);
     }
 }
 
@@ -203,7 +202,7 @@ fn alarm_thresholds_have_hysteresis() {
         })
     };
     let mut look =
-        |mebibytes, second| names(&alarms.evaluate(&free(mebibytes), start + SECOND * second));
+        |mebibytes, second| names(&alarms.update(&free(mebibytes), start + SECOND * second));
     assert_eq!(look(105, 0), [""; 0]);
     look(99, 10);
     assert_eq!(look(99, 20), ["disk_full"]);
@@ -219,7 +218,7 @@ fn urgent_alarms_come_first_and_texts_are_short_lines() {
         it.damaged = vec![format!("\u{1b}[31m\n{}", "x".repeat(1_000))];
         it.is_read_only = true;
     });
-    let raised = alarms.evaluate(&inputs, start);
+    let raised = alarms.update(&inputs, start);
     assert_eq!(names(&raised), ["read_only", "damaged"]);
     let text = &raised[1].text;
     assert!(text.len() == TEXT_CHARS_MAX && !text.contains(char::is_control), "{text:?}");

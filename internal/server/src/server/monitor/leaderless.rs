@@ -34,7 +34,7 @@ impl LeaderlessGroups {
 mod tests {
     use super::*;
     use crate::telemetry::Alarms;
-    use crate::telemetry::alarms::AlarmInputs;
+    use crate::telemetry::alarms::{AlarmSignals, AlarmsExt as _};
 
     /// Returns the second in which the alarm is first raised, given each second's leaderless groups.
     fn raised_at(leaderless: impl Fn(u64) -> [u64; 2]) -> Option<u64> {
@@ -46,7 +46,7 @@ mod tests {
             let now = start + Duration::from_secs(second);
             let mut leaderless = leaderless(second).map(|group| group.to_string()).to_vec();
             filter.retain_persistent(&mut leaderless, now);
-            !alarms.look(&AlarmInputs { leaderless, ..AlarmInputs::default() }, now).is_empty()
+            !alarms.update(&AlarmSignals { leaderless, ..AlarmSignals::default() }, now).is_empty()
         })
     }
 

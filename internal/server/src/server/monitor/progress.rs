@@ -12,7 +12,7 @@ use crate::prelude::*;
 use crate::raft::Status;
 use crate::raft::types::GroupId;
 use crate::server::readiness::META;
-use crate::telemetry::alarms::ExtendedInputs;
+use crate::telemetry::alarms::AlarmSignals;
 use crate::types::ShardId;
 
 /// How long a backlog may stay at one position.
@@ -71,7 +71,7 @@ impl ProgressTracker {
     /// each reachable peer. Other alarms cover the replicas on unreachable nodes.
     pub(super) fn sample(
         &mut self,
-        inputs: &mut ExtendedInputs,
+        inputs: &mut AlarmSignals,
         node: &Node,
         delivered: BTreeMap<NodeName, u64>,
         now: Instant,

@@ -8,13 +8,13 @@ use crate::prelude::*;
 use crate::raft::Status;
 use crate::raft::types::GroupId;
 use crate::server::readiness::{APPLY_LAG_MAX, META, lag};
-use crate::telemetry::alarms::ExtendedInputs;
+use crate::telemetry::alarms::AlarmSignals;
 use crate::types::ShardId;
 
-/// Adds the shard and cluster status known to `node` to `figures`. Returns the number of shards
+/// Adds the shard and cluster status known to `node` to `signals`. Returns the number of shards
 /// that the node leads.
 pub(super) fn describe(
-    figures: &mut ExtendedInputs,
+    signals: &mut AlarmSignals,
     node: &Node,
     state: &ClusterState,
     is_up: &dyn Fn(&NodeName) -> bool,
@@ -23,43 +23,43 @@ pub(super) fn describe(
     let is_led = |status: &Status| status.leader.is_some();
     let degradation = |name: &NodeName| node.health_of(name)?.degradation;
     let describe_degraded = |name: &NodeName| Some(format!("{name} ({})", degradation(name)?));
-    figures.degraded = state.members.keys().filter_map(describe_degraded).collect();
+    signals.degraded = state.members.keys().filter_map(describe_degraded).collect();
 
     // A degraded node may have missed elections and its own removal from groups. It has a healthy
     // majority of peers, which report the groups that really have no leader.
     let meta = node.replica(GroupId::META);
     if degradation(node.name()).is_none() {
-        figures.leaderless = leaderless(&statuses, node.name(), state);
+        signals.leaderless = leaderless(&statuses, node.name(), state);
         if meta.as_ref().is_some_and(|meta| !is_led(&meta.status())) {
-            figures.leaderless.push(META.to_owned());
+            signals.leaderless.push(META.to_owned());
         }
     }
 
     let is_degraded = |name: &NodeName| degradation(name).is_some();
-    figures.at_risk = at_risk(state, is_up, &is_degraded);
+    signals.at_risk = at_risk(state, is_up, &is_degraded);
     let voters = meta.map(|meta| meta.voters()).unwrap_or_default();
     let members = state.members.iter().filter(|(_, member)| voters.contains(&member.meta));
     let up: Vec<_> = members.map(|(name, _)| name).filter(|name| is_up(name)).collect();
     if is_at_risk(&up, voters.len(), &is_degraded) {
-        figures.at_risk.push(META.to_owned());
+        signals.at_risk.push(META.to_owned());
     }
 
-    figures.behind =
+    signals.behind =
         statuses.iter().flat_map(|status| behind(status, node.name(), state, is_up)).collect();
     for (shard, diverged) in state.mismatches() {
         let name = shard.map_or_else(|| META.to_owned(), |shard| shard.to_string());
-        figures.diverged.extend(diverged.iter().map(|node| format!("{name} on {node}")));
+        signals.diverged.extend(diverged.iter().map(|node| format!("{name} on {node}")));
         if diverged.is_empty() {
-            figures.inconsistent.push(name);
+            signals.inconsistent.push(name);
         }
     }
-    figures.faulty_indexes =
+    signals.faulty_indexes =
         state.faulty_indexes().map(|(shard, name)| format!("{name} in {shard}")).collect();
 
     let programs = state.members.values().map(|member| member.program.as_ref());
     let releases: BTreeSet<String> =
         programs.map(|it| it.map(release).unwrap_or_default()).collect();
-    figures.releases = releases.into_iter().collect();
+    signals.releases = releases.into_iter().collect();
     statuses.iter().filter(|status| status.leads && is_led(status)).count()
 }
 
