@@ -2,11 +2,14 @@
 //! to a [`Kind`] that determines how the client should react.
 //!
 //! Only `api/` maps kinds to gRPC and HTTP status codes. Reasons are part of the public API and are
-//! never renamed.
+//! never renamed. A case that only the server must distinguish has a [`Cause`].
+
+mod cause;
 
 use std::fmt;
 use std::time::Duration;
 
+pub use self::cause::{Cause, ErrorExt};
 use crate::{storage, wal};
 
 /// The result type used by every layer above the storage engines.
@@ -369,10 +372,11 @@ pub struct Error(Box<Inner>);
 #[derive(Clone)]
 struct Inner {
     reason: Reason,
+    cause: Option<Cause>,
     message: String,
     metadata: Vec<(&'static str, String)>,
     retry_after: Option<Duration>,
-    /// An internal cause that is logged but never sent to the client.
+    /// An explanation that is logged but never sent to the client.
     why: Option<&'static str>,
 }
 
@@ -381,7 +385,14 @@ impl Error {
     /// and without a final period.
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
         let (message, metadata) = (message.into(), Vec::new());
-        Self(Box::new(Inner { reason, message, metadata, retry_after: None, why: None }))
+        Self(Box::new(Inner {
+            reason,
+            cause: None,
+            message,
+            metadata,
+            retry_after: None,
+            why: None,
+        }))
     }
 
     /// Creates a LIMIT_EXCEEDED error. `what` names the item that is too large, `got` is its actual
@@ -425,14 +436,14 @@ impl Error {
         self
     }
 
-    /// Attaches an internal cause, which is logged but not sent to the client.
+    /// Attaches an explanation, which is logged but not sent to the client.
     #[must_use]
     pub fn because(mut self, why: &'static str) -> Self {
         self.0.why = Some(why);
         self
     }
 
-    /// Returns the internal cause, which may only appear in this node's log.
+    /// Returns the explanation, which may only appear in this node's log.
     pub const fn why(&self) -> Option<&'static str> {
         self.0.why
     }

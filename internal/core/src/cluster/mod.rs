@@ -60,7 +60,7 @@ pub use self::state::{
 pub use self::state::{
     BackupPlan, ClusterState, CompletedBackup, JoiningNode, NODES_MAX, NodeLifecycle, NodeRecord,
     ReplicaChange, ReplicaNumber, Replicas, RetentionPolicy, Settings, Shard, TransitionError,
-    UnsplitShard, check_zone_diversity,
+    UnsplitShard, check_zone_diversity, needs_renewal,
 };
 pub use crate::compat::cluster::*;
 pub use crate::compat::features::{Capability as ReleasedCapability, Feature};

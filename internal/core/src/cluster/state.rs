@@ -82,6 +82,7 @@ pub use self::split_plan::{SplitPreference, SplitRequest};
 pub use self::split_postponement::SplitPostponement;
 pub use self::unsplit::UnsplitShard;
 use self::wiped::Absence;
+pub use self::wiped::needs_renewal;
 pub use self::zone_diversity::check_zone_diversity;
 
 /// The format version of the document.

@@ -34,7 +34,7 @@ use tokio::time::Instant;
 
 use super::Node;
 use super::replica_table::ReplicaTable;
-use crate::error::{Error, Reason, Result};
+use crate::error::{Cause, Error, Reason, Result};
 use crate::raft::Replica;
 use crate::raft::log::LogStore;
 use crate::raft::state::ReplicaState;
@@ -169,7 +169,8 @@ impl Node {
                 "{} is corrupt, and no other node has a replica of it: {what}; {RESTORE}",
                 ShardId(id.0)
             );
-            let error = Error::new(Reason::Corruption, message)
+            let error = Cause::OnlyReplicaCorrupt
+                .error(message)
                 .with("shard", ShardId(id.0).public_number());
             route.set_corruption(Some(error));
         }

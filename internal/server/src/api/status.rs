@@ -33,7 +33,7 @@ use tonic::Code;
 use tonic_types::{ErrorDetails, StatusExt};
 
 use crate::access::KEY_HASH;
-use crate::error::{Error, Kind, Reason};
+use crate::error::{Cause, Error, ErrorExt as _, Kind, Reason};
 use crate::telemetry::traces::{TraceId, current};
 
 /// `ErrorInfo.domain` of every error of this server.
@@ -60,11 +60,7 @@ pub const fn codes(kind: Kind) -> (Code, StatusCode) {
 /// Returns the message for the client. The paths and offsets of corrupt files are only logged.
 fn public_message(error: &Error) -> Cow<'_, str> {
     match error.kind() {
-        // This corruption message is safe to send to clients, because it names the shard and
-        // reveals no path outside the data directory.
-        Kind::Corruption if error.metadata().iter().any(|(name, _)| *name == "shard") => {
-            error.message().into()
-        }
+        Kind::Corruption if error.is_caused_by(Cause::OnlyReplicaCorrupt) => error.message().into(),
         Kind::Corruption => {
             logging::error!(%error, "corrupt data");
             format!(

@@ -31,7 +31,7 @@ use super::identity::DataDirectory;
 use super::restore;
 use crate::cluster::{
     ClusterIdentity, ClusterState, Incarnation, JoiningNode, MembershipState, NodeName, Release,
-    Settings, ShardLayout, Weight, Zone,
+    Settings, ShardLayout, Weight, Zone, needs_renewal,
 };
 use crate::config::{Config, Renew};
 use crate::error::Reason;
@@ -453,12 +453,14 @@ impl AdmissionHandler for Admission {
         let renew = self.renew;
         Box::pin(async move {
             let mut is_wiped = false;
+            let mut suggests_renewal = false;
             let admitted = node.meta().change(|state| {
                 let known = state.members.get(&name).map(|known| known.incarnation);
                 is_wiped = known.is_some_and(|known| known != newcomer.incarnation);
                 if is_wiped && renew == Renew::Auto {
                     state.renew(&name)?;
                 }
+                suggests_renewal = needs_renewal(state, &newcomer);
                 state.admit(newcomer.clone())?;
 
                 let members = state.members.iter();
@@ -482,7 +484,7 @@ impl AdmissionHandler for Admission {
                 let state = node.meta().state();
                 let here = state.as_ref().and_then(|state| state.members.get(node.name()));
                 if let Some(here) = here
-                    && message.ends_with(&format!("kvstore node renew {name}"))
+                    && suggests_renewal
                 {
                     message = format!("{message} --endpoint {}", here.address);
                 }

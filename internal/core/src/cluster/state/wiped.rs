@@ -44,6 +44,15 @@ pub enum Absence {
     Open,
 }
 
+/// True if [`ClusterState::admit`] rejects `newcomer` because its name has not been released for
+/// reuse. The rejection then ends with the `kvstore node renew` command.
+pub fn needs_renewal(state: &ClusterState, newcomer: &JoiningNode) -> bool {
+    let is_name_taken = state.members.get(&newcomer.name).is_some_and(|known| {
+        known.incarnation != newcomer.incarnation && known.absence != Some(Absence::Open)
+    });
+    is_name_taken && state.check_release(newcomer).is_ok()
+}
+
 impl ClusterState {
     /// Marks the long-unreachable nodes (`silent`) as absent, and clears that mark from the
     /// reachable nodes (`reached`). Returns true if the state changed.
@@ -248,7 +257,9 @@ mod tests {
         silence(&mut state, &["n3"]);
         let TransitionError(why) = state.admit(wiped("n3")).expect_err("it was not renewed");
         assert!(why.ends_with("let the node rejoin with: kvstore node renew n3"), "{why}");
+        assert!(needs_renewal(&state, &wiped("n3")));
         state.renew(&"n3".into()).expect("it is silent");
+        assert!(!needs_renewal(&state, &wiped("n3")));
         // The node turns out to be reachable with its old data directory, so a wiped node may no
         // longer rejoin under its name.
         silence(&mut state, &[]);

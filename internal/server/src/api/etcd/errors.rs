@@ -93,11 +93,20 @@ fn equivalent(details: &ErrorDetails) -> Option<(Code, &'static str)> {
     })
 }
 
+/// Returns the reason of the native error from which `status` was translated, if any.
+fn native_reason(status: &Status) -> Option<Reason> {
+    Reason::from_name(&status.get_details_error_info()?.reason)
+}
+
+/// True if `status` is etcd's "no leader" error.
+pub(super) fn is_no_leader(status: &Status) -> bool {
+    matches!(native_reason(status), Some(Reason::NoLeader | Reason::NoQuorum))
+}
+
 /// Returns the native error under whose reason metrics and logs count `status`.
 #[cold]
 pub(super) fn for_metrics(status: &Status) -> Error {
-    let native = status.get_details_error_info().and_then(|info| Reason::from_name(&info.reason));
-    let reason = native.unwrap_or(match status.code() {
+    let reason = native_reason(status).unwrap_or(match status.code() {
         Code::NotFound => Reason::LeaseNotFound,
         Code::PermissionDenied => Reason::NotAllowed,
         Code::ResourceExhausted => Reason::Overloaded,

@@ -16,7 +16,7 @@ use crate::api::memory::{COVERED_BYTES, ELEMENT_BYTES};
 use crate::api::{Api, call::Call};
 use crate::cluster::Capability;
 use crate::command::{Condition, Operation, OperationResult, Predicate, Txn, TxnOutcome, Update};
-use crate::error::{Error, Reason, Result};
+use crate::error::{Error, ErrorExt as _, Reason, Result};
 use crate::prelude::*;
 use crate::proto::v1::{
     self, AddResult, DeleteResponse, GetResult, PatchResponse, PutResponse, TouchResponse,
@@ -244,12 +244,7 @@ pub(super) fn checked_operation(
 
 /// Adds the list name and position of the offending entry to an error.
 fn within(list: &'static str, position: u32, error: &Error) -> Error {
-    let message = format!("{list}[{position}]: {}", error.message());
-    let mut named = Error::new(error.reason(), message).with("field", list);
-    for (name, value) in error.metadata() {
-        named = named.with(name, value);
-    }
-    named
+    error.in_part(format_args!("{list}[{position}]"), "field", list)
 }
 
 /// Returns the keys that need read permission and the keys that need write permission. Write

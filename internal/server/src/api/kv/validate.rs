@@ -11,7 +11,7 @@ use crate::api::json_syntax;
 use crate::cluster::NodeName;
 use crate::command::TtlSeconds;
 use crate::config;
-use crate::error::{Error, Reason, Result};
+use crate::error::{Cause, Error, ErrorExt as _, Reason, Result};
 use crate::proto::admin::{ReplaceNodeRequest, UpdateClusterSettingsRequest};
 use crate::proto::v1::{self, Consistency, field_test, patch_operation};
 use crate::router::{Freshness, PageLimits};
@@ -87,9 +87,6 @@ pub(in crate::api) fn value_size(bytes: usize, limits: &RequestLimits) -> Result
     Ok(())
 }
 
-/// Identifies the error of [`json_text`] for a syntax error.
-const NOT_JSON: &str = "the value is not JSON";
-
 /// Adapts an invalid JSON error for a request to `/api/v1/json/{key}`, whose body is the value.
 pub(in crate::api) fn of_document(error: Error) -> Error {
     reword_syntax_error(error, |message| message.replacen("the value", "the document", 1))
@@ -105,14 +102,11 @@ pub(in crate::api) fn with_rest_hint(error: Error) -> Error {
 }
 
 fn reword_syntax_error(error: Error, reword: fn(&str) -> String) -> Error {
-    if error.reason() != Reason::InvalidJson || !error.message().contains(NOT_JSON) {
-        return error;
+    if error.is_caused_by(Cause::ValueSyntax) {
+        error.reworded(reword(error.message()))
+    } else {
+        error
     }
-    let message = reword(error.message());
-    error
-        .metadata()
-        .iter()
-        .fold(Error::new(error.reason(), message), |named, (name, fact)| named.with(name, fact))
 }
 
 /// Checks that `text` is a single JSON document, without building it. Safe for any input and depth.
@@ -121,8 +115,9 @@ pub(in crate::api) fn json_text(text: &str) -> Result<()> {
     // documents skip the depth check, because they have too few brackets to exceed the limit.
     serde_json::from_str::<IgnoredAny>(text).map_err(|error| {
         let (line, column) = (error.line(), error.column());
-        let message = format!("{NOT_JSON}: {}", json_syntax::explain(&error, text.as_bytes()));
-        Error::new(Reason::InvalidJson, message).with("line", line).with("column", column)
+        let message =
+            format!("the value is not JSON: {}", json_syntax::explain(&error, text.as_bytes()));
+        Cause::ValueSyntax.error(message).with("line", line).with("column", column)
     })?;
     if is_too_deep(text) {
         let message = format!("the value nests deeper than {JSON_DEPTH_MAX} arrays and objects");
@@ -368,12 +363,7 @@ pub(in crate::api) fn batch_entries(entries: usize, max: usize) -> Result<()> {
 /// Adds the key of the offending batch entry to an error.
 pub(in crate::api) fn in_entry(error: Error, key: &str) -> Error {
     let shown: String = key.chars().take(SHOWN_KEY_CHARACTERS).collect();
-    let mut named = Error::new(error.reason(), format!("entry {shown:?}: {}", error.message()))
-        .with("key", shown);
-    for (name, value) in error.metadata() {
-        named = named.with(name, value);
-    }
-    named
+    error.in_part(format_args!("entry {shown:?}"), "key", &shown)
 }
 
 /// Validates the node name in the request field `field`.
@@ -441,6 +431,20 @@ mod tests {
         assert!(error.message().starts_with("the document is not JSON: key must be a string"));
         assert!(!error.message().contains(DOCUMENT_PATH));
         assert_eq!(error.metadata()[0], ("line", "2".to_owned()));
+    }
+
+    #[test]
+    fn rest_hint_depends_on_the_cause_and_not_on_the_message() {
+        let hinted = |key: &str, text: &str| {
+            with_rest_hint(in_entry(json_text(text).expect_err("invalid"), key))
+        };
+
+        let syntax = hinted("k", "oops");
+        assert!(syntax.message().starts_with("entry \"k\": the value is not JSON: "), "{syntax}");
+        assert!(syntax.message().contains(DOCUMENT_PATH), "{syntax}");
+
+        let deep = "[".repeat(JSON_DEPTH_MAX + 1) + &"]".repeat(JSON_DEPTH_MAX + 1);
+        assert!(!hinted("the value is not JSON", &deep).message().contains(DOCUMENT_PATH));
     }
 
     #[test]

@@ -21,7 +21,7 @@ use tonic::{Code, Request, Status, Streaming};
 
 pub(super) use self::single::RangeObserver;
 use super::convert::readable;
-use super::errors::{etcd_status, to_status};
+use super::errors::{etcd_status, is_no_leader, to_status};
 use super::{EtcdService, Reply};
 use crate::access::{Caller, Permission, allow};
 use crate::api::call::Call;
@@ -421,7 +421,7 @@ async fn with_bounds(
 /// Replaces the transient errors after which clientv3 would end its watches instead of resuming
 /// them. Only a client that requires a leader wants to learn that there is none.
 fn resumable(status: Status, requires_leader: bool) -> Status {
-    let is_leaderless = !requires_leader && status.message() == "etcdserver: no leader";
+    let is_leaderless = !requires_leader && is_no_leader(&status);
     if is_leaderless || status.code() == Code::ResourceExhausted {
         return etcd_status(Code::Unavailable, "request timed out");
     }

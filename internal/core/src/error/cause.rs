@@ -1,0 +1,60 @@
+//! Error cases that the server distinguishes, although clients receive the same [`Reason`].
+//!
+//! A cause is local to its node. Peer messages carry the reason and the message, so an error from
+//! another node has no cause.
+
+use std::fmt;
+
+use super::{Error, Reason};
+
+/// A specific case of a [`Reason`]. Match on it instead of on an error's message or metadata.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// A value has a JSON syntax error, as opposed to nesting too deeply, for example.
+    ValueSyntax,
+    /// A shard's only replica is corrupt. The message is safe to send to clients, because it
+    /// reveals no path outside the data directory.
+    OnlyReplicaCorrupt,
+}
+
+impl Cause {
+    /// Returns the reason that clients receive.
+    pub const fn reason(self) -> Reason {
+        match self {
+            Self::ValueSyntax => Reason::InvalidJson,
+            Self::OnlyReplicaCorrupt => Reason::Corruption,
+        }
+    }
+
+    /// Creates an error with this cause. See [`Error::new`] for the form of `message`.
+    pub fn error(self, message: impl Into<String>) -> Error {
+        let mut error = Error::new(self.reason(), message);
+        error.0.cause = Some(self);
+        error
+    }
+}
+
+/// The unreleased methods of [`Error`].
+#[easy_ext::ext(ErrorExt)]
+pub impl Error {
+    /// True if the error was created on this node with `cause`.
+    fn is_caused_by(&self, cause: Cause) -> bool {
+        self.0.cause == Some(cause)
+    }
+
+    /// Returns an error with another message, and the same reason, cause and metadata.
+    fn reworded(&self, message: String) -> Error {
+        let mut error = Error::new(self.reason(), message);
+        error.0.cause = self.0.cause;
+        error.0.metadata.clone_from(&self.0.metadata);
+        error
+    }
+
+    /// Attributes the error to a `part` of a request, which prefixes the message. The metadata
+    /// entry comes first, so that a more specific entry of the same name overrides it.
+    fn in_part(&self, part: impl fmt::Display, name: &'static str, value: &str) -> Error {
+        let mut error = self.reworded(format!("{part}: {}", self.message()));
+        error.0.metadata.insert(0, (name, value.to_owned()));
+        error
+    }
+}
