@@ -11,6 +11,7 @@ mod checks;
 mod cluster;
 mod connection;
 mod etcd;
+mod http_client;
 mod identity;
 mod listen;
 mod log;

@@ -14,18 +14,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, StatusCode, Uri, header};
-use http_body_util::{BodyExt as _, Empty, LengthLimitError, Limited};
-use hyper_util::rt::TokioIo;
+use http::{Method, StatusCode, Uri, header};
 use prometheus::IntGauge;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
-use tokio_util::either::Either;
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::access::{Access, Issuer, IssuerKeys};
-use crate::net::tls::{NodeSecurity, connect_secured};
-use crate::net::{Endpoint, connect};
+use crate::net::Endpoint;
+use crate::net::tls::NodeSecurity;
+use crate::server::http_client::{self, HttpConnection};
 
 /// How often the keys are fetched. This bounds how long a key that the issuer removed stays valid.
 const REFRESH_INTERVAL: Duration = Duration::from_mins(5);
@@ -75,40 +72,28 @@ impl JwksUrl {
 
     /// Returns the body of a successful GET.
     async fn get(&self, security: &NodeSecurity) -> Result<Bytes, String> {
-        let stream = if self.endpoint.is_secure() {
+        let tls = if self.endpoint.is_secure() {
             let files = security.current();
-            let client = tokio::task::spawn_blocking(move || files.issuer_client()).await;
-            let client = client.map_err(|error| error.to_string())??;
-            connect_secured(&self.endpoint, &client).await.map(Either::Right)
+            let tls = tokio::task::spawn_blocking(move || files.issuer_client()).await;
+            Some(tls.map_err(|error| error.to_string())??)
         } else {
-            connect(&self.endpoint).await.map(Either::Left)
+            None
         };
-        let io = TokioIo::new(stream.map_err(|error| error.to_string())?);
-        let opened = hyper::client::conn::http1::handshake(io).await;
-        let (mut sender, connection) = opened.map_err(|error| error.to_string())?;
-        let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+        let stream = http_client::dial(&self.endpoint, tls).await.map_err(|it| it.to_string())?;
+        let mut connection = HttpConnection::open(stream).await.map_err(|it| it.to_string())?;
 
-        let request = Request::get(self.uri.path_and_query().map_or("/", |path| path.as_str()))
-            .header(header::HOST, self.uri.authority().map_or("", |host| host.as_str()))
+        let request = http_client::request(Method::GET, &self.uri)
             .header(header::ACCEPT, "application/jwk-set+json, application/json")
-            .header(header::USER_AGENT, concat!("kvstore/", env!("CARGO_PKG_VERSION")))
-            .body(Empty::<Bytes>::new())
+            .body(Bytes::new())
             .map_err(|error| error.to_string())?;
-        let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
+        let response = connection.send(request).await.map_err(|error| error.to_string())?;
 
         match response.status() {
-            StatusCode::OK => {}
+            StatusCode::OK => http_client::read_body(response.into_body(), BODY_BYTES_MAX).await,
             status if status.is_redirection() => {
-                return Err(format!("the response is a redirect ({status}); use the final URL"));
+                Err(format!("the response is a redirect ({status}); use the final URL"))
             }
-            status => return Err(format!("the response has status {status}")),
-        }
-        match Limited::new(response.into_body(), BODY_BYTES_MAX).collect().await {
-            Ok(body) => Ok(body.to_bytes()),
-            Err(error) if error.is::<LengthLimitError>() => {
-                Err(format!("the response has more than {BODY_BYTES_MAX} bytes"))
-            }
-            Err(error) => Err(error.to_string()),
+            status => Err(format!("the response has status {status}")),
         }
     }
 }

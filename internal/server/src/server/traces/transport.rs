@@ -11,10 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use http::{HeaderMap, Request, header};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use http::{HeaderMap, Method, Request, header};
 use jiff::fmt::rfc2822::DateTimeParser;
 use prost::Message as _;
 use rustls::client::ResolvesClientCert;
@@ -22,8 +19,6 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
-use tokio_util::either::Either;
-use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
 use tonic::codec::CompressionEncoding;
 use tonic::metadata::MetadataMap;
@@ -32,10 +27,11 @@ use tonic_types::StatusExt as _;
 
 use crate::config::traces::CollectorUrl;
 use crate::config::{self, Traces};
-use crate::net::tls::{CallerSecurity, connect_secured, plaintext_hint, provider};
-use crate::net::{Endpoint, KeepAlive, connect, open_over, root};
+use crate::net::tls::{CallerSecurity, plaintext_hint, provider};
+use crate::net::{Endpoint, KeepAlive, open_over, root};
 use crate::proto::otlp::trace_service_client::TraceServiceClient;
 use crate::proto::otlp::{ExportRequest, ExportResponse};
+use crate::server::http_client::{self, HttpConnection};
 
 /// Keepalive settings for a gRPC connection.
 pub(super) const KEEP_ALIVE: KeepAlive = KeepAlive {
@@ -68,7 +64,7 @@ impl ExportError {
 
 enum Connection {
     Grpc(Box<TraceServiceClient<Channel>>),
-    Http { sender: http1::SendRequest<Full<Bytes>>, _task: AbortOnDropHandle<hyper::Result<()>> },
+    Http(HttpConnection),
 }
 
 /// An OTLP client for one collector.
@@ -116,34 +112,31 @@ impl Transport {
         };
         let response = match &mut connection {
             Connection::Grpc(client) => self.export_grpc(client, request).await?,
-            Connection::Http { sender, .. } => self.export_http(sender, request).await?,
+            Connection::Http(http) => self.export_http(http, request).await?,
         };
         self.connection = Some(connection);
         Ok(response)
     }
 
     async fn connect(&self) -> Result<Connection, ExportError> {
-        let stream = if self.endpoint.is_secure() {
+        let tls = if self.endpoint.is_secure() {
             let settings = Arc::clone(&self.settings);
             let tls = tokio::task::spawn_blocking(move || tls_config(&settings)).await;
             let mut tls =
                 tls.map_err(|error| error.to_string()).flatten().map_err(ExportError::permanent)?;
             tls.alpn_protocols = vec![if self.uses_http() { "http/1.1" } else { "h2" }.into()];
-            connect_secured(&self.endpoint, &Arc::new(tls)).await.map(Either::Right)
+            Some(Arc::new(tls))
         } else {
-            connect(&self.endpoint).await.map(Either::Left)
+            None
         };
+        let stream = http_client::dial(&self.endpoint, tls).await;
         let stream = stream.map_err(|error| match plaintext_hint(&error) {
             Some(hint) => ExportError::permanent(hint.to_owned()),
             None => ExportError::transient(error.to_string()),
         })?;
 
         if self.uses_http() {
-            let (sender, task) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-            return Ok(Connection::Http {
-                sender,
-                _task: AbortOnDropHandle::new(tokio::spawn(task)),
-            });
+            return HttpConnection::open(stream).await.map(Connection::Http).map_err(broken);
         }
 
         let channel = open_over(&self.endpoint, KEEP_ALIVE, stream).await;
@@ -189,14 +182,12 @@ impl Transport {
 
     async fn export_http(
         &self,
-        sender: &mut http1::SendRequest<Full<Bytes>>,
+        connection: &mut HttpConnection,
         request: &ExportRequest,
     ) -> Result<ExportResponse, ExportError> {
         let request = self.http_request(request);
-        sender.ready().await.map_err(broken)?;
-        let (head, body) = sender.send_request(request).await.map_err(broken)?.into_parts();
-        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-        let body = body.map(http_body_util::Collected::to_bytes).unwrap_or_default();
+        let (head, body) = connection.send(request).await.map_err(broken)?.into_parts();
+        let body = http_client::read_body(body, RESPONSE_BYTES_MAX).await.unwrap_or_default();
         if head.status.is_success() {
             // The status confirms the export. The body only adds the number of rejected spans.
             return Ok(ExportResponse::decode(body).unwrap_or_default());
@@ -213,12 +204,10 @@ impl Transport {
         Err(ExportError { message, retry_after })
     }
 
-    fn http_request(&self, request: &ExportRequest) -> Request<Full<Bytes>> {
+    fn http_request(&self, request: &ExportRequest) -> Request<Bytes> {
         let mut body = request.encode_to_vec();
-        let mut head = Request::post(self.url.uri.path())
-            .header(header::HOST, self.url.uri.authority().map_or("", |host| host.as_str()))
-            .header(header::CONTENT_TYPE, PROTOBUF)
-            .header(header::USER_AGENT, concat!("kvstore/", env!("CARGO_PKG_VERSION")));
+        let mut head = http_client::request(Method::POST, &self.url.uri)
+            .header(header::CONTENT_TYPE, PROTOBUF);
 
         if self.settings.gzip {
             let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
@@ -229,7 +218,7 @@ impl Transport {
             head = head.header(header::CONTENT_ENCODING, "gzip");
         }
 
-        let mut request = head.body(Full::from(body)).expect("the parts come from a valid URL");
+        let mut request = head.body(Bytes::from(body)).expect("the parts come from a valid URL");
         request.headers_mut().extend(self.headers.clone());
         request
     }
