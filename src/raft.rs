@@ -26,9 +26,8 @@ pub mod log {
 
 /// Wire format of the requests and replies between replicas.
 pub mod message {
-    pub use kvstore_internal_db::raft::message::{
-        Envelope, QuiescedFollower, Rejection, Reply, Request,
-    };
+    pub use kvstore_internal_db::compat::commands::Reply;
+    pub use kvstore_internal_db::raft::message::{Envelope, QuiescedFollower, Rejection, Request};
 
     pub use crate::compat::raft_message::*;
 }
@@ -47,10 +46,10 @@ pub mod state {
 /// The openraft type configuration, short aliases for its generic types, and the async runtime
 /// adapter.
 pub mod types {
+    pub use kvstore_internal_db::compat::commands::Outcomes;
     pub use kvstore_internal_db::raft::types::{
-        AppendReply, AppendRequest, Entry, GroupId, LeaderId, LogId, Membership, NodeName,
-        Outcomes, Payload, Random, ReplicaId, Runtime, Snapshot, SnapshotMeta, StoredMembership,
-        TransferRequest, TypeConfig, Vote, VoteReply, VoteRequest, next_heartbeat, random_id,
-        seeded,
+        AppendReply, AppendRequest, Entry, GroupId, LeaderId, LogId, Membership, NodeName, Payload,
+        Random, ReplicaId, Runtime, Snapshot, SnapshotMeta, StoredMembership, TransferRequest,
+        TypeConfig, Vote, VoteReply, VoteRequest, next_heartbeat, random_id, seeded,
     };
 }

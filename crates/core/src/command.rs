@@ -5,12 +5,14 @@ pub use kvstore_internal_core::command::{
     Backfill, EntryRules, IndexCommand, MIGRATED_OWNER, Update, put_votes, read_votes,
 };
 pub use kvstore_internal_core::command::{
-    Change, ChangeLogUpdate, Command, Commit, CommitDecision, Condition, CopiedRow, DecodeError,
-    FoundValue, LeaseBacklog, LeaseCommand, LeaseError, LeaseOutcome, LeaseRef, LeaseUser,
-    Operation, OperationError, OperationResult, Outcome, ParticipantResults, Postponement,
-    Predicate, Prepare, PrepareNumber, PrepareNumbers, PreparedResult, Proposal, Split, TtlSeconds,
-    Txn, TxnId, TxnOutcome, TxnStep, TxnStepResult, decode_outcomes, encode_outcomes, lease_hash,
-    new_lease_id, put_lease_ids, read_lease_ids,
+    ChangeLogUpdate, Commit, CommitDecision, Condition, CopiedRow, DecodeError, FoundValue,
+    LeaseBacklog, LeaseError, LeaseRef, LeaseUser, Operation, OperationError, OperationResult,
+    ParticipantResults, Postponement, Predicate, Prepare, PrepareNumber, PrepareNumbers,
+    PreparedResult, Proposal, Split, TtlSeconds, Txn, TxnId, TxnOutcome, TxnStep, TxnStepResult,
+    lease_hash, new_lease_id, put_lease_ids, read_lease_ids,
+};
+pub use kvstore_internal_core::compat::commands::{
+    Change, Command, LeaseCommand, LeaseOutcome, Outcome, decode_outcomes, encode_outcomes,
 };
 
 pub use crate::compat::command::*;

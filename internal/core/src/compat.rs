@@ -5,7 +5,9 @@
 //! not cover their variants, implementations and constructors. rustc cannot warn about those uses.
 
 pub(crate) mod alarms;
+pub mod commands;
 pub(crate) mod features;
+pub mod ticket;
 
 pub(crate) mod access {
     #[doc(hidden)]

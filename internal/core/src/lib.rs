@@ -8,7 +8,7 @@
 pub mod access;
 pub mod cluster;
 pub mod command;
-mod compat;
+pub mod compat;
 pub mod error;
 #[doc(hidden)]
 pub mod operations;

@@ -188,9 +188,9 @@ mod tests {
         let stages = Stages { log: Duration::from_millis(3), ..Stages::default() };
         for told in [None, Some(stages)] {
             let (caller, waiting) = ticket();
-            caller.answer_with(Ok(Outcome::Tick), told);
+            caller.answer_with(Ok(Outcome::Done), told);
             let (answer, known) = stages::timed(waiting).await;
-            assert_eq!((answer.ok(), known), (Some(Outcome::Tick), told));
+            assert_eq!((answer.ok(), known), (Some(Outcome::Done), told));
         }
     }
 

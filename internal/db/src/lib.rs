@@ -14,7 +14,7 @@
 )]
 
 pub mod budget;
-mod compat;
+pub mod compat;
 pub mod injected_bugs;
 pub mod node;
 pub mod prelude;

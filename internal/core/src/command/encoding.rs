@@ -13,7 +13,7 @@
 //!
 //! | bytes | what |
 //! |---|---|
-//! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` change log update, `8` two-phase commit step, `9` delete many, `10` consistency check, `11` lease command |
+//! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` change log update, `8` two-phase commit step, `9` delete many, `10` consistency check, `11` a command with a subtag |
 //! | 1 | flags: bit 0 a request id follows, bit 1 a ttl, bit 2 a condition |
 //! | slice | request id |
 //! | varint | ttl in seconds, at least 1 |
@@ -29,7 +29,7 @@
 //! | transaction | see `txn_encoding.rs` |
 //! | two-phase commit step | see `txn_step.rs` |
 //! | consistency check | id (varint) |
-//! | lease command | see `lease.rs` |
+//! | with a subtag | subtag (1): `1` to `6` lease commands, see `lease.rs`; `7` etcd, see `etcd/encoding.rs`; `8` index, see `index.rs` |
 //! | change log update | oldest change to keep (varint), key list is complete (1), number of keys (varint), each a slice |
 //!
 //! Kinds of value: `1` JSON text, `2` raw bytes. A slice is its length as a varint, then the bytes.
@@ -40,7 +40,7 @@
 //! |---|---|
 //! | 0 | version, `1` |
 //! | varint | number of outcomes |
-//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` tick; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn_encoding.rs`; `10` two-phase commit step, see `txn_step.rs`; `11` locked; `12` delete many: keys processed, keys deleted, highest version to delete (varints); `13` deferred; `14` too large; `15` retry too large; `16` lease command, see `lease.rs` |
+//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` done; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn_encoding.rs`; `10` two-phase commit step, see `txn_step.rs`; `11` locked; `12` delete many: keys processed, keys deleted, highest version to delete (varints); `13` deferred; `14` too large; `15` retry too large; `16` and a subtag (1): `1` to `6` lease outcomes, see `lease.rs`; `7` etcd, see `etcd/encoding.rs` |
 //!
 //! Fixed-width numbers are little-endian, varints LEB128. Tags and versions are never reused for
 //! something else. Decoding never panics on invalid input, and never allocates more memory than the
@@ -50,10 +50,11 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use super::etcd::{EtcdCommand, EtcdOutcome};
 use super::fields::{put_value, read_bool, read_key, read_many, read_text, read_value};
 use super::{
-    Change, ChangeLogUpdate, Command, CopiedRow, LeaseCommand, LeaseOutcome, Outcome, Split,
-    TtlSeconds, Txn, TxnOutcome, TxnStep, TxnStepResult,
+    Change, ChangeLogUpdate, Command, CopiedRow, IndexCommand, LeaseCommand, LeaseOutcome, Outcome,
+    Split, TtlSeconds, Txn, TxnOutcome, TxnStep, TxnStepResult,
 };
 use crate::types::{Key, RequestId, Value, Version};
 use crate::util::coding::{Cursor, put_slice, put_varint};
@@ -73,7 +74,11 @@ const HISTORY: u8 = 7;
 const DELETE_MANY: u8 = 9;
 const TXN_STEP: u8 = 8;
 const CHECK: u8 = 10;
-const LEASE: u8 = 11;
+/// Stored logs use this tag for lease, etcd and index commands. A new command gets its own tag.
+const SUBTAGGED: u8 = 11;
+
+const SUBTAG_ETCD: u8 = 7;
+const SUBTAG_INDEX: u8 = 8;
 
 const BEGIN: u8 = 1;
 const CLOSE: u8 = 2;
@@ -92,7 +97,7 @@ const WITH_CONDITION: u8 = 4;
 const OUTCOME_PUT: u8 = 1;
 const OUTCOME_DELETE: u8 = 2;
 const OUTCOME_PUT_MANY: u8 = 3;
-const OUTCOME_TICK: u8 = 4;
+const OUTCOME_DONE: u8 = 4;
 const OUTCOME_MISMATCH: u8 = 5;
 const OUTCOME_REQUEST_ID_REUSED: u8 = 6;
 const OUTCOME_SPLIT: u8 = 7;
@@ -104,12 +109,12 @@ const OUTCOME_LOCKED: u8 = 11;
 const OUTCOME_DEFERRED: u8 = 13;
 const OUTCOME_TOO_LARGE: u8 = 14;
 const OUTCOME_RETRY_TOO_LARGE: u8 = 15;
-const OUTCOME_LEASE: u8 = 16;
+const OUTCOME_SUBTAGGED: u8 = 16;
 
 /// The input is not a valid proposal or outcome list in a supported version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("cannot decode {0} bytes: invalid data or unsupported encoding version")]
-pub struct DecodeError(usize);
+pub struct DecodeError(pub(crate) usize);
 
 /// The cluster version whose rules apply to the transactions and two-phase commit steps of a log
 /// entry. The entry records this, because replicas learn the cluster version at different times.
@@ -126,47 +131,11 @@ pub enum EntryRules {
     Etcd,
 }
 
-/// The encoded commands of one log entry. Cheap to clone. Not validated until [`Self::decode`].
+/// The encoded commands of one log entry. Cheap to clone. Not validated until it is decoded.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Proposal(Bytes);
 
 impl Proposal {
-    /// Encodes `commands` with the leader's timestamp `stamp`.
-    pub fn encode<'a>(
-        stamp: Timestamp,
-        commands: impl Iterator<Item = &'a Command> + Clone,
-    ) -> Self {
-        Self::encode_with(stamp, EntryRules::Version3, commands)
-    }
-
-    /// As [`Self::encode`]. Records `rules` if they can affect the commands.
-    #[doc(hidden)]
-    pub fn encode_with<'a>(
-        stamp: Timestamp,
-        rules: EntryRules,
-        commands: impl Iterator<Item = &'a Command> + Clone,
-    ) -> Self {
-        let is_marked = rules == EntryRules::Version4
-            && commands.clone().any(|command| {
-                matches!(command.change, Change::Txn(_) | Change::TxnStep(_) | Change::History(_))
-            });
-
-        let size: usize = commands.clone().map(|command| command.change.size_bytes() + 32).sum();
-        let count = commands.clone().count();
-        let mut buffer = Vec::with_capacity(16 + size);
-        buffer.push(match rules {
-            EntryRules::Etcd => VERSION_IN_ETCD_MODE,
-            _ if is_marked => VERSION_WITH_RULES_4,
-            _ => VERSION,
-        });
-        buffer.extend_from_slice(&stamp.as_millis().to_le_bytes());
-        put_varint(&mut buffer, count as u64);
-        for command in commands {
-            put_command(&mut buffer, command);
-        }
-        Self(buffer.into())
-    }
-
     /// Returns the rules with which the commands must be applied.
     #[doc(hidden)]
     pub fn rules(&self) -> EntryRules {
@@ -185,16 +154,6 @@ impl Proposal {
     /// Returns the encoding.
     pub const fn bytes(&self) -> &Bytes {
         &self.0
-    }
-
-    /// Decodes the leader's timestamp and the commands. The commands' values reference the encoded
-    /// buffer instead of copying it.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`DecodeError`] if the proposal is malformed or has an unsupported version.
-    pub fn decode(&self) -> Result<(Timestamp, Vec<Command>), DecodeError> {
-        self.read().ok_or(DecodeError(self.0.len()))
     }
 
     fn read(&self) -> Option<(Timestamp, Vec<Command>)> {
@@ -233,9 +192,11 @@ impl Proposal {
             TXN if ttl.is_none() && if_version.is_none() => {
                 Change::Txn(Box::new(Txn::read(&self.0, cursor)?))
             }
-            LEASE if flags <= WITH_REQUEST_ID => {
-                Change::Lease(LeaseCommand::read(&self.0, cursor)?)
-            }
+            SUBTAGGED if flags <= WITH_REQUEST_ID => match cursor.u8()? {
+                SUBTAG_ETCD => Change::Etcd(Box::new(EtcdCommand::read(&self.0, cursor)?)),
+                SUBTAG_INDEX => Change::Index(Box::new(IndexCommand::read(cursor)?)),
+                subtag => Change::Lease(LeaseCommand::read(subtag, cursor)?),
+            },
             HISTORY if flags == 0 => Change::History(history(cursor)?),
             DELETE_MANY if ttl.is_none() => {
                 Change::DeleteMany { keys: read_many(cursor, read_key)?, upto: if_version }
@@ -296,6 +257,51 @@ impl fmt::Display for Proposal {
     }
 }
 
+/// Encodes `commands` with the leader's timestamp `stamp`.
+pub fn encode_proposal<'a>(
+    stamp: Timestamp,
+    commands: impl Iterator<Item = &'a Command> + Clone,
+) -> Proposal {
+    encode_proposal_with(stamp, EntryRules::Version3, commands)
+}
+
+/// As [`encode_proposal`]. Records `rules` if they can affect the commands.
+pub fn encode_proposal_with<'a>(
+    stamp: Timestamp,
+    rules: EntryRules,
+    commands: impl Iterator<Item = &'a Command> + Clone,
+) -> Proposal {
+    let is_marked = rules == EntryRules::Version4
+        && commands.clone().any(|command| {
+            matches!(command.change, Change::Txn(_) | Change::TxnStep(_) | Change::History(_))
+        });
+
+    let size: usize = commands.clone().map(|command| command.change.size_bytes() + 32).sum();
+    let count = commands.clone().count();
+    let mut buffer = Vec::with_capacity(16 + size);
+    buffer.push(match rules {
+        EntryRules::Etcd => VERSION_IN_ETCD_MODE,
+        _ if is_marked => VERSION_WITH_RULES_4,
+        _ => VERSION,
+    });
+    buffer.extend_from_slice(&stamp.as_millis().to_le_bytes());
+    put_varint(&mut buffer, count as u64);
+    for command in commands {
+        put_command(&mut buffer, command);
+    }
+    Proposal(buffer.into())
+}
+
+/// Decodes the leader's timestamp and the commands. The commands' values reference the encoded
+/// buffer instead of copying it.
+///
+/// # Errors
+///
+/// Returns [`DecodeError`] if the proposal is malformed or has an unsupported version.
+pub fn decode_proposal(proposal: &Proposal) -> Result<(Timestamp, Vec<Command>), DecodeError> {
+    proposal.read().ok_or(DecodeError(proposal.0.len()))
+}
+
 fn put_command(buffer: &mut Vec<u8>, command: &Command) {
     let (tag, ttl, if_version) = match &command.change {
         Change::Put { ttl, if_version, .. } => (PUT, *ttl, *if_version),
@@ -303,7 +309,7 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
         Change::PutMany { ttl, .. } => (PUT_MANY, *ttl, None),
         Change::Tick => (TICK, None, None),
         Change::Check { .. } => (CHECK, None, None),
-        Change::Lease(_) => (LEASE, None, None),
+        Change::Lease(_) | Change::Etcd(_) | Change::Index(_) => (SUBTAGGED, None, None),
         Change::Split(_) => (SPLIT, None, None),
         Change::Txn(_) => (TXN, None, None),
         Change::TxnStep(_) => (TXN_STEP, None, None),
@@ -337,6 +343,14 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
         Change::Check { id } => put_varint(buffer, *id),
         Change::Split(step) => put_split(buffer, step),
         Change::Lease(command) => command.put(buffer),
+        Change::Etcd(command) => {
+            buffer.push(SUBTAG_ETCD);
+            command.put(buffer);
+        }
+        Change::Index(command) => {
+            buffer.push(SUBTAG_INDEX);
+            command.put(buffer);
+        }
         Change::Txn(txn) => txn.put(buffer),
         Change::TxnStep(step) => step.put(buffer),
         Change::History(ChangeLogUpdate { from, expiring, is_whole }) => {
@@ -422,7 +436,7 @@ pub fn encode_outcomes(outcomes: &[Outcome]) -> Bytes {
                 buffer.push(OUTCOME_PUT_MANY);
                 put_varint(&mut buffer, (*count).into());
             }
-            Outcome::Tick => buffer.push(OUTCOME_TICK),
+            Outcome::Done => buffer.push(OUTCOME_DONE),
             Outcome::Mismatch { expected, actual } => {
                 buffer.push(OUTCOME_MISMATCH);
                 put_varint(&mut buffer, expected.0);
@@ -448,7 +462,11 @@ pub fn encode_outcomes(outcomes: &[Outcome]) -> Bytes {
                 answer.put(&mut buffer);
             }
             Outcome::Lease(outcome) => {
-                buffer.push(OUTCOME_LEASE);
+                buffer.push(OUTCOME_SUBTAGGED);
+                outcome.put(&mut buffer);
+            }
+            Outcome::Etcd(outcome) => {
+                buffer.extend_from_slice(&[OUTCOME_SUBTAGGED, SUBTAG_ETCD]);
                 outcome.put(&mut buffer);
             }
             Outcome::Locked => buffer.push(OUTCOME_LOCKED),
@@ -482,7 +500,7 @@ fn outcome(cursor: &mut Cursor<'_>) -> Option<Outcome> {
         OUTCOME_PUT => Outcome::Put { version: Version(cursor.varint()?) },
         OUTCOME_DELETE => Outcome::Delete { deleted: cursor.u8()? != 0 },
         OUTCOME_PUT_MANY => Outcome::PutMany { count: u32::try_from(cursor.varint()?).ok()? },
-        OUTCOME_TICK => Outcome::Tick,
+        OUTCOME_DONE => Outcome::Done,
         OUTCOME_MISMATCH => Outcome::Mismatch {
             expected: Version(cursor.varint()?),
             actual: Version(cursor.varint()?),
@@ -497,7 +515,10 @@ fn outcome(cursor: &mut Cursor<'_>) -> Option<Outcome> {
             upto: Version(cursor.varint()?),
         },
         OUTCOME_TXN_STEP => Outcome::TxnStep(Box::new(TxnStepResult::read(cursor)?)),
-        OUTCOME_LEASE => Outcome::Lease(Box::new(LeaseOutcome::read(cursor)?)),
+        OUTCOME_SUBTAGGED => match cursor.u8()? {
+            SUBTAG_ETCD => Outcome::Etcd(Box::new(EtcdOutcome::read(None, cursor)?)),
+            subtag => Outcome::Lease(Box::new(LeaseOutcome::read(subtag, cursor)?)),
+        },
         OUTCOME_LOCKED => Outcome::Locked,
         OUTCOME_DEFERRED => Outcome::Deferred,
         OUTCOME_TOO_LARGE => Outcome::TooLarge,
@@ -576,10 +597,10 @@ mod tests {
             stamp: u64, commands in proptest::collection::vec(commands(), 1..5), cut: prop::sample::Index,
         ) {
             let stamp = Timestamp::from_millis(stamp);
-            let proposal = Proposal::encode(stamp, commands.iter());
-            prop_assert_eq!(proposal.decode(), Ok((stamp, commands)));
+            let proposal = encode_proposal(stamp, commands.iter());
+            prop_assert_eq!(decode_proposal(&proposal), Ok((stamp, commands)));
             let cut = proposal.bytes().slice(..cut.index(proposal.bytes().len()));
-            prop_assert!(Proposal::from_bytes(cut).decode().is_err());
+            prop_assert!(decode_proposal(&Proposal::from_bytes(cut)).is_err());
         }
 
         #[test]
@@ -596,7 +617,7 @@ mod tests {
                 *first = VERSION;
             }
             let _ = decode_outcomes(&bytes);
-            let _ = Proposal::from_bytes(bytes.into()).decode();
+            let _ = decode_proposal(&Proposal::from_bytes(bytes.into()));
         }
     }
 
@@ -609,7 +630,7 @@ mod tests {
             Outcome::TooLarge,
             Outcome::RetryTooLarge,
             Outcome::PutMany { count: 10_000 },
-            Outcome::Tick,
+            Outcome::Done,
             Outcome::Mismatch { expected: Version(1), actual: Version::ABSENT },
             Outcome::RequestIdReused,
             Outcome::Split { done: true },
@@ -624,7 +645,7 @@ mod tests {
 
     #[test]
     fn proposal_without_commands_is_rejected() {
-        let empty = Proposal::encode(Timestamp::BEGINNING, [].iter());
-        assert!(empty.decode().is_err());
+        let empty = encode_proposal(Timestamp::BEGINNING, [].iter());
+        assert!(decode_proposal(&empty).is_err());
     }
 }

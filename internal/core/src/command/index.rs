@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use super::fields::{read_bool, read_key, read_many};
-use super::{Change, Command, LeaseCommand};
+use super::{Change, Command};
 use crate::cluster::{IndexCatalog, IndexDefinition};
 use crate::types::Key;
 use crate::util::coding::{Cursor, put_slice, put_varint};
@@ -19,7 +19,7 @@ use crate::util::coding::{Cursor, put_slice, put_varint};
 /// An upper bound on the typical size of an encoded definition, for queue limits.
 const DEFINITION_BYTES: usize = 2 << 10;
 
-/// A change to the indexes of one shard. Its outcome is `Outcome::Tick`.
+/// A change to the indexes of one shard. Its outcome is `Outcome::Done`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IndexCommand {
     /// Starts and drops indexes to match this catalog, unless the shard's catalog is newer.
@@ -98,19 +98,8 @@ impl IndexCommand {
     }
 }
 
-impl Change {
-    /// Returns the index command, if this change is one.
-    #[doc(hidden)]
-    pub fn index(&self) -> Option<&IndexCommand> {
-        match self {
-            Self::Lease(LeaseCommand::Index(command)) => Some(command),
-            _ => None,
-        }
-    }
-}
-
 impl From<IndexCommand> for Command {
     fn from(command: IndexCommand) -> Self {
-        Change::Lease(LeaseCommand::Index(Box::new(command))).into()
+        Change::Index(Box::new(command)).into()
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A lease is stored in one shard, its **home** ([`lease_hash`]). Its keys can be in any shard.
 //!
-//! | command | tag (1), then |
+//! | command | subtag (1), then |
 //! |---|---|
 //! | grant | `1`, id, ttl, owner (slice), maximum number of leases |
 //! | renew | `2`, ids, user |
@@ -10,26 +10,20 @@
 //! | expire | `4`, ids, time, milliseconds of service |
 //! | release | `5`, ids, revoked (1) |
 //! | postpone | `6`, count, each: id, time, milliseconds to wait |
-//! | command of etcd mode | `7`, see `etcd/encoding.rs` |
-//! | index command | `8`, see `index.rs` |
 //!
-//! | outcome | tag (1), then |
+//! | outcome | subtag (1), then |
 //! |---|---|
 //! | granted | `1`, id |
 //! | too many, id taken | `2`, `3` |
 //! | not the owner | `4`, id |
 //! | renewed | `5`, ended ids |
 //! | progress | `6`, ended leases, remaining work (1): `0` none, `1` blocked, `2` more |
-//! | outcome of etcd mode | `7`, see `etcd/encoding.rs` |
 //!
 //! Numbers are varints, and a list starts with its length. A user is `0` for any, or `1` and a name
-//! (slice).
+//! (slice). The subtags `7` and `8` are taken (`encoding.rs`).
 
-use bytes::Bytes;
-
-use super::etcd::{EtcdCommand, EtcdOutcome};
+use super::TtlSeconds;
 use super::fields::read_bool;
-use super::{IndexCommand, TtlSeconds};
 use crate::types::LeaseId;
 use crate::util::coding::{Cursor, put_slice, put_varint};
 use crate::util::time::Timestamp;
@@ -80,7 +74,7 @@ pub enum LeaseError {
     NotOwner,
 }
 
-/// A change to the leases of one shard. All except `Grant` and `Etcd` are idempotent.
+/// A change to the leases of one shard. All except `Grant` are idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LeaseCommand {
     /// Creates a lease in its home.
@@ -126,11 +120,6 @@ pub enum LeaseCommand {
     },
     /// Reschedules due timers.
     Postpone(Vec<Postponement>),
-    /// Runs a command of etcd mode. It is nested in this hidden enum because `Change` was released
-    /// as exhaustive and cannot gain a variant.
-    Etcd(Box<EtcdCommand>),
-    /// Changes the secondary indexes. It is nested here for the same reason.
-    Index(Box<IndexCommand>),
 }
 
 /// A new time for the timer of a lease.
@@ -167,8 +156,6 @@ pub enum LeaseOutcome {
         /// The work that is left.
         backlog: LeaseBacklog,
     },
-    /// The outcome of a command of etcd mode, or of a native write that the mode does not allow.
-    Etcd(EtcdOutcome),
 }
 
 /// The work that a lease command has left for a later command.
@@ -250,8 +237,6 @@ impl LeaseCommand {
             Self::Revoke { user, .. } => user.size_bytes(),
             Self::Expire { ids, .. } | Self::Release { ids, .. } => size_of_val(&ids[..]),
             Self::Postpone(timers) => size_of_val(&timers[..]),
-            Self::Etcd(command) => command.size_bytes(),
-            Self::Index(command) => command.size_bytes(),
         }
     }
 
@@ -294,19 +279,11 @@ impl LeaseCommand {
                     }
                 }
             }
-            Self::Etcd(command) => {
-                buffer.push(7);
-                command.put(buffer);
-            }
-            Self::Index(command) => {
-                buffer.push(8);
-                command.put(buffer);
-            }
         }
     }
 
-    pub(super) fn read(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<Self> {
-        Some(match cursor.u8()? {
+    pub(super) fn read(subtag: u8, cursor: &mut Cursor<'_>) -> Option<Self> {
+        Some(match subtag {
             1 => Self::Grant {
                 id: read_id(cursor)?,
                 ttl: TtlSeconds::new(u32::try_from(cursor.varint()?).ok()?)?,
@@ -329,8 +306,6 @@ impl LeaseCommand {
                 }
                 Self::Postpone(timers)
             }
-            7 => Self::Etcd(Box::new(EtcdCommand::read(bytes, cursor)?)),
-            8 => Self::Index(Box::new(IndexCommand::read(cursor)?)),
             _ => return None,
         })
     }
@@ -358,15 +333,11 @@ impl LeaseOutcome {
                 put_varint(buffer, *ended);
                 buffer.push(*backlog as u8);
             }
-            Self::Etcd(outcome) => {
-                buffer.push(7);
-                outcome.put(buffer);
-            }
         }
     }
 
-    pub(super) fn read(cursor: &mut Cursor<'_>) -> Option<Self> {
-        Some(match cursor.u8()? {
+    pub(super) fn read(subtag: u8, cursor: &mut Cursor<'_>) -> Option<Self> {
+        Some(match subtag {
             1 => Self::Granted(read_id(cursor)?),
             2 => Self::TooMany,
             3 => Self::IdTaken,
@@ -381,7 +352,6 @@ impl LeaseOutcome {
                     _ => return None,
                 },
             },
-            7 => Self::Etcd(EtcdOutcome::read(None, cursor)?),
             _ => return None,
         })
     }
@@ -413,7 +383,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::command::{Change, Command, Outcome, Proposal, decode_outcomes, encode_outcomes};
+    use crate::command::{
+        Change, Command, Outcome, decode_outcomes, decode_proposal, encode_outcomes,
+        encode_proposal,
+    };
 
     proptest! {
         #[test]
@@ -430,7 +403,7 @@ mod tests {
                 LeaseCommand::Postpone(vec![Postponement { id, due: at, wait_ms: number }]),
             ];
             let commands = commands.map(|command| Command::from(Change::Lease(command)));
-            let decoded = Proposal::encode(at, commands.iter()).decode();
+            let decoded = decode_proposal(&encode_proposal(at, commands.iter()));
             prop_assert_eq!(decoded, Ok((at, commands.to_vec())));
 
             let progress = |backlog| LeaseOutcome::Progress { ended: number, backlog };

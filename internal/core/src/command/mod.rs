@@ -2,6 +2,9 @@
 //!
 //! Applying a command is deterministic, because the log entry carries its own timestamp and nothing
 //! depends on the local node. `encoding.rs` defines the binary format.
+//!
+//! [`Change`], [`Outcome`] and the lease enums may gain variants, because programs use their released
+//! counterparts in [`crate::compat::commands`].
 
 mod change_log;
 mod encoding;
@@ -20,7 +23,10 @@ mod txn_update;
 pub use self::change_log::ChangeLogUpdate;
 #[doc(hidden)]
 pub use self::encoding::EntryRules;
-pub use self::encoding::{DecodeError, Proposal, decode_outcomes, encode_outcomes};
+pub use self::encoding::{
+    DecodeError, Proposal, decode_outcomes, decode_proposal, encode_outcomes, encode_proposal,
+    encode_proposal_with,
+};
 #[doc(hidden)]
 pub use self::index::{Backfill, IndexCommand};
 #[doc(hidden)]
@@ -42,6 +48,7 @@ pub use self::txn_step::{put_votes, read_votes};
 #[doc(hidden)]
 pub use self::txn_update::Update;
 
+use self::etcd::{EtcdCommand, EtcdOutcome};
 pub use crate::compat::command::*;
 use crate::types::{Key, RequestId, Value, Version};
 
@@ -72,9 +79,9 @@ impl Command {
             // its copies.
             Change::Split(step) => matches!(step, Split::Begin { .. } | Split::Receive { .. }),
             Change::Txn(txn) => txn.is_delete(),
-            Change::Lease(LeaseCommand::Etcd(command)) => command.is_delete(),
+            Change::Etcd(command) => command.is_delete(),
             // A full disk pauses a build, but an index can always be dropped.
-            Change::Lease(LeaseCommand::Index(command)) => {
+            Change::Index(command) => {
                 matches!(**command, IndexCommand::SetCatalog(_))
             }
             // A renewal only replaces a row, and rejecting it would expire the lease.
@@ -85,12 +92,11 @@ impl Command {
                 // The steps after the decision release locks and transaction records.
                 TxnStep::Finish { .. } | TxnStep::Settle { .. } | TxnStep::Forget { .. } => true,
             },
-            _ => false,
+            Change::Put { .. } | Change::PutMany { .. } | Change::Check { .. } => false,
         }
     }
 
     /// Returns the transaction, or the part of a transaction, that the command evaluates.
-    #[doc(hidden)]
     pub fn txn(&self) -> Option<&Txn> {
         match &self.change {
             Change::Txn(txn) => Some(txn),
@@ -109,9 +115,18 @@ impl Command {
             // Prepare and Commit are not resent automatically, because that would hide from the
             // transaction coordinator that an earlier attempt may still be in flight.
             Change::TxnStep(step) => !matches!(**step, TxnStep::Prepare(_) | TxnStep::Commit(_)),
-            Change::Lease(LeaseCommand::Etcd(_)) => false,
-            Change::Lease(command) if !command.is_grant() => true,
-            _ => self.request_id.is_some(),
+            Change::Etcd(_) => false,
+            Change::Index(_) => true,
+            Change::Lease(command) => !command.is_grant() || self.request_id.is_some(),
+            Change::Put { .. }
+            | Change::Delete { .. }
+            | Change::PutMany { .. }
+            | Change::DeleteMany { .. }
+            | Change::Txn(_)
+            | Change::Tick
+            | Change::Split(_)
+            | Change::History(_)
+            | Change::Check { .. } => self.request_id.is_some(),
         }
     }
 }
@@ -177,9 +192,12 @@ pub enum Change {
         /// Identifies the check.
         id: u64,
     },
-    /// Changes leases, which needs cluster version 3, or runs a command of version 4.
-    #[doc(hidden)]
+    /// Changes leases. Needs cluster version 3.
     Lease(LeaseCommand),
+    /// Runs a command of etcd mode. Needs cluster version 4.
+    Etcd(Box<EtcdCommand>),
+    /// Defines or builds secondary indexes. Needs cluster version 4.
+    Index(Box<IndexCommand>),
 }
 
 impl Change {
@@ -194,13 +212,17 @@ impl Change {
                 TxnStep::Prepare(Prepare { part, .. }) | TxnStep::Commit(Commit { part, .. }) => {
                     part.keys().collect()
                 }
-                _ => Vec::new(),
+                TxnStep::Finish { .. } | TxnStep::Settle { .. } | TxnStep::Forget { .. } => {
+                    Vec::new()
+                }
             },
             Self::Tick
             | Self::Split(_)
             | Self::History(_)
             | Self::Check { .. }
-            | Self::Lease(_) => Vec::new(),
+            | Self::Lease(_)
+            | Self::Etcd(_)
+            | Self::Index(_) => Vec::new(),
         }
     }
 
@@ -219,6 +241,8 @@ impl Change {
             Self::Split(step) => step.size_bytes(),
             Self::History(step) => step.size_bytes(),
             Self::Lease(command) => command.size_bytes(),
+            Self::Etcd(command) => command.size_bytes(),
+            Self::Index(command) => command.size_bytes(),
         }
     }
 }
@@ -265,8 +289,8 @@ pub enum Outcome {
     },
     /// The request id belongs to another write; nothing changed.
     RequestIdReused,
-    /// The shard advanced its clock (the time used for TTL checks), or updated its change log.
-    Tick,
+    /// The shard applied a command that has no result, such as a tick or an index command.
+    Done,
     /// The result of a split step.
     Split {
         /// False if the step was rejected because a newer attempt to split the shard has begun.
@@ -285,8 +309,9 @@ pub enum Outcome {
     /// transaction's get operations again, and their results now exceed the size limit.
     RetryTooLarge,
     /// The outcome of a lease command.
-    #[doc(hidden)]
     Lease(Box<LeaseOutcome>),
+    /// The outcome of a command of etcd mode, or of a native write that the mode does not allow.
+    Etcd(Box<EtcdOutcome>),
 }
 
 impl Outcome {

@@ -288,7 +288,7 @@ impl Receiver for Inbound {
             let reply = match Request::decode(&header) {
                 Some((envelope, request @ Request::Snapshot(vote))) => {
                     match node.addressed(&from, &envelope, &request) {
-                        Ok(replica) => replica.install(vote, &directory).await,
+                        Ok(replica) => replica.install_snapshot(vote, &directory).await,
                         Err(refusal) => Reply::Refused(refusal),
                     }
                 }

@@ -411,7 +411,7 @@ impl Meta {
         let value = Value::Json(Bytes::from(document.write()));
         let change = Change::Put { key, value, ttl: None, if_version: Some(version) };
         let request_id = RequestId::new(&random_id());
-        let mut ticket = self.route.propose(Command { change, request_id })?;
+        let mut ticket = self.route.propose_command(Command { change, request_id })?;
         match timeout_at(deadline, &mut ticket).await {
             Ok(outcome) => Ok(matches!(outcome?, Outcome::Put { .. })),
             Err(_) => Err(ticket.give_up()),

@@ -5,7 +5,9 @@ use bytes::Bytes;
 
 use super::health::HealthReport;
 use super::message::{Reply, Request};
-use crate::command::{Proposal, decode_outcomes, encode_outcomes};
+use crate::command::{
+    Proposal, decode_outcomes, decode_proposal, encode_outcomes, encode_proposal,
+};
 
 /// Fuzzes the request decoder.
 pub fn raft_request(data: &[u8]) {
@@ -29,11 +31,12 @@ pub fn health_report(data: &[u8]) {
 
 /// Fuzzes the decoder of a log entry's commands.
 pub fn proposal(data: &[u8]) {
-    let Ok((stamp, commands)) = Proposal::from_bytes(Bytes::copy_from_slice(data)).decode() else {
+    let proposal = Proposal::from_bytes(Bytes::copy_from_slice(data));
+    let Ok((stamp, commands)) = decode_proposal(&proposal) else {
         return;
     };
-    let encoded = Proposal::encode(stamp, commands.iter());
-    assert_eq!(encoded.decode(), Ok((stamp, commands)));
+    let encoded = encode_proposal(stamp, commands.iter());
+    assert_eq!(decode_proposal(&encoded), Ok((stamp, commands)));
 }
 
 /// Fuzzes the decoder of the commands' outcomes.
@@ -51,7 +54,8 @@ mod tests {
     fn command_seeds_are_valid() {
         run_seeds(&[
             ("proposal", |seed| {
-                super::Proposal::from_bytes(seed.to_vec().into()).decode().expect("commands");
+                let proposal = super::Proposal::from_bytes(seed.to_vec().into());
+                super::decode_proposal(&proposal).expect("commands");
             }),
             ("outcomes", |seed| drop(super::decode_outcomes(seed).expect("outcomes"))),
         ]);

@@ -69,7 +69,8 @@ pub struct TypeConfig;
 /// Implemented by hand, because openraft's macro cannot set a custom responder.
 impl RaftTypeConfig for TypeConfig {
     type D = Proposal;
-    type R = Outcomes;
+    // Only embedding programs receive this type (`responder.rs`).
+    type R = crate::compat::commands::Outcomes;
     type NodeId = ReplicaId;
     type Node = NodeName;
     type Term = u64;

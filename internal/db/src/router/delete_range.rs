@@ -149,7 +149,11 @@ impl Router {
         let change = Change::DeleteMany { keys, upto: part.upto };
         // A request id makes the command idempotent, so it can be retried after a leader change.
         let request_id = RequestId::new(&random_id());
-        wait(self.shard_of_id(part.shard)?.propose(Command { change, request_id })?, deadline).await
+        wait(
+            self.shard_of_id(part.shard)?.propose_command(Command { change, request_id })?,
+            deadline,
+        )
+        .await
     }
 }
 

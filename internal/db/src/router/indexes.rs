@@ -71,7 +71,8 @@ pub impl Router {
 
         let deadline = shard_deadline(deadline);
         let published = self.shards().iter().map(async |shard| {
-            wait(shard.propose(IndexCommand::SetCatalog(catalog.clone()).into())?, deadline).await
+            wait(shard.propose_command(IndexCommand::SetCatalog(catalog.clone()).into())?, deadline)
+                .await
         });
         join_all(published).await;
     }

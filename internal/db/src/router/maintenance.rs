@@ -75,7 +75,7 @@ pub async fn advance_clocks(router: Router, stopping: CancellationToken) {
         // Ignore errors, because clients' writes already report a full queue or a failed disk. The
         // next tick retries.
         let proposed = router.shards().iter().filter_map(|shard| {
-            let tick = shard.tick().ok().flatten()?;
+            let tick = shard.propose_tick().ok().flatten()?;
             let lag = move || shard.route().local_replica().map(|replica| replica.expiry_lag());
             Some(async move { tick.await.is_ok() && lag() > Some(TICK) })
         });

@@ -242,7 +242,7 @@ impl Router {
         let change = Change::Delete { key, if_version };
         self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
         let id = request_id.clone();
-        let ticket = shard.propose(Command { change, request_id })?;
+        let ticket = shard.propose_command(Command { change, request_id })?;
         Ok(async move {
             match wait(ticket, deadline).await? {
                 Outcome::Delete { deleted } => Ok(deleted),
@@ -370,12 +370,11 @@ pub fn rejection_error(outcome: Outcome, id: Option<&RequestId>) -> Error {
             );
             Error::new(Reason::InvalidRequestId, message)
         }
-        other => match other.into_etcd().map(|outcome| outcome.result) {
-            Ok(Err(error)) => Error::new(Reason::FailedPrecondition, error.to_string()),
-            other => Error::new(
-                Reason::Internal,
-                format!("unexpected outcome from the shard: {other:?}"),
-            ),
-        },
+        Outcome::Etcd(ref etcd) if let Err(error) = etcd.result => {
+            Error::new(Reason::FailedPrecondition, error.to_string())
+        }
+        other => {
+            Error::new(Reason::Internal, format!("unexpected outcome from the shard: {other:?}"))
+        }
     }
 }

@@ -115,7 +115,7 @@ impl Shard {
 
     async fn change_history(&self, step: ChangeLogUpdate) -> Result<()> {
         let command = Command { change: Change::History(step), request_id: None };
-        self.propose(command)?.await.map(drop)
+        self.propose_command(command)?.await.map(drop)
     }
 
     /// Adds all existing keys with a TTL to the expiry index, so that their expiry produces events.

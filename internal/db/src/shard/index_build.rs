@@ -57,7 +57,7 @@ impl Shard {
 
         let own = replica.state().indexes().unwrap_or_default();
         if own.generation <= catalog.generation && own.definitions() != *catalog {
-            self.propose(IndexCommand::SetCatalog(catalog.clone()).into())?.await?;
+            self.propose_command(IndexCommand::SetCatalog(catalog.clone()).into())?.await?;
             return Ok(true);
         }
 
@@ -78,7 +78,7 @@ impl Shard {
         let listed = offload(move || next_step(&*engine, &building)).await;
         let step = listed.map_err(|error| Error::new(Reason::Internal, error.to_string()))??;
 
-        self.propose(IndexCommand::Backfill(step).into())?.await?;
+        self.propose_command(IndexCommand::Backfill(step).into())?.await?;
 
         let catalog = replica.state().indexes().unwrap_or_default();
         if let Some(advanced) = catalog.find(index.id, &index.definition)

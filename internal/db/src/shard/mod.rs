@@ -9,7 +9,7 @@
 //! to date (ReadIndex). Finally, the calling thread reads the engine.
 //!
 //! Guarantees: if a [`Ticket`] resolves to `Ok`, the write is as durable as configured and visible
-//! to every later read. Commands are atomic, and apply in the order of the [`Shard::propose`]
+//! to every later read. Commands are atomic, and apply in the order of the [`Shard::propose_command`]
 //! calls.
 //!
 //! Used by `router/`, and by `server`, which creates the shards and advances their clocks.
@@ -38,6 +38,7 @@ use crate::command::{Change, Command};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::ShardRoute;
+use crate::prelude::*;
 use crate::raft::state::count::{DocumentCount, ScanPacer};
 use crate::raft::state::views::View;
 use crate::raft::{self, Replica};
@@ -205,8 +206,8 @@ impl Shard {
     /// # Errors
     ///
     /// OVERLOADED, NOT_SERVING or NO_QUORUM. The command was definitely not applied.
-    pub fn propose(&self, command: Command) -> Result<Ticket> {
-        self.route.propose(command)
+    pub(crate) fn propose_command(&self, command: Command) -> Result<Ticket> {
+        self.route.propose_command(command)
     }
 
     /// If a key may have expired, proposes a tick: a command that only advances the time that the
@@ -215,10 +216,10 @@ impl Shard {
     ///
     /// # Errors
     ///
-    /// As [`Self::propose`].
-    pub fn tick(&self) -> Result<Option<Ticket>> {
+    /// As [`Self::propose_command`].
+    pub(crate) fn propose_tick(&self) -> Result<Option<Ticket>> {
         if self.route.local_replica().is_some_and(|replica| replica.clock_is_due()) {
-            self.propose(Command { change: Change::Tick, request_id: None }).map(Some)
+            self.propose_command(Command { change: Change::Tick, request_id: None }).map(Some)
         } else {
             Ok(None)
         }

@@ -12,9 +12,7 @@
 //! No cost affects the result of a log entry, so the numbers can change without a cluster version.
 
 use crate::command::etcd::EtcdCommand;
-use crate::command::{
-    Change, Command, EntryRules, LeaseCommand, Operation, Split, Txn, TxnStep, Update,
-};
+use crate::command::{Change, Command, EntryRules, Operation, Split, Txn, TxnStep, Update};
 use crate::types::Key;
 
 /// Covers a request id's row, the header of a change log row, and the shard's metadata rows.
@@ -67,8 +65,8 @@ pub(crate) fn estimate(command: &Command) -> usize {
             rows.iter().map(|row| 3 * row.key.len() + 3 * ROW_BYTES).sum()
         }
         // A key is also in the revision index, and in the rows that attach it to a lease.
-        Change::Lease(LeaseCommand::Etcd(_)) => size + OPERATION_BYTES,
-        Change::Lease(LeaseCommand::Index(_)) => size,
+        Change::Etcd(_) => size + OPERATION_BYTES,
+        Change::Index(_) => size,
         Change::Lease(_) => size * LEASE_BYTES_PER_BYTE,
         Change::Delete { .. } | Change::Tick | Change::Check { .. } | Change::Split(_) => 0,
     };
@@ -102,21 +100,21 @@ pub(crate) fn may_rewrite(command: &Command, rules: EntryRules) -> bool {
         Change::Put { .. }
         | Change::PutMany { .. }
         | Change::Delete { .. }
-        | Change::DeleteMany { .. }
-        | Change::Txn(_)
-            if rules == EntryRules::Etcd =>
-        {
-            true
-        }
-        Change::Lease(LeaseCommand::Etcd(etcd)) => matches!(**etcd, EtcdCommand::Txn { .. }),
-        Change::Txn(txn) => has_rewrite(txn),
+        | Change::DeleteMany { .. } => rules == EntryRules::Etcd,
+        Change::Etcd(etcd) => matches!(**etcd, EtcdCommand::Txn { .. }),
+        Change::Txn(txn) => rules == EntryRules::Etcd || has_rewrite(txn),
         Change::TxnStep(step) => match &**step {
             // Locking a key that has a TTL rewrites its value.
             TxnStep::Prepare(_) => true,
             TxnStep::Commit(commit) => has_rewrite(&commit.part),
             TxnStep::Finish { .. } | TxnStep::Settle { .. } | TxnStep::Forget { .. } => false,
         },
-        _ => false,
+        Change::Tick
+        | Change::Split(_)
+        | Change::History(_)
+        | Change::Check { .. }
+        | Change::Lease(_)
+        | Change::Index(_) => false,
     }
 }
 

@@ -162,7 +162,7 @@ fn is_metered(command: &Command, rules: EntryRules) -> bool {
 }
 
 fn is_etcd_txn(command: &Command) -> bool {
-    matches!(command.change.etcd(), Some(EtcdCommand::Txn { .. }))
+    matches!(&command.change, Change::Etcd(etcd) if matches!(**etcd, EtcdCommand::Txn { .. }))
 }
 
 /// True if the command must succeed even if it exceeds the limits of an entry.

@@ -49,9 +49,10 @@ impl Fingerprint {
             Change::Split(_) => (SPLIT, 0, None, None),
             // Change log updates have no request id.
             Change::History(_) => (HISTORY, 0, None, None),
-            // Each attempt of a grant proposes a different id. Other lease commands have no request id.
+            // Each attempt of a grant proposes a different id.
             Change::Lease(LeaseCommand::Grant { ttl, .. }) => (LEASE, 0, Some(*ttl), None),
-            Change::Lease(_) => (LEASE, 0, None, None),
+            // The server proposes these commands without a request id.
+            Change::Lease(_) | Change::Etcd(_) | Change::Index(_) => (LEASE, 0, None, None),
             Change::Txn(txn) => return Self::of_txn(txn),
             Change::DeleteMany { keys, upto } => {
                 let hashes = keys.iter().map(|key| xxh3_128(key.as_bytes()));

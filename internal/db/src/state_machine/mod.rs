@@ -50,9 +50,7 @@ use self::locks::UnresolvedCounts;
 use self::record::{RecordedOutcome, RowKey, StoredDocument};
 use self::split::SplitState;
 use self::work::WorkBudget;
-use crate::command::{
-    Change, Command, CopiedRow, EntryRules, LeaseCommand, Outcome, Split, TtlSeconds,
-};
+use crate::command::{Change, Command, CopiedRow, EntryRules, Outcome, Split, TtlSeconds};
 use crate::error::{Error, Reason, Result};
 use crate::storage::{Reader, WriteBatch};
 use crate::types::{Key, LeaseId, REQUEST_ID_KEPT, RequestId, Value, Version};
@@ -209,32 +207,49 @@ impl<'a> CommandBatch<'a> {
     /// Engine read errors, after which the batch must be discarded.
     fn apply(&mut self, command: &Command) -> Result<Outcome> {
         match &command.change {
-            Change::Split(step) => return Ok(Outcome::Split { done: self.split(step)? }),
-            Change::Tick | Change::Check { .. } => return Ok(Outcome::Tick),
-            Change::History(step) => return self.update_change_log(step).map(|()| Outcome::Tick),
-            Change::Lease(LeaseCommand::Index(command)) => {
-                return self.index_command(command).map(|()| Outcome::Tick);
-            }
-            _ if !self.head.is_open() => return Ok(Outcome::Closed),
-            _ if self.etcd.has_copied => return Ok(Outcome::Deferred),
-            _ => {}
+            // Maintenance continues while a split has closed the shard.
+            Change::Tick
+            | Change::Check { .. }
+            | Change::Split(_)
+            | Change::History(_)
+            | Change::Index(_) => self.execute_command(command),
+            // Two-phase commit has its own rules for locks and retries.
+            Change::TxnStep(_) => self.apply_write(command, Self::execute_command),
+            Change::Put { .. }
+            | Change::Delete { .. }
+            | Change::PutMany { .. }
+            | Change::DeleteMany { .. }
+            | Change::Txn(_)
+            | Change::Lease(_)
+            | Change::Etcd(_) => self.apply_write(command, Self::execute_once),
+        }
+    }
+
+    /// Runs `execute` as one change of the change log, if the shard accepts the write.
+    fn apply_write(
+        &mut self,
+        command: &Command,
+        execute: impl FnOnce(&mut Self, &Command) -> Result<Outcome>,
+    ) -> Result<Outcome> {
+        if !self.head.is_open() {
+            return Ok(Outcome::Closed);
+        }
+        if self.etcd.has_copied {
+            return Ok(Outcome::Deferred);
         }
         if let Some(rejection) = self.reject_native(&command.change) {
             return Ok(rejection);
         }
 
-        let outcome = match &command.change {
-            Change::TxnStep(step) => self.txn_step(command, step)?,
-            _ => self.answer(command)?,
-        };
+        let outcome = execute(self, command)?;
         self.end_change();
         Ok(outcome)
     }
 
     /// Applies the change of `command`, or returns the recorded outcome if it is an idempotent
     /// retry.
-    fn answer(&mut self, command: &Command) -> Result<Outcome> {
-        let Some(id) = &command.request_id else { return self.change(&command.change) };
+    fn execute_once(&mut self, command: &Command) -> Result<Outcome> {
+        let Some(id) = &command.request_id else { return self.execute_unless_locked(command) };
 
         if let Some(earlier) = self.recorded_outcome(id)? {
             if !earlier.is_of(&command.change) {
@@ -255,7 +270,7 @@ impl<'a> CommandBatch<'a> {
             });
         }
 
-        let outcome = self.change(&command.change)?;
+        let outcome = self.execute_unless_locked(command)?;
         self.record_outcome(id, RecordedOutcome::new(outcome.clone(), &command.change));
         Ok(outcome)
     }
@@ -394,12 +409,17 @@ impl<'a> CommandBatch<'a> {
         stored.and_then(|stored| stored.lease).map_or(Ok(()), |id| self.attach_copied(key, id))
     }
 
-    fn change(&mut self, change: &Change) -> Result<Outcome> {
-        if self.is_locked(change)? {
-            return Ok(Outcome::Locked);
+    fn execute_unless_locked(&mut self, command: &Command) -> Result<Outcome> {
+        if self.is_locked(&command.change)? {
+            Ok(Outcome::Locked)
+        } else {
+            self.execute_command(command)
         }
+    }
 
-        match change {
+    /// Adds the effect of `command` to the batch.
+    fn execute_command(&mut self, command: &Command) -> Result<Outcome> {
+        match &command.change {
             Change::Put { key, value, ttl, if_version } => {
                 if let Some(mismatch) = self.mismatch(key, *if_version)? {
                     return Ok(mismatch);
@@ -421,11 +441,12 @@ impl<'a> CommandBatch<'a> {
             Change::Lease(command) => Ok(Outcome::Lease(Box::new(self.lease_command(command)?))),
             Change::DeleteMany { keys, upto } => self.delete_many(keys, *upto),
             Change::Txn(txn) => self.txn(txn).map(|outcome| Outcome::Txn(Box::new(outcome))),
-            Change::Tick
-            | Change::Check { .. }
-            | Change::Split(_)
-            | Change::History(_)
-            | Change::TxnStep(_) => Ok(Outcome::Tick),
+            Change::TxnStep(step) => self.txn_step(command, step),
+            Change::Etcd(command) => self.etcd_command(command).map(Outcome::from),
+            Change::Index(command) => self.index_command(command).map(|()| Outcome::Done),
+            Change::Split(step) => Ok(Outcome::Split { done: self.split(step)? }),
+            Change::History(update) => self.update_change_log(update).map(|()| Outcome::Done),
+            Change::Tick | Change::Check { .. } => Ok(Outcome::Done),
         }
     }
 

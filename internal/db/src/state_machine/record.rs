@@ -269,6 +269,8 @@ impl RecordedOutcome {
             | Change::Txn(_)
             | Change::TxnStep(_)
             | Change::Lease(_)
+            | Change::Etcd(_)
+            | Change::Index(_)
             | Change::Tick
             | Change::Check { .. }
             | Change::Split(_)
@@ -339,7 +341,8 @@ impl RecordedOutcome {
                 row.extend_from_slice(&id.get().to_le_bytes());
             }
             Outcome::RequestIdReused
-            | Outcome::Tick
+            | Outcome::Done
+            | Outcome::Etcd(_)
             | Outcome::Split { .. }
             | Outcome::Closed
             | Outcome::TxnStep(_)
@@ -466,6 +469,6 @@ mod tests {
             }
             assert_eq!(RecordedOutcome::decode(&[&row[..], b"0"].concat()), None);
         }
-        assert_eq!(RecordedOutcome::new(Outcome::Tick, &Change::Tick).encode(), None);
+        assert_eq!(RecordedOutcome::new(Outcome::Done, &Change::Tick).encode(), None);
     }
 }

@@ -26,6 +26,7 @@ use crate::error::{Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::sim::{Cluster, Shape, disturb, shape, simulate, wait};
 use crate::peers::RequestHandler;
+use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::state_machine::StoredRow;
 use crate::state_machine::record::document_key;
@@ -123,7 +124,8 @@ impl Play {
             ttl: None,
             if_version: None,
         };
-        let ticket = running.route(group).propose(Command { change, request_id: None }).ok()?;
+        let ticket =
+            running.route(group).propose_command(Command { change, request_id: None }).ok()?;
         let outcome = timeout(PATIENCE, ticket).await.ok()?.ok()?;
         matches!(outcome, Outcome::Put { .. }).then_some(())
     }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 pub use self::keys::{KeySpan, etcd_key, is_etcd_key, native_key};
 pub use self::range::{RangeCollector, RangeQuery, RangeResult, SortTarget};
-use super::{Change, Command, LeaseCommand, LeaseOutcome, LeaseUser, Outcome, TtlSeconds};
+use super::{Change, Command, LeaseUser, Outcome, TtlSeconds};
 use crate::types::{Key, LeaseId, Value};
 
 /// The sequence number of a change in the shard's change log. An empty store has revision 1.
@@ -65,7 +65,7 @@ pub enum EtcdCommand {
     },
     /// Makes the revisions before this one unreadable.
     Compact(Revision),
-    /// Creates a lease. The fields are those of [`LeaseCommand::Grant`].
+    /// Creates a lease. The fields are those of [`super::LeaseCommand::Grant`].
     #[expect(missing_docs, reason = "the lease command documents the fields")]
     Grant { id: LeaseId, ttl: TtlSeconds, owner: String, leases_max: u64 },
     /// Ends a lease, and starts to remove its keys.
@@ -396,37 +396,14 @@ impl EtcdCommand {
     }
 }
 
-impl Change {
-    /// Returns the command of etcd mode that this change carries, if any.
-    #[doc(hidden)]
-    pub fn etcd(&self) -> Option<&EtcdCommand> {
-        match self {
-            Self::Lease(LeaseCommand::Etcd(command)) => Some(command),
-            _ => None,
-        }
-    }
-}
-
-impl Outcome {
-    /// Returns the outcome of etcd mode that this outcome carries, or else `self`.
-    #[doc(hidden)]
-    pub fn into_etcd(self) -> Result<EtcdOutcome, Self> {
-        let Self::Lease(outcome) = self else { return Err(self) };
-        match *outcome {
-            LeaseOutcome::Etcd(outcome) => Ok(outcome),
-            other => Err(Self::Lease(Box::new(other))),
-        }
-    }
-}
-
 impl From<EtcdCommand> for Command {
     fn from(command: EtcdCommand) -> Self {
-        Change::Lease(LeaseCommand::Etcd(Box::new(command))).into()
+        Change::Etcd(Box::new(command)).into()
     }
 }
 
 impl From<EtcdOutcome> for Outcome {
     fn from(outcome: EtcdOutcome) -> Self {
-        Self::Lease(Box::new(LeaseOutcome::Etcd(outcome)))
+        Self::Etcd(Box::new(outcome))
     }
 }

@@ -158,7 +158,7 @@ impl Node {
             Error::new(Reason::Internal, format!("this node has no route to {}", check.group))
         })?;
         let command = Command { change: Change::Check { id: check.id }, request_id: None };
-        let mut ticket = route.propose(command)?;
+        let mut ticket = route.propose_command(command)?;
         match timeout(self.settings.election_timeout * REQUEST_TIMEOUTS, &mut ticket).await {
             Ok(outcome) => outcome.map(drop),
             Err(_) => Err(ticket.give_up()),

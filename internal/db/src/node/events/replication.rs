@@ -86,7 +86,7 @@ impl Node {
         }
 
         let (change, appended) = self.read_pages(kind).await?.append(&queued);
-        let mut ticket = self.meta.route().propose(Command { change, request_id: None })?;
+        let mut ticket = self.meta.route().propose_command(Command { change, request_id: None })?;
         let outcome = timeout(self.settings.patience(), &mut ticket).await;
         let outcome = outcome.unwrap_or_else(|_| Err(ticket.give_up()))?;
 

@@ -43,6 +43,8 @@ impl ChildRoutes {
             // The router retries these kinds of command on the child shards.
             Change::DeleteMany { .. }
             | Change::Lease(_)
+            | Change::Etcd(_)
+            | Change::Index(_)
             | Change::Tick
             | Change::Check { .. }
             | Change::Split(_)

@@ -300,16 +300,7 @@ impl ShardRoute {
         Ok(self.active()?.settings.clock.now())
     }
 
-    /// Queues a command. The ticket resolves to the command's outcome.
-    ///
-    /// # Errors
-    ///
-    /// OVERLOADED, NOT_SERVING or NO_QUORUM. The command was definitely not applied.
-    pub fn propose(&self, command: Command) -> Result<Ticket> {
-        self.propose_until(command, None)
-    }
-
-    /// Like [`Self::propose`]. Under overload, a large command that might not commit before
+    /// Like [`ShardRouteExt::propose_command`]. Under overload, a large command that might not commit before
     /// `deadline` is rejected instead of being proposed.
     pub(crate) fn propose_until(
         &self,
@@ -381,7 +372,7 @@ impl ShardRoute {
         };
         match request {
             Request::Propose(proposal) => self.serve_forwarded(&replica, &proposal).await,
-            request => replica.handle(envelope, request).await,
+            request => replica.handle_request(envelope, request).await,
         }
     }
 
@@ -477,6 +468,15 @@ impl ShardRoute {
 
 #[easy_ext::ext(ShardRouteExt)]
 pub impl ShardRoute {
+    /// Queues a command. The ticket resolves to the command's outcome.
+    ///
+    /// # Errors
+    ///
+    /// OVERLOADED, NOT_SERVING or NO_QUORUM. The command was definitely not applied.
+    fn propose_command(&self, command: Command) -> Result<Ticket> {
+        self.propose_until(command, None)
+    }
+
     /// The key group rule of [`ShardRoute::layout`].
     fn key_groups(&self) -> Option<KeyGroups> {
         self.layout()?.key_groups

@@ -38,7 +38,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::child_routes::ChildRoutes;
 use super::window::Allowance;
-use crate::command::{Change, Command, Proposal};
+use crate::command::{Change, Command, encode_proposal};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::IN_FLIGHT_BYTES_MAX;
@@ -411,7 +411,7 @@ fn check_message_size(queued: &QueuedCommands) -> Result<()> {
     if queued.size_bytes() < PROPOSAL_BYTES_MAX / 8 {
         return Ok(());
     }
-    let bytes = Proposal::encode(Timestamp::BEGINNING, queued.commands().iter()).bytes().len();
+    let bytes = encode_proposal(Timestamp::BEGINNING, queued.commands().iter()).bytes().len();
     if bytes <= PROPOSAL_BYTES_MAX {
         return Ok(());
     }

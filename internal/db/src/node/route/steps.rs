@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::ShardRoute;
 use crate::command::{Change, Command, Outcome, Split};
 use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
 use crate::raft::replica::RETRY_PAUSE;
 
 /// The pause before resending rows to an overloaded leader or a full disk. Leaders query their free
@@ -25,7 +26,7 @@ impl ShardRoute {
     /// # Errors
     ///
     /// FAILED_PRECONDITION if a later attempt to copy rows has begun; the errors of
-    /// [`Self::propose`].
+    /// [`ShardRouteExt::propose_command`].
     pub async fn take_step(&self, step: Split, patience: Duration) -> Result<()> {
         self.take_concurrent_step(step, patience, 0).await
     }
@@ -77,7 +78,7 @@ impl ShardRoute {
 
         let mut disk_full = None;
         loop {
-            let answer = match self.propose(command.clone()) {
+            let answer = match self.propose_command(command.clone()) {
                 Ok(ticket) => timeout_at(deadline, ticket).await.unwrap_or_else(|_| {
                     Err(Error::new(Reason::NoLeader, "a shard did not answer in time"))
                 }),

@@ -12,7 +12,7 @@ use super::forwarding::into_messages;
 use super::pacer::Pacer;
 use super::window::{RECHECK_INTERVAL, Reservation};
 use super::{ActiveRoute, ShardRoute, Target};
-use crate::command::{Outcome, Proposal};
+use crate::command::{Outcome, Proposal, encode_proposal};
 use crate::error::{Error, Reason};
 use crate::peers::transport::{Failure, Lane};
 use crate::raft::delivery::{PeerLane, TRANSFER_MAX};
@@ -233,7 +233,7 @@ impl ShardRoute {
         let traced =
             TraceContext::write(commands.iter().filter_map(|queued| queued.traced.as_deref()));
         let commands = commands.iter().flat_map(QueuedCommands::commands);
-        let proposal = Proposal::encode(ASKS_FOR_STAGES, commands);
+        let proposal = encode_proposal(ASKS_FOR_STAGES, commands);
         let message = Request::Propose(proposal).encode(&self.envelope(active));
         active.settings.transport.call_for(node, message, traced, TRANSFER_MAX)
     }

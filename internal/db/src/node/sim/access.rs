@@ -10,6 +10,7 @@ use super::cluster::{Cluster, Incarnation};
 use super::network::NodeIndex;
 use crate::command::{Change, Command, Outcome, TtlSeconds};
 use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
 use crate::raft::types::GroupId;
 use crate::raft::{Replica, confirm_all};
 use crate::state_machine::record::{StoredDocument, document_key};
@@ -105,7 +106,7 @@ impl Cluster {
         let deadline = Instant::now() + limit;
         let running = self.reach(node)?;
         let request_id = request_id.and_then(RequestId::new);
-        let mut ticket = running.route(group).propose(Command { change, request_id })?;
+        let mut ticket = running.route(group).propose_command(Command { change, request_id })?;
         tokio::select! {
             biased;
             () = running.crashed.cancelled() => {

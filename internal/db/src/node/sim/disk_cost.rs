@@ -148,7 +148,8 @@ fn delete_in_etcd_mode_is_rejected_if_its_previous_values_do_not_fit() {
         }
 
         let small = propose(&cluster, delete(KeySpan::One(key(0)))).await.expect("accepted");
-        let revision = small.into_etcd().expect("an outcome of etcd mode").revision;
+        let Outcome::Etcd(small) = small else { panic!("not an outcome of etcd mode: {small:?}") };
+        let revision = small.revision;
         assert_eq!(revision, 2 + DOCUMENTS as u64);
         cluster.end().await;
     });

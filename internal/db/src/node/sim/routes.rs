@@ -12,7 +12,7 @@ use super::access;
 use super::cluster::{Cluster, Shape};
 use super::run::simulate;
 use super::scenarios::{GROUP, PATIENCE, SEEDS, led_by_first, put, shape, wait};
-use crate::command::{Command, Outcome, Proposal};
+use crate::command::{Command, Outcome, encode_proposal};
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::types::GroupId;
 use crate::types::Version;
@@ -188,7 +188,7 @@ fn other_node_without_a_replica_is_skipped() {
 async fn pass_on(cluster: &Cluster, to: usize, group: GroupId) -> Reply {
     let change = access::put("passed-on", 1, 0, None);
     let command = Command { change, request_id: None };
-    let proposal = Proposal::encode(Timestamp::from_millis(0), std::iter::once(&command));
+    let proposal = encode_proposal(Timestamp::from_millis(0), std::iter::once(&command));
     let envelope = Envelope::of_caller(uuid::Uuid::from_u128(7), group);
     let running = cluster.running(to).expect("up");
     running.route(group).handle(&envelope, Request::Propose(proposal)).await

@@ -57,6 +57,34 @@ pub(super) async fn led_by_first(seed: u64) -> Arc<Cluster> {
     cluster
 }
 
+/// The failover limit with the default timeouts. Like the client of `cluster::faults::failover`, the
+/// writer tries the nodes in turn, with a short deadline.
+#[test]
+fn writes_resume_within_three_seconds_after_the_leader_is_killed() {
+    const STALL_MAX: Duration = Duration::from_secs(3);
+    const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
+
+    for seed in 0..SEEDS {
+        simulate(seed, async || {
+            let cluster = led_by_first(seed).await;
+            cluster.crash(0, true);
+
+            let write = async {
+                for node in [1, 2].into_iter().cycle() {
+                    let change = access::put("k", 2, 0, None);
+                    match cluster.propose(node, GROUP, change, None, ATTEMPT_TIMEOUT).await {
+                        Ok(Outcome::Put { .. }) => break,
+                        _ => sleep(Duration::from_millis(5)).await,
+                    }
+                }
+            };
+            let resumed = timeout(STALL_MAX, write).await;
+            assert!(resumed.is_ok(), "seed {seed}: no write succeeded within {STALL_MAX:?}");
+            cluster.end().await;
+        });
+    }
+}
+
 /// The leader's heartbeats arrive, but the responses are lost. The leader must not prevent the
 /// other nodes from electing a new leader.
 #[test]
@@ -393,7 +421,7 @@ fn deposed_leader_is_confirmed_by_no_voter() {
             let confirmed = async |node: usize| {
                 let replica = cluster.running(node).expect("it is up").replica(GROUP);
                 let envelope = Envelope::of_caller(uuid::Uuid::nil(), GROUP);
-                replica.handle(&envelope, Request::Confirm(vote)).await
+                replica.handle_request(&envelope, Request::Confirm(vote)).await
             };
             for node in [1, 2] {
                 assert_eq!(confirmed(node).await, Reply::Confirmed(true), "seed {seed}");

@@ -118,7 +118,7 @@ pub use self::read::READ_BYTES_MAX;
 use self::record::{Record, decode, is_known};
 use self::replay::Replay;
 use super::types::{Entry, GroupId};
-use crate::command::Change;
+use crate::command::{Change, decode_proposal};
 use crate::injected_bugs::{self, Bug};
 use crate::util::fs::FileSystem;
 use crate::wal::{self, Background, Level, Owner, Position, RecordRef, Wal};
@@ -264,7 +264,7 @@ impl LogStore {
         let is_write = |entry: io::Result<Entry>| {
             let Ok(entry) = entry else { return true };
             let EntryPayload::Normal(proposal) = entry.payload else { return false };
-            let Ok((_, commands)) = proposal.decode() else { return true };
+            let Ok((_, commands)) = decode_proposal(&proposal) else { return true };
             commands.iter().any(|command| {
                 !matches!(command.change, Change::Tick | Change::History(_) | Change::Check { .. })
             })

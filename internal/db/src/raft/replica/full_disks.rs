@@ -13,7 +13,7 @@ use openraft::EntryPayload;
 use tokio::time::Instant;
 
 use super::Replica;
-use crate::command::Command;
+use crate::command::{Command, decode_proposal};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::raft::DiskPressure;
@@ -132,5 +132,5 @@ impl Replica {
 
 fn adds_no_data(entry: &Entry) -> bool {
     let EntryPayload::Normal(proposal) = &entry.payload else { return true };
-    proposal.decode().is_ok_and(|(_, commands)| commands.iter().all(Command::is_delete))
+    decode_proposal(proposal).is_ok_and(|(_, commands)| commands.iter().all(Command::is_delete))
 }

@@ -16,7 +16,7 @@ use crate::raft::types::{AppendReply, NodeName, Snapshot, Vote, VoteRequest};
 impl Replica {
     /// Handles a request from another replica, or a request that another node addresses to the
     /// leader. Forwarded writes are handled in `node/route/` instead.
-    pub async fn handle(&self, envelope: &Envelope, mut request: Request) -> Reply {
+    pub(crate) async fn handle_request(&self, envelope: &Envelope, mut request: Request) -> Reply {
         if let Err(error) = self.check_alive() {
             // Reject early, because openraft would log an error for every message sent to its
             // stopped task.
@@ -142,7 +142,7 @@ impl Replica {
     }
 
     /// Installs the snapshot whose files are in `directory`, sent by the leader with `vote`.
-    pub async fn install(&self, vote: Vote, directory: &Path) -> Reply {
+    pub(crate) async fn install_snapshot(&self, vote: Vote, directory: &Path) -> Reply {
         let staged = blocking(|| self.state.stage(directory));
         let (meta, snapshot) = match staged {
             Ok(staged) => staged,

@@ -114,6 +114,7 @@ use crate::raft::health::HealthTable;
 use crate::raft::log::GroupLog;
 use crate::raft::message::{Envelope, Rejection, Reply};
 use crate::raft::network::{AnnouncedCommit, Network, SnapshotTransfers};
+use crate::raft::responder::respond;
 use crate::raft::state::{ReplicaState, StateMachine};
 use crate::raft::types::{GroupId, NodeName, ReplicaId, TypeConfig, spawn};
 use crate::storage::{Reader, StorageEngine};
@@ -247,7 +248,7 @@ impl Replica {
             fs: Arc::clone(&settings.fs),
         };
 
-        let machine = StateMachine::new(Arc::clone(&state));
+        let machine = StateMachine { state: Arc::clone(&state), respond };
         let started = Instant::now();
         let config = settings.openraft(pristine)?;
         let raft = Raft::new(id, config, network.clone(), log.clone(), machine)

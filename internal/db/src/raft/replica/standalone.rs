@@ -37,7 +37,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::{Consensus, Metrics, Replica, ServerMetrics, Settings};
-use crate::command::Proposal;
+use crate::command::encode_proposal_with;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::committer::{Committers, Item};
@@ -396,7 +396,7 @@ impl StandaloneWriter {
         }
 
         let all = commands.iter().flat_map(QueuedCommands::commands);
-        let proposal = Proposal::encode_with(stamp, staged.rules, all);
+        let proposal = encode_proposal_with(stamp, staged.rules, all);
         let log_id = LogId::new(self.mode.leader, self.replica.log.end());
         let entry = Entry::new(log_id, EntryPayload::Normal(proposal));
         let bytes = entry_bytes(&entry);

@@ -7,7 +7,7 @@ use openraft::errors::ClientWriteError;
 use tokio::time::Instant;
 
 use super::Replica;
-use crate::command::Proposal;
+use crate::command::encode_proposal_with;
 use crate::raft::queued::QueuedCommands;
 use crate::raft::responder::{EntryResult, Responder};
 use crate::raft::types::Outcomes;
@@ -60,7 +60,7 @@ impl Replica {
     ) -> impl Future<Output = Result<(Outcomes, EntryTimings), AppendFailure>> + Send + use<> {
         let taken = Instant::now();
         let all = commands.iter().flat_map(QueuedCommands::commands);
-        let proposal = Proposal::encode_with(stamp, self.state.rules(), all);
+        let proposal = encode_proposal_with(stamp, self.state.rules(), all);
 
         let (responder, outcome) = Responder::new();
         let submitted = match self.raft() {
@@ -75,7 +75,7 @@ impl Replica {
                 // openraft's task had ended and never saw the entry.
                 return Err(AppendFailure::NotAppended);
             }
-            let Ok(EntryResult { result, committed, ended }) = outcome.await else {
+            let Ok(EntryResult { result, outcomes, committed, ended }) = outcome.await else {
                 return Err(AppendFailure::Lost(
                     "the shard's replica stopped on this node".to_owned(),
                 ));
@@ -85,7 +85,7 @@ impl Replica {
                 Ok(response) => {
                     let (index, committed) = committed.unwrap_or((response.log_id.index, ended));
                     let durable = log.durable_since(index).unwrap_or(committed);
-                    Ok((response.data, EntryTimings::new(taken, durable, committed, ended)))
+                    Ok((outcomes, EntryTimings::new(taken, durable, committed, ended)))
                 }
                 Err(ClientWriteError::ForwardToLeader(_)) => Err(AppendFailure::NotAppended),
                 Err(error) => Err(AppendFailure::Lost(error.to_string())),

@@ -45,13 +45,10 @@ const CHUNK_ENTRIES_MAX: usize = 256;
 const CHUNK_BYTES_MAX: usize = 1 << 20;
 
 /// Adapts a `ReplicaState` to openraft's state machine trait.
-pub struct StateMachine(Arc<ReplicaState>);
-
-impl StateMachine {
-    /// Creates the state machine of `state`. Call this once for each state.
-    pub const fn new(state: Arc<ReplicaState>) -> Self {
-        Self(state)
-    }
+pub struct StateMachine {
+    pub(crate) state: Arc<ReplicaState>,
+    /// Sends the outcomes of an applied entry to its proposer.
+    pub(crate) respond: fn(ApplyResponder<TypeConfig>, Outcomes),
 }
 
 /// One or more entries that are applied together, each with the responder for its outcomes.
@@ -374,7 +371,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let SnapshotMeta { last_log_id, last_membership } = self.0.covered();
+        let SnapshotMeta { last_log_id, last_membership } = self.state.covered();
         Ok((last_log_id, last_membership))
     }
 
@@ -384,18 +381,19 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let answer = |waits: Option<ApplyResponder<TypeConfig>>, outcomes| {
             if let Some(waits) = waits {
-                waits.send(outcomes);
+                (self.respond)(waits, outcomes);
             }
         };
-        self.0.apply(entries, answer).await
+        self.state.apply(entries, answer).await
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
-        (force || self.0.applied().is_some()).then(|| SnapshotBuilder::new(Arc::clone(&self.0)))
+        (force || self.state.applied().is_some())
+            .then(|| SnapshotBuilder::new(Arc::clone(&self.state)))
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder::new(Arc::clone(&self.0))
+        SnapshotBuilder::new(Arc::clone(&self.state))
     }
 
     async fn install_snapshot(
@@ -403,10 +401,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         meta: &SnapshotMeta,
         data: SnapshotData,
     ) -> io::Result<()> {
-        self.0.install(meta, data).await
+        self.state.install(meta, data).await
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        Ok(self.0.snapshot())
+        Ok(self.state.snapshot())
     }
 }

@@ -11,6 +11,7 @@ use std::ops::Range;
 use openraft::EntryPayload;
 
 use super::{engine_name, is_engine_of, rows};
+use crate::command::decode_proposal;
 use crate::error::{Error, Reason, Result};
 use crate::raft::log::{ClosedGroup, ClosedLog};
 use crate::raft::types::{Entry, GroupId, ReplicaId, StoredMembership};
@@ -148,7 +149,7 @@ pub(super) fn batch_of(id: GroupId, engine: &dyn Reader, entry: &Entry) -> Resul
         EntryPayload::Blank => {}
         EntryPayload::Normal(proposal) => {
             let malformed = |error| damaged(id, &format!("log entry {}: {error}", entry.log_id));
-            let (stamp, commands) = proposal.decode().map_err(malformed)?;
+            let (stamp, commands) = decode_proposal(proposal).map_err(malformed)?;
             let head = ShardHeader::read(engine)?;
             batch = apply_entry(engine, &head, stamp, proposal.rules(), commands.iter())?.batch;
         }

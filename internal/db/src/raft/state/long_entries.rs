@@ -9,7 +9,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::command::etcd::EtcdCommand;
-use crate::command::{Change, Command, DecodeError, EntryRules, Proposal, Txn};
+use crate::command::{Change, Command, DecodeError, EntryRules, Proposal, Txn, decode_proposal};
 use crate::raft::blocking::{blocking, has_threads};
 use crate::state_machine::{EntryEffect, ReadFailure, ShardHeader, apply_entry, indexes};
 use crate::storage::{self, Direction, EntryRef, KeyRange, Reader, Scan};
@@ -25,7 +25,7 @@ pub(super) fn run<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
 
 /// Decodes `proposal`, which includes parsing its patches and operands.
 pub(crate) fn decode(proposal: &Proposal) -> Result<(Timestamp, Vec<Command>), DecodeError> {
-    run(proposal.bytes().len(), || proposal.decode())
+    run(proposal.bytes().len(), || decode_proposal(proposal))
 }
 
 /// As [`apply_entry`], for callers on an async runtime.
@@ -58,8 +58,11 @@ fn looks_short<'c>(
     commands.all(|command| {
         bytes += command.change.size_bytes();
         bytes += head.indexes().map_or(0, |catalog| indexes::cost::estimate(command, catalog));
-        let may_scan = matches!(command.change.etcd(), Some(EtcdCommand::Txn { txn, .. }) if txn.may_scan())
-            || (rules == EntryRules::Etcd && matches!(command.change, Change::History(_)));
+        let may_scan = match &command.change {
+            Change::Etcd(etcd) => matches!(&**etcd, EtcdCommand::Txn { txn, .. } if txn.may_scan()),
+            Change::History(_) => rules == EntryRules::Etcd,
+            _ => false,
+        };
         bytes <= INLINE_BYTES_MAX && !may_scan && !command.txn().is_some_and(Txn::needs_version_3)
     })
 }

@@ -18,7 +18,7 @@ use super::{Freshness, LeaseLimit, Router, rejection_error, wait};
 use crate::command::etcd::{
     EtcdCommand, EtcdError, EtcdOutcome, EtcdRead, EtcdResponse, EtcdTxn, Revision, TxnResult,
 };
-use crate::command::{Change, LeaseUser, TtlSeconds};
+use crate::command::{Change, LeaseUser, Outcome, TtlSeconds};
 use crate::error::{Error, Reason, Result};
 use crate::shard::Shard;
 use crate::types::LeaseId;
@@ -62,9 +62,10 @@ impl Router {
         deadline: Instant,
     ) -> EtcdResult<(Revision, EtcdResponse)> {
         let ticket = self.etcd_shard().route().propose_until(command.into(), Some(deadline))?;
-        let outcome = wait(ticket, deadline).await?;
-        let EtcdOutcome { revision, result } =
-            outcome.into_etcd().map_err(|other| rejection_error(other, None))?;
+        let EtcdOutcome { revision, result } = match wait(ticket, deadline).await? {
+            Outcome::Etcd(outcome) => *outcome,
+            other => return Err(rejection_error(other, None).into()),
+        };
         Ok((revision, result?))
     }
 
@@ -116,7 +117,7 @@ impl Router {
 
         // A new shard enters the mode with its first log entry.
         if outcome.result == Err(EtcdError::NotInEtcdMode) {
-            wait(self.etcd_shard().propose(Change::Tick.into())?, deadline).await?;
+            wait(self.etcd_shard().propose_command(Change::Tick.into())?, deadline).await?;
             outcome = Box::pin(self.read_outcome(&read, Freshness::Linearizable, deadline)).await?;
         }
         Ok(outcome)

@@ -119,7 +119,7 @@ impl Router {
         deadline: Instant,
     ) -> Result<LeaseOutcome> {
         let request_id = command.request_id.clone();
-        match wait(self.shard_of_id(shard)?.propose(command)?, deadline).await? {
+        match wait(self.shard_of_id(shard)?.propose_command(command)?, deadline).await? {
             Outcome::Lease(outcome) => Ok(*outcome),
             other => Err(rejection_error(other, request_id.as_ref())),
         }

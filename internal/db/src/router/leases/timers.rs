@@ -250,7 +250,8 @@ impl TimerBatch {
         let leader = self.replica.serving_term();
 
         if !injected_bugs::is(Bug::ExpiryDuringStall) {
-            wait(router.shard_of_id(self.shard)?.propose(Change::Tick.into())?, deadline).await?;
+            wait(router.shard_of_id(self.shard)?.propose_command(Change::Tick.into())?, deadline)
+                .await?;
         }
         if leader.is_none() || self.replica.serving_term() != leader {
             return Err(Error::new(Reason::NoLeader, "this node no longer leads the shard"));

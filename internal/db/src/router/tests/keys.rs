@@ -395,7 +395,7 @@ async fn keys_report_their_remaining_ttl_and_then_expire() {
     assert_eq!(document.expect("reads").expect("is there").ttl_seconds, Some(5));
     bench.clock.advance(Duration::from_secs(5));
     for shard in bench.router.shards() {
-        shard.tick().expect("room").expect("it is time").await.expect("applied");
+        shard.propose_tick().expect("room").expect("it is time").await.expect("applied");
     }
     assert_eq!(stored(&bench, &entries).await, [false; 3]);
 }

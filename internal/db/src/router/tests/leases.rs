@@ -215,7 +215,7 @@ fn interrupted_revocation_is_completed_by_a_retry_or_by_the_home() {
             seconds(3).await;
             let home = router.shard_of_id(router.slices().home_of(id)).expect("exists");
             let revoke = Change::Lease(LeaseCommand::Revoke { id, user: LeaseUser::Any });
-            home.propose(revoke.into()).expect("queued").await.expect("applies");
+            home.propose_command(revoke.into()).expect("queued").await.expect("applies");
             assert!(it.count().await > 0);
             if is_retried {
                 assert!(!it.revoke(id).await);

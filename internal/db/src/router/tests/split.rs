@@ -269,7 +269,7 @@ fn answered_while_closed(seed: u64) -> usize {
         router.put(put("k", "1"), within(PATIENCE)).expect("room").await.expect("stored");
         let step = async |step: Split| {
             let command = Command { change: Change::Split(step), request_id: None };
-            let ticket = router.shards()[0].propose(command).expect("room");
+            let ticket = router.shards()[0].propose_command(command).expect("room");
             assert_eq!(ticket.await.expect("it is answered"), Outcome::Split { done: true });
         };
         step(Split::Begin { attempt: 1 }).await;

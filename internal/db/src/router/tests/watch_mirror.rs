@@ -57,7 +57,7 @@ impl Play {
                     is_whole: true,
                     ..ChangeLogUpdate::default()
                 });
-                let ticket = shard.propose(Command { change, request_id: None })?;
+                let ticket = shard.propose_command(Command { change, request_id: None })?;
                 wait(ticket, within(Duration::from_secs(1))).await?;
             }
             Ok(())

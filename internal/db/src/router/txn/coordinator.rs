@@ -329,7 +329,7 @@ impl Coordinator {
         loop {
             let change = Change::TxnStep(Box::new(step.clone()));
             let command = Command { change, request_id: self.request.request_id.clone() };
-            let answer = match self.router.shard_of_id(home)?.propose(command) {
+            let answer = match self.router.shard_of_id(home)?.propose_command(command) {
                 Ok(ticket) => wait(ticket, self.deadline).await,
                 Err(error) => Err(error),
             };
@@ -405,7 +405,7 @@ impl Coordinator {
         let finish = |shard: &ShardId| {
             let change = Change::TxnStep(Box::new(TxnStep::Finish { id, decided: None }));
             let command = Command { change, request_id: None };
-            self.router.shard_of_id(*shard).and_then(|shard| shard.propose(command)).ok()
+            self.router.shard_of_id(*shard).and_then(|shard| shard.propose_command(command)).ok()
         };
         // A participant that misses the abort queries the primary shard later.
         let told: Vec<_> = shards.iter().filter_map(finish).collect();

@@ -254,23 +254,23 @@ fn key_expires_by_the_stamp_of_later_writes() {
 #[test]
 fn tick_expires_a_key_without_any_write() {
     let bench = Bench::new();
-    assert!(bench.shard().tick().expect("tick succeeds").is_none(), "nothing can expire");
+    assert!(bench.shard().propose_tick().expect("tick succeeds").is_none(), "nothing can expire");
     bench.run(put_for("t", "1", 1));
-    assert!(bench.shard().tick().expect("tick succeeds").is_none(), "not yet");
+    assert!(bench.shard().propose_tick().expect("tick succeeds").is_none(), "not yet");
     bench.clock.advance(Duration::from_millis(999));
-    assert!(bench.shard().tick().expect("tick succeeds").is_none(), "not yet");
+    assert!(bench.shard().propose_tick().expect("tick succeeds").is_none(), "not yet");
     bench.clock.advance(Duration::from_millis(1));
-    let ticket = bench.shard().tick().expect("tick succeeds").expect("a tick is due");
-    assert_eq!(wait(ticket).expect("is applied"), Outcome::Tick);
+    let ticket = bench.shard().propose_tick().expect("tick succeeds").expect("a tick is due");
+    assert_eq!(wait(ticket).expect("is applied"), Outcome::Done);
     assert_eq!(bench.text("t"), None);
-    assert!(bench.shard().tick().expect("tick succeeds").is_none(), "it is done");
+    assert!(bench.shard().propose_tick().expect("tick succeeds").is_none(), "it is done");
     assert_eq!(bench.run(put("t", "2")), stored(2), "a tick takes no version");
 }
 
 /// Returns the milliseconds until `key` expires. Polls every 10 ms, for at most a minute.
 fn life_of(bench: &Bench, key: &str) -> u64 {
     for passed in (0..60_000).step_by(10) {
-        if let Some(tick) = bench.shard().tick().expect("tick succeeds") {
+        if let Some(tick) = bench.shard().propose_tick().expect("tick succeeds") {
             wait(tick).expect("is applied");
         }
         if bench.text(key).is_none() {
@@ -335,7 +335,7 @@ fn restart_sets_an_idle_shards_clock_back_by_at_most_a_minute() {
     let mut bench = Bench::new();
     bench.run(put_for("k", "1", 3_600));
     for _ in 0..3_570 {
-        if let Some(tick) = bench.shard().tick().expect("tick succeeds") {
+        if let Some(tick) = bench.shard().propose_tick().expect("tick succeeds") {
             wait(tick).expect("is applied");
         }
         bench.clock.advance(Duration::from_secs(1));
@@ -344,7 +344,10 @@ fn restart_sets_an_idle_shards_clock_back_by_at_most_a_minute() {
     bench.clock.advance(Duration::from_secs(30));
     assert!(bench.text("k").is_some());
     assert!(life_of(&bench, "k") <= 60_000);
-    assert!(bench.shard().tick().expect("tick succeeds").is_none(), "nothing else can expire");
+    assert!(
+        bench.shard().propose_tick().expect("tick succeeds").is_none(),
+        "nothing else can expire"
+    );
 }
 
 #[test]
@@ -358,7 +361,7 @@ fn clock_far_ahead_does_not_wrap() {
     bench.put("x", "1");
     assert_eq!(bench.text("t"), None, "at the end of time everything with a time expires");
     assert!(bench.text("k").is_some());
-    assert!(bench.shard().tick().expect("tick succeeds").is_none());
+    assert!(bench.shard().propose_tick().expect("tick succeeds").is_none());
 }
 
 #[test]

@@ -71,7 +71,7 @@ fn full_queue_rejects_commands_without_applying_them() {
     let mut tickets = Vec::new();
     let refused = loop {
         let name = tickets.len().to_string();
-        match bench.shard().propose(put_mebibyte(&name).into()) {
+        match bench.shard().propose_command(put_mebibyte(&name).into()) {
             Ok(ticket) => tickets.push(ticket),
             Err(error) => break error,
         }
@@ -81,7 +81,10 @@ fn full_queue_rejects_commands_without_applying_them() {
     assert!(refused.retry_after().is_some());
     assert!(refused.message().contains(&BUDGET_BYTES.to_string()), "{refused}");
     assert_eq!(tickets.len(), 55, "seven eighths of the budget, in mebibytes with their overhead");
-    assert!(bench.shard().propose(delete("small").into()).is_ok(), "a small command still fits");
+    assert!(
+        bench.shard().propose_command(delete("small").into()).is_ok(),
+        "a small command still fits"
+    );
     bench.files.release();
     wait(parked).expect("is applied");
     let accepted = tickets.len();
@@ -204,7 +207,7 @@ fn stopped_shard_commits_what_is_queued_and_takes_no_more() {
     let deadline = std::time::Instant::now() + DEADLINE;
     let refused = loop {
         // Stopping closes the queue first. Until then, proposals are accepted.
-        match bench.shard().propose(put("late", "1").into()) {
+        match bench.shard().propose_command(put("late", "1").into()) {
             Err(error) => break error,
             Ok(ticket) => drop(ticket),
         }

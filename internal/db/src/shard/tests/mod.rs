@@ -73,7 +73,7 @@ impl Bench {
     }
 
     fn propose(&self, command: impl Into<Command>) -> Ticket {
-        self.shard().propose(command.into()).expect("the queue accepts the command")
+        self.shard().propose_command(command.into()).expect("the queue accepts the command")
     }
 
     /// Proposes a command and waits for its outcome.

@@ -121,7 +121,7 @@ impl Model {
         }
         let outcome = self.change(&command.change);
         if let Some(id) = request
-            && outcome != Outcome::Tick
+            && outcome != Outcome::Done
         {
             let (change, expires_at) = (command.change.clone(), self.clock + 600_000);
             let outcome = outcome.clone();
@@ -159,12 +159,14 @@ impl Model {
                 }
                 Outcome::PutMany { count: u32::try_from(entries.len()).expect("few") }
             }
-            Change::Tick | Change::Check { .. } => Outcome::Tick,
+            Change::Tick | Change::Check { .. } => Outcome::Done,
             Change::DeleteMany { .. }
             | Change::Txn(_)
             | Change::TxnStep(_)
             | Change::Split(_)
             | Change::Lease(_)
+            | Change::Etcd(_)
+            | Change::Index(_)
             | Change::History(_) => {
                 unreachable!("the model does not generate these commands")
             }

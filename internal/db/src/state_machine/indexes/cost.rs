@@ -32,15 +32,15 @@ pub(crate) fn estimate(command: &Command, catalog: &ShardCatalog) -> usize {
             rows.iter().filter_map(|row| row.key.get(1..)).map(of_key).sum()
         }
         Change::Put { key, .. } | Change::Delete { key, .. } => of_key(key.as_bytes()),
-        change => match change.index() {
-            Some(IndexCommand::Backfill(step)) => {
+        Change::Index(command) => match &**command {
+            IndexCommand::Backfill(step) => {
                 let keys = step.keys.iter().map(|key| row_bytes(key.as_bytes(), INDEX_FIELDS_MAX));
                 catalog.encode().len() + keys.sum::<usize>()
             }
-            Some(IndexCommand::SetCatalog(_)) => catalog.encode().len(),
-            // A transaction of etcd mode names no keys, and is charged as a rewrite (`disk_cost.rs`).
-            None => change.keys().into_iter().map(|key| of_key(key.as_bytes())).sum(),
+            IndexCommand::SetCatalog(_) => catalog.encode().len(),
         },
+        // A transaction of etcd mode names no keys, and is charged as a rewrite (`disk_cost.rs`).
+        change => change.keys().into_iter().map(|key| of_key(key.as_bytes())).sum(),
     }
 }
 

@@ -6,7 +6,7 @@ use super::*;
 use crate::cluster::{IndexDefinition, KeyGroups};
 use crate::command::{
     Change, Command, CommitDecision, EntryRules, Operation, Outcome, Prepare, Txn, TxnId, TxnStep,
-    TxnStepResult,
+    TxnStepResult, decode_proposal, encode_proposal,
 };
 use crate::state_machine::{ShardHeader, apply_entry};
 use crate::storage::memory::MemoryEnvironment;
@@ -106,7 +106,7 @@ fn stored_format_is_pinned() {
     let commands =
         [create, put("t/x/k", r#"{"b":"z"}"#).into(), IndexCommand::Backfill(step).into()];
 
-    let entry = crate::command::Proposal::encode(Timestamp::from_millis(0), commands.iter());
+    let entry = encode_proposal(Timestamp::from_millis(0), commands.iter());
     let encoded: [&[u8]; 4] = [
         b"\x01\0\0\0\0\0\0\0\0\x03",
         b"\x0b\0\x08\x01\x07\x01\x07\x01i\x02t/\x02\x02/a\x02/b\x02/",
@@ -114,7 +114,7 @@ fn stored_format_is_pinned() {
         b"\x0b\0\x08\x02\x07\x02t/\0\x01\x05t/x/k",
     ];
     assert_eq!(entry.bytes()[..], encoded.concat());
-    assert_eq!(entry.decode().expect("succeeds").1, commands);
+    assert_eq!(decode_proposal(&entry).expect("succeeds").1, commands);
 
     let shard = Shard::new();
     shard.apply_all(&commands);

@@ -57,8 +57,6 @@ impl CommandBatch<'_> {
                 })
             }
             LeaseCommand::Postpone(timers) => self.bounded(timers, Self::postpone),
-            LeaseCommand::Etcd(command) => self.etcd_command(command).map(LeaseOutcome::Etcd),
-            LeaseCommand::Index(_) => unreachable!("`apply` handles index commands"),
         }
     }
 

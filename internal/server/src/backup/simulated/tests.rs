@@ -15,6 +15,7 @@ use crate::command::{
 use crate::injected_bugs::{self, Bug};
 use crate::node::sim::seeds::{replay_command, selected};
 use crate::node::sim::{Shape, shape, simulate, wait};
+use crate::prelude::*;
 use crate::proto::admin::LoadedLease;
 use crate::raft::types::GroupId;
 use crate::types::RequestId;
@@ -59,7 +60,12 @@ impl TestCluster {
     async fn propose(&self, shard: u32, change: Change, id: Option<&str>) -> Outcome {
         let running = self.play.cluster.running(0).expect("it runs");
         let command = Command { change, request_id: id.and_then(RequestId::new) };
-        running.route(GroupId(shard)).propose(command).expect("queued").await.expect("applied")
+        running
+            .route(GroupId(shard))
+            .propose_command(command)
+            .expect("queued")
+            .await
+            .expect("applied")
     }
 
     /// Overwrites every key, and returns the new versions.

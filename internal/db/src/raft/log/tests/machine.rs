@@ -7,7 +7,8 @@ use futures::{Stream, TryStreamExt as _};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend};
 
-use crate::raft::types::{LeaderId, LogId, NodeName, Outcomes, ReplicaId, SnapshotMeta};
+use crate::compat::commands::Outcomes;
+use crate::raft::types::{LeaderId, LogId, NodeName, ReplicaId, SnapshotMeta};
 use crate::raft::types::{StoredMembership, TypeConfig};
 
 #[derive(Debug, Clone, Default)]

@@ -40,7 +40,7 @@ fn append(indexes: RangeInclusive<u64>, commit: LogId) -> Request {
 
 async fn receive(replica: &Replica, request: Request) -> Reply {
     let envelope = Envelope { from: LEADER, ..replica.envelope(1) };
-    replica.handle(&envelope, request).await
+    replica.handle_request(&envelope, request).await
 }
 
 /// Starts a follower that has applied the entries up to `last`.
@@ -156,7 +156,7 @@ fn redundant_snapshot_is_acknowledged_only_once_it_is_durable() {
         let appended = timeout(QUIESCE, receive(&replica, append(2..=3, log_id(1, 3)))).await;
         assert!(appended.is_err(), "the entries are committed, but not durable here");
         let vote = Vote::new_committed(1, LEADER);
-        let mut install = std::pin::pin!(replica.install(vote, &checkpoint));
+        let mut install = std::pin::pin!(replica.install_snapshot(vote, &checkpoint));
         if let Ok(reply) = timeout(QUIESCE, &mut install).await {
             return reply == Reply::Installed(vote);
         }

@@ -89,7 +89,7 @@ impl Transport for Loopback {
         let (runtime, replica) = self.0.lock()[node].clone();
         let reply = runtime.spawn(async move {
             let (envelope, request) = Request::decode(&message).expect("a request");
-            Some(replica.upgrade()?.handle(&envelope, request).await.encode())
+            Some(replica.upgrade()?.handle_request(&envelope, request).await.encode())
         });
         Box::pin(async move {
             let reply = timeout(limit, reply).await.ok().and_then(|joined| joined.ok()?);

@@ -57,11 +57,11 @@ impl CommandKind {
                 LeaseCommand::Expire { .. } => Self::Expire,
                 LeaseCommand::Release { .. } => Self::Release,
                 LeaseCommand::Postpone(_) => Self::Postpone,
-                LeaseCommand::Etcd(_) => Self::Etcd,
-                LeaseCommand::Index(command) => match **command {
-                    IndexCommand::SetCatalog(_) => Self::SetCatalog,
-                    IndexCommand::Backfill(_) => Self::Backfill,
-                },
+            },
+            Change::Etcd(_) => Self::Etcd,
+            Change::Index(command) => match **command {
+                IndexCommand::SetCatalog(_) => Self::SetCatalog,
+                IndexCommand::Backfill(_) => Self::Backfill,
             },
             Change::Tick => Self::Tick,
             Change::Check { .. } => Self::Check,

@@ -16,7 +16,7 @@ use rand::{Rng as _, SeedableRng as _};
 use super::super::closed::batch_of;
 use super::commands::{COMMAND_KINDS, CommandKind, Generator, Workload};
 use super::*;
-use crate::command::EntryRules;
+use crate::command::{EntryRules, decode_proposal, encode_proposal_with};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::encoding::entry_bytes;
 use crate::state_machine::indexes::audit::IndexAudit;
@@ -77,7 +77,7 @@ impl Log {
             let rules = [EntryRules::Version3, EntryRules::Version4][index % 2];
             let rules = if workload.is_etcd { EntryRules::Etcd } else { rules };
             let proposal =
-                Proposal::encode_with(Timestamp::from_millis(stamp), rules, commands.iter());
+                encode_proposal_with(Timestamp::from_millis(stamp), rules, commands.iter());
             let entry = entry(index, EntryPayload::Normal(proposal));
             let applied = apply_now(&state, std::slice::from_ref(&entry))?.remove(0);
             generator.observe(&commands, &applied, &state);
@@ -164,7 +164,7 @@ impl Log {
         let decode = |entry: &Entry| {
             let EntryPayload::Normal(proposal) = &entry.payload else { panic!("no commands") };
             set_rules(&state, proposal.rules());
-            proposal.decode().expect("a valid proposal")
+            decode_proposal(proposal).expect("a valid proposal")
         };
         let (mut ahead, mut count) = (None, 0);
         for (index, entry) in self.entries.iter().enumerate() {
@@ -195,7 +195,7 @@ impl Log {
         let offline = environment.open("offline").expect("opens");
         for (index, entry) in self.entries.iter().enumerate() {
             let EntryPayload::Normal(proposal) = &entry.payload else { unreachable!() };
-            let (stamp, mut commands) = proposal.decode().expect("decodes");
+            let (stamp, mut commands) = decode_proposal(proposal).expect("decodes");
             set_rules(&standalone, proposal.rules());
             let refuse = |_, error| panic!("entry {index}: {error}");
             let (mut trial, outcomes) =

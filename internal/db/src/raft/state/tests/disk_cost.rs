@@ -9,7 +9,7 @@ use rand::Rng as _;
 use super::commands::{COMMAND_KINDS, CommandKind, Generator, Workload};
 use super::determinism::{apply_now, for_seeds};
 use super::*;
-use crate::command::{ChangeLogUpdate, TxnId, TxnStep};
+use crate::command::{ChangeLogUpdate, TxnId, TxnStep, encode_proposal};
 use crate::raft::queued::disk_bytes;
 use crate::state_machine::apply_entry;
 
@@ -39,7 +39,7 @@ impl Ledger {
         let rewrites: u64 = state.dry_run(now, commands()).iter().map(|cost| cost.bytes).sum();
         let charged = disk_bytes(command, state.indexes().as_deref()) + rewrites;
 
-        let proposal = Proposal::encode(now, commands());
+        let proposal = encode_proposal(now, commands());
         let effect = apply_entry(&*state.engine(), &state.head(), now, state.rules(), commands())
             .expect("reads");
         let written = (proposal.bytes().len() + effect.batch.size_bytes()) as u64;
@@ -56,7 +56,7 @@ impl Ledger {
                 TxnStep::Commit(_) | TxnStep::Settle { .. } => 0,
             },
             // The puts have paid for removing their keys.
-            Change::Tick => self.balance,
+            Change::Tick | Change::Etcd(_) | Change::Index(_) => self.balance,
             Change::Lease(_) if !matches!(kind, CommandKind::Grant | CommandKind::Renew) => {
                 self.balance
             }

@@ -1,6 +1,8 @@
-//! Tests the state together with openraft and the real log, in a single-replica group.
+//! Tests the state together with openraft and the real log, in a single-replica group. The outcomes
+//! arrive in openraft's response, as they do in an embedding program.
 
 use futures::future::join_all;
+use kvstore_internal_core::compat::commands::Outcome;
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver as _;
 
@@ -8,6 +10,7 @@ use super::super::super::log::{LogOptions, LogStore};
 use super::super::super::network::Network;
 use super::super::super::types::{NodeName, TypeConfig};
 use super::*;
+use crate::compat::commands::Outcomes;
 use crate::peers::Progress;
 use crate::peers::transport::{Failure, Lane, Transport};
 

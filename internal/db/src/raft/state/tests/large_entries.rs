@@ -4,6 +4,7 @@ use super::determinism::apply_now;
 use super::*;
 use crate::command::{
     CommitDecision, Condition, Operation, Predicate, Prepare, Txn, TxnId, TxnStep, TxnStepResult,
+    encode_proposal,
 };
 use crate::storage::VALUE_BYTES_MAX;
 use crate::types::ShardId;
@@ -30,7 +31,7 @@ impl Shard {
     fn apply(&self, lists: &[&[Command]]) -> Vec<Outcome> {
         let stamp = Timestamp::from_millis(NOON);
         let entries = lists.iter().zip(next(&self.state)..).map(|(commands, index)| {
-            entry(index, EntryPayload::Normal(Proposal::encode(stamp, commands.iter())))
+            entry(index, EntryPayload::Normal(encode_proposal(stamp, commands.iter())))
         });
         let outcomes = apply_now(&self.state, &entries.collect::<Vec<_>>());
         outcomes.expect("applies").pop().expect("there is an entry").0

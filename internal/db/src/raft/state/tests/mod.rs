@@ -29,7 +29,7 @@ use tokio::sync::watch;
 use self::model::{History, entry};
 use super::super::types::{Entry, Outcomes, Payload, SnapshotMeta};
 use super::*;
-use crate::command::{Change, Command, Outcome, Proposal, TtlSeconds};
+use crate::command::{Change, Command, Outcome, Proposal, TtlSeconds, encode_proposal};
 use crate::state_machine::StoredRow;
 use crate::storage::lsm::{LsmEnvironment, LsmOptions};
 use crate::storage::memory::MemoryEnvironment;
@@ -194,7 +194,7 @@ async fn build(state: &Arc<ReplicaState>) -> io::Result<SnapshotMeta> {
 /// Returns a proposal of one command.
 fn proposal(stamp: u64, command: Command) -> Payload {
     let stamp = Timestamp::from_millis(stamp);
-    EntryPayload::Normal(Proposal::encode(stamp, [&command].into_iter()))
+    EntryPayload::Normal(encode_proposal(stamp, [&command].into_iter()))
 }
 
 fn put(key: &str, text: &str, ttl: u32) -> Command {

@@ -14,7 +14,7 @@ use super::super::super::types::{LeaderId, NodeName, Payload};
 use super::*;
 use crate::command::{
     self, Condition, FoundValue, Operation, OperationError, OperationResult, Predicate, Txn,
-    TxnOutcome,
+    TxnOutcome, encode_proposal,
 };
 
 const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
@@ -57,7 +57,7 @@ impl History {
                         outcomes.push(model.apply(&command));
                         commands.push(command);
                     }
-                    EntryPayload::Normal(Proposal::encode(stamp, commands.iter()))
+                    EntryPayload::Normal(encode_proposal(stamp, commands.iter()))
                 }
             };
             let entry = entry(index, payload);
@@ -374,8 +374,12 @@ impl Model {
                 Outcome::DeleteMany { done: count(keys.len()), deleted: count(old.len()), upto }
             }
             Change::Txn(txn) => Outcome::Txn(Box::new(self.txn(txn))),
-            Change::Tick | Change::Check { .. } | Change::History(_) => Outcome::Tick,
-            Change::TxnStep(_) | Change::Split(_) | Change::Lease(_) => {
+            Change::Tick | Change::Check { .. } | Change::History(_) => Outcome::Done,
+            Change::TxnStep(_)
+            | Change::Split(_)
+            | Change::Lease(_)
+            | Change::Etcd(_)
+            | Change::Index(_) => {
                 unreachable!("not generated")
             }
         }

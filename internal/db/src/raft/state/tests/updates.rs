@@ -8,7 +8,7 @@ use super::*;
 use crate::command::{
     ChangeLogUpdate, CommitDecision, Condition, LeaseCommand, LeaseRef, LeaseUser, Operation,
     OperationError, OperationResult, Predicate, Prepare, Txn, TxnId, TxnOutcome, TxnStep,
-    TxnStepResult, Update,
+    TxnStepResult, Update, encode_proposal,
 };
 use crate::state_machine::{EventKind, decode_events, read_changes};
 use crate::types::{LeaseId, ShardId};
@@ -37,7 +37,7 @@ impl Shard {
     }
 
     pub(super) fn apply(&self, commands: &[Command]) -> Vec<Outcome> {
-        let proposal = Proposal::encode(Timestamp::from_millis(NOON + self.now), commands.iter());
+        let proposal = encode_proposal(Timestamp::from_millis(NOON + self.now), commands.iter());
         let entry = entry(next(&self.state), EntryPayload::Normal(proposal));
         apply_now(&self.state, &[entry]).expect("applies").remove(0).0
     }

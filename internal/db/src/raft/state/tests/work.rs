@@ -14,7 +14,10 @@ use super::determinism::apply_now;
 use super::updates::{self, LEASE, Shard, command, equals, json, key, testing, txn};
 use super::*;
 use crate::budget::testing::{expensive_document, field_test, nested, seeds};
-use crate::command::{EntryRules, Operation, Predicate, Prepare, Txn, TxnId, TxnStep, Update};
+use crate::command::{
+    EntryRules, Operation, Predicate, Prepare, Txn, TxnId, TxnStep, Update, decode_proposal,
+    encode_proposal_with,
+};
 use crate::state_machine::apply_entry;
 use crate::state_machine::work::CHARGED;
 use crate::storage::{self, EntryRef, Reader, Scan};
@@ -51,7 +54,7 @@ fn check(state: &ReplicaState, now: Timestamp, command: &Command, allowance: usi
 }
 
 fn apply(state: &ReplicaState, now: Timestamp, rules: EntryRules, all: &[Command]) -> Outcomes {
-    let proposal = Proposal::encode_with(now, rules, all.iter());
+    let proposal = encode_proposal_with(now, rules, all.iter());
     let entry = entry(next(state), EntryPayload::Normal(proposal));
     apply_now(state, &[entry]).expect("applies").remove(0)
 }
@@ -98,7 +101,7 @@ fn every_kind_of_command_is_charged_for_its_work() {
                 Change::Put { if_version: Some(_), .. } | Change::Delete { .. } => 1,
                 Change::DeleteMany { .. } => 5,
                 Change::History(update) => update.expiring.len(),
-                Change::Lease(_) => workload.keys,
+                Change::Lease(_) | Change::Etcd(_) | Change::Index(_) => workload.keys,
                 // The Prepare step has paid for the locked keys and the intents of both branches.
                 _ if kind == CommandKind::Finish => 3 * workload.keys,
                 _ => 0,
@@ -198,10 +201,13 @@ fn only_entries_with_transactions_use_the_second_format() {
     for (rules, version) in [(EntryRules::Version3, 1), (EntryRules::Version4, 2)] {
         let fixture = vec![version, 7, 0, 0, 0, 0, 0, 0, 0, 1, 6, 0, 0, 1, 1, b'k', 2, 1, 0, 0];
         let proposal = Proposal::from_bytes(fixture.into());
-        assert_eq!(Proposal::encode_with(stamp, rules, txn.iter()).bytes(), proposal.bytes());
-        assert_eq!((proposal.rules(), proposal.decode()), (rules, Ok((stamp, txn.to_vec()))));
+        assert_eq!(encode_proposal_with(stamp, rules, txn.iter()).bytes(), proposal.bytes());
+        assert_eq!(
+            (proposal.rules(), decode_proposal(&proposal)),
+            (rules, Ok((stamp, txn.to_vec())))
+        );
 
-        let plain = Proposal::encode_with(stamp, rules, [put("k", "1", 0)].iter());
+        let plain = encode_proposal_with(stamp, rules, [put("k", "1", 0)].iter());
         assert_eq!(plain.bytes()[0], 1);
     }
 }

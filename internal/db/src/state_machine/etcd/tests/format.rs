@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use super::*;
+use crate::command::encode_proposal_with;
 
 const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures/etcd-mode-1.txt");
 
@@ -43,7 +44,7 @@ fn log_entries_and_rows_match_the_fixture() {
     let mut store = Store::new();
     let mut actual = String::new();
     for command in commands() {
-        let entry = Proposal::encode_with(store.now, EntryRules::Etcd, [&command].into_iter());
+        let entry = encode_proposal_with(store.now, EntryRules::Etcd, [&command].into_iter());
         writeln!(actual, "entry {}", entry.bytes().escape_ascii()).expect("writes");
         store.apply([command]);
     }

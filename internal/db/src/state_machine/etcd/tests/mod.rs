@@ -17,8 +17,8 @@ use crate::command::etcd::{
     RangeResult,
 };
 use crate::command::{
-    ChangeLogUpdate, Command, CopiedRow, EntryRules, LeaseCommand, Proposal, Split, TtlSeconds,
-    decode_outcomes, encode_outcomes,
+    ChangeLogUpdate, Command, CopiedRow, EntryRules, LeaseCommand, Split, TtlSeconds,
+    decode_outcomes, decode_proposal, encode_outcomes, encode_proposal_with,
 };
 use crate::prelude::*;
 use crate::state_machine::record::{document_key, revised_row};
@@ -46,8 +46,8 @@ impl Store {
 
     fn apply(&mut self, commands: impl IntoIterator<Item = Command>) -> Vec<Outcome> {
         let commands: Vec<_> = commands.into_iter().collect();
-        let proposal = Proposal::encode_with(self.now, EntryRules::Etcd, commands.iter());
-        let (stamp, commands) = proposal.decode().expect("decodes");
+        let proposal = encode_proposal_with(self.now, EntryRules::Etcd, commands.iter());
+        let (stamp, commands) = decode_proposal(&proposal).expect("decodes");
 
         let head = ShardHeader::read(&*self.engine).expect("reads");
         let effect = apply_entry(&*self.engine, &head, stamp, proposal.rules(), commands.iter())
