@@ -1,4 +1,4 @@
-//! An index must survive the failure of a leader during its build, and the split of its shard.
+//! An index must survive the split of its shard.
 
 use std::time::{Duration, Instant};
 
@@ -39,14 +39,14 @@ async fn create(client: &QueryServiceClient<Channel>) {
     created.expect("the definition is valid");
 }
 
-/// Waits until the index is ready on `shards` shards, and returns the size of its backfill.
-async fn await_build(client: &QueryServiceClient<Channel>, shards: u32) -> u64 {
+/// Waits until the index is ready on `shards` shards.
+async fn await_build(client: &QueryServiceClient<Channel>, shards: u32) {
     let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
     loop {
         let list = async || client.clone().list_indexes(ListIndexesRequest::default()).await;
         let index = answered(list).await.expect("a list").into_inner().indexes.remove(0);
         if index.ready && index.shards == shards {
-            return index.documents_backfilled;
+            return;
         }
 
         assert!(Instant::now() < deadline, "{index:?}");
@@ -77,22 +77,6 @@ async fn read(
         }
     }
     (keys, request.page_token)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
-async fn build_survives_the_death_of_its_leader() {
-    let _turn = TURN.lock().await;
-    let mut cluster = Cluster::start(&Setup::of(3).shards(1)).await;
-    let expected = store(&cluster, 10_000).await;
-    let leader = cluster.leader_of(0).await.expect("the shard has a leader");
-    let survivor = connect(&cluster, (leader + 1) % 3).await;
-
-    create(&survivor).await;
-    cluster.kill_node(leader);
-
-    assert_eq!(await_build(&survivor, 1).await, 10_000, "each document is backfilled once");
-    assert_eq!(read(&survivor, String::new(), 100).await, (expected, String::new()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,6 +3,9 @@
 //! Each shard has one writer, which writes continuously with short deadlines to any responsive
 //! node. A measurement starts when the leader is terminated, and ends when the first write sent
 //! after that point succeeds.
+//!
+//! Real time depends on the machine's load, so only `benches/time-limits` enforces the limits here.
+//! `node::sim::scenarios` asserts them in virtual time.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -34,7 +37,7 @@ const STOPPED_P99_MAX: Duration = Duration::from_millis(300);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn writes_resume_soon_after_a_leader_is_killed() {
+async fn writes_resume_after_a_leader_is_killed() {
     let gaps = measure("failover, kill -9", async |cluster, node| cluster.kill_node(node)).await;
     report_p99(&gaps, KILLED_P99_MAX);
 }

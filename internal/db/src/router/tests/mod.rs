@@ -10,6 +10,7 @@
 //! * reads of shards on other nodes (`remote_shards`), and the choice of nodes (`covering_reads`)
 //! * all reads against a model while shards move (`scatter_gather`)
 //! * filters, projections and delimiters against a model (`selections`)
+//! * an index build that loses its leader (`index_builds`)
 //! * operations within one key group (`key_groups`)
 //! * point-in-time reads of one shard under cross-shard transactions (`causality`)
 //! * leases through outages and the split (`leases`)
@@ -31,6 +32,7 @@ mod corruption;
 mod covering_reads;
 mod delete_range;
 mod harness;
+mod index_builds;
 mod invalid_responses;
 mod key_groups;
 mod keys;
