@@ -34,13 +34,18 @@ impl NodeSettings {
     /// [`LoadedConfig`] carries the settings outside [`Config`] only as text, so they pass through
     /// their setters again. Secrets are skipped, because their text is masked.
     pub fn from_loaded(loaded: &LoadedConfig) -> Self {
-        let LoadedConfig { config, settings: listing, notes, warnings } = loaded.clone();
+        let LoadedConfig { config, settings: listing, notes, mut warnings } = loaded.clone();
 
         let mut settings = Self::default();
         for key in KEYS.iter().filter(|key| !key.secret) {
-            if let Some(listed) = listing.iter().find(|listed| listed.key == key.path) {
-                // Only text that a program has edited can be invalid. The default then applies.
-                let _ = key.apply(&mut settings, listed.value.trim());
+            let Some(listed) = listing.iter().find(|listed| listed.key == key.path) else {
+                continue;
+            };
+
+            // Only text that a program has edited can be invalid.
+            let text = listed.value.trim();
+            if key.apply(&mut settings, text).is_err() && text != key.default {
+                warnings.push(format!("{}: the invalid value {text:?} is ignored", key.path));
             }
         }
 
