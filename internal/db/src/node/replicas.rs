@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout};
 
 use super::Node;
@@ -128,7 +129,14 @@ impl Node {
     }
 
     /// Starts a replica and attaches it to its route.
-    async fn open(&self, id: GroupId, replica_id: ReplicaId) -> Result<()> {
+    ///
+    /// The future is boxed, because every crate that awaits an `async fn` compiles it again, in this
+    /// case with most of openraft.
+    fn open(&self, id: GroupId, replica_id: ReplicaId) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.start_replica(id, replica_id))
+    }
+
+    async fn start_replica(&self, id: GroupId, replica_id: ReplicaId) -> Result<()> {
         let log = self.log.group(id);
         let environment = Arc::clone(&self.environment);
         let state = blocking(|| ReplicaState::open(environment, id, Arc::new(log.clone())))?;

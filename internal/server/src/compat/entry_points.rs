@@ -17,7 +17,7 @@ impl Server {
     /// See [`enum@Error`]. Nothing is left running.
     pub async fn start(loaded: &LoadedConfig, metrics: Arc<Metrics>) -> Result<Self, Error> {
         let settings = NodeSettings::from_loaded(loaded);
-        Box::pin(Self::start_node(&settings, metrics)).await
+        Self::start_node(&settings, metrics).await
     }
 }
 

@@ -40,6 +40,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -158,7 +159,15 @@ impl Server {
     /// # Errors
     ///
     /// See [`enum@Error`]. Nothing is left running.
-    pub(crate) async fn start_node(
+    pub(crate) fn start_node(
+        settings: &NodeSettings,
+        metrics: Arc<Metrics>,
+    ) -> BoxFuture<'_, Result<Self, Error>> {
+        // Boxed, because a program that awaited an `async fn` would compile the whole server again.
+        Box::pin(Self::open_and_listen(settings, metrics))
+    }
+
+    async fn open_and_listen(
         settings: &NodeSettings,
         metrics: Arc<Metrics>,
     ) -> Result<Self, Error> {
