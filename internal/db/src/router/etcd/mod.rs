@@ -182,7 +182,7 @@ pub impl Router {
         Ok(self.propose_etcd(EtcdCommand::Compact(revision), deadline).await?.0)
     }
 
-    /// Creates the lease `id`, within the same limits as [`RouterLeasesExt::grant_lease`].
+    /// Creates the lease `id`, within the same limits as [`grant_lease`](crate::prelude::RouterLeasesExt::grant_lease).
     async fn etcd_grant(
         &self,
         id: LeaseId,

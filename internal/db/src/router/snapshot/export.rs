@@ -30,7 +30,7 @@ pub impl Router {
     ///
     /// # Errors
     ///
-    /// As [`RouterGetExt::read_key`].
+    /// As [`read_key`](crate::prelude::RouterGetExt::read_key).
     async fn change_log_ends(&self, deadline: Instant) -> Result<BTreeMap<ShardId, u64>> {
         let slices = self.slices();
         let all = (slices, slices.shards().collect());
@@ -44,7 +44,7 @@ pub impl Router {
     ///
     /// # Errors
     ///
-    /// As [`RouterGetExt::read_key`]. SNAPSHOT_GONE if the view has expired.
+    /// As [`read_key`](crate::prelude::RouterGetExt::read_key). SNAPSHOT_GONE if the view has expired.
     async fn export(
         &self,
         snapshot: &Snapshot,
