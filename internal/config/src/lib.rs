@@ -64,7 +64,6 @@ pub use table::{KEYS, REPLICATION_FACTOR_MAX};
 pub use value::{duration, endpoint, size};
 
 pub use crate::compat::loaded::{LoadedConfig, load};
-pub use crate::compat::root::*;
 use layers::{Item, Layers, Target, row};
 use memory::DerivedSetting;
 

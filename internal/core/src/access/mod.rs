@@ -52,7 +52,6 @@ pub use self::limits::CallPermit;
 pub use self::lookup::Access;
 use self::lookup::AuthenticatedCaller;
 pub use self::rights::{Keys, Rights};
-pub use crate::compat::access::*;
 use crate::error::{Error, Reason, Result};
 use crate::storage::KeyRange;
 use crate::types::{Key, Value};

@@ -62,7 +62,6 @@ pub use self::state::{
     ReplicaChange, ReplicaNumber, Replicas, RetentionPolicy, Settings, Shard, TransitionError,
     UnsplitShard, check_zone_diversity, needs_renewal,
 };
-pub use crate::compat::cluster::*;
 pub use crate::compat::features::{Capability as ReleasedCapability, Feature};
 use crate::util::coding::put_slice;
 

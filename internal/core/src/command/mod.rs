@@ -49,7 +49,6 @@ pub use self::txn_step::{put_votes, read_votes};
 pub use self::txn_update::Update;
 
 use self::etcd::{EtcdCommand, EtcdOutcome};
-pub use crate::compat::command::*;
 use crate::types::{Key, RequestId, Value, Version};
 
 /// Seconds until a key expires, at least 1.

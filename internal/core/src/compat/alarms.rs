@@ -1,12 +1,28 @@
-//! The two released subsets of [`AlarmSignals`], and the methods that evaluate them.
+//! The two released subsets of [`AlarmSignals`], the methods that evaluate them, and the released
+//! table of alarms.
 
 use std::ops::{Deref, DerefMut};
 use std::time::{Duration, Instant};
 
 use crate::telemetry::Handles;
-use crate::telemetry::alarms::{Alarm, AlarmSignals, Alarms, AlarmsExt as _, ScheduledBackups};
+use crate::telemetry::alarms::{
+    Alarm, AlarmDefinition, AlarmSignals, Alarms, AlarmsExt as _, DEFINITIONS, ScheduledBackups,
+};
 use crate::util::fs::Space;
 use crate::util::time::Timestamp;
+
+/// The alarms of release 0.3.0. The array cannot grow, because its length is part of its type.
+#[doc(hidden)]
+pub static TABLE: [AlarmDefinition; 19] = {
+    let mut table = [DEFINITIONS[0]; 19];
+    let mut row = 0;
+    while row < table.len() {
+        // Skip the third definition, `degraded`, which is newer.
+        table[row] = DEFINITIONS[if row < 2 { row } else { row + 1 }];
+        row += 1;
+    }
+    table
+};
 
 /// The observations of a node and its cluster from which alarms are evaluated. Unknown values keep
 /// their default, which raises no alarm.

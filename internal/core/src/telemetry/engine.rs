@@ -23,7 +23,6 @@ use prometheus::core::{Collector, Desc};
 use prometheus::proto;
 
 use super::metrics::{desc, family, labelled};
-pub use crate::compat::telemetry_engine::*;
 
 /// Returns the statistics by name. Called on each scrape, so it must not block for long.
 pub type StatsSource = Box<dyn Fn() -> BTreeMap<&'static str, f64> + Send + Sync>;

@@ -5,7 +5,6 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-pub use crate::compat::telemetry_episodes::*;
 use parking_lot::Mutex;
 
 /// Tracks an intermittent condition, such as a full disk.

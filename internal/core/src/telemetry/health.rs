@@ -13,7 +13,6 @@ use std::sync::Weak;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-pub use crate::compat::telemetry_health::*;
 use parking_lot::RwLock;
 use serde_json::{Map, Value};
 use tokio::sync::watch;

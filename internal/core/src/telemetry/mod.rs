@@ -23,7 +23,6 @@ mod render;
 mod replicas;
 mod timings;
 
-pub use crate::compat::telemetry::*;
 pub use alarms::{Alarm, Alarms, Severity};
 pub use engine::EngineCollector;
 pub use episodes::{Episode, EpisodeSummary};

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::stages::Stages;
-pub use crate::compat::telemetry_slow::*;
 use crate::operations::Rpc;
 use crate::telemetry::Op;
 use crate::util::time::{Clock as _, SystemClock, Timestamp};

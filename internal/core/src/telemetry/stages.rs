@@ -24,7 +24,6 @@ use tokio::time::Instant;
 
 use super::metrics::{desc, family, labelled};
 use super::timings::Timings;
-pub use crate::compat::telemetry_stages::*;
 
 /// The values of the `stage` label, in chronological order.
 const NAMES: [&str; 4] = ["queue", "log", "majority", "apply"];

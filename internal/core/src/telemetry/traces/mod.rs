@@ -26,7 +26,6 @@ use prometheus::IntCounter;
 use tokio::sync::mpsc;
 
 pub use self::context::{Parent, SpanId, TraceContext, TraceId, read_state};
-pub use crate::compat::telemetry_traces::*;
 
 /// Capacity of the export queue.
 const SPANS_MAX: usize = 8_192;
