@@ -109,6 +109,7 @@ impl UserCommand {
                     in_flight,
                     force,
                 };
+
                 set_user(request, "is set", &look, output).await
             }
             Self::Disable { name, force, look } => {
@@ -198,6 +199,7 @@ async fn list_users(look: &InspectArgs, output: &mut Output) -> Result<()> {
             }))
         });
     }
+
     let mut rows = vec![row(["USER", "ROLES", "STATE", "CHANGED", "BY"])];
     rows.extend(users.into_iter().map(|user| {
         let state = if user.disabled { "disabled" } else { "" };
@@ -276,12 +278,14 @@ async fn list_roles(look: &InspectArgs, output: &mut Output) -> Result<()> {
             }))
         });
     }
+
     let mut rows = vec![
         row(["ROLE", "READS", "WRITES", "OBSERVES"]),
         row([ADMIN, "all keys", "all keys", "yes, plus all admin operations"]),
         row([OBSERVER, "", "", "yes"]),
         row([READER, "all keys", "", ""]),
     ];
+
     let keys = |prefixes: Vec<String>| {
         let quoted: Vec<_> = prefixes.iter().map(|prefix| format!("{prefix:?}")).collect();
         quoted.join(" ")
@@ -329,6 +333,7 @@ impl TokenCommand {
                 if let Some(directory) = &out {
                     check_replaceable(directory, look.connection.authorities())?;
                 }
+
                 let token = make_token(rand::random());
                 let request = AddTokenRequest {
                     user: user.clone(),
@@ -338,6 +343,7 @@ impl TokenCommand {
                 let answer = look.connection.client().add_token(request).await?;
                 warn_pending_nodes(&answer.pending);
                 let id = answer.id;
+
                 match out {
                     None => look.form.done(output, &token, &json!({ "id": id, "token": token })),
                     Some(directory) => {
@@ -455,6 +461,7 @@ pub(super) async fn who_am_i(look: &InspectArgs, output: &mut Output) -> Result<
             "ends": ends,
         }));
     }
+
     let user =
         if who.user.is_empty() { "none: authentication is disabled".to_owned() } else { who.user };
     let keys = |prefixes: &[String]| match prefixes {
@@ -463,6 +470,7 @@ pub(super) async fn who_am_i(look: &InspectArgs, output: &mut Output) -> Result<
         some => some.iter().map(|prefix| format!("{prefix:?}")).collect::<Vec<_>>().join(" "),
     };
     let yes = |is: bool| if is { "yes" } else { "no" };
+
     let mut rows = vec![
         pair("user", user),
         pair("known by", who.credential),

@@ -77,6 +77,7 @@ impl InspectArgs {
             }
             answer => answer,
         };
+
         self.each(output, look, |output, status, json| {
             let (node, reason) = (&status.node, &status.not_ready_reason);
             if json {
@@ -84,6 +85,7 @@ impl InspectArgs {
             } else if status.ready {
                 output.line(&format!("{node} is ready"))?;
             }
+
             if status.ready {
                 return Ok(());
             }
@@ -146,6 +148,7 @@ fn show_stats(output: &mut Output, stats: StatsResponse, json: bool) -> Result<(
     let mut operations: Vec<(String, u64)> =
         stats.operations.into_iter().map(|(name, count)| (name, to_count(count))).collect();
     operations.sort();
+
     if json {
         let shard = |shard: &crate::proto::v1::ShardStats| {
             json!({
@@ -170,6 +173,7 @@ fn show_stats(output: &mut Output, stats: StatsResponse, json: bool) -> Result<(
             "shards": stats.shards.iter().map(shard).collect::<Vec<_>>(),
         }));
     }
+
     let mut rows = vec![
         pair("node", stats.node),
         pair("up for", age(stats.uptime_seconds)),
@@ -180,6 +184,7 @@ fn show_stats(output: &mut Output, stats: StatsResponse, json: bool) -> Result<(
     ];
     rows.extend(operations.into_iter().map(|(name, count)| pair(&name, count.to_string())));
     output.table(&rows)?;
+
     output.line("")?;
     let mut shards = vec![row(["SHARD", "KEYS", "DATA", "VERSION", "WRITES", "READS"])];
     shards.extend(stats.shards.iter().map(|shard| {
@@ -193,6 +198,7 @@ fn show_stats(output: &mut Output, stats: StatsResponse, json: bool) -> Result<(
         ]
     }));
     output.table(&shards)?;
+
     if !stats.exact {
         output.line("")?;
         output.line("~ marks an estimate. Idle shards are being counted; run this again later.")?;
@@ -212,10 +218,12 @@ fn show_slow(output: &mut Output, slow: ListSlowResponse, json: bool) -> Result<
             "calls": slow.calls.iter().map(slow_call).collect::<Vec<_>>(),
         }));
     }
+
     let now = SystemClock.now();
     let heading =
         ["NODE", "AGO", "CALL", "TOOK", "QUEUE", "LOG", "MAJORITY", "APPLY", "RESULT", "KEY"];
     let mut rows = vec![row(heading)];
+
     rows.extend(slow.calls.iter().map(|call| {
         let stage = |seconds: fn(&WriteStages) -> f64| {
             call.stages.as_ref().map_or_else(|| "-".to_owned(), |stages| time(seconds(stages)))
@@ -269,6 +277,7 @@ fn show_status(
     let mut figures: Vec<(String, f64)> = status.engine_figures.into_iter().collect();
     figures.sort_by(|a, b| a.0.cmp(&b.0));
     let alarms: Vec<_> = status.alarms.into_iter().map(Finding::from).collect();
+
     if json {
         let figures: Map<String, Value> =
             figures.into_iter().map(|(name, figure)| (name, figure.into())).collect();
@@ -296,6 +305,7 @@ fn show_status(
             "alarms": alarms.iter().map(Finding::to_json).collect::<Vec<_>>(),
         }));
     }
+
     let ready = match status.not_ready_reason {
         reason if !status.ready => format!("no: {reason}"),
         _ => "yes".to_owned(),
@@ -311,6 +321,7 @@ fn show_status(
         pair("on disk", size(to_count(status.disk_bytes))),
         pair("in memory", size(to_count(status.memory_bytes))),
     ];
+
     if health.etcd_mode {
         let url = if own.etcd_url.is_empty() { "an unpublished URL" } else { &own.etcd_url };
         rows.push(pair("etcd mode", format!("yes, at {url}")));
@@ -323,6 +334,7 @@ fn show_status(
     }
     rows.extend(health.pending_split.iter().map(|it| pair("split", pending_split::notice(it))));
     rows.extend(status.damage.into_iter().map(|damage| pair("damage", damage)));
+
     if status.backup_seconds > 0.0 {
         let now = SystemClock.now().as_millis();
         #[expect(clippy::cast_precision_loss, reason = "an age is shown in few digits")]
@@ -338,6 +350,7 @@ fn show_status(
     if counters {
         rows.extend(figures.into_iter().map(|(name, figure)| pair(&name, figure.to_string())));
     }
+
     output.table(&rows)
 }
 

@@ -253,6 +253,7 @@ async fn create(
     let bar = Bar::of_bytes();
     let added = backup::create_with(&connection.client(), place, name, consistency, &*bar).await?;
     drop(bar);
+
     let contents = &added.contents;
     let keys = count(contents.keys(), "key", "keys");
     let (all, new) = (size(contents.bytes()), size(added.new_bytes));
@@ -261,6 +262,7 @@ async fn create(
     object["newBytes"] = added.new_bytes.into();
     object["newFiles"] = added.new_files.into();
     form.done(output, &said, &object)?;
+
     if !contents.consistent {
         output.finish()?;
         print_message(INCONSISTENT);

@@ -157,6 +157,7 @@ impl Create {
         if self.new_ca {
             return rotate::authority(out, now);
         }
+
         let existing = subjects(out)?;
         let wanted = self.wanted(&existing)?;
         let mut lines = Vec::new();
@@ -169,12 +170,14 @@ impl Create {
             }
             None => new_secret(),
         };
+
         let mut files = Vec::new();
         if is_new {
             files.push((out.join(CA), authority.certificate().to_owned(), OPEN_MODE));
             files.push((out.join(CA_KEY), authority.key(), SECRET_MODE));
         }
         files.push((out.join(SECRET), secret.clone(), SECRET_MODE));
+
         for subject in &wanted {
             let (kind, name) = kind_and_name(subject);
             let directory = out.join(name);
@@ -182,6 +185,7 @@ impl Create {
             if kind == "node" {
                 files.push((directory.join(SECRET), secret.clone(), SECRET_MODE));
             }
+
             let is_there = existing.iter().any(|it| kind_and_name(it) == (kind, name));
             if is_there && !self.renew {
                 continue;
@@ -192,12 +196,14 @@ impl Create {
             files.extend(issue(out, &authority, subject, now)?);
             lines.push(format!("{}  for {kind} {name}", directory.display()));
         }
+
         for (path, text, mode) in files {
             let replaces = self.renew && path.parent() != Some(out.as_path());
             if replaces || !path.exists() {
                 write(&path, &text, mode)?;
             }
         }
+
         if is_new {
             lines.push(format!(
                 "{}  CA private key; do not copy to nodes",
@@ -223,6 +229,7 @@ impl Create {
             wanted.push(Subject::Node(node.clone(), hosts));
         }
         wanted.extend(self.users.iter().cloned().map(Subject::User));
+
         if self.renew && wanted.is_empty() {
             wanted = existing.to_vec();
         }
@@ -230,10 +237,12 @@ impl Create {
             let message = "specify the nodes, for example: kvstore cert create n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3";
             return Err(Error::Usage(message.to_owned()));
         }
+
         let admin = Subject::User(ADMIN.to_owned());
         if !self.renew && !wanted.contains(&admin) {
             wanted.push(admin);
         }
+
         for (index, subject) in wanted.iter().enumerate() {
             let (kind, name) = kind_and_name(subject);
             let others = wanted[..index].iter().chain(existing);
@@ -417,6 +426,7 @@ fn show(directory: &Path, form: &OutputArgs, output: &mut Output) -> Result<()> 
             "has no certificates; run `kvstore cert create` to create them",
         ));
     }
+
     let ends = |facts: &CertificateInfo| date(facts.ends);
     if form.is_json() {
         for (path, facts) in &found {
@@ -430,6 +440,7 @@ fn show(directory: &Path, form: &OutputArgs, output: &mut Output) -> Result<()> 
         }
         return Ok(());
     }
+
     let heading = ["FILE", "ENDS", "DAYS LEFT", "NAMES"].map(str::to_owned).to_vec();
     let rows = found.iter().map(|(path, facts)| {
         let left = facts.ends.saturating_since(now).as_secs() / (24 * 60 * 60);

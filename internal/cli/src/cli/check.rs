@@ -96,12 +96,14 @@ fn print_table(groups: &[GroupCheck], output: &mut Output) -> Result<()> {
             keys.as_deref().unwrap_or("-"),
             verified.map(size).as_deref().unwrap_or("-"),
         ]));
+
         if !group.detail.is_empty() {
             notes.push(format!("shard {name}: {}", group.detail));
         }
         let faulty = replicas().filter(|replica| replica.result != "ok");
         notes.extend(faulty.map(|replica| format!("shard {name} on {}", describe(replica))));
     }
+
     output.table(&rows)?;
     notes.iter().try_for_each(|note| output.line(&visible(note, false)))
 }

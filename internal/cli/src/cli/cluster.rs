@@ -496,6 +496,7 @@ fn show_settings(
             "upgradeByHand": upgrade_by_hand,
         }));
     }
+
     let replace_after = match replace_after_seconds {
         0 => "never".to_owned(),
         seconds => age(f64::from(seconds)),

@@ -143,10 +143,12 @@ impl DevArgs {
         let address = |index: u16| format!("{HOST}:{}", self.grpc_port + index);
         let members = (0..self.nodes).map(|other| format!("{}={}", name(other), address(other)));
         let members = members.collect::<Vec<_>>().join(",");
+
         let (own, log) = (directory.join(name(index)), directory.join(name(index) + ".log"));
         // An empty working directory keeps the node from reading an application.yml.
         fs::create_dir_all(&own)?;
         let log_file = File::options().create(true).append(true).open(&log)?;
+
         let http_port = self.port + index;
         let etcd_port = self.etcd.then_some(self.etcd_port + index);
         let etcd_options = |port: u16| ["--etcd".to_owned(), format!("--etcd-port={port}")];
@@ -163,6 +165,7 @@ impl DevArgs {
             .stdout(log_file.try_clone()?)
             .stderr(log_file)
             .spawn()?;
+
         let grpc = address(index).parse().expect("a host and a port are a valid endpoint");
         let etcd_url = etcd_port.map(|port| format!("http://{HOST}:{port}"));
         Ok(DevNode { name: name(index), grpc, http_port, etcd_url, log, process })

@@ -168,11 +168,13 @@ fn verify(files: &Files, form: &OutputArgs, output: &mut Output) -> Result<()> {
         Err(error @ storage::Error::Locked { .. }) => return Err(error.into()),
         log => log,
     };
+
     let mut found = files.inspection.verify();
     let log = found.note(log).flatten();
     if let Some(log) = &log {
         found.count_log(&RealFileSystem, log.directory(), log.torn());
     }
+
     let mut damage: Vec<_> = found.damage.iter().map(ToString::to_string).collect();
     if damage.is_empty()
         && let Err(error) = files.engines(log.as_ref())
@@ -180,6 +182,7 @@ fn verify(files: &Files, form: &OutputArgs, output: &mut Output) -> Result<()> {
         // Each file is intact, but the files are inconsistent with each other.
         damage.push(error.message().to_owned());
     }
+
     let Verification { files, bytes, remarks, .. } = &found;
     let is_sound = damage.is_empty();
     if form.is_json() {
@@ -249,6 +252,7 @@ fn engine_object(engine: &EngineStats) -> Value {
             "largest": readable(&level.largest),
         })
     };
+
     json!({
         "name": engine.name,
         "keysEstimate": engine.keys,
@@ -375,6 +379,7 @@ fn document(name: &str, clock: Timestamp, entry: EntryRef<'_>, output: &mut Outp
             return Err(Error::Failed(message));
         }
     };
+
     let (value, version) = document;
     let content = match value {
         types::Value::Json(text) => {
@@ -384,6 +389,7 @@ fn document(name: &str, clock: Timestamp, entry: EntryRef<'_>, output: &mut Outp
         }
         types::Value::Raw(bytes) => Content::Raw(bytes.to_vec()),
     };
+
     let left = |at: Timestamp| at.as_millis().saturating_sub(clock.as_millis()).div_ceil(1000);
     let ttl = entry.expires_at.map(|at| u32::try_from(left(at)).unwrap_or(u32::MAX));
     let lease = StoredDocument::decode(entry.value).and_then(|stored| stored.lease).map(u64::from);

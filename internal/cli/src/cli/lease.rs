@@ -191,6 +191,7 @@ async fn list(client: &Client, form: &OutputArgs, output: &mut Output) -> Result
     if !form.is_json() {
         output.line(&row(["ID", "TTL", "GRANTED", "OWNER"]))?;
     }
+
     loop {
         for lease in &page.leases {
             if form.is_json() {
@@ -203,6 +204,7 @@ async fn list(client: &Client, form: &OutputArgs, output: &mut Output) -> Result
                 )?;
             }
         }
+
         if page.next_page_token.is_empty() {
             return Ok(());
         }

@@ -55,12 +55,14 @@ fn page(command: &Command, parent: Option<&str>) -> io::Result<Vec<u8>> {
         .date(built.unwrap_or_default())
         .source(concat!("kvstore ", env!("CARGO_PKG_VERSION")))
         .manual("kvstore");
+
     let mut page = Vec::new();
     man.render_title(&mut page)?;
     let mut layout = Roff::new();
     // Disable hyphenation and justification, which would break up commands and options.
     layout.control("nh", []).control("ad", ["l"]);
     layout.to_writer(&mut page)?;
+
     man.render_name_section(&mut page)?;
     synopsis(command).to_writer(&mut page)?;
     if command.get_arguments().any(|argument| !argument.is_hide_set()) {
@@ -69,6 +71,7 @@ fn page(command: &Command, parent: Option<&str>) -> io::Result<Vec<u8>> {
     if visible(command).next().is_some() {
         man.render_subcommands_section(&mut page)?;
     }
+
     let mut rest = Roff::new();
     if let Some(help) = command.get_after_long_help().or(command.get_after_help()) {
         notes(&help.to_string(), &mut rest);

@@ -228,11 +228,13 @@ pub fn run() -> ExitCode {
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
         }
     };
+
     let mut output = Output::stdout();
     let done = usage.and_then(|()| match line.command {
         Some(command) => execute(command, &mut output),
         None => serve::serve_by_default(line.serve),
     });
+
     match done.and_then(|()| output.finish()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

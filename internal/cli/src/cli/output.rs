@@ -172,6 +172,7 @@ impl Item {
     /// they can still read the rest of the listing.
     pub(super) fn to_json(&self) -> String {
         use std::fmt::Write as _;
+
         let mut line = format!("{{\"key\":{}", quoted(&self.key));
         match &self.content {
             Some(Content::Json(text)) => {
@@ -192,6 +193,7 @@ impl Item {
             }
             None => {}
         }
+
         let _ = write!(line, ",\"version\":{}", self.version);
         if let Some(ttl) = self.ttl {
             let _ = write!(line, ",\"ttl\":{ttl}");

@@ -51,6 +51,7 @@ impl Recover {
                 output.line(&line)?;
             }
         }
+
         if !self.accept_loss {
             return Err(Error::Failed(format!(
                 "FAILED_PRECONDITION: nothing was changed; if the other nodes are lost for good, run this again with --accept-loss to recover into directory {data}"
@@ -79,6 +80,7 @@ fn describe_recovery(left: &SurvivingCluster) -> Vec<String> {
     } else {
         format!("{} left; {} lost", is_or_are(&left.nodes), is_or_are(gone))
     }];
+
     lines.push(if left.lost.is_empty() {
         format!("{} of {} can be recovered", left.shards, of(left.shards))
     } else {
@@ -90,6 +92,7 @@ fn describe_recovery(left: &SurvivingCluster) -> Vec<String> {
             lost.join(", ")
         )
     });
+
     lines.extend(left.damaged.iter().map(|damage| format!("skipped a corrupt replica: {damage}")));
     lines.push("writes that were stored only on the lost nodes cannot be recovered".to_owned());
     if left.uncertain > 0 {

@@ -20,6 +20,7 @@ pub(super) fn document() -> Value {
             "secret": key.secret,
         })
     });
+
     let errors = Reason::ALL.map(|reason| {
         let (grpc, http) = crate::api::codes(reason.kind());
         json!({
@@ -30,6 +31,7 @@ pub(super) fn document() -> Value {
             "retry": reason.retry_advice(),
         })
     });
+
     let alarms = DEFINITIONS.iter().map(|alarm| {
         json!({
             "name": alarm.name,
@@ -39,6 +41,7 @@ pub(super) fn document() -> Value {
             "remedy": alarm.remedy,
         })
     });
+
     json!({
         "settings": settings.collect::<Vec<_>>(),
         "errors": errors.as_slice(),

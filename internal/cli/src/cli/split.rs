@@ -220,6 +220,7 @@ async fn follow(client: &Client) -> Result<()> {
         if listed.shards.len() > 1 {
             return Ok(());
         }
+
         let change = listed.shards.first().and_then(|shard| shard.change.as_ref());
         if change.is_none() {
             let reason = cluster_health(client).await?.split_cancellation;
@@ -227,6 +228,7 @@ async fn follow(client: &Client) -> Result<()> {
                 return Err(Error::Failed(format!("the split was cancelled: {reason}")));
             }
         }
+
         if let Some(change) = change.filter(|change| change.step == SPLITTING)
             && reported.elapsed() >= REPORT_INTERVAL
         {

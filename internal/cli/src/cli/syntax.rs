@@ -72,6 +72,7 @@ pub(super) fn with_tip(mut error: clap::Error, command: &str) -> clap::Error {
     let Some(ContextValue::String(argument)) = error.get(ContextKind::InvalidArg) else {
         return error;
     };
+
     let option = argument.split([' ', '=']).next().unwrap_or_default();
     let tip = match (error.kind(), command, option) {
         (ErrorKind::UnknownArgument, "get", _) if RANGE_OPTIONS.contains(&option) => {
@@ -94,6 +95,7 @@ pub(super) fn with_tip(mut error: clap::Error, command: &str) -> clap::Error {
         }
         _ => return error,
     };
+
     error.remove(ContextKind::SuggestedArg);
     error.remove(ContextKind::Usage);
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));

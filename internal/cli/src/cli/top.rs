@@ -37,10 +37,12 @@ impl Top {
         if !Output::is_terminal() {
             return show(output, answer);
         }
+
         loop {
             output.bytes(CLEAR)?;
             show(output, answer)?;
             output.finish()?;
+
             answer = loop {
                 sleep(EVERY).await;
                 match client.observe(ObserveRequest {}).await {

@@ -61,10 +61,12 @@ impl Txn {
             return Err(Error::Usage(message.to_owned()));
         }
         request.request_id = self.request_id.or(request.request_id);
+
         let asked = request.clone();
         let client = self.connection.client();
         let response = client.txn(request).await?;
         let succeeded = response.succeeded;
+
         if self.form.is_json() {
             output.line(&to_json(response))?;
         } else {
@@ -72,6 +74,7 @@ impl Txn {
             for (operation, result) in done.into_iter().zip(response.results) {
                 output.line(&to_text(&operation, result))?;
             }
+
             let failed = response
                 .failed_conditions
                 .iter()
@@ -87,6 +90,7 @@ impl Txn {
                 print_message(&format!("the condition on key {key:?} does not hold{cause}"));
             }
         }
+
         if succeeded { Ok(()) } else { Err(Error::AlreadyReported) }
     }
 }

@@ -46,6 +46,7 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<()> {
         path.push(name);
         line = Invocation { command, matches };
     }
+
     match path.as_slice() {
         ["delete"] => delete(&line)?,
         ["ls"] => line.reject(&["fields"], "ls prints only keys; use scan")?,
@@ -150,11 +151,13 @@ fn bench(line: &Invocation<'_>) -> Result<()> {
     } else {
         line.reject(&["set", "secure"], "the option configures the server that --self starts")?;
     }
+
     let mut keys = line.values::<String>("set").filter_map(|set| Some(set.split_once('=')?.0));
     if let Some(key) = keys.find(|key| BENCH_SETTINGS.contains(key)) {
         let why = "the benchmark overrides this setting because it reads its server's log";
         return Err(Error::Usage(format!("--set {key} would have no effect: {why}")));
     }
+
     // Each transport uses only one of `--endpoint` and `--http-endpoint`. Accept both together,
     // because a script may always pass both. Reject the unused option only if it is the only one
     // given.
@@ -171,12 +174,14 @@ fn bench(line: &Invocation<'_>) -> Result<()> {
         }
         ("endpoint", "connections")
     };
+
     let count = line.values::<Endpoint>(endpoints).count();
     if line.values::<usize>(connections).any(|given| (1..count).contains(given)) {
         let why =
             format!("{count} addresses need --{connections} {count} or more for all to be used");
         line.reject(&[endpoints], &why)?;
     }
+
     if !line.is("workload", &[Workload::Range, Workload::YcsbE]) {
         line.reject(&["range-max"], "only the workloads range and ycsb-e read ranges")?;
     }

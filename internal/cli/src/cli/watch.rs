@@ -58,6 +58,7 @@ impl Watch {
         if let Some(hint) = self.keys.iter().find_map(|key| prefix_hint(key)) {
             print_message(&hint);
         }
+
         let request = WatchRequest {
             keys: self.keys,
             prefixes: self.prefix,
@@ -70,6 +71,7 @@ impl Watch {
             fields: self.projection.pointers(),
             ..WatchRequest::default()
         };
+
         let client = self.connection.client();
         let mut watch = client.watch(request);
         loop {
@@ -97,6 +99,7 @@ fn lines(message: WatchResponse, text: bool) -> Vec<String> {
     if reset {
         lines.push(if text { "reset".to_owned() } else { r#"{"kind":"reset"}"#.to_owned() });
     }
+
     for event in events {
         let kind = match event.kind() {
             EventKind::Deleted => "deleted",
@@ -111,6 +114,7 @@ fn lines(message: WatchResponse, text: bool) -> Vec<String> {
             format!("{{\"kind\":\"{kind}\",{}", &item.to_json()[1..])
         });
     }
+
     if text || token.is_empty() {
         return lines;
     }

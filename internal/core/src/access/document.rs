@@ -264,6 +264,7 @@ impl Document {
             return refuse(format!("there is no role {unknown}; the roles are {names}"));
         }
         self.check_certificates(name, change.certificates.iter().flatten())?;
+
         let had_admin = self.has_admin();
         let mut user = self.users.get(name).cloned().unwrap_or_default();
         let UserChange { roles, disabled, certificates, certificates_made_after, rate, in_flight } =
@@ -277,10 +278,12 @@ impl Document {
         user.in_flight = in_flight.unwrap_or(user.in_flight);
         user.changed = changed;
         check_count("roles", user.roles.len())?;
+
         if !self.users.contains_key(name) {
             user.certificates_made_after =
                 user.certificates_made_after.max(self.deleted.take(name));
         }
+
         let before = self.users.insert(name.to_owned(), user);
         if had_admin && !force && !self.has_admin() {
             if let Some(before) = before {
@@ -419,6 +422,7 @@ impl Document {
                     "certificate name {name} is reserved for the user named in that URI and cannot be mapped explicitly"
                 ));
             }
+
             let others = self.users.iter().filter(|(other, _)| *other != user);
             if let Some((other, _)) = others.into_iter().find(|it| it.1.certificates.contains(name))
             {

@@ -217,6 +217,7 @@ impl IssuerKeys {
         if token.len() > TOKEN_BYTES_MAX {
             return Err("the JWT is too long");
         }
+
         let (key, claims) = self.verify(token)?;
         if ["exp", "iss", "aud", "sub"].iter().any(|it| claims.get(*it).is_none_or(Value::is_null))
         {
@@ -228,16 +229,19 @@ impl IssuerKeys {
         if !includes(&claims["aud"], &self.issuer.audience) {
             return Err("the JWT's aud claim does not match kvstore.security.jwt.audience");
         }
+
         let subject = claims["sub"].as_str().unwrap_or_default();
         if !is_user_name(subject) || [ANONYMOUS, OPERATOR].contains(&subject) {
             return Err("the JWT's sub claim is not a valid user name");
         }
+
         let begins = claims.get("nbf").map_or(Some(Timestamp::BEGINNING), time);
         if begins.ok_or("the JWT's nbf claim is not a valid time")? > now.saturating_add(LEEWAY) {
             return Err("the JWT is not valid yet");
         }
         let ends =
             claims.get("exp").and_then(time).ok_or("the JWT's exp claim is not a valid time")?;
+
         Ok(Claims {
             subject: subject.into(),
             roles: roles(&claims, &self.issuer.roles_claim),

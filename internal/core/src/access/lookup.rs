@@ -165,6 +165,7 @@ impl Table {
                 limits.insert(Arc::from(name.as_str()), own);
             }
         }
+
         let caller = |name: &Arc<str>, rights: &Arc<Rights>, shown| {
             let (name, rights) = (Arc::clone(name), Arc::clone(rights));
             let limits = limits.get(&name).cloned();
@@ -172,6 +173,7 @@ impl Table {
             let principal = document.and_then(|document| document.principal(&name));
             Arc::new(AuthenticatedCaller { name, principal, rights, shown, limits, calls, number })
         };
+
         let (mut tokens, mut certificates) = (HashMap::new(), HashMap::default());
         let mut users = HashMap::new();
         for (name, user) in document.iter().flat_map(|document| &document.users) {
@@ -190,6 +192,7 @@ impl Table {
             }
             users.insert(Arc::clone(&name), rights);
         }
+
         for (hash, token) in document.iter().flat_map(|document| &document.tokens) {
             let user = users.get_key_value(token.user.as_str());
             if let (Some(hash), Some((name, rights))) = (TokenHash::parse(hash), user) {
@@ -199,6 +202,7 @@ impl Table {
                 tokens.insert(hash, Caller { known, made: Timestamp::BEGINNING, ends });
             }
         }
+
         let set = document.and_then(|document| Some((document, document.users.get(ANONYMOUS)?)));
         let anonymous = [false, true].map(|is_guarded| {
             let rights = match set {
@@ -214,6 +218,7 @@ impl Table {
             );
             Caller::without_expiry(known)
         });
+
         let people = document.map(Document::without_tokens);
         Self { people, tokens, certificates, limits, calls, anonymous, number }
     }
@@ -386,6 +391,7 @@ impl Access {
                 if let Some(caller) = last.filter(|caller| table.is_current(caller, now)) {
                     return Ok(caller);
                 }
+
                 let caller = table.token(&TokenHash::of(token), now)?;
                 connection.last_token.remember(token, &caller);
                 Ok(caller)
@@ -457,6 +463,7 @@ impl Access {
         if is_current && caller.ends == Timestamp::NEVER {
             return Ok(());
         }
+
         let now = now();
         let holds = match &known.shown {
             CredentialKind::Signed(claims) => claims.is_key_trusted(),
@@ -465,6 +472,7 @@ impl Access {
         if is_current && holds && now < caller.ends {
             return Ok(());
         }
+
         let table = self.table.load();
         let renewed = match &known.shown {
             CredentialKind::Nothing { is_guarded } => table.anonymous(*is_guarded)?,

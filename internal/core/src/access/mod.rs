@@ -264,6 +264,7 @@ fn denial(known: &AuthenticatedCaller, need: Permission<'_>) -> Error {
         let message = "this request needs a credential: a token (authorization: Bearer) or a user certificate; create a token with kvstore token create";
         return Error::new(Reason::LoginRequired, message);
     }
+
     let below = |keys: &Keys| match keys.prefixes() {
         [] => "no keys".to_owned(),
         [all] if all.is_empty() => "all keys".to_owned(),
@@ -274,6 +275,7 @@ fn denial(known: &AuthenticatedCaller, need: Permission<'_>) -> Error {
             format!("keys that begin with {}{more}", listed.join(", "))
         }
     };
+
     let name = &known.name;
     let message = match need {
         Permission::Read(_) | Permission::ReadAll(_) | Permission::ReadRange(_) => {
@@ -305,6 +307,7 @@ fn denial(known: &AuthenticatedCaller, need: Permission<'_>) -> Error {
             format!("user {name} may not do this operation, which requires role {ADMIN}")
         }
     };
+
     let error = Error::new(Reason::NotAllowed, message).with("user", name);
     match denied_key(&known.rights, need) {
         Some(key) => error.with(KEY_HASH, hash_of_key(key)),

@@ -128,6 +128,7 @@ impl Spread {
                 nodes_of[zones[node]].push(node);
             }
         }
+
         let replicas = replication_factor.min(nodes_of.iter().map(Vec::len).sum());
         let zone_limits = zone_limits(&nodes_of, replicas);
         let buckets = nodes_of.iter().zip(&zone_limits).map(|(nodes, limit)| WeightedBucket {
@@ -136,6 +137,7 @@ impl Spread {
         });
         let total = Share::whole((replicas * shards) as u128);
         let zone_shares = water_fill(total, &buckets.collect::<Vec<_>>());
+
         let mut loads = vec![Load::default(); members.len()];
         for (nodes, share) in nodes_of.iter().zip(zone_shares) {
             let bucket =
@@ -188,6 +190,7 @@ fn water_fill(total: Share, buckets: &[WeightedBucket]) -> Vec<Share> {
     let mut left = total;
     let mut weight: u128 = buckets.iter().map(|bucket| bucket.weight).sum();
     let mut full = vec![false; buckets.len()];
+
     // Capping a bucket at its limit raises the shares of the other buckets, which may then reach
     // their limits too.
     loop {
@@ -199,12 +202,14 @@ fn water_fill(total: Share, buckets: &[WeightedBucket]) -> Vec<Share> {
         if filled.is_empty() {
             break;
         }
+
         for index in filled {
             full[index] = true;
             left.numerator -= buckets[index].limit * left.denominator;
             weight -= buckets[index].weight;
         }
     }
+
     let part = |(bucket, full): (&WeightedBucket, bool)| {
         if full {
             return Share::whole(bucket.limit);

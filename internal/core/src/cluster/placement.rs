@@ -176,12 +176,14 @@ impl Plan {
             previous.shards.iter().map(|nodes| nodes.iter().map(stays).collect()).collect();
         let before: Vec<Vec<usize>> =
             shards.iter().map(|nodes| nodes.iter().flatten().copied().collect()).collect();
+
         let mut held = vec![BTreeSet::new(); members.len()];
         for (shard, nodes) in before.iter().enumerate() {
             for node in nodes {
                 held[*node].insert(shard);
             }
         }
+
         let mut plan = Self {
             spread: Spread::new(members, count, *replication_factor as usize),
             ring: Ring::new(members, *virtual_nodes_per_node),
@@ -340,6 +342,7 @@ impl Plan {
         for first in self.shards.iter().filter_map(|nodes| *nodes.first()?) {
             leads[first] += 1;
         }
+
         // The loop terminates, because each swap decreases the sum over all nodes of (shards led)^2
         // / (replicas held).
         let mut changed = true;

@@ -369,6 +369,7 @@ impl ClusterState {
             last_replica: 0,
             unknown: UnknownFields::new(),
         };
+
         let founders: BTreeMap<_, _> =
             founders.into_iter().map(|it| (it.name.clone(), it)).collect();
         for founder in founders.into_values() {

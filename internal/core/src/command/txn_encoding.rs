@@ -96,6 +96,7 @@ impl Txn {
 
     fn put_for(&self, buffer: &mut Vec<u8>, purpose: Purpose) {
         purpose.put_limit(buffer, self.found_bytes_max);
+
         put_varint(buffer, self.conditions.len() as u64);
         for Condition { key, test } in &self.conditions {
             put_slice(buffer, key.as_bytes());
@@ -121,6 +122,7 @@ impl Txn {
                 }
             }
         }
+
         for operations in [&self.operations, &self.otherwise] {
             put_varint(buffer, operations.len() as u64);
             for operation in operations {
@@ -166,6 +168,7 @@ impl Operation {
             Self::Update { .. } => UPDATE,
         });
         put_slice(buffer, self.key().as_bytes());
+
         match self {
             Self::Put { value, ttl, .. } => {
                 put_value(buffer, value);

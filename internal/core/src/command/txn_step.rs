@@ -235,6 +235,7 @@ impl TxnStep {
                 buffer.extend_from_slice(fingerprint);
                 put_votes(buffer, votes);
                 part.put(buffer);
+
                 put_positions(buffer, &rest.conditions);
                 put_positions(buffer, &rest.failed);
                 for room in rest.room {
@@ -278,6 +279,7 @@ impl TxnStep {
         if tag == FORGET {
             return Some(Self::Forget { ids: read_many(cursor, read_id)? });
         }
+
         let id = read_id(cursor)?;
         Some(match tag {
             PREPARE => Self::Prepare(Prepare {

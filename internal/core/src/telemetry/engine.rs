@@ -154,6 +154,7 @@ impl Collector for EngineCollector {
                 None => labelled(&[]),
             };
             let label_name = label.as_ref().map(|(label, _)| *label);
+
             if let Some((_, counter, unit)) = COUNTERS.iter().find(|(known, ..)| *known == name) {
                 let mut count = proto::Counter::default();
                 count.set_value(counted.entry(statistic).or_default().up_to(value) / unit);
@@ -162,6 +163,7 @@ impl Collector for EngineCollector {
                 let name = format!("kvstore_storage_{counter}_total");
                 counters.entry((name, help_text(counter), label_name)).or_default().push(metric);
             }
+
             let mut gauge = proto::Gauge::default();
             gauge.set_value(value);
             let mut metric = series();
@@ -169,6 +171,7 @@ impl Collector for EngineCollector {
             let key = (format!("kvstore_engine_{name}"), help_text(&name), label_name);
             gauges.entry(key).or_default().push(metric);
         }
+
         let make = |kind| {
             move |((name, help, label), metrics): ((String, &'static str, Option<&str>), _)| {
                 let labels: Vec<&str> = label.into_iter().collect();

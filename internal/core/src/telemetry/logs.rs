@@ -198,12 +198,14 @@ where
     let levels = options.levels.iter().map(|(name, level)| (target_of(name), *level));
     let in_log = if audit.is_some() { LevelFilter::OFF } else { LevelFilter::INFO };
     let filter = filter.with_targets(levels).with_target(AUDIT, in_log);
+
     let audit = audit.map(|file| {
         let lines = tracing_subscriber::fmt::layer().with_ansi(false).with_writer(file);
         let only = Targets::new().with_target(AUDIT, LevelFilter::INFO);
         let lines = lines.json().flatten_event(true);
         lines.map_event_format(|inner| WithId { inner, is_json: true }).with_filter(only)
     });
+
     let lines = tracing_subscriber::fmt::layer().with_ansi(false);
     let lines = lines.with_writer(BoxMakeWriter::new(writer));
     let lines = if options.json {
@@ -212,6 +214,7 @@ where
     } else {
         lines.map_event_format(|inner| WithId { inner, is_json: false }).boxed()
     };
+
     tracing_subscriber::registry().with(lines.with_filter(filter)).with(audit)
 }
 

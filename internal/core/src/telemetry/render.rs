@@ -94,6 +94,7 @@ impl Metrics {
             .iter()
             .find(|family| family.name() == name)
             .ok_or(ReadingError::UnknownName)?;
+
         let matches = |metric: &&Metric| {
             tags.iter().all(|(tag, value)| {
                 metric.get_label().iter().any(|pair| pair.name() == *tag && pair.value() == *value)
@@ -103,6 +104,7 @@ impl Metrics {
         if series.is_empty() {
             return Err(ReadingError::UnknownTag);
         }
+
         let mut available_tags: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for pair in series.iter().flat_map(|metric| metric.get_label()) {
             if tags.iter().all(|(chosen, _)| *chosen != pair.name()) {
@@ -110,6 +112,7 @@ impl Metrics {
                 values.insert(pair.value().to_owned());
             }
         }
+
         Ok(Reading {
             name: name.to_owned(),
             description: family.help().to_owned(),

@@ -47,9 +47,11 @@ impl Default for ReplicaMetrics {
     fn default() -> Self {
         let valid = "the name is valid";
         let counter = |name, help| IntCounter::new(name, help).expect(valid);
+
         let help = "Raft snapshots sent to or received from other nodes, by direction";
         let snapshots = Opts::new("kvstore_raft_snapshots_total", help);
         let snapshots = IntCounterVec::new(snapshots, &["direction"]).expect(valid);
+
         Self {
             stages: StageTimings::default(),
             leader_changes: counter(

@@ -29,6 +29,7 @@ pub(super) fn in_protobuf(mut message: &[u8], is_envelope: bool) -> usize {
         if is_envelope && number == SESSION_RENEWAL {
             return fields + in_packed(message);
         }
+
         let length = match wire_type {
             WireType::Varint => decode_varint(&mut message).map(|_| 0),
             WireType::LengthDelimited => decode_varint(&mut message),
@@ -41,6 +42,7 @@ pub(super) fn in_protobuf(mut message: &[u8], is_envelope: bool) -> usize {
         let Some((content, rest)) = length.and_then(|it| message.split_at_checked(it)) else {
             break;
         };
+
         fields += 1;
         if is_envelope && wire_type == WireType::LengthDelimited {
             fields += in_protobuf(content, false);

@@ -90,6 +90,7 @@ pub(super) fn cors_layer(origins: &[String]) -> CorsLayer {
         // The origins were validated with the configuration.
         AllowOrigin::list(origins.iter().filter_map(|origin| HeaderValue::from_str(origin).ok()))
     };
+
     let name = HeaderName::from_static;
     CorsLayer::new()
         .allow_origin(origins)

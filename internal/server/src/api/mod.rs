@@ -147,6 +147,7 @@ impl Api {
         let serving = AtomicBool::new(true);
         let (router, audit) = (Protected::new(router), Arc::new(Audit::new(node.id.clone())));
         let watchers = Budget::new("kvstore.limits.watchers", "watchers", limits.watchers);
+
         Self(Arc::new(Inner {
             router,
             limits,

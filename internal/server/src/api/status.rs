@@ -145,6 +145,7 @@ fn json_details(error: &Error) -> Vec<Value> {
         "domain": DOMAIN,
         "metadata": metadata,
     })];
+
     if let Some(delay) = error.retry_after() {
         details.push(json!({
             "@type": "type.googleapis.com/google.rpc.RetryInfo",
@@ -183,6 +184,7 @@ pub(super) fn of_transport(status: tonic::Status, request_bytes_max: usize) -> t
             "bytes",
         ));
     }
+
     let malformed = message.starts_with("failed to decode Protobuf message")
         || message.starts_with("Error decompressing")
         || message.starts_with("protocol error: received message with invalid compression flag");

@@ -371,6 +371,7 @@ impl Agent {
             run.used = Instant::now();
             return;
         }
+
         // Evict an old run instead of failing, so that runs left behind by killed backup commands
         // cannot block new backups.
         let idlest = runs.iter().min_by_key(|(_, run)| run.used).map(|(id, _)| *id);
@@ -381,6 +382,7 @@ impl Agent {
         if let Some(replaced) = replaced {
             self.remove(replaced);
         }
+
         // Hold a weak reference, so that the task does not keep the node alive during shutdown.
         let inner = Arc::downgrade(&self.0);
         tokio::spawn(async move {
@@ -512,6 +514,7 @@ impl Agent {
         let replica =
             self.0.runs.lock().get(&run).and_then(|run| run.replicas.get(&shard).copied());
         let replica = replica.ok_or_else(run_ended_error)?;
+
         let (fs, directory) = (&*self.0.fs, self.directory(run, shard));
         let files = blocking(|| checkpoint_files(fs, &directory))?;
         let Some(uid) = files.iter().find(|it| it.name == file).and_then(|it| it.uid) else {
@@ -519,6 +522,7 @@ impl Agent {
                 format!("{file:?} is not an SSTable of this backup of {}", ShardId(shard));
             return Err(Error::new(Reason::InvalidRequest, message));
         };
+
         let local = self.node()?;
         let replicated = self.route(shard)?.replicas().values().any(|node| node != local.name());
         let corrupt = match blocking(|| check_table(fs, &directory.join(file), uid)) {

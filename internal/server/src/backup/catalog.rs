@@ -90,6 +90,7 @@ impl Catalog {
                 result?;
             }
         }
+
         let total = self.entries.len() as u64;
         let newest_first = self.entries.iter_mut().rev();
         let mut rest =
@@ -97,6 +98,7 @@ impl Catalog {
         let mut page: Vec<_> = rest.by_ref().take(query.limit).collect();
         let next_token =
             rest.next().and(page.last()).map(|(key, _)| (*key).clone()).unwrap_or_default();
+
         if page.iter().any(|(_, entry)| entry.summary.is_none()) {
             let target = target().await?;
             let unread = page.iter_mut().filter(|(_, entry)| entry.summary.is_none());
@@ -104,6 +106,7 @@ impl Catalog {
                 .for_each_concurrent(READS_MAX, |(_, entry)| entry.read(target, query.cluster))
                 .await;
         }
+
         let backups = page.iter().filter_map(|(_, entry)| entry.summary.clone()).collect();
         Ok(CatalogPage { backups, next_token, total })
     }

@@ -98,6 +98,7 @@ impl Agent {
                 }
             }
         }
+
         let survey = self.survey().await?;
         let shards = self.serving()?;
         let taken = join_all(shards.iter().map(|shard| self.take_one(&survey, run, *shard))).await;
@@ -167,6 +168,7 @@ impl Agent {
     ) -> Result<Vec<ShardCheckpoint>> {
         let candidates = shards.iter().map(|shard| self.leader_candidates(survey, *shard));
         let candidates = try_join_all(candidates).await?;
+
         let (mut gate, mut others) = (Vec::new(), Vec::new());
         // Shards with the same known leader share one request.
         let mut by_leader = BTreeMap::<_, Vec<u32>>::new();
@@ -180,6 +182,7 @@ impl Agent {
             }
         }
         others.extend(by_leader);
+
         // Pause writes on shard 0 (`gate`) first, because its leader is the only one that may delay
         // a pause request. The other shards must keep accepting writes during that delay. Every
         // shard must be paused before the first checkpoint is taken.

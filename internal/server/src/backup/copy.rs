@@ -156,6 +156,7 @@ pub fn create(
 ) -> Result<CopySummary> {
     name.as_deref().map_or(Ok(()), check_name)?;
     let _making = MAKING.lock();
+
     // Report an absolute path, because the client has a different working directory.
     let directory = &std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
     let name =
@@ -166,10 +167,12 @@ pub fn create(
         let message = format!("there is a backup {name:?} already");
         return Err(Error::new(Reason::FailedPrecondition, message));
     }
+
     check_leftover(&unfinished)?;
     remove_all(&unfinished)
         .and_then(|()| private::create_dir_all(&unfinished))
         .map_err(|error| unwritable(directory, &error))?;
+
     let made = write(&unfinished, node, engine, shards, users).and_then(|mut made| {
         let failed = |error| failed("rename", &unfinished, error);
         RealFileSystem.rename(&unfinished, &path).map_err(failed)?;
@@ -252,6 +255,7 @@ fn write(
         etcd |= ChangeLogBounds::read(&*engine)?.is_some_and(|bounds| bounds.is_etcd());
         keys += super::key_count::count_keys(&*engine, shards.len());
     }
+
     let mut files = Vec::new();
     collect(path, "", &mut files)?;
     let manifest = Manifest {
@@ -268,6 +272,7 @@ fn write(
         etcd,
         files,
     };
+
     let text = serde_json::to_vec(&manifest)
         .map_err(|error| Error::new(Reason::Internal, error.to_string()))?;
     replace_file(&RealFileSystem, path, MANIFEST, &seal(text))
@@ -336,12 +341,14 @@ fn check_paths(manifest: &Manifest) -> Result<(), String> {
         }
         shards.insert(directory);
     }
+
     // Compare the counts first, so that a huge shard count cannot cause a long loop.
     let all = shards.len() == manifest.shards as usize
         && (0..manifest.shards).all(|shard| shards.contains(shard_directory(shard).as_str()));
     if all {
         return Ok(());
     }
+
     let found: Vec<_> = shards.into_iter().collect();
     Err(format!(
         "the manifest lists files in directories {}, which do not match its {} shards",
@@ -398,6 +405,7 @@ fn read_manifest(path: &Path) -> Result<Manifest> {
                 _ => failed("read", &file, error),
             }
         })?;
+
     let json = unseal(&content).map_err(|damage| damaged(&file, damage))?;
     let manifest: Manifest = serde_json::from_slice(json).map_err(|error| {
         Error::new(
@@ -405,6 +413,7 @@ fn read_manifest(path: &Path) -> Result<Manifest> {
             format!("{} has an unsupported format: {error}", file.display()),
         )
     })?;
+
     if manifest.magic != MAGIC || manifest.version != VERSION {
         let message = format!(
             "backup manifest {} has version {}; this release reads version {VERSION}",

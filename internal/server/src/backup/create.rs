@@ -205,6 +205,7 @@ async fn cut_and_store(
             Err(Error::new(Reason::FailedPrecondition, message).into())
         };
         source.end(run, nodes).await;
+
         let error = match stored {
             Ok(summary) => return Ok(summary),
             Err(AttemptError::Fatal(error)) => return Err(error),
@@ -213,6 +214,7 @@ async fn cut_and_store(
         if attempt == ATTEMPTS_MAX {
             return Err(error);
         }
+
         progress.warn(&format!("restarting the backup: {error}"));
         attempt += 1;
         sleep(RETRY_DELAY).await;
@@ -255,6 +257,7 @@ async fn store(
     let new_bytes = wanted.iter().map(|wanted| wanted.file.bytes).sum();
     let new_files = wanted.len() as u64;
     progress.begin(new_bytes);
+
     let bring = |(number, wanted): (usize, MissingFile)| {
         let to = staging.path().join(number.to_string());
         async move { transfer_file(source, place, run, wanted, &to, progress).await }
@@ -269,6 +272,7 @@ async fn store(
         }
     }
     corruption?;
+
     place.write(&path_of(&name), &contents.encode()).await?;
     let gone = missing(&name, &contents, &place.list("tables").await?);
     if let Some(gone) = gone.into_iter().find(|wanted| wanted.file.uid.is_some()) {
@@ -317,6 +321,7 @@ async fn transfer_file(
         let message = format!("cannot write {}: {error}", to.display());
         Error::new(Reason::FailedPrecondition, message)
     };
+
     let mut written = private::create_file(to).map_err(broken)?;
     let mut read = source.read(run, node.clone(), shard, file.name.clone(), 0);
     let panicked = |error: JoinError| Error::new(Reason::Internal, error.to_string());
@@ -332,6 +337,7 @@ async fn transfer_file(
             written = synced.await.map_err(panicked)?.map_err(broken)?;
         }
     }
+
     if bytes != file.bytes {
         let message = format!(
             "backup file {} was received with {bytes} bytes, expected {}",
@@ -339,6 +345,7 @@ async fn transfer_file(
         );
         return Err(Error::new(Reason::Corruption, message).into());
     }
+
     // Verify now, so that corruption is not first found during a restore. This runs on blocking
     // threads so that other transfers continue.
     let (table, uid) = (to.to_owned(), file.uid);
@@ -346,6 +353,7 @@ async fn transfer_file(
     let both = try_join(spawn_blocking(move || written.sync_all()), spawn_blocking(check)).await;
     let (synced, checked) = both.map_err(panicked)?;
     synced.map_err(broken)?;
+
     if let Err(error) = checked {
         // If this fails, the file is removed later with the staging directory.
         let _ = std::fs::remove_file(to);
@@ -353,6 +361,7 @@ async fn transfer_file(
         let verdict = source.verify(run, node.clone(), shard, file.name).await;
         return Err(corruption_error(&what, &node, &error.to_string(), verdict));
     }
+
     Ok(place.store(&path, to).await?)
 }
 

@@ -68,6 +68,7 @@ impl Agent {
                     "the cluster is being restored; start the backup when the restore is complete",
                 ));
             }
+
             authorize()?;
             let now_ms = SystemClock.now().as_millis();
             let start = |state: &mut ClusterState| {
@@ -92,6 +93,7 @@ impl Agent {
         let state = node.meta().state();
         let state = state.ok_or_else(|| Error::new(Reason::NotServing, "the node is starting"))?;
         let jobs = state.backup_jobs();
+
         let mut response = ListBackupsResponse {
             node: node.name().0.clone(),
             last_failure: last_failure(&state),
@@ -100,9 +102,11 @@ impl Agent {
         if let Some(job) = &jobs.running {
             response.running = Some(self.describe_job(job).await);
         }
+
         let Some(url) = &settings.url else { return Ok(response) };
         response.target = without_credentials(url);
         response.encrypted = settings.key_file.is_some();
+
         let query =
             PageQuery { settings, cluster: node.cluster(), jobs_ended: jobs.ended, limit, token };
         Ok(match read_page(self.catalog(), query).await {

@@ -352,6 +352,7 @@ async fn ensure_newer_versions(client: &Client, prepared: &VerifiedBackup) -> Re
     let newest = stats.shards.iter().map(|shard| shard.version).fold(0.0, f64::max);
     #[expect(clippy::cast_precision_loss, reason = "versions stay below 2^53")]
     let of_backup = prepared.contents.last_version() as f64;
+
     if newest >= of_backup {
         return Ok(());
     }
@@ -359,6 +360,7 @@ async fn ensure_newer_versions(client: &Client, prepared: &VerifiedBackup) -> Re
         return Err("this cluster was written to before the restore, and its key versions are lower than those in the backup"
             .to_owned());
     }
+
     let raise = async {
         // Check that no full restore is in progress, because `give_up` would discard its progress.
         // A read serves as the check, because reads fail during a full restore.

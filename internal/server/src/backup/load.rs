@@ -128,6 +128,7 @@ impl Agent {
         // fingerprint. Keep the fingerprint away from 0, 1 and `u32::MAX`, because those offsets
         // are reserved for closing the shards, reopening them and aborting the restore.
         let fingerprint = u64::from(fingerprint.clamp(2, u32::MAX - 1));
+
         let looked = self.restore_states(&shards).await?;
         let newest = looked.iter().map(|looked| looked.attempt).max().unwrap_or(0);
         let waits = looked.iter().any(|looked| looked.parts.is_some());
@@ -139,6 +140,7 @@ impl Agent {
                 parts: looked.iter().map(|it| it.parts).collect(),
             });
         }
+
         let claim = |state: &mut ClusterState| {
             let is_current = state.serving().map(|(id, _)| id.0).eq(shards.iter().copied());
             (is_current && !state.is_splitting()).then(|| state.claim_copy(newest)).transpose()
@@ -150,6 +152,7 @@ impl Agent {
             )
         })?;
         let run = first + fingerprint;
+
         // Check for existing keys only in shards that still serve clients, because a shard that is
         // already being restored contains no client writes.
         let open = shards.iter().zip(&looked).filter(|(_, looked)| looked.parts.is_none());
@@ -160,11 +163,13 @@ impl Agent {
         if looked.iter().any(|looked| looked.parts.is_none() && !looked.is_empty) {
             return Err(holds_keys());
         }
+
         self.step_all(&open, &Split::Close { attempt: first }).await?;
         if self.restore_states(&open).await?.iter().any(|looked| !looked.is_empty) {
             self.step_all(&open, &Split::Begin { attempt: first + 1 }).await?;
             return Err(holds_keys());
         }
+
         self.step_all(&shards, &Split::Receive { attempt: run }).await?;
         Ok(RestoreProgress { run, parts: vec![Some(0); shards.len()] })
     }

@@ -68,6 +68,7 @@ where
         });
         let _ = sender.send(result);
     };
+
     let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run);
     thread.map_err(|error| unusable(format!("cannot start the {name} thread: {error}")))?;
     receiver.await.unwrap_or_else(|_| Err(unusable(format!("the {name} thread panicked"))))

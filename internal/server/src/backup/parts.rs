@@ -96,11 +96,13 @@ pub(super) fn partition(
         next[slice as usize] += 1;
         emit(RestorePart { slice, number, rows })
     };
+
     let keys = if prepared.contents.etcd {
         etcd_documents(prepared, |slice, rows| emit(slice, PartRows::EtcdDocuments(rows)))?
     } else {
         documents(prepared, layout, |slice, rows| emit(slice, PartRows::Documents(rows)))?
     };
+
     // Leases follow the documents, because their remaining time runs from when they are loaded.
     let mut batcher =
         Batcher::new(layout.shards, |slice, rows| emit(slice, PartRows::Leases(rows)));
@@ -109,6 +111,7 @@ pub(super) fn partition(
         batcher.push(slice_of(lease_hash(id), layout.shards), lease, bytes)
     })?;
     batcher.finish()?;
+
     // The base of a restore point has the ids of its own time.
     if prepared.overlay.is_none() {
         request_ids(prepared, layout, |slice, ids| emit(slice, PartRows::RequestIds(ids)))?;
@@ -183,6 +186,7 @@ fn request_ids(
             if lives_ms == 0 {
                 return Ok(());
             }
+
             let id = request_rows::id_of(entry.key).ok_or_else(|| {
                 let message = format!("shard {} has a malformed request id", shard.shard);
                 Error::new(Reason::Corruption, message)
@@ -191,10 +195,12 @@ fn request_ids(
                 let row = LoadedRequestId { id: id.to_owned(), result: result.clone(), lives_ms };
                 batcher.push(slice, row, id.len() + result.len())
             };
+
             let (needed, split_result) = copied(entry.key, entry.value, layout.key_groups)?;
             if let RowDestination::At(hash) = needed {
                 return push(slice_of(hash, slices), &split_result);
             }
+
             let original = Bytes::copy_from_slice(entry.value);
             if count > 1 && prepared.contents.key_groups != layout.key_groups {
                 return (0..slices).try_for_each(|index| push(index, &original));

@@ -173,9 +173,11 @@ pub async fn check(
             Err(error) => checked.note(error.message().to_owned(), [name.clone()].into()),
         }
     }
+
     checked.files = files.len() as u64;
     checked.bytes = files.values().map(|(bytes, ..)| bytes).sum();
     progress.begin(checked.bytes);
+
     let mut there = place.list("tables").await?;
     there.extend(place.list("backups").await?);
     let mut broken = BTreeSet::new();
@@ -194,6 +196,7 @@ pub async fn check(
             broken.insert(path);
         }
     }
+
     for (name, contents) in shards.iter().filter(|_| deep) {
         for shard in &contents.shards {
             let is_broken =

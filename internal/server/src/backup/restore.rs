@@ -332,6 +332,7 @@ fn queue_parts(
             describe_key_groups(saved)
         ));
     }
+
     let (mut ids_skipped, mut ids_were_loaded) = (false, false);
     let mut report = RestoreReport::default();
     partition(prepared, layout, |mut part| {
@@ -363,6 +364,7 @@ fn queue_parts(
             }
             PartRows::RequestIds(_) => ids_were_loaded |= part.number < next,
         }
+
         if done || part.number < next {
             return Ok(());
         }
@@ -373,6 +375,7 @@ fn queue_parts(
             )
         })
     })?;
+
     // Do not warn if an interrupted restore loaded request ids into any shard. Shards start serving
     // only after all data has been sent, so in that case the shards that are already serving have
     // their request ids too.

@@ -135,11 +135,13 @@ impl Scheduler {
             };
             return if may_start { meta.change(start).await } else { Ok(None) };
         };
+
         if job.node != *name {
             let is_degraded = meta.route().avoids(&job.node) && !meta.route().avoids(name);
             if !meta.is_led_here() || !is_degraded && self.agent.progress_of(job).await.is_ok() {
                 return Ok(None);
             }
+
             let since =
                 earlier.filter(|(other, _)| other == job).map_or_else(Instant::now, |it| it.1);
             *unreachable = Some((job.clone(), since));
@@ -148,6 +150,7 @@ impl Scheduler {
             }
             logging::warn!(node = %job.node, "taking over the backup of an unreachable or degraded node");
         }
+
         meta.change(|state| Ok(state.claim_backup(job, name))).await
     }
 
@@ -161,6 +164,7 @@ impl Scheduler {
         if let Some(error) = job.and_then(BackupJob::exhausted) {
             return Some(AttemptOutcome::failed(error));
         }
+
         let (scheduler, node) = (Arc::clone(self), Arc::clone(node));
         let (job, stopping) = (job.cloned(), stopping.clone());
         // Cancel within the thread, so that a shutdown waits until the thread has released the node.
@@ -174,6 +178,7 @@ impl Scheduler {
                 }
             })
         };
+
         let outcome = on_thread("backup", work).await;
         outcome.unwrap_or_else(|error| Some(AttemptOutcome::failed(error.to_string())))
     }

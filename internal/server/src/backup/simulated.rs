@@ -53,12 +53,14 @@ impl SimBackup {
                 files: Vec::new(),
             });
         }
+
         let listed =
             BackupManifest::new((cut.cluster, "lsm".to_owned()), 0, cut.consistent, None, shards)
                 .with_key_groups(source);
         let last_version = Version(listed.last_version());
         let prepared = VerifiedBackup::of_checkpoints(listed, checkpoints)?;
         let indexes = indexes::definitions(&prepared, &())?;
+
         let mut parts = Vec::new();
         partition(&prepared, target, |part| {
             parts.push(part);

@@ -52,6 +52,7 @@ impl<'a> Source<'a> {
                     client.begin_backup(BeginBackupRequest { supports_key_groups: true }).await?;
                 let run = Uuid::try_parse(&begun.run)
                     .map_err(|_| invalid_response("without a valid run id"))?;
+
                 let mut contents = listed(&begun, made_ms)?.with_etcd_mode(is_etcd);
                 contents.scheduled = Some(false);
                 contents.settings = Some(settings);
@@ -61,11 +62,13 @@ impl<'a> Source<'a> {
                 let users = agent.node()?.meta().users();
                 let users = users.map(|users| Document::clone(&users));
                 let users = users.filter(|users| *users != Document::default());
+
                 let cut = at_node(agent, |agent: Agent| async move { agent.cut().await }).await?;
                 let ConsistentCut { run, cluster, consistent, shards } = cut;
                 let shards = shards.into_iter().map(ManifestShard::from).collect();
                 let check = |agent: Agent| async move { Ok(agent.may_have_leases().await) };
                 let has_leases = at_node(agent, check).await?;
+
                 let from = (cluster, (*engine).to_owned());
                 let mut contents = BackupManifest::new(from, made_ms, consistent, users, shards)
                     .with_key_groups(agent.key_groups())
@@ -226,6 +229,7 @@ fn listed(begun: &BeginBackupResponse, made_ms: u64) -> Result<BackupManifest> {
     let users = users.map_err(|error| {
         invalid_response(&format!("with a user list that cannot be parsed: {error}"))
     })?;
+
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is a count")]
     let shard = |shard: &BackupShard| ManifestShard {
         shard: shard.shard,
@@ -240,6 +244,7 @@ fn listed(begun: &BeginBackupResponse, made_ms: u64) -> Result<BackupManifest> {
             .collect(),
     };
     let shards = begun.shards.iter().map(shard).collect();
+
     let from = (cluster, begun.engine.clone());
     let rule = key_group_rule::decode(begun.key_groups.as_ref())?;
     Ok(BackupManifest::new(from, made_ms, begun.consistent, users, shards)

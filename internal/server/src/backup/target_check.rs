@@ -44,15 +44,18 @@ impl TargetSettings {
         let key_name = self.key()?.map(|key| key.name().as_bytes().to_vec()).unwrap_or_default();
         // Write outside the key's folder, because creating the folder binds the target to the key.
         let root = target.without_key();
+
         match step {
             ProbeStep::Mark => root.write(&marker(id), &key_name).await,
             ProbeStep::Unmark => root.remove([&marker(id)]).await,
             ProbeStep::Check => {
                 drop(target.staging_dir()?);
                 target.list_to("backups", Depth::Shallow).await?;
+
                 let own = marker(Uuid::new_v4());
                 root.write(&own, b"").await?;
                 root.remove([&own]).await?;
+
                 match root.read(&marker(id)).await? {
                     Some(name) if name == key_name => Ok(()),
                     Some(_) => Err(unusable(

@@ -50,6 +50,7 @@ impl MetadataPlan {
         if plan.restored.is_empty() {
             return Ok(plan);
         }
+
         let check = RestoreMetadataRequest { validate_only: true, ..plan.request.clone() };
         match client.restore_metadata(check).await {
             Ok(_) => Ok(plan),
@@ -111,6 +112,7 @@ impl MetadataPlan {
             }
             _ => {}
         }
+
         let warning = match saved.map(|saved| saved.differences(current).join(" ")) {
             Some(options) if options.is_empty() => return,
             Some(options) => format!("the cluster settings; to restore them, run `kvstore cluster settings {options}`"),

@@ -169,6 +169,7 @@ fn read_objects(
             Err(invalid) => Err(invalid),
         };
         is_first = false;
+
         match entries {
             Ok(entries) => {
                 for entry in entries {
@@ -185,6 +186,7 @@ fn read_objects(
             }
         }
     }
+
     if is_incomplete {
         let warning = "more keys follow the page that was read; `kvstore scan` and /api/v1/kv/scan export all keys";
         sink(Event::Warning(warning.to_owned()))?;
@@ -198,6 +200,7 @@ fn read(object: &str, in_array: bool, lease_ttl: Option<u32>) -> Result<EntryFor
         Ok(line) => return Ok(EntryFormat::Entry(line.entry(lease_ttl)?)),
         Err(error) => error,
     };
+
     let members: BTreeMap<String, &RawValue> = serde_json::from_str(object)?;
     let member = |name: &str| members.get(name).map(|value| value.get());
     if member("key").is_some() {
@@ -207,6 +210,7 @@ fn read(object: &str, in_array: bool, lease_ttl: Option<u32>) -> Result<EntryFor
         }
         return Err(invalid);
     }
+
     if let Some(items) = member("items").filter(|items| items.starts_with('['))
         && members.keys().all(|name| PAGE_FIELDS.contains(&name.as_str()))
     {
@@ -219,11 +223,13 @@ fn read(object: &str, in_array: bool, lease_ttl: Option<u32>) -> Result<EntryFor
             more,
         });
     }
+
     if let (Some(_), Some(message), Some(_)) =
         (member("code"), member("message"), member("details"))
     {
         return Err(format!("this is an error response from a node: {message}").into());
     }
+
     if in_array || members.is_empty() {
         return Err(hints::no_key(object).into());
     }
@@ -253,12 +259,14 @@ impl Line<'_> {
         if self.lease.is_some() {
             ttl = Some(lease_ttl.or(ttl).ok_or_else(|| format!("the key {:?} has a lease, which cannot be imported; give such keys a TTL with --lease-ttl, or leave them out with --skip-invalid", self.key))?);
         }
+
         let of_rest = self.version.is_some_and(|version| version.get().starts_with('"'));
         let has_rest_value = of_rest && self.text.is_none() && self.raw.is_none();
         // Some programs write `null` for each JSON field that is not set.
         let unset =
             |value: &str| value == "null" && !has_rest_value && (of_rest || self.raw.is_some());
         let value = self.value.map(RawValue::get).filter(|value| !unset(value));
+
         let content = match (value, self.text, self.raw) {
             (Some(value), None, None) => Content::Json(value.to_owned()),
             (value, Some(text), None) => {

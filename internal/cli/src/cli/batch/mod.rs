@@ -202,6 +202,7 @@ fn read_batches(
             _ => Ok(()),
         }
     });
+
     for last in packer.take().map(Ok).into_iter().chain(read.err().map(Err)) {
         // The receiver is dropped only after a failure, which the main thread reports.
         let _ = batches.blocking_send(last);
@@ -240,6 +241,7 @@ fn summarize(
     if report.expired > 0 {
         parts.push(format!("{} skipped", count(report.expired, "expired key", "expired keys")));
     }
+
     let object = json!({
         "stored": stored.unwrap_or(0),
         "entries": report.entries,

@@ -83,6 +83,7 @@ impl<R: Read> Objects<R> {
                 }
                 return Err(self.input.bad("the input ends in the middle of an array"));
             };
+
             self.place = match (self.place, byte) {
                 (ParserState::Outside | ParserState::First | ParserState::Next, b'{') => {
                     let in_array = self.place != ParserState::Outside;

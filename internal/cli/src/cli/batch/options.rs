@@ -143,6 +143,7 @@ impl InputOptions {
             let message = "JSON records, CSV and DynamoDB items need --key FIELD, or a template such as --key 'user/{id}'";
             return Err(Error::Usage(message.to_owned()));
         }
+
         let unused = [
             (
                 self.value.is_some() && !is(&[Json, Csv, Mongoexport, Dynamodb]),

@@ -112,6 +112,7 @@ fn without_transactions<'a>(items: &[&'a Item]) -> Vec<Vec<&'a Item>> {
 async fn call(client: &Client, items: &[&Item]) -> Result<(), Failure> {
     let Entry { key, content, ttl } = &items[0].entry;
     let entries = items.iter().map(|item| item.entry.clone());
+
     if is_uniform(items) {
         let texts = entries.filter_map(|entry| match entry.content {
             Content::Json(text) => Some((entry.key, text)),
@@ -125,11 +126,13 @@ async fn call(client: &Client, items: &[&Item]) -> Result<(), Failure> {
         };
         return client.batch_put(request).await.map(drop);
     }
+
     if let (1, Content::Raw(bytes)) = (items.len(), content) {
         let content = Some(put_request::Content::Raw(bytes.clone()));
         let request = PutRequest { key: key.clone(), content, ttl: *ttl, ..PutRequest::default() };
         return client.put(request).await.map(drop);
     }
+
     let puts = entries.map(|Entry { key, content, ttl }| {
         let content = Some(match content {
             Content::Json(text) => put_operation::Content::Value(text),

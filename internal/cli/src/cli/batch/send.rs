@@ -104,6 +104,7 @@ pub(super) async fn all(
     let mut tally = Tally::default();
     let mut in_flight = FuturesUnordered::new();
     let mut bad_line = None;
+
     while tally.failure.is_none() {
         let batch = tokio::select! {
             biased;
@@ -121,6 +122,7 @@ pub(super) async fn all(
             }
             None => break,
         };
+
         let (keys, bytes) = (key_hashes(&batch), batch.bytes);
         // If a key is already in flight, wait for the earlier write to complete first.
         let comes_again = keys.iter().any(|key| tally.keys.contains(key));
@@ -134,6 +136,7 @@ pub(super) async fn all(
             tally.failed.insert(batch.first_line);
             break;
         }
+
         tally.keys.extend(&keys);
         tally.bytes += bytes;
         tally.in_flight += 1;
@@ -142,9 +145,11 @@ pub(super) async fn all(
             ImportResult { keys, bytes, first_line: batch.first_line, outcome }
         });
     }
+
     while let Some(sent) = in_flight.next().await {
         tally.count(sent, name, bar);
     }
+
     match (tally.failure, bad_line) {
         (None, None) => Ok(Totals { stored: tally.stored, skipped: tally.skipped }),
         (None, Some(BadLine { line, message })) => Err(Error::Failed(format!(

@@ -39,10 +39,12 @@ impl Source {
             return Err(BadLine { line: 1, message: "the input is empty".to_owned() });
         }
         binary::reject(&start)?;
+
         if self.options.key.is_some() && self.options.from.is_none() {
             let is_json = matches!(first, None | Some(b'{' | b'['));
             self.options.from = Some(if is_json { Format::Json } else { Format::Csv });
         }
+
         let is_csv = self.options.from == Some(Format::Csv);
         if is_csv && self.options.encoding.is_none() && is_legacy(self.restart(input)?) {
             (self.options.encoding, self.is_encoding_assumed) = (Some(WINDOWS_1252), true);
@@ -50,6 +52,7 @@ impl Source {
         if is_csv || self.options.encoding.is_some() {
             check_text(self.restart(input)?, self.options.encoding)?;
         }
+
         if is_csv && let Some(key) = &self.options.key {
             let mut table = Table::detect(&head(self.restart(input)?)?, key, &self.options)?;
             table.infer_types(self.restart(input)?)?;

@@ -21,6 +21,7 @@ impl KeyTemplate {
         if !text.is_empty() && !text.contains(['{', '}']) {
             return Ok(Self::field(text));
         }
+
         let (mut segments, mut rest) = (Vec::new(), text);
         while let Some(character) = rest.chars().next() {
             rest = &rest[character.len_utf8()..];
@@ -41,6 +42,7 @@ impl KeyTemplate {
                 _ => Segment::Literal(character),
             });
         }
+
         let template = Self(segments);
         if template.fields().next().is_some() { Ok(template) } else { Err(EXPECTED) }
     }

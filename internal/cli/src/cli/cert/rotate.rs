@@ -37,6 +37,7 @@ pub(super) fn secret(out: &Path) -> Result<Vec<String>> {
     let known = read(&path)?
         .ok_or_else(|| file_error(&path, "is missing; there is no secret to rotate"))?;
     let known: Vec<&str> = known.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+
     let next = out.join(NEXT_SECRET);
     let new = match read(&next)? {
         Some(new) => new.trim().to_owned(),
@@ -52,6 +53,7 @@ pub(super) fn secret(out: &Path) -> Result<Vec<String>> {
             new.trim().to_owned()
         }
     };
+
     let others = || known.iter().copied().filter(|secret| *secret != new);
     let (step, secrets): (_, Vec<&str>) = match known.iter().position(|secret| *secret == new) {
         None => (1, others().chain([new.as_str()]).collect()),
@@ -59,6 +61,7 @@ pub(super) fn secret(out: &Path) -> Result<Vec<String>> {
         Some(_) => (2, [new.as_str()].into_iter().chain(others()).collect()),
     };
     replace(out, SECRET, &format!("{}\n", secrets.join("\n")), SECRET_MODE)?;
+
     let summary = match step {
         1 => "the nodes accept both the old and the new secret",
         2 => "the nodes authenticate with the new secret, and still accept the old one",
@@ -80,6 +83,7 @@ pub(super) fn authority(out: &Path, now: Timestamp) -> Result<Vec<String>> {
     let (known, key_text) = (there(&ca)?, there(&key)?);
     let known = certificates(&known);
     let is_own = |certificate: &String| Authority::read(certificate, &key_text).is_ok();
+
     if read(&next_key)?.is_none() {
         // Step 2 is complete if `ca.key` no longer belongs to the previous CA.
         if let Some(old) = read(&last)?.filter(|old| !is_own(old)) {
@@ -91,6 +95,7 @@ pub(super) fn authority(out: &Path, now: Timestamp) -> Result<Vec<String>> {
             let summary = "the old CA is removed";
             return Ok(step_report(3, summary, "ca.crt to all nodes and users", "--new-ca"));
         }
+
         let own = known.iter().find(|it| is_own(it));
         let own =
             own.ok_or_else(|| file_error(&key, "does not match any certificate in ca.crt"))?;
@@ -99,6 +104,7 @@ pub(super) fn authority(out: &Path, now: Timestamp) -> Result<Vec<String>> {
         write(&next_ca, new.certificate(), OPEN_MODE)?;
         write(&next_key, &new.key(), SECRET_MODE)?;
     }
+
     let (new, new_key) = (there(&next_ca)?, there(&next_key)?);
     let new = certificates(&new).concat();
     if !known.contains(&new) {
@@ -106,6 +112,7 @@ pub(super) fn authority(out: &Path, now: Timestamp) -> Result<Vec<String>> {
         let summary = "nodes and users trust both the old and the new CA";
         return Ok(step_report(1, summary, "ca.crt to all nodes and users", "--new-ca"));
     }
+
     let authority = Authority::read(&new, &new_key).map_err(|why| file_error(&next_key, &why))?;
     for subject in subjects(out)? {
         for (path, text, mode) in issue(out, &authority, &subject, now)? {
@@ -114,6 +121,7 @@ pub(super) fn authority(out: &Path, now: Timestamp) -> Result<Vec<String>> {
     }
     write(&key, &new_key, SECRET_MODE)?;
     remove(&next_key)?;
+
     let summary = "all certificates are reissued by the new CA";
     Ok(step_report(2, summary, "each tls.crt and tls.key to its node or user", "--new-ca"))
 }

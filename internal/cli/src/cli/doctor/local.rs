@@ -33,6 +33,7 @@ pub(super) fn check_machine(config: ConfigArgs) -> Vec<Finding> {
             )];
         }
     };
+
     let data = &config.storage.data_dir;
     if config.storage.engine == Engine::Memory {
         return modes::check(&config);
@@ -46,6 +47,7 @@ pub(super) fn check_machine(config: ConfigArgs) -> Vec<Finding> {
         }
         Ok(false) | Err(_) => return Vec::new(),
     }
+
     // Mount information is only available on Linux.
     let mounts = std::fs::read_to_string(MOUNTS).unwrap_or_default();
     let full = data.canonicalize().unwrap_or_else(|_| data.clone());

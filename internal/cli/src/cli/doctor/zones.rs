@@ -16,6 +16,7 @@ pub(super) fn check(nodes: &[Node], shards: &[Shard]) -> Vec<Finding> {
     }
     let meta_voters: Vec<String> =
         nodes.iter().filter(|node| node.meta_voter).map(|node| node.id.clone()).collect();
+
     let mut findings = Vec::new();
     for (zone, members) in zones.iter().filter(|(_, members)| members.len() < nodes.len()) {
         let needs_zone = |voters: &[String]| {
@@ -23,6 +24,7 @@ pub(super) fn check(nodes: &[Node], shards: &[Shard]) -> Vec<Finding> {
             inside > 0 && 2 * inside >= voters.len()
         };
         let affected = shards.iter().filter(|shard| needs_zone(&shard.voters)).count();
+
         let mut groups = Vec::new();
         if needs_zone(&meta_voters) {
             groups.push("the meta group".to_owned());
@@ -30,6 +32,7 @@ pub(super) fn check(nodes: &[Node], shards: &[Shard]) -> Vec<Finding> {
         if affected > 0 {
             groups.push(format!("{affected} of {} shards", shards.len()));
         }
+
         if !groups.is_empty() {
             let groups = groups.join(" and ");
             let text = format!("if zone {zone} fails, {groups} will have no majority of voters");

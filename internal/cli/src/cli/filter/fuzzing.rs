@@ -10,6 +10,7 @@ pub fn field_syntax(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let mut pointers = field_list(&text).unwrap_or_default();
     pointers.extend(field(&text));
+
     if let Ok(parsed) = field_test(&text) {
         pointers.push(parsed.pointer);
         match parsed.test.expect("the parser sets the comparison") {
@@ -24,6 +25,7 @@ pub fn field_syntax(data: &[u8]) {
             }
         }
     }
+
     if let Ok(DocumentTest::Membership(parsed)) = document_test(&text) {
         assert!(comparison_test(&text).is_err(), "a comparison keeps its meaning");
         pointers.push(parsed.pointer);
@@ -34,6 +36,7 @@ pub fn field_syntax(data: &[u8]) {
         };
         assert!(is_valid, "{text}");
     }
+
     for pointer in pointers {
         assert_eq!(field(&pointer).as_ref(), Ok(&pointer));
     }

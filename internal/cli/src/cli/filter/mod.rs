@@ -96,6 +96,7 @@ fn comparison_test(text: &str) -> Result<FieldTest, String> {
             return Ok(FieldTest { pointer, test: Some(Test::Exists(exists)) });
         }
     }
+
     let (pointer, rest) = leading_field(text)?;
     let value = rest.trim_start_matches(['=', '!', '<', '>']);
     let comparison = match &rest[..rest.len() - value.len()] {

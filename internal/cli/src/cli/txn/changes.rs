@@ -131,6 +131,7 @@ impl Changes {
             touch: &self.else_touch,
             get: &self.else_get,
         });
+
         let mut conditions = Vec::new();
         let mut add = |key, test| conditions.push(Condition { key, test: Some(test) });
         self.if_absent.into_iter().for_each(|key| add(key, Test::Exists(false)));

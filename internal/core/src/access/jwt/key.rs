@@ -36,6 +36,7 @@ impl Key {
         if jwk.common.public_key_use.as_ref().is_some_and(|it| *it != PublicKeyUse::Signature) {
             return None;
         }
+
         let mut decoding = DecodingKey::from_jwk(&jwk).ok()?;
         let mut algorithms = match &jwk.algorithm {
             AlgorithmParameters::RSA(_) => RSA_ALGORITHMS.to_vec(),
@@ -55,6 +56,7 @@ impl Key {
         if let Some(only) = json["alg"].as_str() {
             algorithms.retain(|algorithm| *algorithm == only);
         }
+
         let is_dropped = AtomicBool::new(false);
         (!algorithms.is_empty()).then_some(Self { jwk, decoding, algorithms, is_dropped })
     }

@@ -27,6 +27,7 @@ impl ClusterState {
         let stays = |life| matches!(life, NodeLifecycle::Member | NodeLifecycle::Draining);
         let mut candidates: Vec<(&NodeName, &NodeRecord)> =
             self.members.iter().filter(|(_, node)| stays(node.life)).collect();
+
         let mut chosen: Vec<&NodeRecord> = Vec::new();
         for _ in 0..voters_of(candidates.len()) {
             candidates.sort_by_key(|&(name, node)| {
@@ -37,6 +38,7 @@ impl ClusterState {
             });
             chosen.push(candidates.remove(0).1);
         }
+
         // With zones a, a, a, b and c, five voters do not survive the loss of zone a, but three do.
         // Use three, unless the shards would then tolerate more node failures than the meta group.
         let zones: BTreeSet<_> =

@@ -45,12 +45,14 @@ impl ClusterState {
                 unwanted.push(id);
             }
         }
+
         for id in unwanted {
             if let Some(change) = self.shard_mut(id).and_then(|shard| shard.change.as_mut()) {
                 change.cancelled = true;
                 changed = true;
             }
         }
+
         for id in shards {
             if moving >= self.settings.moves_max as usize {
                 break;
@@ -81,11 +83,13 @@ impl ClusterState {
         if shard.change.is_some() || !shard.learners.is_empty() {
             return None;
         }
+
         let is_void = |replica: &ReplicaNumber| shard.void.contains(replica);
         let is_here = |node: &NodeName| {
             shard.voters.iter().any(|(replica, other)| other == node && !is_void(replica))
         };
         let missing: Vec<_> = wanted.iter().filter(|node| !is_here(node)).collect();
+
         // Remove retired replicas (which lost their data) first, then replicas on unreachable
         // nodes.
         let is_extra =
@@ -93,6 +97,7 @@ impl ClusterState {
         let mut extra: Vec<_> = shard.voters.iter().filter(is_extra).collect();
         extra
             .sort_by_key(|(replica, node)| (!is_void(replica), reached.contains(*node), **replica));
+
         let may_come = |node: &&NodeName| {
             reached.contains(*node) && arriving.get(*node).copied().unwrap_or(0) < ARRIVING_MAX
         };
@@ -126,10 +131,12 @@ impl ClusterState {
         if as_of < shard.as_of {
             return false;
         }
+
         let before = shard.clone();
         shard.as_of = as_of;
         shard.voters.clone_from(voters);
         shard.learners.clone_from(learners);
+
         let over = shard.change.as_ref().is_some_and(|change| change.is_over(voters, learners));
         if over {
             shard.change = None;

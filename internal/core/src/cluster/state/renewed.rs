@@ -40,6 +40,7 @@ impl ClusterState {
         if !shard.replicas().any(|(other, _)| other == replica) {
             return Ok(());
         }
+
         let whole = shard.intact_voters().filter(|other| *other != replica).count();
         if shard.voters.contains_key(&replica) && 2 * whole <= shard.voters.len() {
             return refuse(format!(
@@ -47,6 +48,7 @@ impl ClusterState {
                 shard.voters.len()
             ));
         }
+
         shard.void.insert(replica);
         match &mut shard.change {
             Some(ReplicaChange { add: Some((coming, _)), cancelled, .. }) if *coming == replica => {

@@ -169,6 +169,7 @@ impl ClusterState {
                 "the cluster's layout is already fixed at {layout}; to change it, restore a backup into a new cluster"
             ));
         }
+
         let layout = self.choose_layout(request, own)?;
         if self.members.len() == 1 {
             return refuse(
@@ -201,6 +202,7 @@ impl ClusterState {
                 "the shard count is {shards}, but must be 2 to {configured}, the value of kvstore.hash-ring.shards with which the cluster was created; for more shards, restore a backup into a new cluster with a higher value"
             ));
         }
+
         let requested = request.key_groups.map(|rule| ("the request".to_owned(), rule));
         let rules = self.preferences(own).filter_map(|(node, it)| Some((node, it.key_groups?)));
         let mut rules = requested.into_iter().chain(rules);
@@ -214,6 +216,7 @@ impl ClusterState {
                 describe_key_groups(Some(other))
             ));
         }
+
         let shards = request.shards.unwrap_or(configured);
         let layout = ShardLayout { shards, key_groups: first.map(|(_, rule)| rule) };
         if layout != ShardLayout::ungrouped(configured)
@@ -240,12 +243,14 @@ impl ClusterState {
                 list(down)
             ));
         }
+
         let configured = self.unsplit_id().0;
         if layout.shards != configured {
             self.shards.truncate(layout.shards as usize);
             let placement = Placement::first(layout.shards, self.placement.topology.clone());
             self.placement = Placement { epoch: Epoch(self.placement.epoch.0 + 1), ..placement };
         }
+
         self.record_layout(configured, layout);
         self.split_preferences.clear();
         if let Some(whole) = &mut self.whole {

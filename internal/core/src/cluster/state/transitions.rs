@@ -33,12 +33,14 @@ impl ClusterState {
                 newcomer.name
             ));
         }
+
         if known.is_some_and(|known| known.incarnation != newcomer.incarnation) {
             self.readmit(&newcomer)?;
         }
         if let Some(lost) = newcomer.lost_meta {
             self.renew_meta(&newcomer.name, lost)?;
         }
+
         if let Some(known) = self.members.get_mut(&newcomer.name) {
             known.address = newcomer.address;
             known.weight = newcomer.weight;
@@ -58,6 +60,7 @@ impl ClusterState {
                 old.life = NodeLifecycle::Leaving;
             }
         }
+
         if is_new_cluster {
             self.decide_version();
         }

@@ -118,10 +118,12 @@ impl ClusterState {
             });
         }
         self.check_majorities(name)?;
+
         for (id, replica) in self.replicas_of(name) {
             self.renew_replica(id, replica)?;
         }
         self.renew_meta(name, former)?;
+
         self.revision += 1;
         if let Some(node) = self.members.get_mut(name) {
             node.incarnation = newcomer.incarnation;
@@ -156,6 +158,7 @@ impl ClusterState {
                 missing.extend(others.filter(|node| !counts(node)));
             }
         }
+
         if stuck == 0 {
             return Ok(());
         }

@@ -34,6 +34,7 @@ impl Info {
             "version": env!("CARGO_PKG_VERSION"),
         });
         insert_known(&mut build, "time", stamp.time);
+
         let mut document = json!({
             "build": build,
             "os": os(),

@@ -71,6 +71,7 @@ fn document(reading: &Reading) -> Value {
             measurement("MAX", max),
         ],
     };
+
     let tags = reading.available_tags.iter();
     let mut document = json!({
         "name": reading.name,

@@ -120,12 +120,14 @@ impl Endpoint {
         if rest.is_empty() {
             return Some(Self::Links);
         }
+
         let segments: Vec<Cow<'_, str>> = rest
             .strip_prefix('/')?
             .split('/')
             .map(|segment| percent_decode_str(segment).decode_utf8().ok())
             .collect::<Option<_>>()?;
         let segments: Vec<&str> = segments.iter().map(AsRef::as_ref).collect();
+
         match segments[..] {
             ["health"] => Some(Self::Health),
             ["health", "liveness"] => Some(Self::Liveness),

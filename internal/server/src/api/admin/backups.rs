@@ -131,6 +131,7 @@ pub(super) fn row(row: LoadedRow) -> Result<(LoadRow, Option<LeaseId>)> {
     let LoadedRow { key, value, version, lives_ms, lease } = row;
     let key = Key::new(key)
         .map_err(|_| Error::new(Reason::InvalidKey, "a backup record has an invalid key"))?;
+
     let value = match value {
         Some(LoadedValue::Json(text)) => {
             let text = std::str::from_utf8(&text).ok();
@@ -146,6 +147,7 @@ pub(super) fn row(row: LoadedRow) -> Result<(LoadRow, Option<LeaseId>)> {
         Some(LoadedValue::Raw(bytes)) => Value::Raw(bytes),
         None => return Err(Error::new(Reason::InvalidValue, "a backup record has no value")),
     };
+
     if version == 0 || lives_ms == Some(0) {
         let message = "a backup record's version and lifetime must be at least 1";
         return Err(Error::new(Reason::InvalidRequest, message));
@@ -193,6 +195,7 @@ impl AdminApi {
             let message = "backups are disabled; set kvstore.backup.dir to the backup directory";
             return Err(Error::new(Reason::FailedPrecondition, message));
         };
+
         let users = self.cluster().users()?;
         let made = create_copy(
             directory,
@@ -316,6 +319,7 @@ impl Handler<'_> {
             changes::of_fields(None, &schedule)
         };
         self.begin_cluster_change(&target, &description).await?;
+
         let users = access.map(|access| Document::from_backup(access.as_bytes())).transpose();
         let users =
             users.map_err(|why| Error::new(Reason::InvalidRequest, why).with("field", "access"))?;
@@ -328,10 +332,12 @@ impl Handler<'_> {
             self.admin.operations.agent.check_interval(schedule.every_seconds)?;
         }
         self.admin.check_schedule(&self.caller, schedule).await?;
+
         let mut response = RestoreMetadataResponse::default();
         if validate_only {
             return Ok(response);
         }
+
         if let Some(users) = users {
             let replace = |change: ChangeRecord| -> Result<UserMutation> {
                 Ok(Box::new(move |document| {
@@ -343,11 +349,13 @@ impl Handler<'_> {
                 self.admin.api.change_users(&self.caller, &target, replace).await?.pending;
             self.record_restore_step("users", "the users and roles of a backup were restored");
         }
+
         if schedule.is_some() {
             let change = UpdateClusterSettingsRequest { backups: schedule, ..Default::default() };
             self.admin.cluster().change_settings(change).await?;
             self.record_restore_step("schedule", "the backup schedule of a backup was restored");
         }
+
         if let Some(end) = end {
             let is_aborted = end.give_up;
             end_restore(&self.admin.operations.agent, end).await?;

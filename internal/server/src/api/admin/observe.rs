@@ -263,6 +263,7 @@ fn merge(answers: impl Iterator<Item = Result<ObserveResponse, SilentNode>>) -> 
                 continue;
             }
         };
+
         merged.nodes.extend(answer.nodes);
         merged.left_out += answer.left_out;
         for alarm in answer.alarms {
@@ -274,6 +275,7 @@ fn merge(answers: impl Iterator<Item = Result<ObserveResponse, SilentNode>>) -> 
             }
         }
     }
+
     merged.alarms = alarms.into_values().collect();
     for alarm in &mut merged.alarms {
         alarm.nodes.sort_unstable();

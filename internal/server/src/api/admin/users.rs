@@ -39,9 +39,11 @@ impl Api {
     ) -> Result<UserChangeResult> {
         begin_change(target, "");
         self.authorize(caller, Permission::Admin).map(drop)?;
+
         let by = caller.name().unwrap_or_default().to_owned();
         let changed = ChangeRecord { by, at: SystemClock.now().as_millis() };
         let mut change = change(changed)?;
+
         // Store an authorization error here to preserve its reason, because every error that the
         // mutation returns is reported as FAILED_PRECONDITION.
         let denial = Arc::new(OnceLock::<Error>::new());
@@ -55,6 +57,7 @@ impl Api {
             describe_change(changes::of_users(&before, document));
             done
         });
+
         let result = self.0.cluster.change_users(authorized).await;
         result.map_err(|error| denial.get().cloned().unwrap_or(error))
     }
@@ -196,6 +199,7 @@ fn list(document: &Document) -> GetAccessResponse {
         in_flight: user.in_flight,
         changed: encode_change(&user.changed),
     });
+
     let tokens = document.tokens.iter().map(|(hash, token)| admin::Token {
         id: TokenHash::parse(hash).map(|hash| hash.id()).unwrap_or_default(),
         user: token.user.clone(),
@@ -204,6 +208,7 @@ fn list(document: &Document) -> GetAccessResponse {
     });
     let mut tokens: Vec<_> = tokens.collect();
     tokens.sort_by(|a, b| a.user.cmp(&b.user));
+
     GetAccessResponse { roles: roles.collect(), users: users.collect(), tokens }
 }
 
@@ -224,6 +229,7 @@ fn set_user(request: SetUserRequest, changed: ChangeRecord) -> UserMutation {
         in_flight,
         force,
     } = request;
+
     let names = |names: Names| names.names.into_iter().collect();
     let now = Timestamp::from_millis(changed.at);
     let change = UserChange {
@@ -234,6 +240,7 @@ fn set_user(request: SetUserRequest, changed: ChangeRecord) -> UserMutation {
         rate,
         in_flight,
     };
+
     Box::new(move |document| {
         document.set_user(&name, change.clone(), changed.clone(), force).map(|()| true)
     })

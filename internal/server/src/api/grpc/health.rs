@@ -110,6 +110,7 @@ impl health_server::Health for HealthService {
             let unknown = stream::iter([ServingStatus::ServiceUnknown]);
             unknown.chain(stream::pending().take_until(stopping.cancelled_owned())).right_stream()
         };
+
         let answers = answers.map(|status| Ok(answer(status)));
         Ok(Response::new(Box::pin(answers)))
     }

@@ -87,6 +87,7 @@ impl RequestMessages {
             paths::TXN => Lists::Nested,
             _ => Lists::Plain,
         };
+
         let memory = CallMemory::of(request.extensions());
         request.map(|inner| Self {
             inner,
@@ -145,6 +146,7 @@ impl RequestMessages {
                 return Ok(Some(self.received.split_to(run)));
             }
         }
+
         while !self.received.is_empty() {
             let size = self.size_of(&self.partial);
             if self.partial.capacity() < size {
@@ -153,6 +155,7 @@ impl RequestMessages {
                 self.charge(size)?;
                 self.partial.reserve_exact(size - self.partial.len());
             }
+
             let taken = self.received.len().min(size - self.partial.len());
             self.partial.extend_from_slice(&self.received.split_to(taken));
             if self.partial.len() == self.size_of(&self.partial) {
@@ -222,10 +225,12 @@ impl HttpBody for RequestMessages {
             self.is_charged = false;
             self.memory.release_request();
         }
+
         loop {
             if let Some(data) = self.take_messages().map_err(|error| status::to_tonic(&error))? {
                 return Poll::Ready(Some(Ok(Frame::data(data))));
             }
+
             // Drop the empty slice, which would keep the transport's read buffer alive.
             self.received = Bytes::new();
             let Poll::Ready(frame) = Pin::new(&mut self.inner).poll_frame(context) else {
@@ -237,6 +242,7 @@ impl HttpBody for RequestMessages {
                 let error = ready!(self.deadline.poll_expired(context));
                 return Poll::Ready(Some(Err(status::to_tonic(&error))));
             };
+
             match frame.transpose()?.map(Frame::into_data) {
                 Some(Ok(data)) => {
                     self.deadline.received(data.len());

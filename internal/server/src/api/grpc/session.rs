@@ -155,6 +155,7 @@ impl Session {
         if !self.window_is_open() {
             return Poll::Pending;
         }
+
         let request = match self.held.take() {
             Some(held) => held,
             None => match ready!(self.requests.poll_next_unpin(context)) {
@@ -170,6 +171,7 @@ impl Session {
                 }
             },
         };
+
         if request.operation.as_ref().is_some_and(|operation| self.keys.blocks(operation)) {
             self.held = Some(request);
             return Poll::Pending;
@@ -186,6 +188,7 @@ impl Session {
             Ok(running) => self.running = running,
             Err(error) => return Some(self.respond(id, Err(error))),
         }
+
         let operation = match operation {
             // Fast path: an immediate response needs no size computation, in-flight accounting or
             // copy.
@@ -205,6 +208,7 @@ impl Session {
                 return Some(respond(id, Err(error)));
             }
         };
+
         let bytes = decoded_bytes(&operation);
         let call = match self.call(bytes) {
             Ok(call) => call,
@@ -329,12 +333,14 @@ impl Stream for Session {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
+
         loop {
             if !session.in_flight.is_empty()
                 && let Poll::Ready(Some(finished)) = session.in_flight.poll_next_unpin(context)
             {
                 return Poll::Ready(Some(Ok(session.finish(finished))));
             }
+
             match session.poll_operation(context) {
                 Poll::Ready(Some(request)) => {
                     if let Some(answer) = session.start(request) {

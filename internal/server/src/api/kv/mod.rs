@@ -124,11 +124,13 @@ impl Api {
             Some(Kind::Invalid) => Outcome::Invalid,
             Some(_) => Outcome::Error,
         };
+
         let took = started.elapsed();
         self.0.metrics.rpc(op).record(outcome, took);
         if let Some(error) = error.filter(|_| outcome != Outcome::Ok) {
             self.0.metrics.rejected(error.reason().as_str());
         }
+
         // Poll blocks by design, so it does not count as slow.
         if op != Rpc::Poll {
             let reason = error.map(|error| error.reason().as_str());
@@ -212,6 +214,7 @@ impl Api {
         let BatchPutRequest { entries, ttl, request_id, per_shard } = request;
         let subject = Subject::first_of(entries.keys().next().map(String::as_str), entries.len());
         let started = RunningCall::now(Rpc::BatchPut, subject);
+
         let proposed = self.check_serving().and_then(|()| {
             let entries = self.checked_entries(entries)?;
             let ttl = validate::ttl(ttl)?;
@@ -224,6 +227,7 @@ impl Api {
                 call.deadline,
             )
         });
+
         let api = self.clone();
         async move {
             let stored = async { Ok(BatchPutResponse { count: proposed?.await? }) };
@@ -301,6 +305,7 @@ impl Api {
         let key = key.inspect_err(|error| {
             self.record_of(Rpc::Get, started, None, Some(error), || Subject::of(""));
         })?;
+
         let read = || {
             let freshness = validate::freshness(consistency, self.limits())?;
             let pointer = pointer.as_deref().map(|text| self.get_pointer(text)).transpose()?;
@@ -312,6 +317,7 @@ impl Api {
                 _ => Err((freshness, pointer)),
             })
         };
+
         let response = match read() {
             Ok(Err((freshness, pointer))) => {
                 return Ok(GetAttempt::Wait(WaitingGet { key, pointer, freshness, started }));
@@ -391,9 +397,11 @@ impl Api {
             let freshness = validate::freshness(request.consistency, self.limits())?;
             let keys = request.keys.into_iter().map(|key| validate::key(key, limits));
             let keys = keys.collect::<Result<Vec<_>>>()?;
+
             let router = self.router(allow(&call.caller, Permission::ReadAll(&keys))?);
             let most = self.read_bytes(keys.len(), false);
             call.memory.reserve_response(most, call.deadline).await?;
+
             let items = if validate::is_snapshot(request.consistency) {
                 self.0.cluster.check_capability(Capability::Snapshots)?;
                 let router = router.charging(call.memory.account());
@@ -402,6 +410,7 @@ impl Api {
             } else {
                 router.read_keys(keys, limits.page_bytes, freshness, call.deadline).await?
             };
+
             let items = items.into_iter().map(v1::Item::from).collect();
             Ok(call.memory.settle(BatchGetResponse { items }))
         })

@@ -20,6 +20,7 @@ pub(super) fn operation_error(
         }
         _ => unchanged(reason, &format!("the lease {why}")),
     };
+
     match why {
         OperationError::NoInteger => unchanged(
             Reason::InvalidValue,
@@ -81,6 +82,7 @@ fn edit_error(failure: PatchError, update: Option<&Update>) -> Error {
         }
         _ => unchanged(reason, &format!("{what}: {cause}")),
     };
+
     match update {
         Some(Update::Patch { patch, bytes_max, .. }) => {
             let Some((name, pointer)) = patch.locate(failure) else {

@@ -95,8 +95,10 @@ impl Api {
             let message = "page_token is from a range read that did not use consistency SNAPSHOT; restart from the first page";
             return Err(Error::new(Reason::InvalidPageToken, message));
         }
+
         let router = self.router(allow(&call.caller, Permission::ReadRange(query.range()))?);
         let charge = selection::charge(query.selection(), &call.memory)?;
+
         let mut new_snapshot = None;
         if is_first && wants_snapshot {
             self.0.cluster.check_capability(Capability::Snapshots)?;
@@ -105,6 +107,7 @@ impl Api {
             query = query.within(snapshot.id);
             new_snapshot = Some(snapshot);
         }
+
         Ok(PagedRead {
             api: self,
             router,

@@ -85,6 +85,7 @@ impl Api {
             filter,
             fields,
         } = request;
+
         let query = self.key_query(&start_key, &end_key, prefix.as_deref(), reverse, keys_only)?;
         let selection = self.supported(selection::parse(filter, &fields, keys_only)?)?;
         let query = query.selecting(selection);
@@ -92,11 +93,13 @@ impl Api {
             let message = "limit is 0; it must be at least 1, or omitted for no limit";
             return Err(Error::new(Reason::InvalidLimit, message));
         }
+
         allow(&call.caller, Permission::ReadRange(query.range())).map(drop)?;
         let wants_snapshot = validate::is_snapshot(consistency);
         if wants_snapshot {
             self.0.cluster.check_capability(Capability::Snapshots)?;
         }
+
         Ok(State {
             _selection: selection::charge(query.selection(), &call.memory)?,
             api: self.clone(),
@@ -140,23 +143,27 @@ impl State {
                 "the deadline passed before the scan ended",
             ));
         }
+
         let items = usize::try_from(self.left).unwrap_or(usize::MAX).min(STEP.items);
         let limits = PageLimits { items, ..STEP };
         // Permissions may have changed since the last page.
         self.api.renew(&mut self.caller)?;
         let granted = allow(&self.caller, Permission::ReadRange(query.range()))?;
         let router = self.api.router(granted);
+
         let open = &self.api.0.snapshots;
         if std::mem::take(&mut self.wants_snapshot) {
             let snapshot = open.take(router, &query, &self.memory, deadline).await?;
             query = query.within(snapshot.id);
         }
+
         // Reserve enough memory for the largest allowed value, because a page holds at least one
         // item even if that item exceeds the page size.
         let growth = query.selection().map_or(0, Selection::growth_bytes);
         let most = STEP.bytes.max(self.api.limits().value_bytes + growth);
         self.memory.reserve_response(most, deadline).await?;
         self.page = self.memory.take_response();
+
         let page = router.read_page(query.clone(), limits, self.freshness, deadline).await;
         let mut page = page.map_err(|error| open.explain(query.snapshot(), error))?;
         if let Some(charge) = &mut self.page {
@@ -165,6 +172,7 @@ impl State {
         if let Some(id) = query.snapshot() {
             open.expires(id, snapshots::IDLE_MAX);
         }
+
         self.left -= page.items.len() as u64;
         if let Some(last) = page.take_position().filter(|_| self.left > 0) {
             self.query = Some(query.after(&last));

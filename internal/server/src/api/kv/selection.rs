@@ -55,11 +55,13 @@ pub(super) fn parse(
         let message = "fields and keys_only are mutually exclusive: set fields to get parts of the values, or keys_only to get no values";
         return Err(Error::new(Reason::InvalidRequest, message));
     }
+
     let selection = Selection {
         tests: filter.into_iter().map(validate::field_test).collect::<Result<_>>()?,
         fields: fields.iter().map(|field| validate::pointer(field)).collect::<Result<_>>()?,
         ..Selection::default()
     };
+
     let bytes = selection.text_bytes();
     if bytes > TEXT_BYTES_MAX {
         let what = "the text of filter and fields";

@@ -66,6 +66,7 @@ impl Api {
             conditions.len() + operations.len() + otherwise.len(),
             limits.batch_entries,
         )?;
+
         let conditions = (0..).zip(conditions).map(|(position, condition)| {
             checked_condition(condition, limits)
                 .map_err(|error| within("conditions", position, &error))
@@ -78,12 +79,14 @@ impl Api {
         };
         validate::batch_size(0, txn.size_bytes(), limits)?;
         let request_id = call.request_id(request_id.as_deref())?;
+
         let context = ResponseContext::of(&txn);
         let router = self.router_for(&txn, call)?.charging(call.memory.account());
         let (most, deadline) = (self.read_bytes(context.most_gets(), false), call.deadline);
         if call.memory.try_reserve_response(most) {
             return Ok((context, Either::Left(router.txn(txn, request_id, deadline)?)));
         }
+
         let memory = call.memory.clone();
         let later = Box::pin(async move {
             memory.reserve_response(most, deadline).await?;
@@ -193,6 +196,7 @@ pub(super) fn checked_operation(
     let update =
         |key, update| Operation::Update { key, if_version: None, update: Box::new(update) };
     let bytes_max = limits.value_bytes;
+
     Ok(match kind {
         Some(operation::Kind::Put(put)) => {
             let value = match put.content {
@@ -268,6 +272,7 @@ fn needs(txn: &Txn) -> (Vec<&Key>, Vec<&Key>) {
             }
         }
     }
+
     let written: HashSet<&Key> = write.iter().copied().collect();
     for Condition { key, test } in &txn.conditions {
         if matches!(test, Predicate::Value(_) | Predicate::Field(_)) || !written.contains(key) {
@@ -323,6 +328,7 @@ fn answer(
             return Err(within(list, operation, &operation_error(why, update, limits.page_bytes)));
         }
     };
+
     let mut keys = if succeeded { of_operations } else { of_otherwise }.into_iter();
     let results = results.into_iter().map(|result| {
         let kind = match result {

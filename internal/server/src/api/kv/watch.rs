@@ -179,6 +179,7 @@ impl Api {
             fields,
             ..
         } = request;
+
         let start = match (token.as_str(), state) {
             ("", false) => Start::Now,
             ("", true) => Start::State,
@@ -191,6 +192,7 @@ impl Api {
         let selection = self.supported(selection::parse(filter, &fields, keys_only)?)?;
         let format = EventFormat { keys_only, selection };
         let filter = self.filter(WatchedKeys { keys, prefixes, start_key, end_key })?;
+
         let subscription =
             self.subscribe(filter, &format, start, call.caller, &call.memory).await?;
         Ok(State {
@@ -287,12 +289,14 @@ impl Api {
             return Err(ended(self));
         }
         self.0.cluster.check_capability(Capability::Watch)?;
+
         let ranges = filter.ranges().map(|range| 3 * range.start.len() + RANGE_BYTES);
         let terms = format.selection.as_deref().map(selection::memory_bytes);
         let bytes = ranges.chain(terms).sum();
         // The request has been consumed, so release its memory before accounting for the filter.
         memory.release_request();
         let permit = self.watch_permit(memory, bytes)?;
+
         let (router, deadline) = (router.charging(memory.account()), Instant::now() + BEGIN_WITHIN);
         let watcher = router.watch(Arc::clone(&filter), format.keys_only, start, deadline).await?;
         Ok(Subscription {
@@ -318,6 +322,7 @@ impl Subscription {
             api.renew(caller)?;
             allowed(caller, filter).map(drop)
         };
+
         let received = if ending.is_cancelled() {
             None
         } else {
@@ -336,6 +341,7 @@ impl Subscription {
                 Either::Right(_) => None,
             }
         };
+
         if recheck.is_some() {
             reauthorize()?;
         }
@@ -346,6 +352,7 @@ impl Subscription {
                 ..WatchMessage::default()
             }));
         };
+
         let held = &api.0.metrics.held;
         match &update {
             WatchUpdate::Changes(batch) => held.watch_events.inc_by(batch.events as u64),
@@ -366,6 +373,7 @@ impl State {
                 }
                 return Ok(T::from_response(response));
             }
+
             if self.is_ending {
                 return Err(ended(&self.api));
             }
@@ -373,8 +381,10 @@ impl State {
                 let message = "the deadline of the watch has passed; resume from the last token";
                 return Err(Error::new(Reason::DeadlineExceeded, message));
             }
+
             let update = self.subscription.next(&self.api, self.until).await?;
             self.is_ending = self.subscription.ending.is_cancelled();
+
             // Shared responses have complete, unfiltered values.
             if let WatchUpdate::Changes(batch) = &update
                 && self.format.selection.is_none()
@@ -383,6 +393,7 @@ impl State {
             {
                 return Ok(shared);
             }
+
             let account = self.queued.as_ref().map(Charge::account);
             self.ready = self.format.render(update, account).await?;
         }

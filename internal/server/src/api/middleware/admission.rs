@@ -131,12 +131,14 @@ impl InFlight {
         let connection = Arc::clone(request.extensions().get().unwrap_or(&self.in_process));
         let caller = request.extensions().get::<Caller>();
         let user = caller.filter(|caller| caller.is_user()).and_then(Caller::name);
+
         let fixed = CALL_BYTES + head_bytes(request).saturating_sub(COVERED_BYTES);
         let (fixed, share) = match request.uri().path() {
             path if etcd::streams_requests(path) => (fixed + ETCD_STREAM_BYTES, Share::Half),
             path if streams_requests(path) => (fixed + STREAM_BYTES, Share::Half),
             _ => (fixed, Share::ThreeQuarters),
         };
+
         let from_reserve =
             |reserve| CallMemory::new(&connection.account_in(reserve, user), fixed, share);
         let (slot, memory) = match class {
@@ -187,6 +189,7 @@ impl BudgetClass {
                 _ => Self::Counted,
             });
         }
+
         if etcd::is_etcd_path(path) {
             return Some(match path {
                 _ if etcd::is_waiting(path) => Self::Uncounted,
@@ -194,6 +197,7 @@ impl BudgetClass {
                 _ => Self::Counted,
             });
         }
+
         Some(match admin_method(path) {
             // These methods use the clients' memory budget instead of the admin budget, because
             // they are open to every user or transfer too much data.
@@ -265,6 +269,7 @@ where
             let inner = Some(self.inner.call(request.map(Body::new)));
             return AdmissionFuture { inner, refused: None, admitted: None };
         };
+
         let admitted = match self.in_flight.admit(class, &request) {
             Ok(admitted) => admitted,
             Err(error) => {
@@ -272,6 +277,7 @@ where
                 return AdmissionFuture { inner: None, refused, admitted: None };
             }
         };
+
         request.extensions_mut().insert(admitted.memory.clone());
         let request = if request.uri().path() == SESSION {
             // A session handles shutdown itself.
@@ -289,6 +295,7 @@ where
             DrainingBody::new(request, &self.in_flight)
                 .map(|it| Body::new(DeadlineBody::new(it, deadline)))
         };
+
         AdmissionFuture {
             inner: Some(self.inner.call(request)),
             refused: None,

@@ -86,6 +86,7 @@ impl RequiredRole {
                 Audience::Admins => Self::Admin,
             };
         }
+
         if let Some(method) = admin_method(path) {
             return match permission_of(method) {
                 Permission::Known => Self::Known,
@@ -93,6 +94,7 @@ impl RequiredRole {
                 _ => Self::Admin,
             };
         }
+
         match path {
             "/grpc.health.v1.Health/Check"
             | "/grpc.health.v1.Health/Watch"

@@ -54,6 +54,7 @@ impl OriginPolicy {
         if origin.is_some_and(|origin| origins.iter().any(|allowed| allowed == origin)) {
             return Ok(());
         }
+
         let host = request.uri().authority().map(Authority::as_str).or_else(|| text(header::HOST));
         let host = host.unwrap_or_default();
         if on_loopback
@@ -67,6 +68,7 @@ impl OriginPolicy {
             );
             return Err(Error::new(Reason::CrossOrigin, message).with("host", host));
         }
+
         if request.method().is_safe() {
             return Ok(());
         }
@@ -80,6 +82,7 @@ impl OriginPolicy {
         if from_here {
             return Ok(());
         }
+
         let origin = origin.unwrap_or("another site");
         let message = format!(
             "a cross-origin write from {origin} is not allowed; the write was not applied; add the origin to kvstore.cors.origins"

@@ -98,11 +98,13 @@ impl Incoming {
         if let Some(length) = announced.filter(|&length| length > max as u64) {
             return Err(too_large(max, length));
         }
+
         // Count the declared body size against the memory budget now, so that a request that
         // exceeds the budget is rejected before it is uploaded.
         let announced = announced.and_then(|length| usize::try_from(length).ok()).unwrap_or(0);
         self.memory.charge_request(announced)?;
         self.is_awaited = false;
+
         let mut first = Bytes::new();
         let mut rest: Option<BytesMut> = None;
         while let Some(frame) = self.body.frame().await {
@@ -110,6 +112,7 @@ impl Incoming {
                 admission::refusal(&error).unwrap_or_else(|| incomplete(&error))
             })?;
             let Ok(data) = frame.into_data() else { continue };
+
             let held = rest.as_ref().map_or(first.len(), BytesMut::len);
             if held + data.len() > max {
                 return Err(too_large(max, format_args!("more than {max}")));
@@ -117,6 +120,7 @@ impl Incoming {
             if held + data.len() > announced {
                 self.memory.charge_request(held + data.len())?;
             }
+
             // Most bodies arrive in a single frame, which is used without copying.
             match &mut rest {
                 Some(rest) => rest.extend_from_slice(&data),

@@ -158,6 +158,7 @@ impl Tags {
         if text.trim_matches(is_space) == "*" {
             return Some(Self::Any);
         }
+
         let mut tags = Vec::new();
         let mut rest = text;
         loop {
@@ -165,6 +166,7 @@ impl Tags {
             if rest.is_empty() {
                 return Some(Self::Listed(tags));
             }
+
             let weak = rest.strip_prefix("W/");
             let (text, after) = if let Some(quoted) = weak.unwrap_or(rest).strip_prefix('"') {
                 quoted.split_once('"')?
@@ -174,6 +176,7 @@ impl Tags {
                 (!digits.is_empty()).then_some((digits, after))?
             };
             tags.push(Tag { is_weak: weak.is_some(), text: text.to_owned() });
+
             rest = after.trim_start_matches(is_space);
             if !rest.is_empty() && !rest.starts_with(',') {
                 return None;

@@ -105,6 +105,7 @@ async fn serve(file: &'static File, request: &HeaderMap) -> Response {
         let mut lines = request.get_all(name).iter().filter_map(|line| line.to_str().ok());
         lines.any(|line| line.split(',').any(|word| word.trim().split(';').next() == Some(wanted)))
     };
+
     let headers = [
         (header::ETAG, file.tag.clone()),
         (header::CACHE_CONTROL, HeaderValue::from_static("no-cache")),
@@ -116,6 +117,7 @@ async fn serve(file: &'static File, request: &HeaderMap) -> Response {
     if names(header::IF_NONE_MATCH, file.tag.to_str().unwrap_or_default()) {
         return (StatusCode::NOT_MODIFIED, headers).into_response();
     }
+
     let content_type = [(header::CONTENT_TYPE, file.content_type.clone())];
     if names(header::ACCEPT_ENCODING, "gzip")
         && let Some(compressed) = file.gzip().await

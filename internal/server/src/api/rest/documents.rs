@@ -90,6 +90,7 @@ impl Api {
             "application/json-patch+json" => patch_request::Patch::JsonPatch(text),
             _ => return Ok(unsupported_patch(media_type)),
         };
+
         let parameters = Parameters::parse(query, &["create", "ifVersion", "requestId"])?;
         let request = PatchRequest {
             key,
@@ -98,6 +99,7 @@ impl Api {
             if_version: parameters.number("ifVersion", Reason::InvalidVersion)?,
             request_id: parameters.text("requestId"),
         };
+
         let patched = self.patch(request, call).await.map_err(validate::of_document)?;
         let mut response = answer(&patched)?;
         response.headers_mut().insert(header::ETAG, entity_tag(patched.version));
@@ -163,6 +165,7 @@ impl Parameters {
             let decoded =
                 paths::decode(name).zip(paths::decode(spaced.as_deref().unwrap_or(value)));
             let (name, value) = decoded.ok_or_else(|| errors::undecodable(name, value))?;
+
             let Some(&name) = allowed.iter().find(|known| fields::is_same_name(known, &name))
             else {
                 let message = format!(

@@ -243,14 +243,17 @@ impl Rest {
                 None => self.require(request, &request.query).await,
             });
         }
+
         if let Some(version) = conditions.only_version() {
             return Ok(self.require(request, &fields::with_version(&request.query, version)).await);
         }
+
         if request.field("requestId").is_some() {
             let message = "with a requestId the condition must name exactly one version, so that a retry is the same write: \
                            one tag in If-Match, If-None-Match: *, or ifVersion";
             return Err(Error::new(Reason::InvalidRequest, message).with("field", "requestId"));
         }
+
         for _ in 0..ATTEMPTS_MAX {
             let version = self.version(request).await?;
             let holds = conditions.hold(version);
@@ -266,6 +269,7 @@ impl Rest {
                 return Ok(precondition_failed(&conditions.refusal(version)));
             }
         }
+
         let message = "concurrent writes change the key faster than the condition can be checked; the write was not applied";
         Err(Error::overloaded(message, RETRY_AFTER))
     }

@@ -119,6 +119,7 @@ impl Bucket {
                 "backups go into a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH; {scheme}:// is not supported"
             )));
         };
+
         let (bucket, folder) = rest.split_once('/').unwrap_or((rest, ""));
         let folder = folder.trim_matches('/');
         let is_part = |part: &str| !part.is_empty() && part != "." && part != "..";
@@ -127,11 +128,13 @@ impl Bucket {
                 format!("{scheme}://{rest} is not a valid bucket URL; use {scheme}://BUCKET/PATH");
             return Err(refused(message));
         }
+
         let variables: BTreeMap<_, _> = variables
             .filter(|(name, value)| name.starts_with(kind.variables) && !value.is_empty())
             .collect();
         let shown = format!("{scheme}://{}/", rest.trim_end_matches('/'));
         kind.check(&shown, &variables)?;
+
         let store = kind.build(bucket, &variables).map_err(|error| {
             refused(format!("cannot open {shown} with the {}* variables: {error}", kind.variables))
         })?;
@@ -234,12 +237,14 @@ impl Bucket {
             let message = format!("cannot read {}: {error}", file.display());
             Error::new(Reason::FailedPrecondition, message)
         };
+
         let mut opened = tokio::fs::File::open(file).await.map_err(unread)?;
         let mut piece = read_piece(&mut opened).await.map_err(unread)?;
         if piece.len() < PIECE_BYTES {
             let sent = self.store.put(&self.path(path), piece.into()).await;
             return sent.map(drop).map_err(refused);
         }
+
         let upload = self.store.put_multipart(&self.path(path)).await.map_err(refused)?;
         let mut upload = WriteMultipart::new_with_chunk_size(upload, PIECE_BYTES);
         let sent = async {
@@ -250,6 +255,7 @@ impl Bucket {
             }
             Ok(())
         };
+
         if let Err(error) = sent.await {
             // Abort the multipart upload, because the provider would bill for its parts although
             // they appear in no listing.
@@ -350,6 +356,7 @@ impl Kind {
             retry_timeout: RETRY_TIMEOUT,
             backoff: BackoffConfig::default(),
         };
+
         // Ignore variables that `object_store` does not know, because they are meant for other
         // programs.
         macro_rules! store {

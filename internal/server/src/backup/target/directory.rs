@@ -63,6 +63,7 @@ impl Directory {
                 }
                 entries => entries.map_err(|error| failed("list", &directory, &error))?,
             };
+
             for entry in entries {
                 let entry = entry.map_err(|error| failed("list", &directory, &error))?;
                 let facts = match entry.metadata() {
@@ -70,6 +71,7 @@ impl Directory {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                     facts => facts.map_err(|error| failed("read", &entry.path(), &error))?,
                 };
+
                 let Ok(name) = entry.file_name().into_string() else { continue };
                 let path = format!("{path}/{name}");
                 if facts.is_dir() && depth == Depth::Recursive {

@@ -125,6 +125,7 @@ fn candidates(head: &[u8], explicit: Option<u8>) -> Vec<(Dialect, Row)> {
     let first = head.strip_prefix(b"\"").unwrap_or(head);
     let is_declared = first.get(..4).is_some_and(|start| start.eq_ignore_ascii_case(b"sep="));
     let declared = first.get(4..5).filter(|delimiter| is_declared && delimiter.is_ascii());
+
     let mut candidates = Vec::new();
     for &delimiter in explicit.as_ref().map(std::slice::from_ref).or(declared).unwrap_or(DELIMITERS)
     {
@@ -143,6 +144,7 @@ fn candidates(head: &[u8], explicit: Option<u8>) -> Vec<(Dialect, Row)> {
             }
         }
     }
+
     candidates.sort_by_key(|(_, row)| (row.line, Reverse(row.cells.len())));
     candidates
 }

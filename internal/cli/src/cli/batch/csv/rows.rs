@@ -106,6 +106,7 @@ impl<R: BufRead> Read for Lines<R> {
                 "the row is longer than {ROW_BYTES_MAX} bytes; is a quote not closed?"
             )));
         }
+
         let mut length = 0;
         while length < buffer.len()
             && let Some(byte) = self.text.fill_buf()?.first().copied()
@@ -115,6 +116,7 @@ impl<R: BufRead> Read for Lines<R> {
             if byte == b' ' && begins_cell && self.dialect.is_padded {
                 continue;
             }
+
             let ends_line = matches!(byte, b'\r' | b'\n');
             if self.row.is_empty() {
                 self.row_line = self.line;
@@ -122,9 +124,11 @@ impl<R: BufRead> Read for Lines<R> {
             if !(ends_line && self.row.is_empty()) {
                 self.row.push(byte);
             }
+
             self.line += u64::from(ends_line && (self.previous, byte) != (b'\r', b'\n'));
             self.in_quotes ^= byte == b'"';
             self.previous = byte;
+
             buffer[length] = byte;
             length += 1;
             if ends_line {

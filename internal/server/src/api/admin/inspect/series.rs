@@ -83,6 +83,7 @@ impl Grid {
                 total.add(sample);
             }
         }
+
         for (_, history) in histories.iter().chain(others) {
             for (index, (total, sample)) in cluster.iter_mut().zip(&history.points).enumerate() {
                 for follower in &sample.followers {
@@ -94,6 +95,7 @@ impl Grid {
                 }
             }
         }
+
         let nodes = nodes
             .into_iter()
             .map(|(id, points)| NodeHistory { id: id.to_owned(), series: Some(columns(&points)) });

@@ -83,6 +83,7 @@ impl Member {
         let Ok(state) = self.state() else {
             return GetRingResponse { epoch: 1, ..GetRingResponse::default() };
         };
+
         let seen = self.replica_statuses();
         let indexes: BTreeMap<&NodeName, u32> = state.members.keys().zip(0..).collect();
         let placement = |(number, (id, shard)): (u32, (ShardId, &Shard))| {
@@ -98,6 +99,7 @@ impl Member {
                     .collect(),
             }
         };
+
         let nodes = state.members.iter().map(|(name, member)| RingNode {
             id: name.0.clone(),
             address: member.address.clone(),
@@ -201,6 +203,7 @@ impl Member {
             names.dedup();
             names
         };
+
         let shard = |(number, (id, shard)): (u32, (ShardId, &Shard))| {
             let status = seen.get(&id.0);
             let mut voters = shard.voters.clone();
@@ -241,6 +244,7 @@ fn describe_change(shard: &Shard, change: &ReplicaChange, status: Option<&Status
         Some((lag, status.last_index.max(1)))
     });
     let copied = status.and_then(|status| status.copies.get(&to?.0));
+
     #[expect(clippy::cast_precision_loss, reason = "an approximate fraction for display")]
     let part = |done: u64, of: u64| done.min(of) as f64 / of.max(1) as f64;
     let (entries_behind, progress) = match (behind, copied) {
@@ -248,6 +252,7 @@ fn describe_change(shard: &Shard, change: &ReplicaChange, status: Option<&Status
         (Some((lag, last)), None) => (lag, part(last.saturating_sub(lag), last)),
         (None, None) => (0, 0.0),
     };
+
     let step = match (votes, entries_behind) {
         (true, _) => "leaving",
         (false, 0) if behind.is_some() && copied.is_none() => "joining",
