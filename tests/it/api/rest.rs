@@ -317,3 +317,13 @@ async fn the_description_names_servers_tags_and_operations() {
         assert_eq!(status.as_u16(), expected, "{path}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn embedded_server_reports_the_build_stamp() {
+    let node = TestNode::start().await;
+    let response = reqwest::get(node.url("/actuator/info")).await.expect("a response");
+    let info: serde_json::Value = response.json().await.expect("JSON");
+
+    assert_eq!(info["rust"]["target"], env!("BUILD_TARGET"));
+    assert_eq!(info["git"]["commit"]["id"].as_str().unwrap_or("unknown"), env!("BUILD_GIT_COMMIT"));
+}

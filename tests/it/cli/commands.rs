@@ -510,7 +510,12 @@ fn wrong_usage_is_exit_code_2_and_prints_nothing() {
 fn version_help_and_completions_are_printed() {
     let version = run(program().arg("--version"), b"").done();
     assert!(
-        version.starts_with(concat!("kvstore ", env!("CARGO_PKG_VERSION"), " (commit ")),
+        version.starts_with(concat!(
+            "kvstore ",
+            env!("CARGO_PKG_VERSION"),
+            " (commit ",
+            env!("BUILD_GIT_COMMIT")
+        )),
         "{version}"
     );
     let help = run(program().arg("--help"), b"").done();

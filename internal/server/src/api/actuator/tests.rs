@@ -175,7 +175,6 @@ async fn info_reports_build_node_and_limits() {
     );
     assert_eq!(*fact("/process/pid"), std::process::id());
     assert_eq!(fact("/os/name"), "Linux");
-    assert!(fact("/rust/target").as_str().is_some_and(|target| target.contains('-')));
     let expected = json!({"id": "n1", "host": "10.0.0.1", "engine": "lsm", "shards": 16});
     assert_eq!(*fact("/node"), expected);
     let expected = json!({
@@ -183,8 +182,8 @@ async fn info_reports_build_node_and_limits() {
         "pageItems": 10_000, "pageBytes": 4_194_304, "requestBytes": 16_777_216,
     });
     assert_eq!(*fact("/limits"), expected);
-    // Values that the build could not determine are omitted.
-    assert!(!got.body.contains("\"unknown\""), "{}", got.body);
+    // Unit tests have no build stamp, and an unknown time or commit is omitted.
+    assert_eq!((info.pointer("/build/time"), info.pointer("/git")), (None, None));
 }
 
 #[tokio::test]
