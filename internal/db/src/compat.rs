@@ -2,3 +2,4 @@
 
 pub mod commands;
 mod features;
+pub(crate) mod reads;

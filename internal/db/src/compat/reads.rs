@@ -5,10 +5,10 @@ use std::task::Poll;
 
 use tokio::time::Instant;
 
-use super::{Freshness, PageLimits, Query, ReadItem, Router, WatchMessage, Watcher};
 use crate::command::FoundValue;
 use crate::error::Result;
 use crate::prelude::*;
+use crate::router::{Freshness, PageLimits, Query, ReadItem, Router, WatchMessage, Watcher};
 use crate::shard::{Document, ReadDocument, ReadHandle, Shard};
 use crate::state_machine::Event;
 use crate::types::{Key, Value, Version};
