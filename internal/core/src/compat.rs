@@ -1,4 +1,4 @@
-//! The released types that the server no longer computes with, and their conversions.
+//! Released types, which convert to and from the working types.
 
 pub(crate) mod alarms;
 pub mod commands;
