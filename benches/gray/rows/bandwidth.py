@@ -27,6 +27,9 @@ MISSED_PUTS = 5_400
 MISSED_VALUE_BYTES = 3_000
 CATCH_UP_TIMEOUT = 60
 
+# kvstore checks its logs once a second. One check takes a snapshot and a later one purges the log, which no metric reports.
+LOG_COMPACTION_SECONDS = 5
+
 
 def batch(testbed: Testbed, name: str, megabytes: int) -> Request:
     return testbed.cluster.batch_request({f"{name}-{index}": document(MB) for index in range(megabytes)})
@@ -150,6 +153,7 @@ def snapshot(testbed: Testbed) -> Iterator[Measurement]:
     testbed.start_monitor(others)
     follower.stop(signal.SIGKILL)
     write_missed_entries(testbed)
+    sleep(LOG_COMPACTION_SECONDS)
 
     before = network.received_bytes(follower)
     with limited(network, [follower], 10, testbed.options.queue), background(puts.run):
