@@ -32,6 +32,15 @@ const settled = async () =>
   (await admin.listNodes({})).nodes.every(({ moving }) => moving === 0) &&
   (await listShards()).every((shard) => !shard.change && shard.leader === preferredLeader(shard));
 
+// The initial placement does not know the zones, so replicas move until each shard spans all three.
+before(() =>
+  eventually(async () => {
+    const zoneOf = (id: string) => cluster.node(id).settings["kvstore.node.zone"];
+    const shards = await listShards();
+    return shards.every(({ replicas }) => new Set(replicas.map(zoneOf)).size === 3) && settled();
+  }),
+);
+
 test("an observer selects a shard by keyboard, and sees no actions", () =>
   cluster.visit(
     "#/cluster",
