@@ -22,7 +22,8 @@ final class HibernateValues {
   static void rejectLazy(Object value) {
     Class<?> type = value.getClass();
     Assert.isTrue(
-        !type.getName().contains("$HibernateProxy"),
+        !type.getName().contains("$HibernateProxy")
+            && !type.getName().startsWith("org.hibernate.proxy."),
         "it is a Hibernate proxy; fetch the association in the query");
 
     if (type.getPackageName().equals(COLLECTIONS)) {

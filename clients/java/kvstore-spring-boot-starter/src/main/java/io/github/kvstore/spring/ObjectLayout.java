@@ -1,6 +1,8 @@
 package io.github.kvstore.spring;
 
+import java.io.Serializable;
 import java.lang.reflect.Field;
+import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.lang.reflect.ParameterizedType;
 import java.lang.reflect.RecordComponent;
@@ -9,40 +11,32 @@ import java.lang.reflect.WildcardType;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Comparator;
-import java.util.HashMap;
 import java.util.HashSet;
-import java.util.LinkedHashMap;
-import java.util.LinkedHashSet;
-import java.util.LinkedList;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.stream.Collectors;
 import org.springframework.beans.BeanUtils;
 import org.springframework.util.ConcurrentReferenceHashMap;
+import org.springframework.util.ReflectionUtils;
 
 /**
  * The instance fields of a class, including inherited, final and transient ones.
  *
  * @param signature the names of the class and its fields, such as {@code shop.User(id,name)}
- * @param declaredTypes the classes that occur in the declarations of the fields
- * @param container whether the class extends a JDK collection, whose contents follow the fields
+ * @param declaredTypes the class, its superclasses, and the classes in the declarations of the
+ *     fields
+ * @param constants the static final fields of the class, or around it, that can hold an instance
+ * @param customForm whether application or library code writes the serialized form
  * @param opaque whether the class has more state, which is not accessible
  */
 record ObjectLayout(
     List<Field> fields,
     String signature,
     Set<Class<?>> declaredTypes,
-    boolean container,
+    List<Field> constants,
+    boolean customForm,
     boolean opaque) {
-  private static final Set<Class<?>> CONTAINERS =
-      Set.of(
-          ArrayList.class,
-          LinkedList.class,
-          HashSet.class,
-          LinkedHashSet.class,
-          HashMap.class,
-          LinkedHashMap.class);
   private static final Map<Class<?>, ObjectLayout> LAYOUTS = new ConcurrentReferenceHashMap<>();
 
   static ObjectLayout of(Class<?> type) {
@@ -58,8 +52,10 @@ record ObjectLayout(
     List<Field> fields = new ArrayList<>();
     Set<Class<?>> declared = new HashSet<>();
     boolean opaque = type.isHidden() || (isJdk(type) && type != Object.class);
-    Class<?> owner = type;
-    for (; owner != null && !CONTAINERS.contains(owner); owner = owner.getSuperclass()) {
+    boolean customForm = false;
+    for (Class<?> owner = type; owner != null; owner = owner.getSuperclass()) {
+      declared.add(owner);
+      customForm |= !isJdk(owner) && writesCustomForm(owner);
       if (owner.getGenericSuperclass() instanceof ParameterizedType parent) {
         collect(parent, declared);
       }
@@ -91,7 +87,29 @@ record ObjectLayout(
         fields.stream()
             .map(Field::getName)
             .collect(Collectors.joining(",", type.getName() + "(", ")"));
-    return new ObjectLayout(fields, signature, declared, owner != null, opaque);
+    return new ObjectLayout(fields, signature, declared, findConstants(type), customForm, opaque);
+  }
+
+  private static boolean writesCustomForm(Class<?> type) {
+    return Serializable.class.isAssignableFrom(type)
+        && Arrays.stream(type.getDeclaredMethods())
+            .map(Method::getName)
+            .anyMatch(Set.of("writeObject", "writeReplace", "writeExternal")::contains);
+  }
+
+  private static List<Field> findConstants(Class<?> type) {
+    List<Field> constants = new ArrayList<>();
+    for (Class<?> owner = type; owner != null && !isJdk(owner); owner = owner.getEnclosingClass()) {
+      ReflectionUtils.doWithFields(
+          owner,
+          constants::add,
+          field ->
+              Modifier.isStatic(field.getModifiers())
+                  && Modifier.isFinal(field.getModifiers())
+                  && field.getType().isAssignableFrom(type)
+                  && field.trySetAccessible());
+    }
+    return constants;
   }
 
   private static void collect(Type type, Set<Class<?>> classes) {

@@ -1,26 +1,30 @@
 package io.github.kvstore.spring;
 
+import java.io.Serializable;
 import java.lang.reflect.Field;
+import java.lang.reflect.Modifier;
 import java.math.BigDecimal;
 import java.net.URL;
 import java.util.ArrayList;
 import java.util.Arrays;
-import java.util.Calendar;
 import java.util.Collection;
+import java.util.Collections;
+import java.util.Comparator;
 import java.util.HashMap;
 import java.util.HashSet;
-import java.util.Hashtable;
+import java.util.IdentityHashMap;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
 import java.util.List;
-import java.util.Locale;
 import java.util.Map;
 import java.util.Objects;
-import java.util.Properties;
+import java.util.PriorityQueue;
+import java.util.Queue;
 import java.util.Set;
-import java.util.TimeZone;
+import java.util.SortedMap;
+import java.util.SortedSet;
 import java.util.UUID;
-import java.util.concurrent.ConcurrentHashMap;
+import java.util.stream.Stream;
 import org.springframework.util.Assert;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
@@ -30,17 +34,6 @@ import org.springframework.util.ReflectionUtils;
  * cannot decide this, because it may be missing or compare only an id.
  */
 final class StateComparison {
-  private static final List<Class<?>> UNORDERED =
-      List.of(
-          Set.of().getClass(),
-          Set.of(1).getClass(),
-          Map.of().getClass(),
-          new HashMap<>().keySet().getClass(),
-          Hashtable.class,
-          Properties.class,
-          ConcurrentHashMap.class,
-          ConcurrentHashMap.KeySetView.class);
-
   private final WorkLimit limit = new WorkLimit();
 
   /** The pairs that are equal or still being compared, which ends cycles. */
@@ -48,6 +41,9 @@ final class StateComparison {
 
   /** The same pairs in order, so that a mismatch can retract what was assumed below it. */
   private final List<Pair> trail = new ArrayList<>();
+
+  /** The number of enum constants and classes visited. Their hash codes differ between JVMs. */
+  private long identityHashed;
 
   private record Pair(Object value, Object copy) {
     @Override
@@ -72,10 +68,15 @@ final class StateComparison {
   /** Returns the path and description of a difference, or null if there is none. */
   private String compare(Object value, Object copy, int depth) {
     limit.step(depth);
+    if (value instanceof Enum || value instanceof Class) {
+      identityHashed++;
+    }
     if (value == copy) {
       return null;
     }
-    if (value == null || copy == null || value.getClass() != copy.getClass()) {
+    if (value == null
+        || copy == null
+        || (value.getClass() != copy.getClass() && !isReplacedContainer(value, copy))) {
       return " would change from " + className(value) + " to " + className(copy);
     }
     if (value instanceof String
@@ -104,49 +105,79 @@ final class StateComparison {
       return compareInOrder(Arrays.asList(array), Arrays.asList((Object[]) copy), depth);
     }
 
-    // The parts of these classes do not cover every possible instance.
-    if (value instanceof Locale || value instanceof Calendar || value instanceof TimeZone) {
-      return differsUnless(value.equals(copy));
-    }
-
-    boolean container = value instanceof Collection || value instanceof Map;
-    ValueAdapters.Adapter adapter = ValueAdapters.find(value.getClass());
-    if (adapter != null) {
-      return container && isUnordered(value)
-          ? compareContents(value, copy, depth)
-          : compareAdapted(adapter, value, copy, depth);
-    }
-
-    ObjectLayout layout = ObjectLayout.of(value.getClass());
-    for (Field field : layout.fields()) {
-      String difference =
-          compare(
-              ReflectionUtils.getField(field, value), ReflectionUtils.getField(field, copy), depth);
-      if (difference != null) {
-        return "." + field.getName() + difference;
-      }
-    }
-
-    if (container && (layout.container() || layout.opaque())) {
-      return compareContents(value, copy, depth);
-    }
     if (value instanceof URL) {
       // URL.equals looks up the host.
       return differsUnless(value.toString().equals(copy.toString()));
     }
-    return differsUnless(!layout.opaque() || value.equals(copy));
+    if (value instanceof IdentityHashMap) {
+      return " compares its keys by identity";
+    }
+
+    ObjectLayout layout = ObjectLayout.of(value.getClass());
+    if (isIdentityConstant(value, layout)) {
+      return " is a constant that its copy would not equal; give "
+          + className(value)
+          + " an equals method, or make it Serializable with readResolve";
+    }
+
+    String difference =
+        value.getClass() == copy.getClass() ? compareFields(value, copy, layout, depth) : null;
+    return difference == null ? compareRemainder(value, copy, layout, depth) : difference;
   }
 
-  private String compareAdapted(
-      ValueAdapters.Adapter adapter, Object value, Object copy, int depth) {
-    String difference =
-        compareInOrder(adapter.split().apply(value), adapter.split().apply(copy), depth);
-    return difference == null ? checkLookups(copy) : difference;
+  private String compareFields(Object value, Object copy, ObjectLayout layout, int depth) {
+    long hashedBefore = identityHashed;
+    for (Field field : layout.fields()) {
+      if (isDerived(field, value, layout)) {
+        continue;
+      }
+
+      String difference =
+          compare(
+              ReflectionUtils.getField(field, value), ReflectionUtils.getField(field, copy), depth);
+      if (difference != null) {
+        boolean dropped =
+            value instanceof Serializable && Modifier.isTransient(field.getModifiers());
+        return "." + field.getName() + difference + (dropped ? " (the field is transient)" : "");
+      }
+    }
+
+    return identityHashed > hashedBefore && storesHashCode(value, layout)
+        ? " stores a hash code that may be valid only in this JVM"
+        : null;
+  }
+
+  /** Compares the state that {@link #compareFields} cannot access, or has skipped. */
+  private String compareRemainder(Object value, Object copy, ObjectLayout layout, int depth) {
+    if (!layout.opaque()
+        && layout.fields().stream().noneMatch(field -> isDerived(field, value, layout))
+        && value.getClass() == copy.getClass()) {
+      return null;
+    }
+
+    if (isContainer(value)) {
+      String difference = compare(lookupRule(value), lookupRule(copy), depth);
+      return difference == null ? compareContents(value, copy, depth) : difference;
+    }
+
+    JdkValues.Adapter adapter = JdkValues.find(value.getClass());
+    if (adapter != null) {
+      return compareInOrder(adapter.split().apply(value), adapter.split().apply(copy), depth);
+    }
+    if (!(value instanceof Serializable)) {
+      return differsUnless(value.equals(copy));
+    }
+
+    // An entry delegates to the application's equals.
+    boolean reliableEquals = ObjectLayout.isJdk(value.getClass()) && !(value instanceof Map.Entry);
+    return reliableEquals && value.equals(copy)
+        ? null
+        : compareInOrder(SerialForm.parts(value), SerialForm.parts(copy), depth);
   }
 
   private String compareContents(Object value, Object copy, int depth) {
-    List<Object> values = ValueAdapters.contents(value);
-    List<Object> copies = ValueAdapters.contents(copy);
+    List<Object> values = JdkValues.contents(value);
+    List<Object> copies = JdkValues.contents(copy);
 
     String difference = compareInOrder(values, copies, depth);
     if (difference != null
@@ -212,9 +243,11 @@ final class StateComparison {
     }
 
     int hash = 0;
-    if (levels > 0 && ValueAdapters.find(value.getClass()) == null) {
+    if (levels > 0) {
       for (Field field : ObjectLayout.of(value.getClass()).fields()) {
-        hash = 31 * hash + stateHash(ReflectionUtils.getField(field, value), levels - 1);
+        if (!Modifier.isTransient(field.getModifiers())) {
+          hash = 31 * hash + stateHash(ReflectionUtils.getField(field, value), levels - 1);
+        }
       }
     }
     return hash;
@@ -228,13 +261,86 @@ final class StateComparison {
         : null;
   }
 
-  private static boolean isUnordered(Object container) {
-    if (container instanceof LinkedHashSet || container instanceof LinkedHashMap) {
+  /** Returns the state besides the contents that decides how a container finds and orders keys. */
+  private static Object lookupRule(Object container) {
+    if (container instanceof SortedSet<?> set) {
+      return set.comparator();
+    } else if (container instanceof SortedMap<?, ?> map) {
+      return map.comparator();
+    } else if (container instanceof PriorityQueue<?> queue) {
+      return queue.comparator();
+    } else if (container.getClass() == LinkedHashMap.class) {
+      return hasAccessOrder((LinkedHashMap<?, ?>) container);
+    } else if (container.getClass().getNestHost() == Collections.class
+        && container instanceof Serializable
+        && !(container instanceof List)) {
+      Object wrapped = SerialForm.parts(container).get(0);
+      return isContainer(wrapped) ? wrapped : null;
+    }
+    return null;
+  }
+
+  @SuppressWarnings("unchecked")
+  private static boolean hasAccessOrder(Map<?, ?> map) {
+    var probe = (Map<Object, Object>) ((LinkedHashMap<?, ?>) map).clone();
+    probe.clear();
+    List.of("first", "second", "first").forEach(key -> probe.put(key, key));
+    return probe.keySet().iterator().next().equals("second");
+  }
+
+  /**
+   * Returns true for a transient field that the class rebuilds, or that caches a container's view.
+   */
+  private static boolean isDerived(Field field, Object value, ObjectLayout layout) {
+    if (!Modifier.isTransient(field.getModifiers())) {
       return false;
     }
-    return container instanceof HashSet
-        || container instanceof HashMap
-        || UNORDERED.contains(container.getClass());
+
+    boolean view =
+        value instanceof Map && Set.of("keySet", "values", "entrySet").contains(field.getName());
+    return view || layout.customForm();
+  }
+
+  /** A serialization proxy may choose another implementation, as for a sublist of Guava's lists. */
+  private static boolean isReplacedContainer(Object value, Object copy) {
+    return Stream.of(List.class, Set.class, Map.class)
+            .anyMatch(kind -> kind.isInstance(value) && kind.isInstance(copy))
+        && ObjectLayout.of(value.getClass()).customForm()
+        && value.getClass().getPackageName().equals(copy.getClass().getPackageName());
+  }
+
+  private static boolean isIdentityConstant(Object value, ObjectLayout layout) {
+    // Comparators and Spring Data's constants, such as Limit.unlimited(), work without identity.
+    return !(value instanceof Comparator)
+        && !value.getClass().getPackageName().equals("org.springframework.data.domain")
+        && layout.constants().stream()
+            .anyMatch(field -> ReflectionUtils.getField(field, null) == value)
+        && ClassUtils.getMethod(value.getClass(), "equals", Object.class).getDeclaringClass()
+            == Object.class;
+  }
+
+  /** Recognizes a memoized hash code that would be copied to other JVMs. */
+  private static boolean storesHashCode(Object value, ObjectLayout layout) {
+    return !layout.customForm()
+        && layout.fields().stream()
+            .filter(
+                field ->
+                    !(value instanceof Serializable && Modifier.isTransient(field.getModifiers())))
+            .filter(field -> field.getName().contains("hash") || field.getName().contains("Hash"))
+            .anyMatch(
+                field ->
+                    ReflectionUtils.getField(field, value) instanceof Integer hash
+                        && hash != 0
+                        && hash == value.hashCode());
+  }
+
+  private static boolean isContainer(Object value) {
+    return value instanceof Collection || value instanceof Map;
+  }
+
+  private static boolean isUnordered(Object container) {
+    return Stream.of(List.class, Queue.class, LinkedHashSet.class, LinkedHashMap.class)
+        .noneMatch(ordered -> ordered.isInstance(container));
   }
 
   private static String differsUnless(boolean equal) {

@@ -3,18 +3,40 @@ package io.github.kvstore.spring;
 import java.util.ArrayList;
 import java.util.Collection;
 import java.util.List;
+import java.util.Set;
 import java.util.stream.Stream;
 import org.springframework.beans.factory.BeanFactory;
 import org.springframework.boot.autoconfigure.AutoConfigurationPackages;
-import org.springframework.util.ClassUtils;
 
 /** An allowlist of the classes that stored data may instantiate. */
 final class TrustedClasses {
+  /** JDK packages that are trusted without subpackages, which excludes reflection and proxies. */
+  private static final Set<String> JDK_PACKAGES =
+      Set.of(
+          "java.lang",
+          "java.math",
+          "java.time",
+          "java.time.chrono",
+          "java.time.temporal",
+          "java.time.zone",
+          "java.util",
+          "java.util.concurrent",
+          "java.util.concurrent.atomic",
+          "java.util.concurrent.locks");
+
+  private static final List<String> JDK_TYPES =
+      List.of(
+          "java.net.URI",
+          "java.sql.Date",
+          "java.sql.Time",
+          "java.sql.Timestamp",
+          "sun.util.calendar.ZoneInfo");
+
   private final List<String> names;
 
   /** Each name is a class with its nested classes, or a package with its subpackages. */
   TrustedClasses(Collection<String> builtIn, Collection<String> configured) {
-    names = Stream.concat(builtIn.stream(), configured.stream()).toList();
+    names = Stream.of(JDK_TYPES, builtIn, configured).flatMap(Collection::stream).toList();
   }
 
   /** Returns the application's own packages and those that it has configured. */
@@ -26,13 +48,19 @@ final class TrustedClasses {
     return packages;
   }
 
-  /** Returns true if the class, or the element class of an array, is trusted. */
   boolean contains(Class<?> type) {
-    if (type.isArray()) {
-      return contains(type.getComponentType());
+    // These have no deserialization code. An array's elements are checked individually.
+    if (type.isArray() || type.isInterface() || Enum.class.isAssignableFrom(type)) {
+      return true;
     }
-    return ClassUtils.isPrimitiveOrWrapper(type)
-        || names.stream().anyMatch(trusted -> covers(trusted, type.getName()));
+
+    String name = type.getName();
+    boolean standardException =
+        Throwable.class.isAssignableFrom(type)
+            && (name.startsWith("java.") || name.startsWith("org.springframework."));
+    return standardException
+        || JDK_PACKAGES.contains(type.getPackageName())
+        || names.stream().anyMatch(trusted -> covers(trusted, name));
   }
 
   void check(Class<?> type) {

@@ -1,124 +1,107 @@
 package io.github.kvstore.spring;
 
-import com.fasterxml.jackson.core.JsonGenerator;
+import io.github.kvstore.spring.SerialProxies.Slot;
 import java.io.IOException;
-import java.lang.reflect.Array;
-import java.lang.reflect.Field;
-import java.util.HashMap;
-import java.util.IdentityHashMap;
-import java.util.List;
-import java.util.Map;
-import org.springframework.util.Assert;
+import java.io.ObjectOutputStream;
+import java.io.OutputStream;
+import java.io.Serializable;
+import java.util.ArrayDeque;
+import java.util.Queue;
+import org.springframework.beans.BeanUtils;
 import org.springframework.util.ReflectionUtils;
 
 /**
- * Writes one value as JSON, field by field and with every object's class.
+ * Writes a cached value with Java serialization, and {@link SerialProxies} where a class lacks it.
  *
- * <p>Nulls, strings, booleans and integers are plain JSON. Any other value is an array of its type
- * and its parts, such as {@code ["shop.User(age,name)", 36, "Ada"]}. Types and arrays are each
- * numbered in order of appearance: a repeated type is its number, and a repeated object is {@code
- * {"ref": number}}. {@link ValueReader} decides which classes are allowed.
+ * <p>The JDK resolves a proxy only after reading all of it, so a collection inside a bean cannot
+ * refer back to the bean. For such cycles, the writer can defer the fields that may close one until
+ * after the root object. That is not the default, because {@code hashCode} and {@code readObject}
+ * methods then see incomplete beans.
  */
-final class ValueWriter {
-  private static final int MAX_REPORTED_DEPTH = 8;
+final class ValueWriter extends ObjectOutputStream {
+  private static final int MAX_REPORTED_PATH = 300;
 
-  private final JsonGenerator out;
-  private final WorkLimit limit = new WorkLimit();
-  private final Map<String, Integer> types = new HashMap<>();
-  private final IdentityHashMap<Object, Integer> ids = new IdentityHashMap<>();
-  private int nextId;
+  private final boolean breakCycles;
+  private final Queue<Slot> deferred = new ArrayDeque<>();
 
-  ValueWriter(JsonGenerator out) {
-    this.out = out;
+  private ValueWriter(OutputStream out, boolean breakCycles) throws IOException {
+    super(out);
+    this.breakCycles = breakCycles;
+    enableReplaceObject(true);
   }
 
-  void write(Object value, int depth) throws IOException {
-    limit.step(depth);
+  static void serialize(Object value, OutputStream bytes, boolean breakCycles) throws IOException {
+    try (var out = new ValueWriter(bytes, breakCycles)) {
+      out.writeObject(value);
+      while (!out.deferred.isEmpty()) {
+        out.writeSlot(out.deferred.remove());
+      }
+    }
+  }
 
+  void writeOrDefer(Slot slot) throws IOException {
+    if (breakCycles && mayCloseCycle(slot.get())) {
+      deferred.add(slot);
+      writeObject(SerialProxies.Marker.DEFERRED);
+    } else {
+      writeSlot(slot);
+    }
+  }
+
+  void writeSlot(Slot slot) throws IOException {
+    try {
+      writeObject(slot.get());
+    } catch (IllegalArgumentException e) {
+      String message = "field " + slot.field().getName() + ": " + e.getMessage();
+      throw message.length() > MAX_REPORTED_PATH ? e : new IllegalArgumentException(message, e);
+    }
+  }
+
+  /**
+   * Returns true if the stream records the field names of a class. With a fixed {@code
+   * serialVersionUID}, the JDK alone would leave a new field empty.
+   */
+  static boolean hasSignature(Class<?> type) {
+    return !ObjectLayout.isJdk(type)
+        && !type.isArray()
+        && !type.isEnum()
+        && !SerialProxies.isProxy(type);
+  }
+
+  @Override
+  protected Object replaceObject(Object value) {
     if (value == null) {
-      out.writeNull();
-    } else if (value instanceof String text) {
-      out.writeString(text);
-    } else if (value instanceof Boolean flag) {
-      out.writeBoolean(flag);
-    } else if (value instanceof Integer number) {
-      out.writeNumber(number);
-    } else if (ids.containsKey(value)) {
-      out.writeStartObject();
-      out.writeNumberField("ref", ids.get(value));
-      out.writeEndObject();
-    } else {
-      int id = nextId++;
-      out.writeStartArray();
-      writeTyped(value, id, depth + 1);
-      out.writeEndArray();
-      ids.put(value, id);
+      return null;
     }
-  }
 
-  private void writeTyped(Object value, int id, int depth) throws IOException {
-    Class<?> type = value.getClass();
-    ValueAdapters.Adapter adapter = ValueAdapters.find(type);
-
-    if (adapter != null) {
-      writeType(type.getName());
-      writeAll(adapter.split().apply(value), depth);
-    } else if (value instanceof Enum<?> constant) {
-      writeType(constant.getDeclaringClass().getName());
-      out.writeString(constant.name());
-    } else if (type.isArray()) {
-      writeType(type.getName());
-      for (int i = 0; i < Array.getLength(value); i++) {
-        write(Array.get(value, i), depth);
-      }
-    } else {
-      writeObject(value, id, depth);
-    }
-  }
-
-  private void writeObject(Object value, int id, int depth) throws IOException {
     HibernateValues.rejectLazy(value);
-    ObjectLayout layout = ObjectLayout.of(value.getClass());
-    Assert.isTrue(
-        !layout.opaque(),
-        () -> "the state of " + value.getClass().getName() + " is not accessible");
+    return value instanceof Serializable ? value : SerialProxies.of(value);
+  }
 
-    // Records and collections are built from their parts, so a cycle cannot refer back to them.
-    // They are written again until the cycle reaches an ordinary object.
-    if (!value.getClass().isRecord()) {
-      ids.put(value, id);
-    }
-
-    writeType(layout.signature());
-    for (Field field : layout.fields()) {
-      try {
-        Object part = ReflectionUtils.getField(field, value);
-        write(
-            part != null && ValueAdapters.isLocation(field.getType()) ? part.toString() : part,
-            depth);
-      } catch (IllegalArgumentException e) {
-        throw depth > MAX_REPORTED_DEPTH
-            ? e
-            : new IllegalArgumentException("field " + field.getName() + ": " + e.getMessage(), e);
-      }
-    }
-    if (layout.container()) {
-      writeAll(ValueAdapters.contents(value), depth);
+  @Override
+  protected void annotateClass(Class<?> type) throws IOException {
+    if (hasSignature(type)) {
+      writeUTF(ObjectLayout.of(type).signature());
     }
   }
 
-  private void writeAll(List<?> parts, int depth) throws IOException {
-    for (Object part : parts) {
-      write(part, depth);
+  /** Excludes beans, which defer their own fields, and ids, which hash codes usually need. */
+  private static boolean mayCloseCycle(Object part) {
+    if (isScalar(part)) {
+      return false;
     }
+
+    Class<?> type = part.getClass();
+    ObjectLayout layout = ObjectLayout.of(type);
+    if (type.isArray() || layout.opaque()) {
+      return true;
+    }
+    return (part instanceof Serializable || type.isRecord())
+        && !layout.fields().stream()
+            .allMatch(field -> isScalar(ReflectionUtils.getField(field, part)));
   }
 
-  private void writeType(String name) throws IOException {
-    Integer number = types.putIfAbsent(name, types.size());
-    if (number == null) {
-      out.writeString(name);
-    } else {
-      out.writeNumber(number);
-    }
+  private static boolean isScalar(Object part) {
+    return part == null || BeanUtils.isSimpleValueType(part.getClass());
   }
 }

@@ -4,8 +4,8 @@ import org.springframework.util.Assert;
 
 /** Bounds one traversal of a cached value. */
 final class WorkLimit {
-  private static final int MAX_DEPTH = 200;
-  private static final int MAX_STEPS = 2_000_000;
+  static final int MAX_DEPTH = 200;
+  static final int MAX_STEPS = 2_000_000;
 
   private long steps;
 
@@ -18,10 +18,6 @@ final class WorkLimit {
   void add(long count) {
     steps += count;
     checkSize(steps);
-  }
-
-  long steps() {
-    return steps;
   }
 
   static void checkSize(long size) {

@@ -135,7 +135,8 @@ class CacheTest {
     run(
         () -> {
           Cache cache = caches.getCache("users");
-          for (Object value : List.of(new BitSet(), "x".repeat(2 << 20), "x".repeat(7 << 20))) {
+          for (Object value :
+              List.of(new ThreadLocal<>(), "x".repeat(2 << 20), "x".repeat(7 << 20))) {
             cache.put("k", "old");
             assertThat(cache.putIfAbsent("k", value).get()).isEqualTo("old");
             cache.put("k", value);
@@ -152,7 +153,28 @@ class CacheTest {
                       .lines()
                       .filter(line -> line.contains("WARN") && line.contains("Not caching")))
               .hasSize(2)
-              .anyMatch(line -> line.contains("BitSet is not accessible"));
+              .anyMatch(line -> line.contains("ThreadLocal is not serializable"));
+        });
+  }
+
+  @Test
+  void fieldCopiesOfRelease040AreMisses() {
+    run(
+        () -> {
+          client.putText(
+              prefix + "users/copy",
+              "{\"value\":[\"" + User.class.getName() + "(id)\",[\"java.lang.Long\",\"1\"]]}");
+          client.putText(prefix + "users/text", "{\"value\":\"Ada\"}");
+
+          Cache cache = caches.getCache("users");
+          assertThat(cache.get("copy")).isNull();
+          assertThat(lookups("miss")).isEqualTo(1);
+          assertThat(cache.get("text", String.class)).isEqualTo("Ada");
+
+          // Release 0.4.0 reads only the fields "value" and "bytes".
+          assertThat(cache.putIfAbsent("copy", new User(1))).isNull();
+          assertThat(client.get(prefix + "users/copy").orElseThrow().text())
+              .startsWith("{\"java\":");
         });
   }
 
@@ -333,7 +355,7 @@ class CacheTest {
   void unreadableEntriesCountAsAbsent() {
     run(
         () -> {
-          client.putText(prefix + "users/k", "{\"value\":[\"renamed.User()\"]}");
+          client.putText(prefix + "users/k", "{\"java\":\"AAAA\"}");
           Cache cache = caches.getCache("users");
           assertThat(cache.get("k")).isNull();
           assertThat(lookups("unreadable")).isEqualTo(1);

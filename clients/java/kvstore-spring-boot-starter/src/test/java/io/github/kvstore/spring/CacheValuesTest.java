@@ -11,6 +11,7 @@ import java.io.Serializable;
 import java.math.BigDecimal;
 import java.net.URI;
 import java.net.URL;
+import java.nio.charset.StandardCharsets;
 import java.nio.file.Path;
 import java.sql.Timestamp;
 import java.time.Month;
@@ -22,8 +23,8 @@ import java.util.Collections;
 import java.util.Date;
 import java.util.EnumMap;
 import java.util.EnumSet;
-import java.util.HashMap;
 import java.util.HashSet;
+import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
@@ -31,6 +32,7 @@ import java.util.Objects;
 import java.util.OptionalInt;
 import java.util.Set;
 import java.util.TreeMap;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
@@ -44,7 +46,7 @@ import org.springframework.util.LinkedCaseInsensitiveMap;
 
 /** A hit equals the miss, or the value is rejected. */
 class CacheValuesTest {
-  static class Account implements Serializable {
+  static class Account {
     @JsonProperty(access = JsonProperty.Access.READ_ONLY)
     Long id;
 
@@ -62,6 +64,32 @@ class CacheValuesTest {
     @Override
     public int hashCode() {
       return Objects.hashCode(id);
+    }
+  }
+
+  static class Visitor implements Serializable {
+    private static final long serialVersionUID = 1;
+
+    boolean locked;
+    transient int logins;
+  }
+
+  static class Unit {
+    static final Unit METRE = new Unit();
+  }
+
+  static class Season {
+    final Month start = Month.MAY;
+    final int hash = start.hashCode();
+
+    @Override
+    public boolean equals(Object other) {
+      return other instanceof Season season && hash == season.hash;
+    }
+
+    @Override
+    public int hashCode() {
+      return hash;
     }
   }
 
@@ -161,7 +189,7 @@ class CacheValuesTest {
   }
 
   @Test
-  void mapsKeepTheirLookupRulesAndOrder() throws IOException {
+  void mapsKeepTheirLookupRules() throws IOException {
     for (Map<String, Object> row :
         List.<Map<String, Object>>of(
             new LinkedCaseInsensitiveMap<>(), new TreeMap<>(String.CASE_INSENSITIVE_ORDER))) {
@@ -169,10 +197,6 @@ class CacheValuesTest {
       assertThat(hit(row).get("name")).isEqualTo("Ada");
       assertThat(hit(Collections.unmodifiableMap(row)).get("name")).isEqualTo("Ada");
     }
-
-    Map<Integer, Integer> presized = new HashMap<>(64);
-    presized.putAll(Map.of(2, 0, 33, 0));
-    assertThat(hit(presized).keySet()).containsExactly(2, 33);
   }
 
   @Test
@@ -183,6 +207,14 @@ class CacheValuesTest {
     Account copy = hit(parent);
     assertThat(((Child) copy.children.iterator().next()).parent()).isSameAs(copy);
     assertThat(hit(parent.children).contains(new Child(parent))).isTrue();
+
+    var friend = new Account();
+    friend.id = 2L;
+    friend.children.add(parent);
+    parent.children.add(friend);
+    List<Account> friends = hit(List.of(parent, friend));
+    assertThat(friends.get(0).children.contains(friend)).isTrue();
+    assertThat(friends.get(1).children).singleElement().isSameAs(friends.get(0));
 
     var tags = new Tags();
     tags.title = "all";
@@ -197,11 +229,22 @@ class CacheValuesTest {
     assertThatThrownBy(() -> codec.encode(new Box((Runnable) () -> {})))
         .hasMessageContainingAll("field value", "not accessible");
 
-    var account = new Account();
-    account.logins = 1;
-    var custom = new CacheCodec(List.of(), LOADER, new JavaSerializer());
-    assertThatThrownBy(() -> custom.encode(new HashSet<>(Set.of(account))))
-        .hasMessage("value[].logins would change");
+    assertThatThrownBy(() -> codec.encode(new Box(Unit.METRE)))
+        .hasMessageContaining("is a constant");
+    assertThatThrownBy(() -> codec.encode(new Season())).hasMessageContaining("only in this JVM");
+    assertThatThrownBy(() -> codec.encode(new IdentityHashMap<>()))
+        .hasMessageContaining("by identity");
+
+    var visitor = new Visitor();
+    visitor.logins = 1;
+    for (CacheCodec format :
+        List.of(codec, new CacheCodec(List.of(), LOADER, new JavaSerializer()))) {
+      for (Object holder :
+          List.of(new HashSet<>(Set.of(visitor)), new AtomicReference<>(visitor))) {
+        assertThatThrownBy(() -> format.encode(holder))
+            .hasMessage("value[].logins would change (the field is transient)");
+      }
+    }
   }
 
   @Test
@@ -215,8 +258,17 @@ class CacheValuesTest {
 
   @Test
   void rejectsEntriesOfAClassWithOtherFields() throws IOException {
-    String older = codec.encode(new Account()).replace("locked", "enabled");
-    assertThatThrownBy(() -> codec.decode(older)).hasMessageContaining("have changed");
+    for (Object value : List.of(new Account(), new Visitor())) {
+      var json = new ObjectMapper();
+      byte[] stream =
+          CacheCodec.inflate(json.readTree(codec.encode(value)).get("java").binaryValue());
+      String renamed = new String(stream, StandardCharsets.ISO_8859_1).replace("locked", "banned");
+      String older =
+          json.writeValueAsString(
+              Map.of("java", CacheCodec.deflate(renamed.getBytes(StandardCharsets.ISO_8859_1))));
+
+      assertThatThrownBy(() -> codec.decode(older)).hasMessageContaining("have changed");
+    }
   }
 
   @Test
@@ -226,8 +278,10 @@ class CacheValuesTest {
 
     assertThatThrownBy(() -> codec.encode(doubling)).hasMessageContaining("steps");
     assertThatThrownBy(() -> codec.encode(Collections.nCopies(Integer.MAX_VALUE, 1)))
-        .hasMessageContaining("steps");
-    assertThatThrownBy(() -> codec.encode(Collections.nCopies(100_000, "x".repeat(100_000))))
+        .isInstanceOf(IOException.class);
+    assertThatThrownBy(() -> codec.encode(new Box("x".repeat(9 << 20))))
+        .hasMessageContaining("larger than");
+    assertThatThrownBy(() -> CacheCodec.inflate(CacheCodec.deflate(new byte[9 << 20])))
         .hasMessageContaining("larger than");
   }
 }

@@ -3,6 +3,7 @@ package io.github.kvstore.spring;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import java.io.File;
 import java.io.IOException;
 import java.io.Serializable;
 import java.math.BigDecimal;
@@ -11,7 +12,6 @@ import java.time.LocalDate;
 import java.time.ZoneId;
 import java.util.ArrayList;
 import java.util.Arrays;
-import java.util.BitSet;
 import java.util.Collections;
 import java.util.HashMap;
 import java.util.LinkedHashSet;
@@ -96,23 +96,23 @@ class CodecTest {
 
   @Test
   void valuesThatCannotBeRestoredAreRejected() {
-    assertThatThrownBy(() -> codec.encode(new BitSet())).hasMessageContaining("not accessible");
+    assertThatThrownBy(() -> codec.encode(new ThreadLocal<>()))
+        .hasMessageContaining("not accessible");
     List<Object> cycle = new ArrayList<>();
     cycle.add(cycle);
-    assertThatThrownBy(() -> codec.encode(cycle)).hasMessageContaining("cyclic");
+    assertThatThrownBy(() -> codec.encode(cycle)).hasMessageContaining("contains itself");
   }
 
   @Test
-  void storedDataCannotNameUntrustedClasses() {
-    for (String type :
-        List.of(
-            "java.io.File",
-            "java.net.URL",
-            "org.springframework.context.support.GenericApplicationContext",
-            "java.lang.StringBuilder")) {
-      assertThatThrownBy(() -> codec.decode("{\"value\":[\"" + type + "\",\"x\"]}"))
+  void storedDataCannotNameUntrustedClasses() throws IOException {
+    var lenient = new CacheCodec(List.of("java", CodecTest.class.getName()), LOADER, null);
+    for (Object value :
+        List.of(new File("a"), new File("a").toURI().toURL(), ADA, new Box<>(1), new Base<>())) {
+      String entry = lenient.encode(List.of(value));
+      assertThatThrownBy(() -> new CacheCodec(List.of(), LOADER, null).decode(entry))
           .hasMessageContaining("not trusted");
     }
+
     String stored = new AttributeCodec(TRUSTED, LOADER).encode("a", List.of(new Box<>(1)));
     var strict = new AttributeCodec(List.of(), LOADER);
     assertThatThrownBy(() -> strict.decode(stored)).rootCause().hasMessageContaining("not trusted");
