@@ -95,3 +95,17 @@ tests:
         exp_alerts:
           - exp_labels: { job: kvstore, instance: n1, name: backup_old, severity: warn }
             exp_annotations: { summary: "n1: backup_old", description: "Run `kvstore doctor` for the remedy." }
+
+  - interval: 1m
+    input_series:
+      - { series: 'kvstore_backup_point_age_seconds{job="kvstore",instance="n1"}', values: "0+60x16" }
+      - { series: 'kvstore_backup_point_age_seconds{job="kvstore",instance="n2"}', values: "0+0x16" }
+    alert_rule_test:
+      - { eval_time: 15m, alertname: KvstoreRestorePointOld }
+      - eval_time: 16m
+        alertname: KvstoreRestorePointOld
+        exp_alerts:
+          - exp_labels: { job: kvstore, severity: warn }
+            exp_annotations:
+              summary: "the writes of the last 16m 0s are in no restore point"
+              description: "`kvstore backup schedule` shows the cause, unless a backup is running."

@@ -41,6 +41,14 @@ groups:
           summary: "a shard has not passed a consistency check for too long"
           description: "`kvstore cluster check` shows which shard, and why."
 
+      # Unlike the restore_point_late alarm, this also fires while the points wait for a long backup.
+      - alert: KvstoreRestorePointOld
+        expr: max by (job) (kvstore_backup_point_age_seconds) > 900
+        labels: { severity: warn }
+        annotations:
+          summary: "the writes of the last {{ $value | humanizeDuration }} are in no restore point"
+          description: "`kvstore backup schedule` shows the cause, unless a backup is running."
+
       # Names the other end of the link, for which the bad_link alarm has no label.
       - alert: KvstoreLinkBad
         expr: |

@@ -1,5 +1,7 @@
 //! Continuous backup, `restore --at`, and what a restore reports, on a standalone node.
 
+mod newest_data;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -250,6 +252,12 @@ async fn broken_target_leaves_a_gap_and_does_not_stop_writes() {
         assert!(now_ms() < deadline, "the broken target is not reported");
         tokio::time::sleep(std::time::Duration::from_millis(500)).await;
     }
+
+    let metrics = reqwest::get(node.url("/actuator/prometheus")).await.expect("a response");
+    let metrics = metrics.text().await.expect("text");
+    let age = metrics.lines().find_map(|it| it.strip_prefix("kvstore_backup_point_age_seconds "));
+    assert!(age.expect("the metric").parse::<f64>().expect("a number") > 30.0, "{age:?}");
+
     fs::remove_file(&data).expect("removed");
     fs::rename(&moved, &data).expect("moved back");
     archived.point().await;

@@ -370,6 +370,10 @@ impl Client {
         restore_metadata: admin(RestoreMetadataRequest) -> RestoreMetadataResponse, slow_write;
         /// Creates a local backup on the node. Has no deadline.
         create_backup: admin(CreateBackupRequest) -> CreateBackupResponse, unbounded;
+        /// Starts a backup to the nodes' target, or returns the running backup.
+        start_backup: admin(StartBackupRequest) -> StartBackupResponse, slow_write;
+        /// Lists the backups in the nodes' target, and returns the running backup.
+        list_backups: admin(ListBackupsRequest) -> ListBackupsResponse, slow_write;
         /// Returns the health of all members, as the responding node knows it.
         get_cluster_health: maintenance(GetClusterHealthRequest) -> GetClusterHealthResponse, read;
         /// Puts a node into maintenance mode. Idempotent.

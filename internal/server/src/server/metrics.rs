@@ -161,7 +161,7 @@ fn watch_state(metrics: &Metrics, health: &Arc<Health>, storage: &Storage) {
     }
 }
 
-/// Registers the metrics of scheduled backups. All nodes report the same values.
+/// Registers the metrics of scheduled backups, which all nodes report alike, and of restore points.
 #[expect(clippy::cast_precision_loss, reason = "Prometheus counts in f64")]
 fn watch_backups(metrics: &Metrics, storage: &Storage) {
     let gauge = |name, help| {
@@ -175,6 +175,8 @@ fn watch_backups(metrics: &Metrics, storage: &Storage) {
     let took = gauge("kvstore_backup_duration_seconds", help);
     let help = "Bytes that the latest scheduled backup added to the backup target";
     let added = gauge("kvstore_backup_added_bytes", help);
+    let help = "Time since the newest restore point last had all changes; 0 on nodes that do not write the points";
+    let point_age = gauge("kvstore_backup_point_age_seconds", help);
     let help = "Failed scheduled backups";
     let failures = IntCounter::new("kvstore_backup_failures_total", help).expect(NAMED);
     register(metrics, failures.clone());
@@ -187,6 +189,7 @@ fn watch_backups(metrics: &Metrics, storage: &Storage) {
         ended.set(made_ms.saturating_add(took_ms) as f64 / 1e3);
         took.set(took_ms as f64 / 1e3);
         added.set(added_bytes as f64);
+        point_age.set(cluster.agent().restore_point_age().unwrap_or_default().as_secs_f64());
 
         let _one_at_a_time = counting.lock();
         failures.inc_by(known.failures.saturating_sub(failures.get()));

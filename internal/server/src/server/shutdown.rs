@@ -4,9 +4,10 @@
 //!
 //! | Step | Deadline, as a part of the timeout |
 //! |---|---|
-//! | Report that the node is not ready, and transfer leadership | 1/4 |
+//! | Report that the node is not ready, and write a restore point | 1/8 |
+//! | Transfer leadership | 1/4 |
 //! | Close the ports, send GOAWAY, end sessions, and let running requests finish | 3/4 |
-//! | Replicate the last events, and wait for the background tasks | 7/8 |
+//! | Replicate the last events, archive the last writes, and wait for the background tasks | 7/8 |
 //! | Stop the Raft groups, and flush the engines | all of it |
 //!
 //! No step is needed for durability, because acknowledged writes are in the log. Blocked threads
@@ -67,6 +68,8 @@ impl Server {
         }
 
         let cluster = Arc::clone(&self.storage.cluster);
+        // Archive before the transfer, because the next leader may be stopping too.
+        cluster.agent().write_final_point(started + limit / 8).await;
         if timeout_at(started + limit / 4, cluster.hand_over()).await.is_err() {
             logging::warn!("leadership transfer timed out; the other nodes will hold an election");
         }
@@ -82,6 +85,12 @@ impl Server {
             // The audit log has the events that are lost after a timeout.
             let _ = timeout_at(started + limit * 13 / 16, node.flush_events()).await;
         }
+
+        // A node that still leads, such as a standalone node, may have accepted more writes.
+        let deadline = (Instant::now() + limit / 4).min(started + limit * 13 / 16);
+        cluster.agent().write_final_point(deadline).await;
+        cluster.agent().stop_archiver();
+
         self.tasks.extend(cluster.take_tasks());
         join_or_abort(self.tasks, started + limit * 7 / 8).await;
         cluster.stop().await;

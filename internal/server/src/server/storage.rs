@@ -108,7 +108,7 @@ impl Storage {
             has_change_log: !config.watch.history_time.is_zero(),
         };
         let mut tasks = vec![
-            tokio::spawn(archiver.run(stopping.clone())),
+            tokio::spawn(archiver.run()),
             tokio::spawn(advance_clocks(self.router.clone(), stopping.clone())),
             tokio::spawn(history),
             tokio::spawn(indexes),

@@ -1,93 +1,13 @@
-//! Restore points on the command line: parses `--at`, selects the point, and lists the windows.
+//! Restore points on the command line: parses `--at`, and lists the windows.
 
 use jiff::{Span, SpanRelativeTo, Timestamp};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::backup::points::{PointIndex, PointName, RestoreTime, format_time};
-use crate::backup::{BackupTarget, Progress, VerifiedBackup};
+use crate::backup::points::{PointIndex, RestoreTime, format_time};
 use crate::cli::args::OutputArgs;
-use crate::cli::error::{Error, Result};
-use crate::cli::output::{Output, age, print_message};
+use crate::cli::error::Result;
+use crate::cli::output::{Output, age};
 use crate::util::time::{Clock as _, SystemClock};
-
-/// A warning is printed if the newest point is this much older than the requested time.
-const STALE_MS: u64 = 30_000;
-
-/// A backup, or a restore point and the backup on which it is based.
-pub(super) struct RestoreSource {
-    pub(super) backup: String,
-    point: Option<(PointIndex, PointName)>,
-}
-
-impl RestoreSource {
-    pub(super) const fn backup(name: String) -> Self {
-        Self { backup: name, point: None }
-    }
-
-    /// Selects the point for `time`, among the clusters whose ids start with `cluster`.
-    pub(super) async fn at(
-        target: &BackupTarget,
-        time: RestoreTime,
-        cluster: Option<&str>,
-    ) -> Result<Self> {
-        let mut indexes = PointIndex::list(target, None).await?;
-        indexes.retain(|index| index.cluster.to_string().starts_with(cluster.unwrap_or_default()));
-
-        let place = target.show("");
-        let problem = match (indexes.len(), cluster) {
-            (1, _) => None,
-            (0, None) => Some(format!(
-                "{place} has no restore points; enable them with `kvstore backup schedule --continuous`, or choose a backup with --name"
-            )),
-            (0, Some(id)) => Some(format!(
-                "{place} has no restore points of cluster {id:?}; see `kvstore backup list`"
-            )),
-            (clusters, _) => Some(format!(
-                "{place} has restore points of {clusters} clusters; select one with --cluster (see `kvstore backup list`)"
-            )),
-        };
-        if let Some(problem) = problem {
-            return Err(Error::Failed(format!("FAILED_PRECONDITION: {problem}")));
-        }
-
-        let index = indexes.remove(0);
-        let now_ms = SystemClock.now().as_millis();
-        let point = index.select(time, now_ms)?;
-        if let RestoreTime::At(time_ms) = time
-            && index.is_newest(point, now_ms)
-            && time_ms > point.time_ms + STALE_MS
-        {
-            print_message(&format!(
-                "the newest restore point is {} older than the requested time; either nothing changed in between, or those changes have not been archived",
-                duration(time_ms - point.time_ms)
-            ));
-        }
-
-        Ok(Self { backup: index.base_of(target, point).await?, point: Some((index, point)) })
-    }
-
-    /// Verifies all files, and opens them.
-    pub(super) async fn open(
-        &self,
-        target: &BackupTarget,
-        progress: &dyn Progress,
-    ) -> Result<VerifiedBackup> {
-        Ok(match &self.point {
-            Some((index, point)) => index.open(target, *point, progress).await?,
-            None => VerifiedBackup::open(target, &self.backup, progress).await?,
-        })
-    }
-
-    /// Returns the JSON fields that identify the source.
-    pub(super) fn describe(&self) -> Value {
-        let mut object = json!({ "name": self.backup });
-        if let Some((_, point)) = &self.point {
-            object["point"] = format_time(point.time_ms).into();
-            object["pointMs"] = point.time_ms.into();
-        }
-        object
-    }
-}
 
 /// Parses `--at`.
 pub(super) fn restore_time(text: &str) -> Result<RestoreTime, String> {
@@ -156,7 +76,7 @@ pub(super) fn list_windows(
     if form.is_json() { Ok(()) } else { output.table(&rows) }
 }
 
-fn duration(millis: u64) -> String {
+pub(super) fn duration(millis: u64) -> String {
     age(std::time::Duration::from_millis(millis).as_secs_f64())
 }
 

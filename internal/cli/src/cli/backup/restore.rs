@@ -1,5 +1,7 @@
 //! `backup restore`: restores a backup, a restore point or a single-node copy.
 
+mod source;
+
 use std::io::{self, IsTerminal as _};
 use std::path::Path;
 use std::sync::Arc;
@@ -7,13 +9,13 @@ use std::sync::Arc;
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
+use self::source::RestoreSource;
 use super::metadata::{MetadataPlan, Part};
-use super::points::{self, RestoreSource};
-use super::{Bar, INCONSISTENT, KeyArgs, object, summary};
+use super::{Bar, INCONSISTENT, KeyArgs, object, points, summary};
 use crate::backup::points::RestoreTime;
 use crate::backup::{
-    self, Aging, ConflictPolicy, LiveRestore, PrefixRestore, RestorePlan, RestoreReport,
-    VerifiedBackup,
+    self, Aging, BackupTarget, ConflictPolicy, LiveRestore, PrefixRestore, RestorePlan,
+    RestoreReport, VerifiedBackup,
 };
 use crate::cli::args::{ConfigArgs, Connection, OutputArgs};
 use crate::cli::block_on;
@@ -31,7 +33,7 @@ point at or before the time. `kvstore backup list` shows the restorable periods,
 the times of range deletes.
 
 Only keys and indexes are restored by default, and the command lists what it left out. To replace a
-lost cluster, add --with users,schedule.
+lost cluster, add --newest --with users,schedule.
 
 A single-node copy (from `kvstore backup create` without a location) is restored into the empty data
 directory of a stopped node. The node configuration options apply only to this case.";
@@ -42,14 +44,18 @@ directory of a stopped node. The node configuration options apply only to this c
 pub(in crate::cli) struct Restore {
     /// Directory or URL that was given to `backup create`, or a single-node copy
     place: String,
-    /// Name of the backup; defaults to the newest
+    /// Name of the backup; defaults to the last backup, without the restore points after it
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
     /// Restore the state at this time, such as 2026-12-28T09:41:00Z, '5m ago' or latest
     #[arg(long, value_name = "TIME", value_parser = points::restore_time, conflicts_with = "name")]
+    #[arg(group = "state")]
     at: Option<RestoreTime>,
-    /// With --at, use the restore points of this cluster; give its id as `backup list` shows it
-    #[arg(long, value_name = "ID", requires = "at")]
+    /// Restore the newest data, whether it is in a backup or in a restore point
+    #[arg(long, group = "state", conflicts_with = "name")]
+    newest: bool,
+    /// With --at or --newest, use the data of this cluster; give its id as `backup list` shows it
+    #[arg(long, value_name = "ID", requires = "state")]
     cluster: Option<String>,
     /// Restore only keys with this prefix; the cluster does not have to be empty
     #[arg(long, value_name = "TEXT", group = "part")]
@@ -151,6 +157,7 @@ impl Restore {
             ("--name", self.name.is_some()),
             ("--give-up", self.give_up),
             ("--at", self.at.is_some()),
+            ("--newest", self.newest),
             ("--count-age", self.count_age),
             ("--dry-run", self.dry_run),
         ];
@@ -172,16 +179,28 @@ impl Restore {
         self.form.done(output, &said, &object(&manifest))
     }
 
+    async fn select_source(&self, target: &BackupTarget) -> Result<RestoreSource> {
+        let cluster = self.cluster.as_deref();
+        let source = match (self.at, &self.name) {
+            (Some(time), _) => RestoreSource::at(target, time, cluster).await?,
+            (None, Some(name)) => return Ok(RestoreSource::backup(name.clone())),
+            (None, None) if self.newest => return RestoreSource::newest(target, cluster).await,
+            (None, None) => RestoreSource::backup(backup::newest(target).await?),
+        };
+
+        let restores_keys = self.only.is_empty() && !self.give_up;
+        if restores_keys && matches!(self.at, None | Some(RestoreTime::Latest)) {
+            source.warn_of_newer_data(target).await;
+        }
+        Ok(source)
+    }
+
     async fn restore_cluster(&self, output: &mut Output) -> Result<()> {
         let target = self.key.open(&self.place).await?;
         // Raise the open file limit, because a restore keeps the SSTables of all shards open at
         // once.
         server::raise_open_files();
-        let source = match (self.at, &self.name) {
-            (Some(time), _) => RestoreSource::at(&target, time, self.cluster.as_deref()).await?,
-            (None, Some(name)) => RestoreSource::backup(name.clone()),
-            (None, None) => RestoreSource::backup(backup::newest(&target).await?),
-        };
+        let source = self.select_source(&target).await?;
 
         // Plan first, so that a rejected part fails the command before the download.
         let client = self.connection.client();
@@ -258,7 +277,7 @@ impl Restore {
         let verb = if self.dry_run { "would restore" } else { "restored" };
         self.form.done(output, &format!("{name}: {verb} {}", parts.join(", ")), &object)?;
         output.finish()?;
-        self.warn(&report, prefix.as_deref());
+        self.warn(source.kind(), &report, prefix.as_deref());
         Ok(())
     }
 
@@ -354,9 +373,7 @@ impl Restore {
     }
 
     /// Warns about a result that the user may not expect.
-    fn warn(&self, report: &RestoreReport, prefix: Option<&str>) {
-        let source = if self.at.is_some() { "restore point" } else { "backup" };
-
+    fn warn(&self, source: &str, report: &RestoreReport, prefix: Option<&str>) {
         if report.keys + report.kept + report.unchanged + report.leased + report.elapsed == 0 {
             let under = prefix.filter(|prefix| !prefix.is_empty());
             let under =

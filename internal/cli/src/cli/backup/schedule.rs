@@ -1,6 +1,7 @@
 //! `backup schedule`: shows or changes scheduled and continuous backups.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde_json::json;
 
@@ -12,11 +13,15 @@ use crate::cli::output::{Output, age, print_message};
 use crate::cluster;
 use crate::net::Client;
 use crate::proto::admin::{
-    BackupSchedule, ContinuousBackup, GetClusterSettingsRequest, SetContinuousBackupRequest,
+    BackupSchedule, ContinuousBackup, GetClusterSettingsRequest, ListBackupsRequest, RunningBackup,
+    SetContinuousBackupRequest, StartBackupRequest,
 };
 
 /// The default interval between restore points, in seconds.
 const POINT_INTERVAL_SECONDS: u32 = 10;
+
+/// The interval between checks of a running backup.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) const SCHEDULE_HELP: &str =
     "Without options, shows the current schedule. One node backs up the whole cluster to its
@@ -39,6 +44,9 @@ pub(in crate::cli) struct Schedule {
     /// Interval between restore points, from 1s to 5m; initially 10s
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     point_every: Option<u32>,
+    /// Make the nodes create a backup now, and wait for it; later restore points are based on it
+    #[arg(long)]
+    now: bool,
     #[command(flatten)]
     keep: KeepArgs,
     #[command(flatten)]
@@ -78,6 +86,11 @@ impl Schedule {
                 return Err(Error::Failed(message.to_owned()));
             }
             return Err(failure.into());
+        }
+
+        if self.now {
+            back_up_now(&client).await?;
+            print_message("the backup is complete");
         }
         self.show(&client, schedule, output).await
     }
@@ -154,5 +167,33 @@ impl Schedule {
             print_message(&status.archiver_error);
         }
         self.form.done(output, &text, &object)
+    }
+}
+
+/// Runs a backup job that contains all writes so far.
+async fn back_up_now(client: &Client) -> Result<()> {
+    let mut started = client.start_backup(StartBackupRequest {}).await?;
+    if started.already_running {
+        print_message("waiting for the running backup, which may lack the latest writes");
+        wait_for_job(client, &started.running.unwrap_or_default()).await?;
+        started = client.start_backup(StartBackupRequest {}).await?;
+    }
+
+    match wait_for_job(client, &started.running.unwrap_or_default()).await? {
+        None => Ok(()),
+        Some(cause) => Err(Error::Failed(format!("the backup failed: {cause}"))),
+    }
+}
+
+/// Waits until `job` has ended, and returns the cause if it failed.
+async fn wait_for_job(client: &Client, job: &RunningBackup) -> Result<Option<String>> {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+
+        let request = ListBackupsRequest { limit: 1, ..ListBackupsRequest::default() };
+        let status = client.list_backups(request).await?;
+        if status.running.is_none_or(|running| running.started_seconds != job.started_seconds) {
+            return Ok(status.last_failure.map(|failure| failure.message));
+        }
     }
 }

@@ -91,3 +91,27 @@ fn former_writer_does_not_anchor_a_backup_in_its_abandoned_chain() {
         assert_eq!(scenario.archive.check().await, Ok(1));
     });
 }
+
+#[test]
+fn latest_point_has_the_newest_data_whatever_the_clocks_say() {
+    run(split(3, 1), async |nodes| {
+        let scenario = Scenario::start(nodes).await;
+        let clock = nodes.cluster.clock(0);
+        let mut writer = scenario.writer(0);
+        scenario.write_point(&mut writer).await;
+        scenario.back_up(0).await;
+
+        // The node's clock is set back by ten minutes, and later passes its earlier time.
+        for offset_ms in [0, 600_000, 0, 300_000, 900_000] {
+            clock.turn(offset_ms);
+            scenario.write_point(&mut writer).await;
+
+            let now_ms = clock.now().as_millis();
+            for client_ms in [0, now_ms, now_ms + 3_600_000] {
+                let is_head = scenario.archive.latest_is_head_of(&nodes.agents[0], client_ms).await;
+                assert!(is_head, "node offset {offset_ms}, client time {client_ms}");
+            }
+        }
+        assert_eq!(scenario.archive.check().await, Ok(5));
+    });
+}

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::format::PointName;
@@ -59,6 +60,11 @@ pub(in crate::backup) struct ArchiverState {
     progress: Mutex<Option<ArchiverProgress>>,
     /// The last point of this node's [`PointWriter`], which is set only after it has been stored.
     pub(super) head: Mutex<Option<PointName>>,
+    /// A request for an immediate round. The response is true if all changes are restorable.
+    flush: Mutex<Option<oneshot::Sender<bool>>>,
+    flush_requested: Notify,
+    /// Cancelled later than the node's other tasks, so that the last writes are archived.
+    stopping: CancellationToken,
     /// Locked while the target is listed.
     listing: Arc<tokio::sync::Mutex<Option<WindowListing>>>,
 }
@@ -84,10 +90,11 @@ struct BaseBackoff {
 }
 
 impl Archiver {
-    /// Runs until `stopping` is cancelled.
-    pub(crate) async fn run(self, stopping: CancellationToken) {
+    /// Runs until [`Agent::stop_archiver`] is called.
+    pub(crate) async fn run(self) {
+        let stopping = &self.agent.archiver().stopping;
         self.agent.archiver().lacks_change_log.store(!self.has_change_log, Ordering::Relaxed);
-        tokio::join!(self.lead(&stopping), stopping.run_until_cancelled(self.publish_problems()));
+        tokio::join!(self.lead(stopping), stopping.run_until_cancelled(self.publish_problems()));
     }
 
     /// Archives whenever this node is responsible.
@@ -127,8 +134,10 @@ impl Archiver {
         while let Some(settings) = self.agent.led_settings() {
             let wait = last_round
                 .map_or(Duration::ZERO, |at| settings.interval().saturating_sub(at.elapsed()));
-            if !wait.is_zero() {
-                sleep(wait.min(POLL_INTERVAL)).await;
+            let flush = self.agent.archiver().flush.lock().take();
+            if flush.is_none() && !wait.is_zero() {
+                let requested = self.agent.archiver().flush_requested.notified();
+                let _ = timeout(wait.min(POLL_INTERVAL), requested).await;
                 continue;
             }
 
@@ -136,7 +145,10 @@ impl Archiver {
             let result = self.round(&mut writer, &reads, settings.interval()).await;
             self.record(started, result.as_ref().map(|writer| &**writer));
 
-            if result.is_ok_and(|writer| writer.needs_base())
+            if let Some(flush) = flush {
+                // The request may have timed out.
+                let _ = flush.send(result.is_ok_and(|writer| writer.is_restorable()));
+            } else if result.is_ok_and(|writer| writer.needs_base())
                 && let Err(error) = self.request_base(&mut backoff).await
             {
                 logging::debug!(%error, "cannot request a backup for the restore points");
@@ -239,6 +251,28 @@ impl Agent {
         meta.state()?.continuous_backup().filter(|_| meta.is_led_here()).cloned()
     }
 
+    /// Archives all changes so far if this node writes the restore points. Called during a shutdown.
+    pub(crate) async fn write_final_point(&self, deadline: Instant) {
+        if self.led_settings().is_none() {
+            return;
+        }
+
+        let (sender, is_archived) = oneshot::channel();
+        *self.archiver().flush.lock() = Some(sender);
+        self.archiver().flush_requested.notify_one();
+
+        if !matches!(timeout_at(deadline, is_archived).await, Ok(Ok(true))) {
+            logging::warn!(
+                "cannot write a final restore point; the last writes are not archived until this node restarts or another node takes over"
+            );
+        }
+    }
+
+    /// Ends [`Archiver::run`].
+    pub(crate) fn stop_archiver(&self) {
+        self.archiver().stopping.cancel();
+    }
+
     /// Returns the anchor for a backup that this node is about to begin.
     ///
     /// The writer adopts a backup only if the anchor is on its branch. The newest point in the target
@@ -251,8 +285,16 @@ impl Agent {
         let head = *self.archiver().head.lock();
         match head {
             Some(head) => Ok(Some(head)),
-            None => PointIndex::newest(target, self.node()?.cluster(), now_ms).await,
+            None => {
+                Ok(PointIndex::of_cluster(target, self.node()?.cluster()).await?.newest(now_ms))
+            }
         }
+    }
+
+    /// Returns the time since all changes were last restorable, if this node writes the points.
+    pub(crate) fn restore_point_age(&self) -> Option<Duration> {
+        self.led_settings()?;
+        Some(self.archiver().progress.lock().as_ref()?.covered_at.elapsed())
     }
 
     /// Describes the problem if this node writes the restore points, and they are late.
@@ -341,8 +383,8 @@ impl Agent {
         let cluster = self.node()?.cluster();
         let list = move || async move {
             let started = Instant::now();
-            let index = PointIndex::list(&settings.open().await?, Some(cluster)).await?.pop();
-            let all = index.map(|index| index.windows()).unwrap_or_default();
+            let index = PointIndex::of_cluster(&settings.open().await?, cluster).await?;
+            let all = index.windows();
 
             let newest = all[all.len().saturating_sub(WINDOWS_MAX)..].iter().map(|window| {
                 let mut described = RestorableWindow::default();

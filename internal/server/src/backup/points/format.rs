@@ -4,11 +4,12 @@
 //! |---|---|
 //! | `points/index/CLUSTER/TIME-ID-CHAIN-ANCHOR-INTERVAL-KIND.json` | a point's manifest, which is written last |
 //! | `points/index/CLUSTER/base` | the newest backup that has an anchor |
+//! | `points/index/CLUSTER/head` | the last restorable point that was written while other points had later times |
 //! | `points/data/CLUSTER/TIME-ID-CHAIN-NUMBER.seg` | a segment: one Zstandard frame with the rows of `shard/export` |
 //!
 //! The names alone determine the restorable windows and what a prune keeps, because reading a week
-//! of manifests from a bucket would take many minutes. Manifests and `base` are JSON with a checksum,
-//! like the manifest of a backup.
+//! of manifests from a bucket would take many minutes. Manifests, `base` and `head` are JSON with a
+//! checksum, like the manifest of a backup.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -106,6 +107,23 @@ impl PointName {
 
     pub(super) fn segment_path(self, cluster: Uuid, number: usize) -> String {
         format!("{DATA}/{cluster}/{}-{number}.seg", self.stem())
+    }
+
+    /// Records this point as the cluster's newest, although other points have later times.
+    pub(super) async fn publish_as_head(self, target: &BackupTarget, cluster: Uuid) -> Result<()> {
+        write_json(target, &Self::head_path(cluster), &self).await
+    }
+
+    /// Returns the head that was published last. Newer points may have been written since.
+    pub(super) async fn published_head(
+        target: &BackupTarget,
+        cluster: Uuid,
+    ) -> Result<Option<Self>> {
+        read_json(target, &Self::head_path(cluster)).await
+    }
+
+    fn head_path(cluster: Uuid) -> String {
+        format!("{INDEX}/{cluster}/head")
     }
 
     fn stem(self) -> String {

@@ -27,7 +27,7 @@ const REMOVALS_MAX: usize = 1_000;
 pub enum RestoreTime {
     /// The last point at or before this time, in milliseconds since the Unix epoch.
     At(u64),
-    /// The newest point, however old it is.
+    /// The point with the newest data, whatever its time is.
     Latest,
 }
 
@@ -74,14 +74,15 @@ impl PointIndex {
         Ok(clusters.into_iter().map(|(cluster, points)| Self::new(cluster, points)).collect())
     }
 
-    /// Returns the newest point of `cluster`, restorable or not, that does not lie in the future.
-    pub(super) async fn newest(
-        target: &BackupTarget,
-        cluster: Uuid,
-        now_ms: u64,
-    ) -> Result<Option<PointName>> {
+    /// Lists the points of `cluster`, which may have none.
+    pub async fn of_cluster(target: &BackupTarget, cluster: Uuid) -> Result<Self> {
         let index = Self::list(target, Some(cluster)).await?.pop();
-        Ok(index.and_then(|index| last_until(&index.points, now_ms + CLOCK_TOLERANCE_MS)))
+        Ok(index.unwrap_or_else(|| Self::new(cluster, Vec::new())))
+    }
+
+    /// Returns the newest point, restorable or not, that does not lie in the future.
+    pub(super) fn newest(&self, now_ms: u64) -> Option<PointName> {
+        last_until(&self.points, now_ms + CLOCK_TOLERANCE_MS)
     }
 
     fn new(cluster: Uuid, mut points: Vec<PointName>) -> Self {
@@ -116,16 +117,12 @@ impl PointIndex {
         windows
     }
 
-    /// Selects the point for `time`.
+    /// Selects the last point at or before `time_ms`.
     ///
     /// # Errors
     ///
     /// FAILED_PRECONDITION, with the nearest points, if the time lies in a gap.
-    pub fn select(&self, time: RestoreTime, now_ms: u64) -> Result<PointName> {
-        let time_ms = match time {
-            RestoreTime::At(time_ms) => time_ms,
-            RestoreTime::Latest => now_ms + CLOCK_TOLERANCE_MS,
-        };
+    pub fn select(&self, time_ms: u64, now_ms: u64) -> Result<PointName> {
         let before = last_until(&self.restorable, time_ms);
 
         let in_window = |window: &Window| (window.first_ms..=window.last_ms).contains(&time_ms);
@@ -135,9 +132,7 @@ impl PointIndex {
             let is_newest = self.is_newest(*point, now_ms);
             let covered_ms =
                 if is_newest { COVERED_MS_MAX } else { point.interval.saturating_mul(1_000) };
-            time == RestoreTime::Latest
-                || time_ms - point.time_ms <= covered_ms
-                || self.windows().iter().any(in_window)
+            time_ms - point.time_ms <= covered_ms || self.windows().iter().any(in_window)
         };
         if let Some(point) = before.filter(is_covered) {
             return Ok(point);
@@ -153,14 +148,13 @@ impl PointIndex {
             (None, Some(after)) => format!("the oldest point is {after}"),
             (None, None) => "continuous backup has not completed its first backup".to_owned(),
         };
-        let time = if time == RestoreTime::Latest { now_ms } else { time_ms };
-        let message = format!("no restore point covers {}; {nearest}", format_time(time));
+        let message = format!("no restore point covers {}; {nearest}", format_time(time_ms));
         Err(Error::new(Reason::FailedPrecondition, message))
     }
 
     /// True if no later point has been written.
     pub fn is_newest(&self, point: PointName, now_ms: u64) -> bool {
-        last_until(&self.points, now_ms + CLOCK_TOLERANCE_MS) == Some(point)
+        self.newest(now_ms) == Some(point)
     }
 
     /// Returns what the points of the last `retention` need, or with `None` what all points need.
@@ -235,7 +229,7 @@ impl RetainedChains {
 }
 
 /// Returns the last of the sorted `points` at or before `time_ms`.
-fn last_until(points: &[PointName], time_ms: u64) -> Option<PointName> {
+pub(super) fn last_until(points: &[PointName], time_ms: u64) -> Option<PointName> {
     points[..points.partition_point(|point| point.time_ms <= time_ms)].last().copied()
 }
 
@@ -285,13 +279,11 @@ mod tests {
     #[test]
     fn time_selects_the_preceding_point_unless_it_is_in_a_gap() {
         let index = two_chains();
-        let select = |time| index.select(time, DAY * 1_000).map(|point| point.id);
-        let at = |seconds: u64| select(RestoreTime::At(seconds * 1_000));
+        let at = |seconds: u64| index.select(seconds * 1_000, DAY * 1_000).map(|point| point.id);
 
         for (seconds, point) in [(20, 20), (29, 20), (35, 30), (109, 100), (130, 130), (400, 130)] {
             assert_eq!(at(seconds).expect("covered"), point);
         }
-        assert_eq!(select(RestoreTime::Latest).expect("a point"), 130);
         for (seconds, nearest) in [
             (19, "oldest point is 1970-01-01T00:00:20.000Z"),
             (36, "are 1970-01-01T00:00:30.000Z and 1970-01-01T00:01:40.000Z"),
@@ -321,6 +313,6 @@ mod tests {
         let index = index(&[(1, 10, 0, false), (1, 20, 10, false), (1, year, 20, true)]);
 
         assert_eq!(kept(&index, Some(3_600)), [10, 20, year]);
-        assert_eq!(index.select(RestoreTime::Latest, 30_000).expect("a point").id, 20);
+        assert_eq!(index.select(30_000, 30_000).expect("a point").id, 20);
     }
 }

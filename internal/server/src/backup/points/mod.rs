@@ -14,14 +14,17 @@
 //! | restorable windows, selection by time, and retention | `index` |
 //! | writing one point | `writer` |
 //! | the node's background task, and its status | `archiver` |
-//! | reading a point for a restore | `overlay` |
+//! | finding the newest data | `latest` |
+//! | reading a point for a restore | `overlay`; `fallback` replaces a corrupt base |
 //! | `kvstore backup verify` | `verify` |
 
 mod archiver;
+mod fallback;
 mod format;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
 mod index;
+mod latest;
 mod overlay;
 #[cfg(test)]
 pub(crate) mod simulated;
@@ -30,8 +33,10 @@ mod writer;
 
 pub(crate) use self::archiver::Archiver;
 pub(super) use self::archiver::ArchiverState;
+pub use self::fallback::BaseChoice;
 pub(super) use self::format::Base;
 pub use self::format::{PointName, format_time};
 pub use self::index::{PointIndex, RestoreTime};
+pub use self::latest::DataVersion;
 pub(super) use self::overlay::Overlay;
 pub use self::verify::check_points;

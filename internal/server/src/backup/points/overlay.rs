@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, VecDeque};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use uuid::Uuid;
 
-use super::format::{PointManifest, PointName, Segment, corrupt, format_time};
+use super::fallback::BaseChoice;
+use super::format::{Base, PointManifest, PointName, Segment, corrupt, format_time};
 use super::index::PointIndex;
 use crate::backup::scratch_engine::ScratchEngine;
 use crate::backup::target::BackupTarget;
@@ -68,26 +69,23 @@ impl PointIndex {
         target: &BackupTarget,
         name: PointName,
         progress: &dyn Progress,
-    ) -> Result<VerifiedBackup> {
-        let path = self.path_to(target, name).await?;
-        let base = VerifiedBackup::open(target, &path.base, progress).await?;
-        path.apply(target, base, ScratchEngine::open()?, progress).await
+    ) -> Result<(VerifiedBackup, BaseChoice)> {
+        let open = async |base: &Base| VerifiedBackup::open(target, &base.name, progress).await;
+        let (choice, base) = self.read_intact_base(target, name, open).await?;
+
+        let path = self.path_to(target, name, choice.base.clone()).await?;
+        let point = path.apply(target, base, ScratchEngine::open()?, progress).await?;
+        Ok((point, choice))
     }
 
-    /// Returns the name of the backup on which the point `name` is based.
-    pub async fn base_of(&self, target: &BackupTarget, name: PointName) -> Result<String> {
-        let base = PointManifest::read(target, self.cluster, name).await?.base;
-        base.map(|base| base.name).ok_or_else(|| self.incomplete(target, name))
-    }
-
-    /// Reads the manifests from the anchor of `name` to `name`.
+    /// Reads the manifests from the anchor of `base` to `name`.
     pub(super) async fn path_to(
         &self,
         target: &BackupTarget,
         name: PointName,
+        base: Base,
     ) -> Result<PointPath> {
         let last = PointManifest::read(target, self.cluster, name).await?;
-        let base = last.base.clone().ok_or_else(|| self.incomplete(target, name))?;
 
         // Read ahead, because one round trip per point would take minutes in a bucket. Points of
         // other branches are skipped, so their errors do not matter.
@@ -128,7 +126,7 @@ impl PointIndex {
         }
     }
 
-    fn incomplete(&self, target: &BackupTarget, name: PointName) -> Error {
+    pub(super) fn incomplete(&self, target: &BackupTarget, name: PointName) -> Error {
         corrupt(target, &name.path(self.cluster), "the restore point does not lead to a backup")
     }
 }

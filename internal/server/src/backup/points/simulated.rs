@@ -173,8 +173,26 @@ impl SimArchive {
         Ok(checked)
     }
 
+    /// True if `--at latest`, with a clock at `now_ms`, selects the last point that `agent` wrote.
+    pub(crate) async fn latest_is_head_of(&self, agent: &Agent, now_ms: u64) -> bool {
+        let index = PointIndex::list(&self.target, None).await.expect("a working target").remove(0);
+        let latest = index.latest(&self.target, now_ms).await.expect("intact points");
+        Some(latest.expect("a point").name()) == *agent.archiver().head.lock()
+    }
+
     async fn restore(&self, index: &PointIndex, name: PointName) -> Result<VerifiedBackup> {
-        let path = index.path_to(&self.target, name).await?;
+        let choice = index.base_of(&self.target, name).await?;
+        if let Some(error) = choice.corruption {
+            return Err(error);
+        }
+
+        // Restore half of the points from the previous base, as if their own base were corrupt.
+        let mut base = choice.base;
+        if name.id.is_multiple_of(2) && index.restorable.contains(&base.anchor) {
+            base = index.base_of(&self.target, base.anchor).await?.base;
+        }
+
+        let path = index.path_to(&self.target, name, base).await?;
         let base = self.open_base(&path.base, read_manifest(&self.target, &path.base).await?)?;
         path.apply(&self.target, base, ScratchEngine::in_memory()?, &()).await
     }

@@ -63,8 +63,12 @@ pub(super) struct PointWriter {
     head: Option<PointManifest>,
     /// The last time at which `head` was known to contain all changes.
     covered_ms: u64,
+    /// The highest time of any point in the target when `head` was loaded.
+    listed_ms: u64,
     /// A published backup that is not a base of this branch.
     rejected: Option<Base>,
+    /// The number of backup jobs that had ended when the published base was last found unchanged.
+    jobs_ended: Option<u64>,
     expiries: u32,
     /// The reason why the current chain began, until the chain is restorable.
     pub(super) discontinuity: Option<String>,
@@ -146,7 +150,9 @@ impl PointWriter {
             clock,
             head: None,
             covered_ms: 0,
+            listed_ms: 0,
             rejected: None,
+            jobs_ended: None,
             expiries: 0,
             discontinuity: None,
         })
@@ -171,7 +177,10 @@ impl PointWriter {
         if is_idle {
             self.covered_ms = started_ms;
         }
-        if is_idle && !self.needs_base() {
+
+        // Even an idle cluster adopts a new backup at once, because it may replace corrupt files.
+        let jobs_ended = self.agent.node()?.meta().state().map(|state| state.backup_jobs().ended);
+        if is_idle && !self.needs_base() && jobs_ended == self.jobs_ended {
             return Ok(None);
         }
 
@@ -180,6 +189,7 @@ impl PointWriter {
         let base = self.choose_base().await?;
         let head_base = self.head.as_ref().and_then(|head| head.base.as_ref());
         if is_idle && base.as_ref().map(|(base, _)| base) == head_base {
+            self.jobs_ended = jobs_ended;
             return Ok(None);
         }
 
@@ -205,6 +215,9 @@ impl PointWriter {
 
         let name = manifest.name;
         if manifest.base.is_some() {
+            if name.time_ms <= self.listed_ms {
+                name.publish_as_head(&self.target, self.cluster).await?;
+            }
             self.discontinuity = None;
         }
         self.expiries = 0;
@@ -247,7 +260,9 @@ impl PointWriter {
         }
 
         self.set_head(None);
-        if let Some(name) = PointIndex::newest(&self.target, self.cluster, now_ms).await? {
+        let index = PointIndex::of_cluster(&self.target, self.cluster).await?;
+        self.listed_ms = index.points.last().map_or(0, |point| point.time_ms);
+        if let Some(name) = index.newest(now_ms) {
             let manifest = PointManifest::read(&self.target, self.cluster, name).await;
             self.set_head(unless_corrupt(manifest)?);
             self.covered_ms = name.time_ms;

@@ -1,0 +1,218 @@
+//! Selects the backup or restore point to restore, and warns if the target has newer data.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use crate::backup::points::{DataVersion, PointIndex, PointName, RestoreTime, format_time};
+use crate::backup::{self, BackupManifest, BackupTarget, Progress, VerifiedBackup};
+use crate::cli::backup::points::duration;
+use crate::cli::error::{Error, Result};
+use crate::cli::output::print_message;
+use crate::util::time::{Clock as _, SystemClock};
+
+/// A warning is printed if the newest point is this much older than the requested time.
+const STALE_MS: u64 = 30_000;
+
+/// A backup, or a restore point and the backup on which it is based.
+pub(super) struct RestoreSource {
+    pub(super) backup: String,
+    point: Option<(PointIndex, PointName)>,
+}
+
+impl RestoreSource {
+    pub(super) const fn backup(name: String) -> Self {
+        Self { backup: name, point: None }
+    }
+
+    async fn point(target: &BackupTarget, index: PointIndex, point: PointName) -> Result<Self> {
+        let base = index.base_of(target, point).await?;
+        if let Some(error) = &base.corruption {
+            print_message(&format!(
+                "warning: users and the schedule are read from the earlier backup {}: {}",
+                base.name(),
+                error.message()
+            ));
+        }
+        Ok(Self { backup: base.name().to_owned(), point: Some((index, point)) })
+    }
+
+    /// Selects the backup or point with the newest data, among the clusters whose ids start with
+    /// `cluster`.
+    pub(super) async fn newest(target: &BackupTarget, cluster: Option<&str>) -> Result<Self> {
+        let Some((name, manifest)) = newest_backup(target, cluster.unwrap_or_default()).await?
+        else {
+            let of_cluster = cluster.map(|id| format!(" of cluster {id:?}")).unwrap_or_default();
+            return Err(Error::Failed(format!(
+                "FAILED_PRECONDITION: {} has no backups{of_cluster}",
+                target.show("")
+            )));
+        };
+
+        let index = PointIndex::of_cluster(target, manifest.cluster).await?;
+        match index.latest(target, SystemClock.now().as_millis()).await? {
+            Some(point) if point.follows(&manifest) => {
+                Self::point(target, index, point.name()).await
+            }
+            _ => Ok(Self::backup(name)),
+        }
+    }
+
+    /// Warns if this source is not what `--newest` selects. The check never prevents a restore.
+    pub(super) async fn warn_of_newer_data(&self, target: &BackupTarget) {
+        match self.describe_newer_data(target).await {
+            Ok(None) => {}
+            Ok(Some(newer)) => print_message(&format!("warning: {newer}")),
+            Err(error) => print_message(&format!("warning: cannot check for newer data: {error}")),
+        }
+    }
+
+    async fn describe_newer_data(&self, target: &BackupTarget) -> Result<Option<String>> {
+        let cluster = backup::read_manifest(target, &self.backup).await?.cluster;
+        let newest = Self::newest(target, Some(&cluster.to_string())).await?;
+
+        let description = match (&self.point, &newest.point) {
+            // A running cluster may have written another point since this one was selected.
+            (Some(_), Some(_)) => return Ok(None),
+            (None, None) if newest.backup == self.backup => return Ok(None),
+            (_, None) => format!("the backup {}", newest.backup),
+            (None, Some((_, point))) => format!("the restore point {}", format_time(point.time_ms)),
+        };
+        let newer = newer_by(newest.time_ms(target).await?, self.time_ms(target).await?);
+
+        Ok(Some(if self.point.is_some() {
+            format!(
+                "{description} is {newer} than this point; to restore it, replace --at latest with --newest"
+            )
+        } else {
+            format!("{description} is {newer} than this backup; to restore it, add --newest")
+        }))
+    }
+
+    async fn time_ms(&self, target: &BackupTarget) -> Result<u64> {
+        match &self.point {
+            Some((_, point)) => Ok(point.time_ms),
+            None => Ok(backup::read_manifest(target, &self.backup).await?.made_ms),
+        }
+    }
+
+    /// Selects the point for `time`, among the clusters whose ids start with `cluster`.
+    pub(super) async fn at(
+        target: &BackupTarget,
+        time: RestoreTime,
+        cluster: Option<&str>,
+    ) -> Result<Self> {
+        let mut indexes = PointIndex::list(target, None).await?;
+        indexes.retain(|index| index.cluster.to_string().starts_with(cluster.unwrap_or_default()));
+
+        let place = target.show("");
+        let problem = match (indexes.len(), cluster) {
+            (1, _) => None,
+            (0, None) => Some(format!(
+                "{place} has no restore points; enable them with `kvstore backup schedule --continuous`, or choose a backup with --name"
+            )),
+            (0, Some(id)) => Some(format!(
+                "{place} has no restore points of cluster {id:?}; see `kvstore backup list`"
+            )),
+            (clusters, _) => Some(format!(
+                "{place} has restore points of {clusters} clusters; select one with --cluster (see `kvstore backup list`)"
+            )),
+        };
+        if let Some(problem) = problem {
+            return Err(Error::Failed(format!("FAILED_PRECONDITION: {problem}")));
+        }
+
+        let index = indexes.remove(0);
+        let now_ms = SystemClock.now().as_millis();
+        let point = match time {
+            RestoreTime::At(time_ms) => index.select(time_ms, now_ms)?,
+            RestoreTime::Latest => {
+                let message = "FAILED_PRECONDITION: no restore point is restorable, because continuous backup has not completed its first backup";
+                let latest = index.latest(target, now_ms).await?;
+                latest.ok_or_else(|| Error::Failed(message.to_owned()))?.name()
+            }
+        };
+        if let RestoreTime::At(time_ms) = time
+            && index.is_newest(point, now_ms)
+            && time_ms > point.time_ms + STALE_MS
+        {
+            print_message(&format!(
+                "the newest restore point is {} older than the requested time; either nothing changed in between, or those changes have not been archived",
+                duration(time_ms - point.time_ms)
+            ));
+        }
+
+        Self::point(target, index, point).await
+    }
+
+    /// Verifies all files, and opens them.
+    pub(super) async fn open(
+        &self,
+        target: &BackupTarget,
+        progress: &dyn Progress,
+    ) -> Result<VerifiedBackup> {
+        let Some((index, point)) = &self.point else {
+            return Ok(VerifiedBackup::open(target, &self.backup, progress).await?);
+        };
+
+        let (verified, base) = index.open(target, *point, progress).await?;
+        if let Some(error) = &base.corruption {
+            print_message(&format!(
+                "warning: the point's backup is corrupt, so the same keys are restored from the earlier backup {} and the changes since: {}",
+                base.name(),
+                error.message()
+            ));
+        }
+        Ok(verified)
+    }
+
+    /// Returns the noun for this source in messages.
+    pub(super) const fn kind(&self) -> &'static str {
+        if self.point.is_some() { "restore point" } else { "backup" }
+    }
+
+    /// Returns the JSON fields that identify the source.
+    pub(super) fn describe(&self) -> Value {
+        let mut object = json!({ "name": self.backup });
+        if let Some((_, point)) = &self.point {
+            object["point"] = format_time(point.time_ms).into();
+            object["pointMs"] = point.time_ms.into();
+        }
+        object
+    }
+}
+
+/// Returns the backup with the newest data, among the clusters whose ids start with `cluster`.
+async fn newest_backup(
+    target: &BackupTarget,
+    cluster: &str,
+) -> Result<Option<(String, BackupManifest)>> {
+    let mut backups = Vec::new();
+    for listing in backup::list(target).await? {
+        match listing.contents {
+            Ok(manifest) => backups.push((listing.name, manifest)),
+            Err(error) => print_message(&format!(
+                "warning: ignoring the backup {}, which may have newer data: {}",
+                listing.name,
+                error.message()
+            )),
+        }
+    }
+    backups.retain(|(_, manifest)| manifest.cluster.to_string().starts_with(cluster));
+
+    let clusters: BTreeSet<_> = backups.iter().map(|(_, manifest)| manifest.cluster).collect();
+    if clusters.len() > 1 {
+        return Err(Error::Failed(format!(
+            "FAILED_PRECONDITION: {} has backups of {} clusters; select one with --cluster (see `kvstore backup list`)",
+            target.show(""),
+            clusters.len()
+        )));
+    }
+    Ok(backups.into_iter().max_by_key(|(_, it)| (DataVersion::of_backup(it), it.made_ms)))
+}
+
+/// Describes how much newer some data is. After a clock was set back, the times cannot show that.
+fn newer_by(newer_ms: u64, older_ms: u64) -> String {
+    let difference = newer_ms.checked_sub(older_ms);
+    difference.map_or_else(|| "newer".to_owned(), |millis| format!("{} newer", duration(millis)))
+}

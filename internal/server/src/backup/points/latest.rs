@@ -1,0 +1,84 @@
+//! Finds the newest data of a cluster by its version counters, because clocks may be wrong.
+//!
+//! After a clock was set back, the newest point does not have the highest time. Reading every manifest
+//! would take minutes, so the writer then names that point in the file `head`, and only a few
+//! candidates are compared.
+
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+
+use super::format::{PointManifest, PointName};
+use super::index::{CLOCK_TOLERANCE_MS, PointIndex, last_until};
+use crate::backup::{BackupManifest, BackupTarget};
+use crate::error::Result;
+
+/// A summary of the shards' version counters, which never decreases within one cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DataVersion {
+    /// Compared first, because it also orders the states before and after a split.
+    highest: u64,
+    sum: u128,
+}
+
+/// The restorable point with the newest data.
+#[derive(Debug)]
+pub struct LatestPoint(PointManifest);
+
+impl DataVersion {
+    pub fn of_backup(backup: &BackupManifest) -> Self {
+        Self::new(backup.shards.iter().map(|shard| shard.last_version))
+    }
+
+    fn of_point(point: &PointManifest) -> Self {
+        Self::new(point.shards.iter().map(|shard| shard.summary.last_version))
+    }
+
+    fn new(counters: impl Iterator<Item = u64>) -> Self {
+        counters.fold(Self::default(), |version, counter| Self {
+            highest: version.highest.max(counter),
+            sum: version.sum + u128::from(counter),
+        })
+    }
+}
+
+impl LatestPoint {
+    pub const fn name(&self) -> PointName {
+        self.0.name
+    }
+
+    /// True if the point is newer than `backup`, which must belong to the same cluster.
+    pub fn follows(&self, backup: &BackupManifest) -> bool {
+        match DataVersion::of_point(&self.0).cmp(&DataVersion::of_backup(backup)) {
+            // Some changes, such as a new TTL, assign no version. A point always follows its base.
+            Ordering::Equal => {
+                let anchor = self.0.base.as_ref().map(|base| base.anchor);
+                anchor == backup.anchor || self.0.name.time_ms > backup.made_ms
+            }
+            order => order.is_gt(),
+        }
+    }
+}
+
+impl PointIndex {
+    /// Returns the restorable point with the newest data, if any point is restorable.
+    pub async fn latest(&self, target: &BackupTarget, now_ms: u64) -> Result<Option<LatestPoint>> {
+        let Some(last) = self.restorable.last() else { return Ok(None) };
+        let head = PointName::published_head(target, self.cluster).await?;
+
+        let mut names = BTreeSet::from([*last]);
+        names.extend(head.filter(|head| self.restorable.binary_search(head).is_ok()));
+        // Release 0.4.0 publishes no head, and may have left points from a clock that was ahead.
+        names.extend(last_until(&self.restorable, now_ms + CLOCK_TOLERANCE_MS));
+
+        let mut candidates = Vec::new();
+        for name in names {
+            candidates.push(PointManifest::read(target, self.cluster, name).await?);
+        }
+
+        let order = |point: &PointManifest| {
+            let changes = point.shards.iter().map(|it| u128::from(it.summary.position.next));
+            (DataVersion::of_point(point), changes.sum::<u128>(), point.name)
+        };
+        Ok(candidates.into_iter().max_by_key(order).map(LatestPoint))
+    }
+}
