@@ -60,7 +60,7 @@ impl Claim {
     /// Writes a new claim file.
     pub(super) async fn new(place: &BackupTarget, work: ClaimKind) -> Result<Self> {
         let claim = Self(format!("{}{}", prefix(work), Uuid::new_v4()), work);
-        place.write(&claim.0, b"").await?;
+        place.touch(&claim.0).await?;
         Ok(claim)
     }
 
@@ -73,7 +73,7 @@ impl Claim {
     ) -> Result<Self> {
         let prefix = format!("{FOLDER}/name-{:016x}-", key_hash(name.as_bytes()));
         let claim = Self(format!("{prefix}{cluster}"), ClaimKind::Create);
-        place.write(&claim.0, b"").await?;
+        place.touch(&claim.0).await?;
 
         let check = async {
             let is_taken = claim.sees_prefix(place, &prefix, ClaimKind::Create).await?
@@ -141,7 +141,7 @@ impl Claim {
             let mut renewed = Instant::now();
             loop {
                 sleep(RENEW_AFTER).await;
-                match place.write(&self.0, b"").await {
+                match place.touch(&self.0).await {
                     Ok(()) => renewed = Instant::now(),
                     // Renewals keep failing, so abort the work well before other processes consider
                     // the claim expired.

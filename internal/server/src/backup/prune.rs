@@ -7,6 +7,8 @@
 #[cfg(test)]
 mod foreign_file_tests;
 #[cfg(test)]
+mod full_target_tests;
+#[cfg(test)]
 mod shared_target_tests;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,6 +72,17 @@ pub struct PruneReport {
     pub removed_points: u64,
 }
 
+/// What one pass of a prune removes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    /// Nothing.
+    DryRun,
+    /// Manifests and restore points, which is safe while a backup is running.
+    KeepFiles,
+    /// Unreferenced files too. This needs a claim, and no backup may be running.
+    Complete,
+}
+
 /// Returns the names of the backups to retain. `backups` are those of one cluster, oldest first.
 fn choose<'a>(keep: RetentionPolicy, backups: &[(&'a str, u64)]) -> BTreeSet<&'a str> {
     // 1970 began on a Thursday, and weeks begin on Mondays. All times are UTC.
@@ -125,27 +138,71 @@ pub async fn prune_cluster(
         return Err(Error::new(Reason::InvalidRequest, message));
     }
     if dry_run {
-        return prune_now(place, cluster, keep, None).await;
+        return prune_now(place, cluster, keep, Pass::DryRun).await;
     }
-    let claim = Claim::new(place, ClaimKind::Prune).await?;
-    let pruned = claim.keep(place, prune_now(place, cluster, keep, Some(&claim))).await;
+
+    match Claim::new(place, ClaimKind::Prune).await {
+        Ok(claim) => prune_with_claim(place, cluster, keep, claim).await,
+        // Any error may mean a full target, because object stores have no common status for it.
+        Err(_) => Box::pin(prune_full_target(place, cluster, keep)).await,
+    }
+}
+
+/// Frees space for the claim by removing what needs no claim, and then prunes as usual.
+async fn prune_full_target(
+    place: &BackupTarget,
+    cluster: Option<Uuid>,
+    keep: Retention,
+) -> Result<PruneReport> {
+    let first = prune_now(place, cluster, keep, Pass::KeepFiles).await?;
+    let claim = Claim::new(place, ClaimKind::Prune).await.map_err(|error| {
+        let message = format!(
+            "{}; the prune removed what had expired (backups: {}, restore points: {}), but needs this claim file to remove SSTables safely; if the target is full, free space for one file or keep fewer backups, and prune again",
+            error.message(),
+            first.summary.removed.len(),
+            first.removed_points
+        );
+        Error::new(error.reason(), message)
+    })?;
+
+    let mut report = prune_with_claim(place, cluster, keep, claim).await?;
+    report.removed_points += first.removed_points;
+    report.summary.files += first.summary.files;
+    report.summary.bytes += first.summary.bytes;
+    report.summary.removed.splice(..0, first.summary.removed);
+    Ok(report)
+}
+
+/// Prunes while holding `claim`, and then releases the claim.
+async fn prune_with_claim(
+    place: &BackupTarget,
+    cluster: Option<Uuid>,
+    keep: Retention,
+    claim: Claim,
+) -> Result<PruneReport> {
+    let prune = async {
+        // Check the claim files before listing the manifests. A backup whose claim is not found
+        // here has either finished, or will wait until this prune releases its own claim.
+        let is_backup_running = claim.sees(place, ClaimKind::Create).await?;
+        let pass = if is_backup_running { Pass::KeepFiles } else { Pass::Complete };
+        prune_now(place, cluster, keep, pass).await
+    };
+
+    let pruned = claim.keep(place, Box::pin(prune)).await;
     claim.end(place).await;
     pruned
 }
 
-/// Runs the prune. If the caller passes no claim (lease file), this is a dry run.
+/// Runs one pass of a prune.
 async fn prune_now(
     place: &BackupTarget,
     cluster: Option<Uuid>,
     keep: Retention,
-    claim: Option<&Claim>,
+    pass: Pass,
 ) -> Result<PruneReport> {
-    // Check the claim files before listing the manifests. A backup whose claim is not found here
-    // has either finished, or will wait until this prune releases its own claim.
-    let postponed = match claim {
-        Some(claim) => claim.sees(place, ClaimKind::Create).await?,
-        None => false,
-    };
+    let dry_run = pass == Pass::DryRun;
+    let postponed = pass == Pass::KeepFiles;
+
     let mut contents = BTreeMap::new();
     let mut clusters: BTreeMap<Uuid, Vec<(&str, u64)>> = BTreeMap::new();
     let found = list(place).await?;
@@ -185,7 +242,7 @@ async fn prune_now(
         );
 
         if keep.points.is_some() {
-            let removed = index.prune(place, &retained, claim.is_none()).await?;
+            let removed = index.prune(place, &retained, dry_run).await?;
             report.removed_points += removed.points;
             report.summary.files += removed.files;
             report.summary.bytes += removed.bytes;
@@ -194,7 +251,7 @@ async fn prune_now(
 
     let (stay, go): (Vec<_>, Vec<_>) =
         found.iter().map(|found| found.name.clone()).partition(|name| kept.contains(name.as_str()));
-    if claim.is_some() {
+    if !dry_run {
         // Log first, because a removal that fails may still have deleted some backups.
         for name in &go {
             logging::info!(name, "removing a backup that the retention policy does not keep");
@@ -211,7 +268,7 @@ async fn prune_now(
     let unneeded = unneeded(place, &paths(&needed), &paths(&released)).await?;
     report.summary.files += unneeded.len() as u64;
     report.summary.bytes += unneeded.values().sum::<u64>();
-    if claim.is_some() {
+    if !dry_run {
         let unneeded: Vec<_> = unneeded.into_keys().collect();
         for files in unneeded.chunks(FILES_MAX) {
             place.remove(files).await?;

@@ -10,6 +10,7 @@ mod bucket;
 mod directory;
 #[cfg(test)]
 mod tests;
+mod watchdog;
 
 use std::collections::BTreeMap;
 use std::fs::{File, Permissions};
@@ -206,6 +207,17 @@ impl BackupTarget {
         match &self.kind {
             Kind::Directory(directory) => blocking(|| directory.write(&path, &content)),
             Kind::Bucket(bucket) => bucket.write(&path, content).await,
+        }
+    }
+
+    /// Creates or renews a file of which only the name and the modification time are ever read.
+    /// This usually succeeds on a full disk too.
+    pub(super) async fn touch(&self, path: &str) -> Result<()> {
+        match (self.write(path, b"").await, &self.kind) {
+            (Err(error), Kind::Directory(directory)) if error.reason() == Reason::DiskFull => {
+                blocking(|| directory.write_empty(&self.path(path)))
+            }
+            (result, _) => result,
         }
     }
 

@@ -27,19 +27,17 @@ use object_store::{
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use super::watchdog::WatchdogConnector;
 use super::{Depth, LIST_BYTES_MAX, StoredFile};
 use crate::error::{Error, Reason, Result};
 use crate::util::fs::private;
 
-/// Maximum retries of a request.
+/// Maximum retries of a failed request. `watchdog` retries stalled requests.
 const RETRIES_MAX: usize = 5;
 
-/// Total timeout of a request, including its retries.
-const RETRY_TIMEOUT: Duration = Duration::from_mins(2);
-
-/// The longest wait for a response to begin or to continue, so a download may take any time. The wait
-/// includes the upload, and a backup's concurrent parts need 9 minutes at 1 Mbit/s.
-const SILENCE_MAX: Duration = Duration::from_mins(15);
+/// The age of a request after which a failure is final. It is long so that a download over a narrow
+/// link can still be resumed.
+const RETRY_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// Connect timeout.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
@@ -349,8 +347,7 @@ impl Kind {
         let options = ClientOptions::new()
             .with_allow_http(plain)
             .with_connect_timeout(CONNECT_MAX)
-            .with_timeout_disabled()
-            .with_read_timeout(SILENCE_MAX);
+            .with_timeout_disabled();
         let retry = RetryConfig {
             max_retries: RETRIES_MAX,
             retry_timeout: RETRY_TIMEOUT,
@@ -362,6 +359,7 @@ impl Kind {
         macro_rules! store {
             ($builder:ty, $named:ident) => {{
                 let builder = <$builder>::new().with_client_options(options).with_retry(retry);
+                let builder = builder.with_http_connector(WatchdogConnector);
                 let builder = variables.iter().fold(builder, |builder, (name, value)| {
                     match name.to_ascii_lowercase().parse() {
                         Ok(key) => builder.with_config(key, value),

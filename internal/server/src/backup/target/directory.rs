@@ -119,6 +119,14 @@ impl Directory {
         self.store(path, &file)
     }
 
+    /// Creates or truncates a file in place. Unlike a staging directory, this needs no data block.
+    pub(super) fn write_empty(&self, path: &str) -> Result<()> {
+        let file = self.0.join(path);
+        let parent = file.parent().expect("every path has a directory");
+        let created = private::create_dir_all(parent).and_then(|()| private::create_file(&file));
+        created.map(drop).map_err(|error| failed("write", &file, &error))
+    }
+
     pub(super) fn staging_dir(&self) -> Result<TempDir> {
         let mut builder = super::private_temporary();
         builder.prefix(UNFINISHED).rand_bytes(RANDOM_CHARACTERS);
@@ -191,7 +199,7 @@ impl Directory {
 }
 
 /// True if `entry` is an old directory that is named like a staging directory and contains only
-/// staging files: `list`, `NUMBER` and `NUMBER.sealed`.
+/// staging files: `list`, `checkpoint`, `dump` or a number, each possibly with `.sealed`.
 fn is_abandoned_staging_dir(entry: &fs::DirEntry) -> io::Result<bool> {
     let name = entry.file_name();
     let random = name.to_str().and_then(|name| name.strip_prefix(UNFINISHED)).unwrap_or_default();
@@ -208,7 +216,9 @@ fn is_abandoned_staging_dir(entry: &fs::DirEntry) -> io::Result<bool> {
         let name = file.file_name();
         let name = name.to_string_lossy();
         let stem = name.strip_suffix(".sealed").unwrap_or(&name);
-        if !file.file_type()?.is_file() || (name != "list" && stem.parse::<u64>().is_err()) {
+        let is_staged =
+            matches!(stem, "list" | "checkpoint" | "dump") || stem.parse::<u64>().is_ok();
+        if !file.file_type()?.is_file() || !is_staged {
             return Ok(false);
         }
     }

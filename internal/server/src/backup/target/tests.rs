@@ -80,3 +80,18 @@ async fn missing_wrong_and_needless_keys_are_refused() {
         assert!(error.message().contains("not encrypted"), "{error}");
     }
 }
+
+#[tokio::test]
+async fn claim_written_in_place_is_listed_and_renewed_in_an_encrypted_target() {
+    let storage = Again::Directory(scratch().expect("a directory"));
+    let target = storage.open(Some(key(1))).await.expect("opens");
+    let Kind::Directory(directory) = &target.kind else { panic!("not a directory") };
+    let claim = "running/prune-1";
+
+    directory.write_empty(&target.path(claim)).expect("creates");
+    let file = File::open(target.show(claim)).expect("exists");
+    file.set_modified(SystemTime::UNIX_EPOCH).expect("sets the time");
+    directory.write_empty(&target.path(claim)).expect("renews");
+
+    assert!(target.list("running").await.expect("lists")[claim].changed > SystemTime::UNIX_EPOCH);
+}
