@@ -1,5 +1,6 @@
 //! Tests cluster backup to a directory, and restore from it, through the CLI.
 
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
@@ -147,6 +148,32 @@ async fn damaged_backup_is_found_and_nothing_is_written() {
     }
     let mut client = target.client().await;
     client.put(put("k", "1")).await.expect("the cluster was not touched");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_of_a_node_with_a_corrupt_table_fails() {
+    let place = tempfile::tempdir().expect("a temporary directory");
+    let backups = format!("kvstore.backup.dir={}", place.path().display());
+    let node = TestNode::with(&["kvstore.storage.engine=lsm", &backups]).await;
+    let mut client = node.client().await;
+    for number in 0..20 {
+        let value: Vec<_> = (0..1_000).map(|item| item * 7_919 + number).collect();
+        client.put(put(format!("k/{number}"), format!("{value:?}"))).await.expect("stored");
+    }
+    kvstore(&node, &["backup", "create", "--name", "first"], b"").done();
+
+    // The copy shares its tables with the node through hard links.
+    let copied = files(place.path());
+    let table = copied.iter().max_by_key(|file| file.metadata().expect("exists").len());
+    let table = table.expect("a table");
+    let content = std::fs::read(table).expect("reads");
+    let middle = content.len() / 2;
+    let file = std::fs::File::options().write(true).open(table).expect("opens");
+    file.write_all_at(&[!content[middle]], middle as u64).expect("writes");
+
+    let error = kvstore(&node, &["backup", "create", "--name", "second"], b"").failed(1);
+    assert!(error.contains("CORRUPTION"), "{error}");
+    assert_eq!(files(place.path()), copied);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -257,7 +257,11 @@ async fn create(
     let contents = &added.contents;
     let keys = count(contents.keys(), "key", "keys");
     let (all, new) = (size(contents.bytes()), size(added.new_bytes));
-    let said = format!("{}: about {keys}, {all}, of which {new} are new", added.name);
+    let mut said = format!("{}: about {keys}, {all}, of which {new} are new", added.name);
+    if added.new_bytes < contents.bytes() {
+        said.push_str("; only `backup verify --deep` checks the reused files");
+    }
+
     let mut object = listed(&added.name, contents);
     object["newBytes"] = added.new_bytes.into();
     object["newFiles"] = added.new_files.into();
@@ -374,6 +378,7 @@ async fn verify(
         object["points"] = points.into();
         output.json(&object)?;
     } else {
+        let has_points = points > 0;
         let points = match points {
             0 => String::new(),
             points => format!(", {}", count(points, "restore point", "restore points")),
@@ -384,7 +389,11 @@ async fn verify(
             count(*files, "file", "files"),
             size(*bytes)
         );
-        let how = if deep { "contents verified" } else { "all files are present" };
+        let how = if deep {
+            "contents verified"
+        } else {
+            "all files are present; use --deep to verify their contents"
+        };
         let verdict = if damage.is_empty() { how } else { "damaged" };
         output.line(&format!("{checked}: {verdict}"))?;
         output.finish()?;
@@ -400,6 +409,11 @@ async fn verify(
             print_message(
                 "remove the corrupt files and create a new backup; otherwise new backups will reuse them",
             );
+            if has_points {
+                print_message(
+                    "create it with `kvstore backup schedule --now`, because restore points are based only on backups that the nodes run",
+                );
+            }
         }
     }
     if damage.is_empty() { Ok(()) } else { Err(Error::AlreadyReported) }

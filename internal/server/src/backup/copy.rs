@@ -2,8 +2,8 @@
 //! manifest that lists every file and its checksum.
 //!
 //! A copy is taken while the node runs. It is consistent within each shard, but not across shards.
-//! It appears under its name only once it is complete and synced. A node with the same engine and
-//! shard count can restore it into an empty data directory.
+//! It appears under its name only once it is complete, verified and synced. A node with the same
+//! engine and shard count can restore it into an empty data directory.
 //!
 //! On the same file system, LSM checkpoints share SSTables with the node through hard links, and so
 //! does a restore. SSTables are immutable, so the copy never changes, but disk corruption affects
@@ -36,6 +36,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Read as _};
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -44,13 +45,15 @@ use super::manifest::{MAGIC, seal, unseal};
 use super::target::{check_name, free_name};
 use crate::access::Document;
 use crate::cluster::KeyGroups;
+use crate::config::Engine;
 use crate::error::{Error, Reason, Result};
+use crate::node::RESTORE;
 use crate::prelude::*;
 use crate::shard::Shard;
 use crate::state_machine::indexes::rows::ShardCatalog;
 use crate::state_machine::{ChangeLogBounds, copied_leases};
-use crate::storage;
-use crate::util::fs::{FileSystem as _, RealFileSystem, private, read_file, replace_file};
+use crate::storage::{self, Checkpoint};
+use crate::util::fs::{FileSystem, RealFileSystem, private, read_file, replace_file};
 use crate::util::time::{Clock as _, SystemClock};
 
 const VERSION: u32 = 1;
@@ -145,7 +148,7 @@ pub fn is_copy(path: &Path) -> bool {
 /// # Errors
 ///
 /// INVALID_REQUEST if `name` is not a plain file name. FAILED_PRECONDITION if the name is taken or
-/// `directory` is not writable. Any checkpoint error.
+/// `directory` is not writable. CORRUPTION if a restore would reject a file. Any checkpoint error.
 pub fn create(
     directory: &Path,
     name: Option<String>,
@@ -272,6 +275,7 @@ fn write(
         etcd,
         files,
     };
+    check_shards(path, &manifest).map_err(|error| source_error(path, node, error))?;
 
     let text = serde_json::to_vec(&manifest)
         .map_err(|error| Error::new(Reason::Internal, error.to_string()))?;
@@ -279,6 +283,31 @@ fn write(
         .map_err(|error| failed("write", &path.join(MANIFEST), error))?;
     let count = u32::try_from(manifest.files()).unwrap_or(u32::MAX);
     Ok(CopySummary { path: path.to_owned(), bytes: manifest.bytes(), files: count, keys })
+}
+
+/// Verifies every checkpoint as a restore does. The manifest's checksums are not enough, because
+/// they also match a file that was already corrupt when it was copied.
+fn check_shards(path: &Path, manifest: &Manifest) -> storage::Result<()> {
+    // A program that embeds the library may have its own engine, whose format is unknown here.
+    if Engine::from_word(&manifest.engine).is_none() {
+        return Ok(());
+    }
+
+    let fs: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
+    for shard in 0..manifest.shards {
+        Checkpoint::open(&fs, &manifest.engine, &path.join(shard_directory(shard)))?;
+    }
+    Ok(())
+}
+
+/// Describes corruption in the unfinished copy at `path`, which is about to be removed.
+fn source_error(path: &Path, node: &str, error: storage::Error) -> Error {
+    let storage::Error::Corruption { file, offset, detail } = error else { return error.into() };
+    let message = format!(
+        "no copy was created, because {} from {node} is corrupt at offset {offset}: {detail}; run `kvstore cluster check`, which replaces a corrupt replica; on a single node, {RESTORE}",
+        file.strip_prefix(path).unwrap_or(&file).display()
+    );
+    Error::new(Reason::Corruption, message)
 }
 
 /// True if the shard in `engine` has a secondary index.
@@ -303,12 +332,12 @@ fn collect(directory: &Path, prefix: &str, files: &mut Vec<BackupFile>) -> Resul
     RealFileSystem.sync_dir(&here).map_err(|error| failed("sync", &here, error))
 }
 
-/// Reads the manifest of the backup in `path` and checks every file against it. Performs blocking
-/// I/O.
+/// Reads the manifest of the backup in `path`, checks every file against it, and verifies the
+/// checkpoints. Performs blocking I/O.
 ///
 /// # Errors
 ///
-/// CORRUPTION, naming the file, if a file is missing, modified or unlisted. FAILED_PRECONDITION if
+/// CORRUPTION, naming the file, if a file is missing, corrupt or unlisted. FAILED_PRECONDITION if
 /// `path` has no backup in a format that this release supports.
 pub fn verify(path: &Path) -> Result<Manifest> {
     let manifest = read_manifest(path)?;
@@ -319,12 +348,12 @@ pub fn verify(path: &Path) -> Result<Manifest> {
     for file in &manifest.files {
         check_file(&path.join(&file.path), found.remove(&file.path), file)?;
     }
-    match found.first() {
-        None => Ok(manifest),
-        Some(stray) => {
-            Err(damaged(&path.join(stray), "the file is not listed in the backup's manifest"))
-        }
+    if let Some(stray) = found.first() {
+        return Err(damaged(&path.join(stray), "the file is not listed in the backup's manifest"));
     }
+
+    check_shards(path, &manifest)?;
+    Ok(manifest)
 }
 
 /// Validates the manifest's file list without accessing the disk.

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::Path;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join;
@@ -31,9 +32,9 @@ use super::{BackupError, Progress};
 use crate::error::{Error, Reason};
 use crate::net::Client;
 use crate::node::RESTORE;
-use crate::storage::check_table;
+use crate::storage::{self, Checkpoint, check_table, checkpoint_files};
 use crate::types::ShardId;
-use crate::util::fs::{RealFileSystem, private};
+use crate::util::fs::{FileSystem, RealFileSystem, private};
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// Maximum concurrent file transfers.
@@ -258,9 +259,10 @@ async fn store(
     let new_files = wanted.len() as u64;
     progress.begin(new_bytes);
 
+    let engine = &contents.engine.clone();
     let bring = |(number, wanted): (usize, MissingFile)| {
         let to = staging.path().join(number.to_string());
-        async move { transfer_file(source, place, run, wanted, &to, progress).await }
+        async move { transfer_file(source, place, run, engine, wanted, &to, progress).await }
     };
     let brought = futures::stream::iter(wanted.into_iter().enumerate()).map(bring);
     let (mut transfers, mut corruption) = (pin!(brought.buffer_unordered(FILES_MAX)), Ok(()));
@@ -312,11 +314,17 @@ async fn transfer_file(
     source: &Source<'_>,
     place: &BackupTarget,
     run: Uuid,
+    engine: &str,
     wanted: MissingFile,
     to: &Path,
     progress: &dyn Progress,
 ) -> Result<(), AttemptError> {
     let MissingFile { shard, node, file, path } = wanted;
+
+    // The engines read a checkpoint file or a dump only under its own name.
+    let own_directory = is_checkpoint_path(&path).then(|| place.staging_dir()).transpose()?;
+    let own_path = own_directory.as_ref().map(|directory| directory.path().join(&file.name));
+    let to = own_path.as_deref().unwrap_or(to);
     let broken = |error: std::io::Error| {
         let message = format!("cannot write {}: {error}", to.display());
         Error::new(Reason::FailedPrecondition, message)
@@ -348,8 +356,10 @@ async fn transfer_file(
 
     // Verify now, so that corruption is not first found during a restore. This runs on blocking
     // threads so that other transfers continue.
-    let (table, uid) = (to.to_owned(), file.uid);
-    let check = move || uid.map_or(Ok(()), |uid| check_table(&RealFileSystem, &table, uid));
+    let staged = to.to_owned();
+    let engine = engine.to_owned();
+    let uid = file.uid;
+    let check = move || check_download(&staged, &engine, uid);
     let both = try_join(spawn_blocking(move || written.sync_all()), spawn_blocking(check)).await;
     let (synced, checked) = both.map_err(panicked)?;
     synced.map_err(broken)?;
@@ -358,11 +368,28 @@ async fn transfer_file(
         // If this fails, the file is removed later with the staging directory.
         let _ = std::fs::remove_file(to);
         let what = format!("file {} of {}", file.name, ShardId(shard));
+        if uid.is_none() {
+            // The node writes this file again for the next cut, so its replica is not at fault.
+            let message = format!("{what} from {node} is corrupt: {error}");
+            return Err(AttemptError::Corrupt(Error::new(Reason::Corruption, message).into()));
+        }
+
         let verdict = source.verify(run, node.clone(), shard, file.name).await;
         return Err(corruption_error(&what, &node, &error.to_string(), verdict));
     }
 
     Ok(place.store(&path, to).await?)
+}
+
+/// Verifies a downloaded SSTable, which has a `uid`, or a checkpoint file or dump.
+fn check_download(file: &Path, engine: &str, uid: Option<u64>) -> storage::Result<()> {
+    let fs: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
+    let directory = file.parent().expect("the file is in a staging directory");
+    match uid {
+        Some(uid) => check_table(&*fs, file, uid),
+        None if file.ends_with("checkpoint") => checkpoint_files(&*fs, directory).map(drop),
+        None => Checkpoint::open(&fs, engine, directory).map(drop),
+    }
 }
 
 /// Describes a downloaded `file` that failed verification, given its node's `verdict`.
@@ -392,9 +419,19 @@ fn corruption_error(
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-    use std::sync::Arc;
 
     use super::*;
+
+    #[test]
+    fn corrupt_checkpoint_file_or_dump_fails_verification() {
+        for (engine, name) in [("lsm", "checkpoint"), ("memory", "dump")] {
+            let directory = tempfile::tempdir().expect("a temporary directory");
+            let file = directory.path().join(name);
+            std::fs::write(&file, [0; 100]).expect("writes");
+
+            check_download(&file, engine, None).expect_err(name);
+        }
+    }
 
     #[tokio::test]
     async fn backups_that_start_in_the_same_second_get_different_names() {

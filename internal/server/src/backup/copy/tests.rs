@@ -329,3 +329,19 @@ fn missing_or_unsupported_manifest_is_a_failed_precondition() {
         assert_eq!(refused(&backup).reason(), Reason::FailedPrecondition, "{other}");
     }
 }
+
+#[test]
+fn file_that_was_corrupt_before_it_was_copied_is_rejected() {
+    let bench = Bench::new();
+    let backup = bench.backup();
+    let file = backup.join(dump(2));
+    let mut content = fs::read(&file).expect("reads");
+    *content.last_mut().expect("not empty") ^= 1;
+    fs::write(&file, &content).expect("writes");
+    forge(&backup, |manifest| manifest.files[2].crc32c = crc32c::crc32c(&content));
+
+    let error = refused(&backup);
+
+    assert_eq!(error.reason(), Reason::Corruption);
+    assert!(error.message().contains(&dump(2)), "{error}");
+}
