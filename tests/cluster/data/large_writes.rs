@@ -119,3 +119,33 @@ async fn transaction_that_would_write_too_much_is_rejected() {
     }
     assert!(!cluster.nodes.iter_mut().any(Process::has_ended), "{}", cluster.tails());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn leader_and_followers_name_the_exceeded_limit() {
+    let _turn = TURN.lock().await;
+    let cluster = Cluster::start(&Setup::of(3).shards(2)).await;
+    let client = connect(&cluster).await;
+    let content = Some(put_request::Content::Value(json!("x".repeat(1_000_000)).to_string()));
+    let put = PutRequest { key: "large".to_owned(), content, ..PutRequest::default() };
+    answered(async || client.clone().put(put.clone()).await).await.expect("stored");
+
+    let condition = json!({"key": "large", "field": {"pointer": "/a", "exists": false}});
+    let delete = json!({"delete": {"key": "large"}});
+    let txn = request(json!({"conditions": vec![condition; 40], "operations": [delete]}));
+    for node in &cluster.nodes {
+        let address = format!("http://{}", node.grpc);
+        let mut client = KvServiceClient::connect(address).await.expect("it listens");
+
+        // A new cluster may still be electing leaders or raising its version.
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        loop {
+            let status = client.txn(txn.clone()).await.expect_err("it tests 40 MB");
+            if status.message().contains("limit of 33554432 bytes of documents updated or tested") {
+                break;
+            }
+            assert!(Instant::now() < deadline, "{status}");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+}

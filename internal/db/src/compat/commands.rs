@@ -123,9 +123,11 @@ impl Replica {
 
 fn working_reply(reply: Reply) -> message::Reply {
     match reply {
-        Reply::Applied(outcomes, stages) => {
-            message::Reply::Applied(outcomes.into_iter().map(working_outcome).collect(), stages)
-        }
+        Reply::Applied(outcomes, stages) => message::Reply::Applied(
+            outcomes.into_iter().map(working_outcome).collect(),
+            stages,
+            None,
+        ),
         Reply::Refused(rejection) => message::Reply::Refused(rejection),
         Reply::Append(reply) => message::Reply::Append(reply),
         Reply::Vote(reply) => message::Reply::Vote(reply),
@@ -141,7 +143,7 @@ fn working_reply(reply: Reply) -> message::Reply {
 
 fn released_reply(reply: message::Reply) -> Option<Reply> {
     Some(match reply {
-        message::Reply::Applied(outcomes, stages) => {
+        message::Reply::Applied(outcomes, stages, _) => {
             Reply::Applied(released_outcomes(outcomes)?, stages)
         }
         message::Reply::Refused(rejection) => Reply::Refused(rejection),

@@ -105,7 +105,9 @@ impl LockWaitQueue {
                 // The client may have cancelled while the command was waiting.
                 _ if has_waited && !queued.take() => {}
                 LockVerdict::Go => passed.push(queued),
-                LockVerdict::Refuse => queued.answer(&mut std::iter::once(Outcome::Locked), None),
+                LockVerdict::Refuse => {
+                    queued.answer(&mut std::iter::once(Outcome::Locked), None, None);
+                }
             }
         }
 

@@ -46,6 +46,7 @@
 //! | 9 | together | count (varint), each reply (slice) |
 //! | 10 | applied with stage timings | microseconds per stage (4 varints), outcomes |
 //! | 11 | awake | count, each group (varints) |
+//! | 12 | applied with an exceeded limit (cluster version 5) | an [`EntryLimit`] (1 byte), then kind 4 or 10 and its body |
 //!
 //! A message that is addressed to a different cluster, group or replica is rejected before it
 //! reaches openraft.
@@ -67,6 +68,7 @@ use super::types::{
 };
 use crate::command::{Outcome, Proposal, decode_outcomes, encode_outcomes};
 use crate::error::{Error, Reason};
+use crate::state_machine::EntryLimit;
 use crate::telemetry::Stages;
 use crate::util::coding::{Cursor, put_slice, put_varint};
 use crate::util::time::Timestamp;
@@ -97,6 +99,7 @@ const CONFIRMED: u8 = 8;
 const BATCH_REPLY: u8 = 9;
 const APPLIED_WITH_STAGES: u8 = 10;
 const AWAKE: u8 = 11;
+const APPLIED_WITH_LIMIT: u8 = 12;
 
 /// A sentinel for the timestamp field of a forwarded proposal. It asks the leader to return the
 /// time that the write spent in each stage of the write path.
@@ -182,8 +185,8 @@ pub enum Reply {
     /// [`Request::MoveLeader`] (true if leadership moved).
     Transferred(bool),
     /// Reply to [`Request::Propose`]: the commands were committed and applied. Includes stage
-    /// timings if they were requested.
-    Applied(Vec<Outcome>, Option<Stages>),
+    /// timings if they were requested, and the cause of an [`Outcome::TooLarge`].
+    Applied(Vec<Outcome>, Option<Stages>, Option<EntryLimit>),
     /// Reply to [`Request::ReadIndex`]: reads may proceed once this entry is applied.
     ReadIndex(Option<LogId>),
     /// Reply to [`Request::Confirm`].
@@ -368,7 +371,10 @@ impl Reply {
                 put_vote_reply(&mut buffer, reply);
             }
             Self::Transferred(done) => buffer.extend_from_slice(&[TRANSFERRED, (*done).into()]),
-            Self::Applied(outcomes, stages) => {
+            Self::Applied(outcomes, stages, limit) => {
+                if let Some(limit) = limit {
+                    buffer.extend_from_slice(&[APPLIED_WITH_LIMIT, *limit as u8]);
+                }
                 match stages {
                     None => buffer.push(APPLIED),
                     Some(stages) => {
@@ -420,10 +426,11 @@ impl Reply {
             APPEND => Self::Append(read_append_reply(&mut cursor)?),
             VOTE => Self::Vote(read_vote_reply(&mut cursor)?),
             TRANSFERRED => Self::Transferred(read_bool(&mut cursor)?),
-            kind @ (APPLIED | APPLIED_WITH_STAGES) => {
-                let stages = if kind == APPLIED { None } else { Some(read_stages(&mut cursor)?) };
-                let outcomes = cursor.bytes(cursor.rest().len())?;
-                Self::Applied(decode_outcomes(outcomes).ok()?, stages)
+            kind @ (APPLIED | APPLIED_WITH_STAGES) => read_applied(kind, None, &mut cursor)?,
+            APPLIED_WITH_LIMIT => {
+                // An unknown limit must not make the outcomes unreadable.
+                let limit = EntryLimit::from_tag(cursor.u8()?);
+                read_applied(cursor.u8()?, limit, &mut cursor)?
             }
             INDEX => Self::ReadIndex(read_maybe_log_id(&mut cursor)?),
             CONFIRMED => Self::Confirmed(read_bool(&mut cursor)?),
@@ -436,6 +443,16 @@ impl Reply {
 
         cursor.is_empty().then_some(reply)
     }
+}
+
+fn read_applied(kind: u8, limit: Option<EntryLimit>, cursor: &mut Cursor<'_>) -> Option<Reply> {
+    let stages = match kind {
+        APPLIED => None,
+        APPLIED_WITH_STAGES => Some(read_stages(cursor)?),
+        _ => return None,
+    };
+    let outcomes = cursor.bytes(cursor.rest().len())?;
+    Some(Reply::Applied(decode_outcomes(outcomes).ok()?, stages, limit))
 }
 
 fn put_stages(buffer: &mut Vec<u8>, stages: &Stages) {
@@ -577,6 +594,13 @@ mod tests {
     }
 
     #[test]
+    fn exceeded_limit_precedes_the_applied_reply() {
+        let reply = Reply::Applied(vec![Outcome::TooLarge], None, Some(EntryLimit::Reads));
+        assert_eq!(reply.encode()[..], [1, 12, 4, 4, 1, 1, 14]);
+        assert_eq!(Reply::decode(&reply.encode()), Some(reply));
+    }
+
+    #[test]
     fn replies_round_trip_and_truncation_is_detected() {
         let text = || "why".to_owned();
         let stages = Stages { log: Duration::from_micros(300), ..Stages::default() };
@@ -584,8 +608,8 @@ mod tests {
             Reply::Append(AppendReply::Conflict),
             Reply::Vote(VoteReply::new(vote(), None, true)),
             Reply::Transferred(true),
-            Reply::Applied(vec![Outcome::Put { version: Version(9) }], None),
-            Reply::Applied(vec![Outcome::Put { version: Version(9) }], Some(stages)),
+            Reply::Applied(vec![Outcome::Put { version: Version(9) }], None, None),
+            Reply::Applied(vec![Outcome::Put { version: Version(9) }], Some(stages), None),
             Reply::ReadIndex(None),
             Reply::Confirmed(true),
             Reply::Awake(vec![GroupId(0), GroupId(300)]),

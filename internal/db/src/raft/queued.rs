@@ -18,7 +18,7 @@ use super::message::{Rejection, Reply, rejection_for};
 use crate::command::{Change, Command, Commit, LeaseCommand, Outcome, Prepare, TxnStep};
 use crate::error::{Error, Reason, Result};
 use crate::state_machine::indexes::{self, ShardCatalog};
-use crate::state_machine::{disk_cost, write_too_large};
+use crate::state_machine::{EntryLimit, disk_cost, write_too_large};
 use crate::telemetry::traces::{TraceContext, current};
 use crate::telemetry::{EntryTimings, StageTimings};
 use crate::ticket::Caller;
@@ -275,10 +275,12 @@ impl QueuedCommands {
     }
 
     /// Responds to the client or forwarding node, consuming one of `outcomes` per command.
-    /// `entry_timings` holds the stage timings of the commands' log entry, if known.
+    /// `entry_timings` holds the stage timings of the commands' log entry, and `limit` the cause of
+    /// its [`Outcome::TooLarge`], if they are known.
     pub(crate) fn answer(
         self,
         outcomes: &mut impl Iterator<Item = Outcome>,
+        limit: Option<EntryLimit>,
         entry_timings: Option<&EntryTimings>,
     ) {
         let stages = entry_timings.map(|entry_timings| entry_timings.stages_since(self.since));
@@ -289,9 +291,9 @@ impl QueuedCommands {
                     Some(Outcome::Closed) if maybe_applied => Err(unknown(CLOSED)),
                     Some(Outcome::Closed) => Err(Error::new(Reason::NoLeader, CLOSED)),
                     Some(Outcome::TooLarge) if maybe_applied => {
-                        Err(unknown(write_too_large().message()))
+                        Err(unknown(write_too_large(limit).message()))
                     }
-                    Some(Outcome::TooLarge) => Err(write_too_large()),
+                    Some(Outcome::TooLarge) => Err(write_too_large(limit)),
                     Some(Outcome::RetryTooLarge) => {
                         Err(Error::new(Reason::OutcomeUnknown, RETRY_TOO_LARGE))
                     }
@@ -305,7 +307,7 @@ impl QueuedCommands {
                     outcomes.insert(position, Outcome::Deferred);
                 }
                 // The forwarding node may have stopped waiting.
-                let _ = reply.send(Reply::Applied(outcomes, stages));
+                let _ = reply.send(Reply::Applied(outcomes, stages, limit));
             }
         }
     }

@@ -21,7 +21,7 @@ use crate::compat;
 
 thread_local! {
     /// The outcomes of the entry for which this thread is running [`respond`], and otherwise empty.
-    static OUTCOMES: Cell<Outcomes> = const { Cell::new(Outcomes(Vec::new())) };
+    static OUTCOMES: Cell<Outcomes> = const { Cell::new(Outcomes(Vec::new(), None)) };
 }
 
 /// Sends the outcomes of an applied entry to its proposer.
@@ -29,7 +29,7 @@ pub(super) fn respond(responder: ApplyResponder<TypeConfig>, outcomes: Outcomes)
     OUTCOMES.set(outcomes);
     responder.send(compat::commands::Outcomes::default());
 
-    let Outcomes(undelivered) = OUTCOMES.take();
+    let Outcomes(undelivered, _) = OUTCOMES.take();
     debug_assert!(undelivered.is_empty(), "commands are proposed with a `Responder`");
 }
 

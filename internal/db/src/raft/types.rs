@@ -30,6 +30,7 @@ use super::responder::Responder;
 #[cfg(any(test, feature = "simulation"))]
 use super::test_watch::TestWatch as Watch;
 use crate::command::{Outcome, Proposal};
+use crate::state_machine::EntryLimit;
 use crate::types::ShardId;
 
 /// The id of a Raft group. A shard's group has the shard's number.
@@ -58,9 +59,9 @@ pub type ReplicaId = u64;
 /// log could not be corrected.
 pub use crate::cluster::NodeName;
 
-/// The outcomes of a proposal's commands, in their order.
+/// The outcomes of a proposal's commands in their order, and the limit that a command has exceeded.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Outcomes(pub Vec<Outcome>);
+pub struct Outcomes(pub Vec<Outcome>, pub Option<EntryLimit>);
 
 /// The types that openraft is built with.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -25,14 +25,12 @@
 //! specify. That budget defers only metered commands. Plain puts and deletes are still applied,
 //! because a session pipelines them and a later entry could overtake a deferred one.
 
-use super::change_log::ROW_BYTES_MAX;
 use super::disk_cost::{RewriteCost, rewrite_cost};
 use super::indexes::ENTRY_PARSED_BYTES_MAX;
-use super::work::{ENTRY_READ_BYTES_MAX, ENTRY_WORK_BYTES_MAX};
-use super::{CommandBatch, ShardHeader};
+use super::{CommandBatch, EntryLimit, ShardHeader};
 use crate::command::etcd::EtcdCommand;
 use crate::command::{Change, Command, EntryRules, Outcome, Split, TxnStep};
-use crate::error::{Error, Reason};
+use crate::error::Error;
 use crate::injected_bugs::{self, Bug};
 use crate::storage::{BATCH_BYTES_MAX, Operation, Reader, VALUE_BYTES_MAX, WriteBatch};
 use crate::util::time::Timestamp;
@@ -47,6 +45,8 @@ pub(crate) struct EntryEffect {
     pub(crate) head: ShardHeader,
     /// One outcome for each command.
     pub(crate) outcomes: Vec<Outcome>,
+    /// The cause of the [`Outcome::TooLarge`], of which an entry has at most one.
+    pub(crate) limit: Option<EntryLimit>,
     /// The commands that need more disk space than their size implies.
     pub(crate) rewrites: Vec<RewriteCost>,
 }
@@ -69,7 +69,13 @@ impl From<ReadFailure> for Error {
 impl EntryEffect {
     /// The effect of an entry without commands.
     pub(crate) fn empty(head: ShardHeader) -> Self {
-        Self { batch: WriteBatch::new(), head, outcomes: Vec::new(), rewrites: Vec::new() }
+        Self {
+            batch: WriteBatch::new(),
+            head,
+            outcomes: Vec::new(),
+            limit: None,
+            rewrites: Vec::new(),
+        }
     }
 }
 
@@ -87,6 +93,7 @@ pub(crate) fn apply_entry<'c>(
     let mut fitting = usize::MAX;
     // The position and the outcome of the command that exceeds the work budget.
     let mut over_budget: Option<(usize, Outcome)> = None;
+    let mut limit = None;
     'pass: loop {
         let mut applying = CommandBatch::new(engine, head.clone());
         applying.rules = rules;
@@ -121,11 +128,15 @@ pub(crate) fn apply_entry<'c>(
             if applying.work.is_exceeded() {
                 let outcome = if had_full_budget { Outcome::TooLarge } else { Outcome::Deferred };
                 over_budget = Some((position, outcome));
+                limit = applying.work.exceeded_limit().filter(|_| had_full_budget);
                 continue 'pass;
             }
 
             if applying.is_full() || applying.has_oversized_row(bytes_before) {
                 if !applying.index_work.is_mandatory {
+                    if position == 0 {
+                        limit = applying.exceeded_limit().or(Some(EntryLimit::Record));
+                    }
                     fitting = position;
                     continue 'pass;
                 }
@@ -136,24 +147,14 @@ pub(crate) fn apply_entry<'c>(
             rewrites.extend(rewrite_cost(command, rules, position, written));
         }
         debug_assert_eq!(outcomes.len(), commands.count(), "each command has one outcome");
+        debug_assert_eq!(limit.is_some(), outcomes.contains(&Outcome::TooLarge));
 
         let (mut batch, head) = applying.finish(head);
         if !injected_bugs::is(Bug::UnboundedEntry) {
             batch.lift_size_limit();
         }
-        return Ok(EntryEffect { batch, head, outcomes, rewrites });
+        return Ok(EntryEffect { batch, head, outcomes, limit, rewrites });
     }
-}
-
-/// The error for [`Outcome::TooLarge`].
-pub(crate) fn write_too_large() -> Error {
-    let message = format!(
-        "the request would write more than {ENTRY_WRITE_BYTES_MAX} bytes to one shard, or more than {VALUE_BYTES_MAX} bytes to one record, or would update or test more than {ENTRY_WORK_BYTES_MAX} bytes of stored documents in one shard, or read more than {ENTRY_READ_BYTES_MAX} bytes there; index rows count as written, and indexes may parse {ENTRY_PARSED_BYTES_MAX} bytes, counting a document once for each indexed field; a cross-shard transaction also rewrites the values of its keys that have a ttl, and in etcd mode the new and previous values may total {ROW_BYTES_MAX} bytes; nothing was changed; use fewer keys or smaller values"
-    );
-    Error::new(Reason::LimitExceeded, message)
-        .with("limit", "bytes written to one shard")
-        .with("max", ENTRY_WRITE_BYTES_MAX)
-        .with("unit", "bytes")
 }
 
 fn is_metered(command: &Command, rules: EntryRules) -> bool {
@@ -178,11 +179,22 @@ impl CommandBatch<'_> {
     /// True if the batch exceeds a limit for one log entry. The current command may then
     /// stop early, because [`apply_entry`] discards its writes.
     pub(super) fn is_full(&self) -> bool {
-        self.work.is_exceeded()
-            || self.etcd.is_oversized
-            || self.index_work.parsed_bytes > ENTRY_PARSED_BYTES_MAX
-            || (self.batch.size_bytes() + self.index_work.reserved_bytes > ENTRY_WRITE_BYTES_MAX
-                && !injected_bugs::is(Bug::UnboundedEntry))
+        self.exceeded_limit().is_some()
+    }
+
+    fn exceeded_limit(&self) -> Option<EntryLimit> {
+        let written = self.batch.size_bytes() + self.index_work.reserved_bytes;
+        if self.work.is_exceeded() {
+            self.work.exceeded_limit()
+        } else if self.etcd.is_oversized {
+            Some(EntryLimit::Revision)
+        } else if self.index_work.parsed_bytes > ENTRY_PARSED_BYTES_MAX {
+            Some(EntryLimit::Indexing)
+        } else if written > ENTRY_WRITE_BYTES_MAX && !injected_bugs::is(Bug::UnboundedEntry) {
+            Some(EntryLimit::Writes)
+        } else {
+            None
+        }
     }
 
     /// Returns true if a newly added row exceeds the engines' row size limit. `bytes_before` is the

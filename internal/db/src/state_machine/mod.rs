@@ -13,6 +13,7 @@ mod delete_many;
 pub(crate) mod disk_cost;
 mod documents;
 mod entry;
+mod entry_limit;
 pub mod etcd;
 mod events;
 mod fingerprint;
@@ -29,7 +30,9 @@ pub(crate) mod work;
 
 pub use self::change_log::read_changes;
 pub use self::change_log::{ChangeLogBounds, Changes};
-pub(crate) use self::entry::{EntryEffect, ReadFailure, apply_entry, write_too_large};
+pub(crate) use self::entry::{EntryEffect, ReadFailure, apply_entry};
+pub use self::entry_limit::EntryLimit;
+pub(crate) use self::entry_limit::write_too_large;
 pub use self::events::{Event, EventKind, decode_events};
 pub(crate) use self::events::{changed_keys, is_resync_marker};
 pub(crate) use self::fingerprint::Fingerprint;

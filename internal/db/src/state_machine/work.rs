@@ -7,6 +7,8 @@
 
 use std::cell::Cell;
 
+use super::EntryLimit;
+
 /// The bytes of documents that one log entry may process for updates, field conditions and lease
 /// conditions, or examine in the ranges of etcd mode.
 pub(super) const ENTRY_WORK_BYTES_MAX: usize = 32 << 20;
@@ -17,7 +19,7 @@ pub(super) const ENTRY_READ_BYTES_MAX: usize = 512 << 20;
 
 /// The bytes of records that the transactions of etcd mode may return from one log entry, whose
 /// outcomes must fit into a message between nodes.
-const ENTRY_RETURNED_BYTES_MAX: usize = 24 << 20;
+pub(super) const ENTRY_RETURNED_BYTES_MAX: usize = 24 << 20;
 
 #[cfg(any(test, feature = "simulation"))]
 thread_local! {
@@ -32,29 +34,34 @@ pub(super) struct WorkBudget {
     returned: Cell<usize>,
     /// True if the reads of the current command are charged.
     pub(super) meters_reads: bool,
-    is_exceeded: Cell<bool>,
+    exceeded_limit: Cell<Option<EntryLimit>>,
 }
 
 impl WorkBudget {
     /// Returns true if another operation may process a document. Otherwise the caller may return
     /// any result, because `apply_entry` discards the current command.
     pub(super) fn admit(&self) -> bool {
-        self.admit_if(self.processed.get() < ENTRY_WORK_BYTES_MAX)
+        self.admit_if(self.processed.get() < ENTRY_WORK_BYTES_MAX, EntryLimit::Processing)
     }
 
     /// As [`Self::admit`], for reading a document.
     pub(super) fn admit_read(&self) -> bool {
-        !self.meters_reads || self.admit_if(self.read.get() < ENTRY_READ_BYTES_MAX)
+        !self.meters_reads
+            || self.admit_if(self.read.get() < ENTRY_READ_BYTES_MAX, EntryLimit::Reads)
     }
 
-    fn admit_if(&self, has_budget: bool) -> bool {
-        self.is_exceeded.set(self.is_exceeded() || !has_budget);
+    fn admit_if(&self, has_budget: bool, limit: EntryLimit) -> bool {
+        if !has_budget && !self.is_exceeded() {
+            self.exceeded_limit.set(Some(limit));
+        }
         !self.is_exceeded()
     }
 
     /// Records that the current command has stopped for lack of budget.
     pub(super) fn exceed(&self) {
-        self.is_exceeded.set(true);
+        let can_read = self.read.get() < ENTRY_READ_BYTES_MAX;
+        let limit = if can_read { EntryLimit::Processing } else { EntryLimit::Reads };
+        self.admit_if(false, limit);
     }
 
     /// True if nothing has been charged.
@@ -69,7 +76,12 @@ impl WorkBudget {
 
     /// True if an operation was not admitted.
     pub(super) fn is_exceeded(&self) -> bool {
-        self.is_exceeded.get()
+        self.exceeded_limit().is_some()
+    }
+
+    /// Returns the first limit that kept an operation from being admitted.
+    pub(super) fn exceeded_limit(&self) -> Option<EntryLimit> {
+        self.exceeded_limit.get()
     }
 
     /// Charges for processing `bytes` of a document.
@@ -80,7 +92,7 @@ impl WorkBudget {
     /// Charges for returning `bytes` of records. Returns false if the budget is exceeded.
     pub(super) fn admit_returned(&self, bytes: usize) -> bool {
         add(&self.returned, bytes);
-        self.admit_if(self.returned.get() <= ENTRY_RETURNED_BYTES_MAX)
+        self.admit_if(self.returned.get() <= ENTRY_RETURNED_BYTES_MAX, EntryLimit::Response)
     }
 
     /// Charges for reading a document of `bytes` bytes.

@@ -87,6 +87,8 @@ pub struct ShardRoute {
     health: OnceLock<Arc<HealthTable>>,
     barrier: SharedBarrier,
     token_checksums: AtomicBool,
+    /// True if every node can decode a reply that names an exceeded limit.
+    names_limits: AtomicBool,
 }
 
 /// The parts of a route that exist once the node has joined its cluster.
@@ -125,6 +127,7 @@ impl ShardRoute {
             health: OnceLock::new(),
             barrier: SharedBarrier::default(),
             token_checksums: AtomicBool::new(false),
+            names_limits: AtomicBool::new(false),
         })
     }
 

@@ -2,6 +2,7 @@
 //! the leader's node, and returns the outcomes to the clients.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -38,6 +39,11 @@ const CLOSED_PAUSE: Duration = Duration::from_millis(50);
 const FORWARD_ROUNDS_MAX: u32 = 15;
 
 impl ShardRoute {
+    /// Sets whether replies to forwarded writes may name an exceeded limit.
+    pub(crate) fn set_names_limits(&self, is_supported: bool) {
+        self.names_limits.store(is_supported, Ordering::Relaxed);
+    }
+
     /// Commits commands that another node forwarded, batched with those of local clients. Rejects
     /// them unless the local replica leads.
     pub(super) async fn serve_forwarded(&self, replica: &Replica, proposal: &Proposal) -> Reply {
@@ -65,8 +71,10 @@ impl ShardRoute {
         // The sender cannot distinguish a slow commit from a lost quorum, so report the latter.
         let why = loop {
             match timeout(check_interval, &mut response).await {
-                Ok(Ok(Reply::Applied(outcomes, _))) if !asks_for_stages => {
-                    return Reply::Applied(outcomes, None);
+                Ok(Ok(Reply::Applied(outcomes, stages, limit))) => {
+                    let stages = stages.filter(|_| asks_for_stages);
+                    let limit = limit.filter(|_| self.names_limits.load(Ordering::Relaxed));
+                    return Reply::Applied(outcomes, stages, limit);
                 }
                 Ok(Ok(reply)) => return reply,
                 Ok(Err(_)) => {
@@ -258,9 +266,10 @@ impl ShardRoute {
         };
 
         match reply {
-            Some(Reply::Applied(outcomes, stages)) => {
+            Some(Reply::Applied(outcomes, stages, limit)) => {
                 active.leader_hint.lock().has_led(node);
-                active.answer(commands, outcomes, stages.map(EntryTimings::elsewhere).as_ref());
+                let timings = stages.map(EntryTimings::elsewhere);
+                active.answer(commands, Outcomes(outcomes, limit), timings.as_ref());
             }
             Some(Reply::Refused(
                 refused @ (Rejection::NotLeader(_) | Rejection::NotHere(_) | Rejection::Failed(_)),
@@ -382,7 +391,7 @@ impl ActiveRoute {
         replica: &Replica,
     ) {
         match outcome {
-            Ok((Outcomes(outcomes), passage)) => {
+            Ok((outcomes, passage)) => {
                 count_stages(&self.settings.metrics.stages, &commands, &passage);
                 self.answer(commands, outcomes, Some(&passage));
             }
@@ -415,7 +424,7 @@ impl ActiveRoute {
     fn answer(
         &self,
         commands: Vec<QueuedCommands>,
-        outcomes: Vec<Outcome>,
+        Outcomes(outcomes, limit): Outcomes,
         passage: Option<&EntryTimings>,
     ) {
         let expected: usize = commands.iter().map(|queued| queued.commands().len()).sum();
@@ -425,11 +434,11 @@ impl ActiveRoute {
         let had_no_effect =
             |outcome| matches!(outcome, &(Outcome::Closed | Outcome::Locked | Outcome::Deferred));
         if outcomes.iter().any(had_no_effect) {
-            return self.answer_refused(commands, outcomes, passage);
+            return self.answer_refused(commands, Outcomes(outcomes, limit), passage);
         }
         let mut outcomes = outcomes.into_iter();
         for queued in commands {
-            queued.answer(&mut outcomes, passage);
+            queued.answer(&mut outcomes, limit, passage);
         }
     }
 
@@ -439,7 +448,7 @@ impl ActiveRoute {
     fn answer_refused(
         &self,
         commands: Vec<QueuedCommands>,
-        outcomes: Vec<Outcome>,
+        Outcomes(outcomes, limit): Outcomes,
         passage: Option<&EntryTimings>,
     ) {
         let why = if outcomes.contains(&Outcome::Closed) {
@@ -465,7 +474,7 @@ impl ActiveRoute {
                 queued.was_delayed |= outcomes.next() != Some(Outcome::Closed);
                 waiting.push(queued);
             } else {
-                queued.answer(&mut outcomes, passage);
+                queued.answer(&mut outcomes, limit, passage);
             }
         }
 

@@ -466,7 +466,7 @@ impl StandaloneWriter {
     /// Responds to the clients of an entry that was applied or has failed. `durable` is when the
     /// entry was synced, which in standalone mode is also its commit time.
     pub(crate) fn answer(self: &Arc<Self>, entry: PendingEntry, durable: Instant) {
-        let PendingEntry { commands, outcomes: Outcomes(outcomes), taken, .. } = entry;
+        let PendingEntry { commands, outcomes: Outcomes(outcomes, limit), taken, .. } = entry;
         if let Some(why) = self.mode.failure.get() {
             return commands.into_iter().for_each(|queued| queued.respond_unknown(why));
         }
@@ -481,7 +481,7 @@ impl StandaloneWriter {
                 queued.put_back();
                 self.commit(queued);
             } else {
-                queued.answer(&mut outcomes, Some(&timings));
+                queued.answer(&mut outcomes, limit, Some(&timings));
             }
         }
         debug_assert!(outcomes.peek().is_none(), "each outcome belongs to a command");

@@ -102,9 +102,9 @@ pub(crate) struct StagedBatch {
 
 impl StagedBatch {
     fn with_outcomes(effect: EntryEffect, checks: Vec<u64>, rules: EntryRules) -> (Self, Outcomes) {
-        let EntryEffect { batch, head, outcomes, rewrites } = effect;
+        let EntryEffect { batch, head, outcomes, limit, rewrites } = effect;
         let commands = outcomes.len() as u64;
-        (Self { batch, head, commands, checks, rewrites, rules }, Outcomes(outcomes))
+        (Self { batch, head, commands, checks, rewrites, rules }, Outcomes(outcomes, limit))
     }
 }
 
@@ -234,7 +234,7 @@ impl ReplicaState {
                     // Reject an oversized command before it is appended, because it may not even fit
                     // into the Raft log.
                     Ok(effect) if effect.outcomes.first() == Some(&Outcome::TooLarge) => {
-                        (0, write_too_large())
+                        (0, write_too_large(effect.limit))
                     }
                     Ok(effect) => {
                         let checks = check_ids(groups.iter().flat_map(&commands));

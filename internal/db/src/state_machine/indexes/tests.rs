@@ -8,7 +8,7 @@ use crate::command::{
     Change, Command, CommitDecision, EntryRules, Operation, Outcome, Prepare, Txn, TxnId, TxnStep,
     TxnStepResult, decode_proposal, encode_proposal,
 };
-use crate::state_machine::{ShardHeader, apply_entry};
+use crate::state_machine::{EntryEffect, EntryLimit, ShardHeader, apply_entry};
 use crate::storage::memory::MemoryEnvironment;
 use crate::storage::{Direction, Durability, Environment as _, KeyRange, StorageEngine};
 use crate::types::{Key, ShardId, Value};
@@ -21,12 +21,16 @@ impl Shard {
     }
 
     fn apply_all(&self, commands: &[Command]) -> Vec<Outcome> {
+        self.write_entry(commands).outcomes
+    }
+
+    fn write_entry(&self, commands: &[Command]) -> EntryEffect {
         let head = ShardHeader::read(&*self.0).expect("succeeds");
         let now = Timestamp::from_millis(1_000);
         let effect = apply_entry(&*self.0, &head, now, EntryRules::Version4, commands.iter());
         let effect = effect.expect("succeeds");
         self.0.write(&effect.batch, Durability::None).expect("succeeds");
-        effect.outcomes
+        effect
     }
 
     fn apply(&self, command: impl Into<Command>) -> Outcome {
@@ -167,8 +171,11 @@ fn write_that_needs_too_much_index_work_changes_nothing() {
     let long_key = |number| (key(&format!("{number:04096}")), Value::Json("1".into()));
     let writes_much = (0..2_100).map(long_key).collect();
 
-    for entries in [parses_much, writes_much] {
-        assert_eq!(shard.apply(Change::PutMany { entries, ttl: None }), Outcome::TooLarge);
+    for (entries, limit) in [(parses_much, EntryLimit::Indexing), (writes_much, EntryLimit::Writes)]
+    {
+        let effect = shard.write_entry(&[Change::PutMany { entries, ttl: None }.into()]);
+        assert_eq!(effect.outcomes, [Outcome::TooLarge]);
+        assert_eq!(effect.limit, Some(limit));
     }
     assert_eq!(shard.apply(prepare(9, &padded(1 << 20))), Outcome::TooLarge);
     assert_eq!(shard.apply(prepare(6_000, "1")), Outcome::TooLarge);

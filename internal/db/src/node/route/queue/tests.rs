@@ -135,10 +135,10 @@ fn waiting_commands_become_one_entry_in_order() {
 
     let mut outcomes = (1..).map(stored);
     for queued in entry {
-        queued.answer(&mut outcomes, None);
+        queued.answer(&mut outcomes, None, None);
     }
     assert_eq!(now(&mut a).expect("answered").expect("applied"), stored(1));
-    assert_eq!(reply(&mut b), Reply::Applied(vec![stored(2), stored(3)], None));
+    assert_eq!(reply(&mut b), Reply::Applied(vec![stored(2), stored(3)], None, None));
     assert_eq!(now(&mut c).expect("answered").expect("applied"), stored(4));
 }
 
@@ -147,7 +147,7 @@ fn missing_outcome_is_answered_as_unknown() {
     let queue = queue();
     let mut a = queue.push(put("a")).expect("queued");
     for queued in queue.take(true) {
-        queued.answer(&mut std::iter::empty(), None);
+        queued.answer(&mut std::iter::empty(), None, None);
     }
     assert_eq!(refused(&mut a), Reason::OutcomeUnknown);
 }
@@ -213,7 +213,7 @@ fn exhausted_budget_rejects_commands() {
     assert_eq!((keys(&entry), keys(&others)), (vec!["k"], vec!["n1", "k"]));
     assert!(queue.push(put("late")).is_err());
     for queued in entry {
-        queued.answer(&mut std::iter::once(stored(1)), None);
+        queued.answer(&mut std::iter::once(stored(1)), None, None);
     }
     assert!(now(&mut first).expect("answered").is_ok());
     queue.push(of_bytes(2048)).expect("the budget is free again");
@@ -314,7 +314,7 @@ fn only_commands_with_request_id_are_sent_again_when_unknown() {
     let entry = queue.take(true);
     assert_eq!(keys(&entry), ["again", "next"]);
     for queued in entry {
-        queued.answer(&mut std::iter::repeat(stored(8)), None);
+        queued.answer(&mut std::iter::repeat(stored(8)), None, None);
     }
     assert_eq!(now(&mut again).expect("answered").expect("applied"), stored(8));
 }
@@ -420,7 +420,7 @@ fn close_refuses_waiting_commands_but_not_those_in_flight() {
     queue.put_back(back, &no_quorum());
     assert_eq!(refused(&mut sent_back), Reason::NoQuorum, "nothing waits in a closed queue");
     for queued in entry {
-        queued.answer(&mut std::iter::once(stored(1)), None);
+        queued.answer(&mut std::iter::once(stored(1)), None, None);
     }
     assert!(now(&mut on_its_way).expect("answered").is_ok());
     assert!(queue.take(true).is_empty());

@@ -63,7 +63,7 @@ impl History {
             let entry = entry(index, payload);
             let applied = apply(&state, std::slice::from_ref(&entry)).await.expect("applies");
             let what = format!("seed {seed}, entry {index}");
-            assert_eq!(applied, [Outcomes(outcomes)], "{what}");
+            assert_eq!(applied, [Outcomes(outcomes, None)], "{what}");
             assert_eq!(documents(&state), model.documents(), "{what}");
             assert_eq!(state.last_version(), Version(model.last), "{what}");
             history.outcomes.extend(applied);

@@ -156,7 +156,7 @@ async fn retry_after_a_restart_returns_the_original_outcome() {
         let first = [entry(0, put("1"))];
         let environment = disks.open(0);
         let state = open(&environment, &log);
-        let stored = [Outcomes(vec![Outcome::Put { version: Version(1) }])];
+        let stored = [Outcomes(vec![Outcome::Put { version: Version(1) }], None)];
         assert_eq!(apply(&state, &first).await.expect("applies"), stored, "{kind:?}");
         build(&state).await.expect("builds");
         drop((state, environment));
@@ -168,7 +168,7 @@ async fn retry_after_a_restart_returns_the_original_outcome() {
         let again = apply(&state, &[entry(1, put("1"))]).await.expect("applies");
         assert_eq!(again, stored, "{kind:?}");
         let other = apply(&state, &[entry(2, put("2"))]).await.expect("applies");
-        assert_eq!(other, [Outcomes(vec![Outcome::RequestIdReused])], "{kind:?}");
+        assert_eq!(other, [Outcomes(vec![Outcome::RequestIdReused], None)], "{kind:?}");
         assert_eq!(documents(&state)["k"].0, "1", "{kind:?}");
     }
 }

@@ -322,9 +322,9 @@ async fn retry_after_a_snapshot_install_returns_the_original_outcome() {
         replica.install(&directory).await.expect("installs");
         let again = entry(1, proposal(NOON + 599_999, put_once("id", "k", "1")));
         let other = entry(2, proposal(NOON + 599_999, put_once("id", "k", "2")));
-        let stored = |version| Outcomes(vec![Outcome::Put { version: Version(version) }]);
+        let stored = |version| Outcomes(vec![Outcome::Put { version: Version(version) }], None);
         assert_eq!(apply(&replica.state, &[again]).await.expect("applies"), [stored(1)]);
-        let refused = [Outcomes(vec![Outcome::RequestIdReused])];
+        let refused = [Outcomes(vec![Outcome::RequestIdReused], None)];
         assert_eq!(apply(&replica.state, &[other]).await.expect("applies"), refused);
         assert_eq!(documents(&replica.state)["k"].0, "1", "{kind:?}");
         let late = entry(3, proposal(NOON + 600_000, put_once("id", "k", "3")));

@@ -177,7 +177,7 @@ fn reads_are_limited_only_in_entries_that_say_so() {
     adds.push(conditional.into());
 
     for (rules, expected) in [(EntryRules::Version3, 0), (EntryRules::Version4, 8)] {
-        let Outcomes(outcomes) = apply(&shard.state, NOW, rules, &adds);
+        let Outcomes(outcomes, _) = apply(&shard.state, NOW, rules, &adds);
         assert_eq!(outcomes.iter().filter(|it| **it == Outcome::Deferred).count(), expected);
         assert!(matches!(outcomes[520], Outcome::Mismatch { actual: Version(1), .. }));
 
@@ -186,12 +186,14 @@ fn reads_are_limited_only_in_entries_that_say_so() {
         let refuse = |_, error| panic!("{error}");
         let staged =
             shard.state.stage_commands(NOW, &mut vec![adds.clone()], Vec::as_slice, refuse);
-        assert_eq!((staged.0.rules, staged.1), (rules, Outcomes(outcomes)));
+        assert_eq!((staged.0.rules, staged.1), (rules, Outcomes(outcomes, None)));
     }
 
     // The put keeps the value in the entry's overlay, so that these gets need no memory.
     let commands = [put("k", &"x".repeat(MIB), 0), command(gets(513, u64::MAX))];
-    assert!(apply(&shard.state, NOW, EntryRules::Version4, &commands).0[1] == Outcome::TooLarge);
+    let Outcomes(outcomes, limit) = apply(&shard.state, NOW, EntryRules::Version4, &commands);
+    assert!(outcomes[1] == Outcome::TooLarge);
+    assert_eq!(limit, Some(crate::state_machine::EntryLimit::Reads));
 }
 
 #[test]

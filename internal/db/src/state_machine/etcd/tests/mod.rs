@@ -23,7 +23,7 @@ use crate::command::{
 use crate::prelude::*;
 use crate::state_machine::record::{document_key, revised_row};
 use crate::state_machine::{
-    ChangeLogBounds, EventKind, ShardHeader, apply_entry, decode_events, read_changes,
+    ChangeLogBounds, EntryLimit, EventKind, ShardHeader, apply_entry, decode_events, read_changes,
 };
 use crate::storage::memory::MemoryEnvironment;
 use crate::storage::{Direction, Durability, Environment as _, KeyRange, StorageEngine};
@@ -34,12 +34,14 @@ use crate::util::time::Timestamp;
 struct Store {
     engine: Arc<dyn StorageEngine>,
     now: Timestamp,
+    /// The limit that the last entry exceeded.
+    limit: Option<EntryLimit>,
 }
 
 impl Store {
     fn new() -> Self {
         let engine = MemoryEnvironment::new().open("shard").expect("opens");
-        let mut store = Self { engine, now: Timestamp::from_millis(1_000_000) };
+        let mut store = Self { engine, now: Timestamp::from_millis(1_000_000), limit: None };
         store.apply([Change::Tick.into()]);
         store
     }
@@ -53,6 +55,7 @@ impl Store {
         let effect = apply_entry(&*self.engine, &head, stamp, proposal.rules(), commands.iter())
             .expect("applies");
         self.engine.write(&effect.batch, Durability::None).expect("writes");
+        self.limit = effect.limit;
         decode_outcomes(&encode_outcomes(&effect.outcomes)).expect("decodes")
     }
 
@@ -138,6 +141,7 @@ fn revision_that_does_not_fit_into_a_change_changes_nothing() {
         (0..25).map(|number| (key(&format!("k{number}")), Value::Raw(Bytes::new()))).collect();
     for command in [delete, Change::PutMany { entries, ttl: None }.into()] {
         assert_eq!(store.apply([command]), [Outcome::TooLarge]);
+        assert_eq!(store.limit, Some(EntryLimit::Revision));
         assert_eq!(store.bounds().revision(), 26);
         assert_eq!(store.index_rows(), 25);
     }
@@ -156,6 +160,7 @@ fn small_transaction_cannot_return_unbounded_data() {
         store.apply([EtcdCommand::Txn { txn, user: LeaseUser::Any }.into()]),
         [Outcome::TooLarge]
     );
+    assert_eq!(store.limit, Some(EntryLimit::Response));
 }
 
 #[test]
@@ -278,7 +283,7 @@ fn restore_keeps_metadata_and_compacts_earlier_revisions() {
 #[test]
 fn shard_with_data_never_enters_the_mode() {
     let engine = MemoryEnvironment::new().open("shard").expect("opens");
-    let mut store = Store { engine, now: Timestamp::from_millis(1) };
+    let mut store = Store { engine, now: Timestamp::from_millis(1), limit: None };
     let native = Command::from(Change::Put {
         key: key("k"),
         value: Value::Raw(Bytes::new()),

@@ -1,0 +1,119 @@
+//! The limits of one log entry, and the error for a command that exceeds one of them.
+
+use super::change_log::ROW_BYTES_MAX;
+use super::entry::ENTRY_WRITE_BYTES_MAX;
+use super::indexes::ENTRY_PARSED_BYTES_MAX;
+use super::work::{ENTRY_READ_BYTES_MAX, ENTRY_RETURNED_BYTES_MAX, ENTRY_WORK_BYTES_MAX};
+use crate::error::{Error, Reason};
+use crate::storage::VALUE_BYTES_MAX;
+
+/// The cause of an `Outcome::TooLarge`. The discriminants are sent between nodes, but never stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EntryLimit {
+    /// The size of the write batch.
+    Writes = 1,
+    /// The size of one row.
+    Record = 2,
+    /// The documents that updates, conditions and etcd ranges process.
+    Processing = 3,
+    /// The documents that transactions read.
+    Reads = 4,
+    /// The documents that are parsed for indexes.
+    Indexing = 5,
+    /// The events of one revision in etcd mode.
+    Revision = 6,
+    /// The records that etcd transactions return.
+    Response = 7,
+}
+
+impl EntryLimit {
+    /// Returns the limit whose discriminant is `tag`.
+    pub(crate) const fn from_tag(tag: u8) -> Option<Self> {
+        Some(match tag {
+            1 => Self::Writes,
+            2 => Self::Record,
+            3 => Self::Processing,
+            4 => Self::Reads,
+            5 => Self::Indexing,
+            6 => Self::Revision,
+            7 => Self::Response,
+            _ => return None,
+        })
+    }
+
+    /// Returns the limit's name, its value in bytes, and advice for the client.
+    const fn describe(self) -> (&'static str, usize, &'static str) {
+        match self {
+            Self::Writes => (
+                "bytes written to one shard",
+                ENTRY_WRITE_BYTES_MAX,
+                "use fewer keys or smaller values (index rows count too, and a cross-shard transaction rewrites each of its values that has a TTL)",
+            ),
+            Self::Record => (
+                "bytes in one stored record",
+                VALUE_BYTES_MAX,
+                "use smaller values, or write fewer keys per request",
+            ),
+            Self::Processing => (
+                "bytes of documents updated or tested in one shard",
+                ENTRY_WORK_BYTES_MAX,
+                "use fewer operations and conditions per request, because each counts the full size of its documents",
+            ),
+            Self::Reads => (
+                "bytes of documents read in one shard",
+                ENTRY_READ_BYTES_MAX,
+                "split it into requests with fewer keys",
+            ),
+            Self::Indexing => (
+                "bytes parsed for indexes in one shard",
+                ENTRY_PARSED_BYTES_MAX,
+                "write fewer documents per request or drop an index, because a document counts once for each indexed field",
+            ),
+            Self::Revision => (
+                "bytes of new and previous values in one revision",
+                ROW_BYTES_MAX,
+                "write or delete fewer keys per request",
+            ),
+            Self::Response => (
+                "bytes returned by one transaction",
+                ENTRY_RETURNED_BYTES_MAX,
+                "read fewer keys in the transaction, or omit prev_kv",
+            ),
+        }
+    }
+}
+
+/// Returns the error for `Outcome::TooLarge`. Below cluster version 5, the reply to a forwarded
+/// write does not include the `limit`.
+pub(crate) fn write_too_large(limit: Option<EntryLimit>) -> Error {
+    let (name, max, advice) = limit.unwrap_or(EntryLimit::Writes).describe();
+    let message = if limit.is_some() {
+        format!("the request exceeds the limit of {max} {name}; nothing was changed; {advice}")
+    } else {
+        // The metadata is that of release 0.4.0, which reports every cause as the write limit.
+        "the request would read or write too much data in one shard; nothing was changed; use fewer keys or smaller values".to_owned()
+    };
+
+    Error::new(Reason::LimitExceeded, message)
+        .with("limit", name)
+        .with("max", max)
+        .with("unit", "bytes")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_limit_has_a_tag_and_an_error_with_only_its_own_value() {
+        for (tag, mebibytes) in (1..).zip([128_usize, 64, 32, 512, 256, 24, 24]) {
+            let limit = EntryLimit::from_tag(tag).expect("a known tag");
+            assert_eq!(limit as u8, tag);
+
+            let error = write_too_large(Some(limit));
+            let digits: String = error.message().chars().filter(char::is_ascii_digit).collect();
+            assert_eq!(digits, (mebibytes << 20).to_string());
+            assert!(error.metadata().contains(&("max", digits)));
+        }
+    }
+}
