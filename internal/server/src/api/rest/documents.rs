@@ -213,8 +213,7 @@ impl Parameters {
 
     fn consistency(&self) -> Result<i32> {
         let Some(text) = self.text("consistency") else { return Ok(0) };
-        Consistency::from_str_name(&text)
-            .or_else(|| Consistency::from_str_name(&format!("CONSISTENCY_{text}")))
+        Consistency::from_str_name(&fields::enum_name("consistency", &text))
             .map(i32::from)
             .ok_or_else(|| {
                 let message = format!("consistency {text:?} does not exist; use CONSISTENCY_LINEARIZABLE, CONSISTENCY_SNAPSHOT or CONSISTENCY_STALE");
@@ -226,6 +225,12 @@ impl Parameters {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn consistency_may_be_a_short_name_in_lower_case() {
+        let parsed = Parameters::parse("consistency=stale", &["consistency"]).expect("legal");
+        assert_eq!(parsed.consistency().expect("a level"), i32::from(Consistency::Stale));
+    }
 
     #[test]
     fn parameters_are_strict() {

@@ -151,6 +151,14 @@ pub(in crate::api) fn find(name: &str, query: &str, content: &[u8]) -> Option<St
     Some(unquoted(value))
 }
 
+/// Returns the full name of the value `text` of an enum field, which may be in any letter case and
+/// omit the prefix. For example, `stale` in the field `consistency` is `CONSISTENCY_STALE`.
+pub(in crate::api) fn enum_name(field: &str, text: &str) -> String {
+    let prefix = format!("{}_", field.to_ascii_uppercase());
+    let name = text.to_ascii_uppercase();
+    if name.starts_with(&prefix) { name } else { prefix + &name }
+}
+
 /// Parses an integer in any JSON notation. Returns `None` if it has a fraction or is out of range.
 pub(in crate::api) fn parse_integer<T: std::str::FromStr>(text: &str) -> Option<T> {
     text.parse().ok().or_else(|| {

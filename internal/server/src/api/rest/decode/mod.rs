@@ -3,7 +3,8 @@
 //! descriptors and not the input, so its depth is bounded.
 //!
 //! Fields follow the proto3 JSON mapping: a name is in lowerCamelCase or snake_case, null means
-//! absent, and an integer may be quoted or written as `60.0` or `6e1`.
+//! absent, and an integer may be quoted or written as `60.0` or `6e1`. In addition, an enum value may
+//! omit its prefix and be in any letter case.
 
 pub(in crate::api) mod errors;
 mod reader;
@@ -216,7 +217,7 @@ impl Input<'_> {
             fields::unquoted(json)
         };
         for (name, value) in fields::parameters(self.query) {
-            if is_named(field, &name) && value != in_body {
+            if is_named(field, &name) && !is_same_value(field, &value, &in_body) {
                 let message = format!("{name} has one value in the query and another in the body");
                 return Err(Error::new(Reason::InvalidRequest, message).with("field", name));
             }
@@ -320,6 +321,12 @@ fn find(fields: &'static [Field], name: &str) -> Option<&'static Field> {
 
 fn is_named(field: &Field, name: &str) -> bool {
     field.name == name || field.proto_name == name
+}
+
+fn is_same_value(field: &Field, first: &str, second: &str) -> bool {
+    let full_name = |text| fields::enum_name(field.proto_name, text);
+    first == second
+        || (matches!(field.kind, Kind::Enum(_)) && full_name(first) == full_name(second))
 }
 
 fn has(set: &[&Field], name: &str) -> bool {

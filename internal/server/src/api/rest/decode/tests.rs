@@ -59,6 +59,19 @@ fn path_query_and_body_are_merged() {
 }
 
 #[test]
+fn consistency_may_omit_its_prefix_and_be_in_any_letter_case() {
+    for name in ["STALE", "stale", "Stale", "consistency_stale", "CONSISTENCY_STALE"] {
+        for request in [
+            format!("GET kv/range?consistency={name}"),
+            format!(r#"POST range {{"consistency":"{name}"}}"#),
+            format!(r#"POST range?consistency=STALE {{"consistency":"{name}"}}"#),
+        ] {
+            assert_decodes::<RangeRequest>(&request, json!({"consistency": "CONSISTENCY_STALE"}));
+        }
+    }
+}
+
+#[test]
 fn errors_have_the_reason_of_the_invalid_field() {
     for (request, reason) in [
         (r#"PUT kv/k {"value": {"a": 1}}"#, Reason::InvalidJson),
@@ -77,7 +90,9 @@ fn errors_have_the_reason_of_the_invalid_field() {
         ("GET kv/k?key=a", Reason::InvalidKey),
         ("GET kv/range?limit=many", Reason::InvalidLimit),
         ("GET kv/range?limit=1&limit=2", Reason::InvalidRequest),
-        ("GET kv/range?consistency=stale", Reason::InvalidConsistency),
+        ("GET kv/range?consistency=stal", Reason::InvalidConsistency),
+        (r#"POST range {"consistency": ""}"#, Reason::InvalidConsistency),
+        (r#"POST range?consistency=lease {"consistency": "stale"}"#, Reason::InvalidRequest),
         ("GET kv/range?prefix=%zz", Reason::InvalidRequest),
         (r#"POST kv/batch-get {"keys": [null]}"#, Reason::InvalidRequest),
         (r#"POST kv/batch {"a": "1", "\u0061": "2"}"#, Reason::InvalidRequest),

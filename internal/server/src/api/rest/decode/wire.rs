@@ -7,7 +7,7 @@ use kvstore_internal_net::proto::routes::{Field, Kind};
 use prost::encoding::{self, WireType};
 
 use super::errors;
-use crate::api::rest::fields::parse_integer;
+use crate::api::rest::fields::{enum_name, parse_integer};
 use crate::error::{Error, Reason, Result};
 
 const ANY_PADDING: GeneralPurposeConfig =
@@ -41,7 +41,9 @@ impl Wire {
             Kind::String => self.bytes(field.number, text.as_bytes()),
             Kind::Bytes => self.bytes(field.number, &decode_base64(text)?),
             Kind::Enum(names) => {
-                self.varint(field, names.iter().position(|it| *it == text)? as u64);
+                let find = |name: &str| names.iter().position(|it| *it == name);
+                let number = find(text).or_else(|| find(&enum_name(field.proto_name, text)))?;
+                self.varint(field, number as u64);
             }
             Kind::Unsigned(_) | Kind::Signed => self.literal(field, text)?,
             Kind::Bool | Kind::Message(_) | Kind::Map => return None,
@@ -64,12 +66,9 @@ impl Wire {
         Some(())
     }
 
-    /// Writes a value from the URL, where an enum value may omit its prefix: `consistency=STALE`.
+    /// Writes a value from the URL, where strings have no quotes.
     pub(super) fn parameter(&mut self, field: &Field, name: &str, text: &str) -> Result<()> {
-        let mut written = self.quoted(field, text).or_else(|| self.literal(field, text));
-        if written.is_none() && matches!(field.kind, Kind::Enum(_)) {
-            written = self.quoted(field, &format!("{}_{text}", field.proto_name.to_uppercase()));
-        }
+        let written = self.quoted(field, text).or_else(|| self.literal(field, text));
         written.ok_or_else(|| errors::invalid_parameter(field, name, text))
     }
 
