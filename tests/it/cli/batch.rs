@@ -365,3 +365,24 @@ async fn oversized_entries_are_named_and_can_be_skipped() {
     assert_eq!(ended.out, b"stored 2 entries; 2 invalid records skipped\n", "{}", ended.err);
     assert_eq!(stored(&node).await.keys().map(String::len).collect::<Vec<_>>(), [100, 101, 1]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn projections_are_imported_with_one_warning() {
+    let node = TestNode::start().await;
+    for key in ["u/1", "u/2"] {
+        kvstore(&node, &["put", key, r#"{"name":"Ada","age":36}"#], b"").done();
+    }
+
+    // `batch` cannot recognize empty projections, so `scan` warns of those.
+    let misspelled = kvstore(&node, &["scan", "--fields", "title"], b"");
+    assert_eq!(misspelled.code, 0);
+    assert!(misspelled.err.contains("no document has"), "{}", misspelled.err);
+
+    let export = kvstore(&node, &["scan", "--fields", "name"], b"").done();
+    for command in [&["batch", "--dry-run"][..], &["batch"], &["batch", "--duplicates", "fail"]] {
+        let ended = kvstore(&node, command, export.as_bytes());
+        assert_eq!((ended.code, ended.err.lines().count()), (0, 1), "{}", ended.err);
+        assert!(ended.err.contains(r#""u/1" looks like the output of --fields"#), "{}", ended.err);
+    }
+    assert_eq!(text(&stored(&node).await["u/2"]), r#"{"/name":"Ada"}"#);
+}

@@ -276,3 +276,25 @@ async fn ttl_that_an_election_may_outlast_causes_a_warning() {
     assert_eq!(short.code, 0);
     assert!(short.err.contains("omit --ttl to use 10s"), "{}", short.err);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn script_that_cannot_start_is_explained() {
+    let node = TestNode::start().await;
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let path = directory.path().to_str().expect("UTF-8");
+    // A child writes the file, because a concurrent fork of this process would cause ETXTBSY.
+    let script = r#"cd "$0"; printf %s "$1" >job; chmod +x job
+        { PATH="$PWD" "$KV" lock l -- "$2" 2>&1; printf $?; } | tr '\n' ' '; echo"#;
+
+    for (text, command, cause) in [
+        ("#!/bin/sh\r\ntrue\r\n", "./job", "CRLF"),
+        ("#!/bin/sh\r\ntrue\r\n", "job", "CRLF"),
+        ("#!/usr/bin/env sh\r\ntrue\r\n", "./job", "CRLF"),
+        ("#!/no/such/shell -e\n", "./job", r#"interpreter "/no/such/shell""#),
+    ] {
+        let mut run = Running::start(&node, "lock outer -- sh -c", &[script, path, text, command]);
+        let line = run.line();
+        assert!(line.contains(cause) && line.ends_with(" 127"), "{text:?}: {line}");
+        assert_eq!(run.code().await, Some(0));
+    }
+}

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::args::{Connection, ConsistencyArgs, OutputArgs, OutputFormat};
 use super::error::{Error, Result};
 use super::filter::{DocumentTest, ProjectionArgs, document_test, field, warn_of_other_types};
-use super::output::{Item, Output, print_message, visible};
+use super::output::{Content, Item, Output, print_message, visible};
 use super::query::Pages;
 use crate::net::Client;
 use crate::proto::v1::{
@@ -316,9 +316,12 @@ impl Scan {
         let flushes = !request.filter.is_empty() && Output::is_terminal();
         let mut items = client.scan(request);
         let mut is_empty = true;
+        let mut has_content = false;
         while let Some(item) = items.next().await? {
             is_empty = false;
-            self.print(&item.into(), output)?;
+            let item = Item::from(item);
+            has_content = has_content || !is_empty_object(&item);
+            self.print(&item, output)?;
             if flushes {
                 output.finish()?;
             }
@@ -326,6 +329,8 @@ impl Scan {
 
         if is_empty {
             self.which.warn_of_other_types(&client).await;
+        } else if !has_content {
+            self.warn_of_missing_fields();
         }
         Ok(())
     }
@@ -338,24 +343,40 @@ impl Scan {
     ) -> Result<()> {
         let mut pages = Pages::new(client, query, self.limit);
         let mut is_empty = true;
+        let mut has_content = false;
         while let Some(page) = pages.next().await? {
             is_empty &= page.items.is_empty();
             for item in page.items {
-                self.print(&item.into(), output)?;
+                let item = Item::from(item);
+                has_content = has_content || !is_empty_object(&item);
+                self.print(&item, output)?;
             }
             output.finish()?;
         }
 
         if is_empty {
             self.which.warn_of_other_types(client).await;
+        } else if !has_content {
+            self.warn_of_missing_fields();
         }
         pages.explain(output)
+    }
+
+    /// Warns that every projection was empty, because importing them would erase the documents.
+    fn warn_of_missing_fields(&self) {
+        if !self.listing.projection.pointers().is_empty() {
+            print_message("warning: no document has any of the --fields, so every value is {}");
+        }
     }
 
     fn print(&self, item: &Item, output: &mut Output) -> Result<()> {
         let is_text = self.form.form == Some(OutputFormat::Text);
         output.line(&if is_text { item.to_text() } else { item.to_json() })
     }
+}
+
+fn is_empty_object(item: &Item) -> bool {
+    matches!(&item.content, Some(Content::Json(text)) if text == "{}")
 }
 
 /// `kvstore ls`: a scan of keys only, as text by default.

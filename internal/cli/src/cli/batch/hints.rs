@@ -23,10 +23,22 @@ pub(super) fn no_object(line: &str, is_first: bool) -> String {
             "{EXPECTED}; this is a text listing, use `kvstore scan` to export keys for `batch`"
         );
     }
+    if let Some(message) = comment(line) {
+        return message;
+    }
     if is_first && line.contains([',', ';', '\t', '|']) {
         return format!("{EXPECTED}; to import CSV, name its key column with --key COLUMN");
     }
     format!("{EXPECTED}, found {:?}", excerpt(line))
+}
+
+/// Returns the error message for `text` if it begins with a comment.
+pub(super) fn comment(text: &str) -> Option<String> {
+    // `#id,name` is more likely a CSV header.
+    let is_header = !text.contains(' ') && text.contains([',', ';', '\t', '|']);
+    let is_comment =
+        text.starts_with("//") || text.starts_with("/*") || (text.starts_with('#') && !is_header);
+    is_comment.then(|| format!("JSON does not allow comments; remove {:?}", excerpt(text)))
 }
 
 /// Returns the error message for a record without a key.

@@ -97,6 +97,7 @@ impl<R: Read> Objects<R> {
                 (ParserState::Next, b']') => {
                     return Err(self.position().bad(json_syntax::TRAILING_COMMA));
                 }
+                (ParserState::After, b'/' | b'#') => return Err(self.no_object(String::new())),
                 (ParserState::After, _) => {
                     self.input.advance(byte);
                     return Err(self.input.bad("expected `,` or `]` after an element of an array"));
@@ -194,8 +195,14 @@ impl<R: Read> Objects<R> {
         for byte in text.bytes() {
             if self.input.peek()? != Some(byte) {
                 let position = self.position();
-                let found = match self.input.peek()? {
-                    Some(_) => format!("{:?}", hints::excerpt(&self.input.read_rest_of_line()?)),
+                let next = self.input.peek()?;
+                let rest = self.input.read_rest_of_line()?;
+                if let Some(message) = hints::comment(&rest) {
+                    return Err(position.bad(&message));
+                }
+
+                let found = match next {
+                    Some(_) => format!("{:?}", hints::excerpt(&rest)),
                     None => "the end of the input".to_owned(),
                 };
                 return Err(position.bad(&format!("expected `{text}`, found {found}")));

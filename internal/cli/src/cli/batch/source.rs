@@ -15,6 +15,9 @@ use crate::util::text::{self, DecodeError};
 /// Number of bytes at the start of the input that are searched for the format and the CSV header.
 const HEAD_BYTES: u64 = 1 << 20;
 
+/// White space, byte-order marks and the zero bytes of UTF-16.
+const BLANK_BYTES: &[u8] = b" \t\r\n\0\xEF\xBB\xBF\xFE\xFF";
+
 /// Everything that is needed to turn the input into events.
 pub(super) struct Source {
     /// The command's options. [`Self::inspect`] fills in the detected format and encoding.
@@ -32,8 +35,7 @@ impl Source {
     /// without this step.
     pub(super) fn inspect(&mut self, input: &mut (impl Read + Seek)) -> Result<(), BadLine> {
         let start = head(&mut *input)?;
-        // Ignore white space, byte-order marks and the zero bytes of UTF-16.
-        let first = start.iter().find(|byte| !b" \t\r\n\0\xEF\xBB\xBF\xFE\xFF".contains(byte));
+        let first = start.iter().find(|byte| !BLANK_BYTES.contains(byte));
         // A failed export at the start of a pipeline must not look like a successful import.
         if first.is_none() && (start.len() as u64) < HEAD_BYTES && !self.options.is_native() {
             return Err(BadLine { line: 1, message: "the input is empty".to_owned() });
@@ -41,7 +43,7 @@ impl Source {
         binary::reject(&start)?;
 
         if self.options.key.is_some() && self.options.from.is_none() {
-            let is_json = matches!(first, None | Some(b'{' | b'['));
+            let is_json = matches!(first, None | Some(b'{' | b'[')) || is_commented_json(&start);
             self.options.from = Some(if is_json { Format::Json } else { Format::Csv });
         }
 
@@ -119,6 +121,29 @@ fn head(input: impl Read) -> Result<Vec<u8>, BadLine> {
     let mut head = Vec::new();
     input.take(HEAD_BYTES).read_to_end(&mut head).map_err(unreadable)?;
     Ok(head)
+}
+
+/// True if JSON records follow the comments or the Markdown fence at the start of the input. A
+/// bracket alone is not enough, because a CSV row under the header `#id,name` may begin with one.
+fn is_commented_json(start: &[u8]) -> bool {
+    let is_kept = |byte: &u8| matches!(byte, b'\r' | b'\n') || !BLANK_BYTES.contains(byte);
+    let text: String = start.iter().copied().filter(is_kept).map(char::from).collect();
+
+    let mut rest = text.trim_start();
+    loop {
+        let comment = if rest.starts_with("/*") {
+            rest.split_once("*/")
+        } else if ["//", "#", "```"].iter().any(|marker| rest.starts_with(marker)) {
+            rest.split_once(['\r', '\n'])
+        } else {
+            None
+        };
+        let Some((_, after)) = comment else { break };
+        rest = after.trim_start();
+    }
+
+    let record = rest.strip_prefix('[').unwrap_or(rest).trim_start();
+    record.strip_prefix('{').is_some_and(|members| members.trim_start().starts_with('"'))
 }
 
 fn unreadable(error: io::Error) -> BadLine {

@@ -342,6 +342,38 @@ fn short_csv_rows_are_padded_with_one_warning() {
 }
 
 #[test]
+fn csv_row_of_totals_is_imported_with_one_warning() {
+    for (rows, warnings) in [
+        ("Total,3", 1),
+        ("GRAND TOTAL:,3\n,\n", 1),
+        ("Total (2 items),3", 1),
+        ("Summe,3\nb,1", 1),
+        ("Totally,3", 0),
+        ("Total Recall,3\nb,1", 0),
+        ("b,total", 0),
+    ] {
+        let (read, messages) = entries("--key id", format!("id,total\na,3\n{rows}").as_bytes());
+        assert_eq!(read[1].0, 3, "{rows}");
+        assert_eq!(messages.matches("row of totals").count(), warnings, "{rows}: {messages}");
+    }
+}
+
+#[test]
+fn json_after_a_comment_is_not_mistaken_for_csv() {
+    for comment in ["// name, id", "\u{feff}# users\r\n\r\n// more", "/* all\nusers */"] {
+        for records in [r#"{"id":1}"#, "[\n {\n \"id\": 1}]"] {
+            for arguments in ["", "--key id", "--key id --records data", "--from map"] {
+                let messages = assert_reads(arguments, format!("{comment}\n{records}"), &[]);
+                assert!(messages.contains("does not allow comments"), "{arguments}: {messages}");
+            }
+        }
+    }
+
+    assert_reads("--key id --value v", "// users\nid,v\na,1", &["a  1"]);
+    assert_reads("--key #id --value v", "#id,v\n{a},1", &["{a}  1"]);
+}
+
+#[test]
 fn csv_booleans_are_converted_on_request() {
     let messages = assert_reads("--key id --value v", "id,v\n1,true", &["1  \"true\""]);
     assert!(messages.contains("--booleans"), "{messages}");

@@ -8,6 +8,7 @@
 
 mod acquire;
 mod procfs;
+mod script;
 mod signals;
 mod supervisor;
 

@@ -16,7 +16,7 @@ use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 use super::signals::{Signals, forward, is_termination};
-use super::{LOST, cannot_supervise, exit_with, procfs};
+use super::{LOST, cannot_supervise, exit_with, procfs, script};
 use crate::cli::error::{Error, Result};
 use crate::cli::output::print_message;
 
@@ -93,6 +93,13 @@ impl Supervisor {
             ));
         }
 
+        // With `#!/usr/bin/env sh`, the command starts, and `env` then fails to find "sh\r".
+        if matches!(tree.code, Some(1..=127))
+            && let Some(problem) = script::diagnose(&self.command[0])
+        {
+            print_message(&format!("warning: {problem}"));
+        }
+
         exit_with(tree.code.unwrap_or(LOST.into()))
     }
 
@@ -108,8 +115,11 @@ impl Supervisor {
         });
 
         spawned.map(|child| Pid::from_child(&child)).map_err(|error| {
-            let code = if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 };
-            Error::Failed(format!("cannot run {}: {error}", program.display())).with_code(code)
+            let is_missing = error.kind() == io::ErrorKind::NotFound;
+            let code = if is_missing { 127 } else { 126 };
+            let problem = if is_missing { script::diagnose(program) } else { None };
+            let cause = problem.unwrap_or_else(|| error.to_string());
+            Error::Failed(format!("cannot run {}: {cause}", program.display())).with_code(code)
         })
     }
 }

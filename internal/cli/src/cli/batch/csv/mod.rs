@@ -3,6 +3,7 @@
 mod column;
 mod header;
 mod rows;
+mod totals;
 
 use std::collections::HashSet;
 use std::io::BufRead;
@@ -88,6 +89,8 @@ impl Table {
             .map_or(0, |last| last + 1);
         let mut padded_rows = 0;
         let mut first_padded = None;
+        let mut first_total = None;
+        let mut last_record = None;
         let mut rows = Rows::new(text, self.dialect);
         while let Some(Row { line, cells }) = rows.next()? {
             if line <= header_line {
@@ -98,7 +101,16 @@ impl Table {
                 padded_rows += 1;
                 first_padded.get_or_insert(line);
             }
+            if entry.is_ok() {
+                first_total = first_total.or_else(|| totals::warning(line, &cells, false));
+                last_record = Some(Row { line, cells });
+            }
             sink(Event::record(Position { line, column: 1 }, entry))?;
+        }
+
+        let last_total = last_record.and_then(|row| totals::warning(row.line, &row.cells, true));
+        for warning in first_total.into_iter().chain(last_total) {
+            sink(Event::Warning(warning))?;
         }
 
         if let Some(line) = first_padded {
