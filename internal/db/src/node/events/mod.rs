@@ -8,6 +8,7 @@
 //! |---|---|
 //! | the queue of events that are not replicated yet | `queue` |
 //! | the rows in the meta group | `pages` |
+//! | which events of a kind survive a flood | `retention` |
 //! | writing and listing the rows | `replication` |
 //! | range deletes, which may take several requests | `range_deletes` |
 //! | membership changes, splits and indexes | `state_changes` |
@@ -21,6 +22,7 @@ mod pages;
 mod queue;
 mod range_deletes;
 pub(crate) mod replication;
+mod retention;
 mod state_changes;
 
 use std::collections::BTreeMap;
@@ -160,6 +162,18 @@ impl Event {
         }
         self.dropped = dropped;
     }
+}
+
+/// Sorts `events` by time, and keeps only the latest revision of each.
+fn merge_copies(events: &mut Vec<Event>) {
+    events.sort_by(|one, other| one.id().cmp(&other.id()));
+    events.dedup_by(|copy, kept| {
+        let is_copy = copy.id() == kept.id();
+        if is_copy {
+            kept.update(copy);
+        }
+        is_copy
+    });
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]

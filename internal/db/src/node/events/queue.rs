@@ -6,11 +6,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{Event, EventKind};
+use super::{Event, EventKind, retention};
 use crate::cluster::NodeName;
 use crate::util::time::{Clock, Timestamp};
 
-/// Maximum number of queued events of each kind. Beyond that, the oldest is dropped.
+/// Maximum number of queued events of each kind. Beyond that, `retention` chooses one to drop.
 const QUEUED_MAX: usize = 256;
 
 /// Accepts a node's events. No method waits for I/O.
@@ -62,10 +62,11 @@ impl EventQueue {
             None => queued.push_back(event),
         }
 
-        if queued.len() > QUEUED_MAX
-            && let Some(oldest) = queued.pop_front()
-        {
-            queued[0].dropped += oldest.dropped + 1;
+        if queued.len() > QUEUED_MAX {
+            let position = retention::position_to_drop(queued);
+            let evicted = queued.remove(position).expect("the position is in the queue");
+            // The newest event is never dropped, so the evicted event has a successor.
+            queued[position].dropped += evicted.dropped + 1;
         }
         drop(state);
         self.arrived.notify_one();

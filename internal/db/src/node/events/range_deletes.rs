@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::retention::RetentionClass;
 use super::{Event, EventQueue};
 
 /// A request continues an incomplete one if it begins at most this long after that one ended.
@@ -71,30 +72,61 @@ impl EventQueue {
     }
 }
 
-/// Merges each series of range deletes into its first event, and describes it. `events` must be
-/// sorted by time.
-pub(super) fn summarize(events: Vec<Event>) -> Vec<Event> {
-    let mut merged: Vec<(Event, u64)> = Vec::with_capacity(events.len());
+/// The requests of one range delete, or a single event of another kind.
+pub(super) struct EventSeries<'a> {
+    /// At least one event, oldest first.
+    pub(super) events: Vec<&'a Event>,
+    /// The combined progress of the requests.
+    pub(super) total: Option<RangeDelete>,
+}
+
+/// Groups the requests that continue each other. `events` must be sorted by time.
+pub(super) fn group(events: &[Event]) -> Vec<EventSeries<'_>> {
+    let mut groups: Vec<EventSeries<'_>> = Vec::with_capacity(events.len());
     let mut latest_of_series = BTreeMap::new();
     for event in events {
         if let Some(request) = event.range_delete {
             if let Some(&position) = latest_of_series.get(&request.series)
-                && let (Event { range_delete: Some(total), .. }, requests) = &mut merged[position]
+                && let EventSeries { events: requests, total: Some(total) } = &mut groups[position]
                 && total.is_continued_at(event.time_ms)
             {
                 total.add(request);
-                *requests += 1;
+                requests.push(event);
                 continue;
             }
-            latest_of_series.insert(request.series, merged.len());
+            latest_of_series.insert(request.series, groups.len());
         }
-        merged.push((event, 1));
+        groups.push(EventSeries { events: vec![event], total: event.range_delete });
     }
+    groups
+}
 
-    merged.into_iter().map(|(event, requests)| describe(event, requests)).collect()
+/// Merges each series of range deletes into its first event, and describes it. `events` must be
+/// sorted by time.
+pub(super) fn summarize(events: &[Event]) -> Vec<Event> {
+    let merge = |series: EventSeries<'_>| {
+        let first = Event { range_delete: series.total, ..series.events[0].clone() };
+        describe(first, series.events.len())
+    };
+    group(events).into_iter().map(merge).collect()
 }
 
 impl RangeDelete {
+    /// Returns the class of a single request.
+    pub(super) fn class(self) -> RetentionClass<'static> {
+        match self.outcome {
+            DeleteOutcome::Unknown | DeleteOutcome::Interrupted => RetentionClass::UnfinishedDelete,
+            DeleteOutcome::Complete | DeleteOutcome::Failed => {
+                self.counted_class().unwrap_or(RetentionClass::EmptyDelete)
+            }
+        }
+    }
+
+    /// Returns the class for the number of deleted keys, unless that number is 0.
+    pub(super) fn counted_class(self) -> Option<RetentionClass<'static>> {
+        self.deleted.checked_ilog10().map(RetentionClass::Delete)
+    }
+
     const fn is_continued_at(&self, time_ms: u64) -> bool {
         matches!(self.outcome, DeleteOutcome::Unknown | DeleteOutcome::Interrupted)
             && time_ms <= self.until_ms.saturating_add(RETRY_WINDOW_MS)
@@ -109,7 +141,7 @@ impl RangeDelete {
     }
 }
 
-fn describe(mut event: Event, requests: u64) -> Event {
+fn describe(mut event: Event, requests: usize) -> Event {
     let Some(RangeDelete { deleted, outcome, .. }) = event.range_delete else { return event };
     let keys = if deleted == 1 { "1 key".to_owned() } else { format!("{deleted} keys") };
 
@@ -137,7 +169,7 @@ mod tests {
             let request = RangeDelete { series, until_ms: time_ms + 1_000, deleted, outcome };
             Event { time_ms, range_delete: Some(request), ..Event::default() }
         };
-        let events = summarize(requests.iter().map(event).collect());
+        let events = summarize(&requests.iter().map(event).collect::<Vec<_>>());
         events.iter().map(|event| format!("{}: {}", event.time_ms / 1_000, event.text)).collect()
     }
 

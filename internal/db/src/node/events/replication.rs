@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::pages::PageRing;
-use super::{Event, EventKind, range_deletes};
+use super::{Event, EventKind, merge_copies, range_deletes};
 use crate::cluster::{Capability, VersionGate as _};
 use crate::command::{Command, Outcome};
 use crate::error::{Error, Reason, Result};
@@ -150,22 +150,10 @@ pub impl Node {
         merge_copies(&mut events);
         warnings.extend(kinds.iter().filter_map(|kind| describe_dropped(&events, *kind)));
 
-        let mut events = range_deletes::summarize(events);
+        let mut events = range_deletes::summarize(&events);
         events.reverse();
         Ok(EventList { events, warnings })
     }
-}
-
-/// Sorts `events` by time, and keeps only the latest revision of each.
-fn merge_copies(events: &mut Vec<Event>) {
-    events.sort_by(|one, other| one.id().cmp(&other.id()));
-    events.dedup_by(|copy, kept| {
-        let is_copy = copy.id() == kept.id();
-        if is_copy {
-            kept.update(copy);
-        }
-        is_copy
-    });
 }
 
 fn describe_dropped(events: &[Event], kind: EventKind) -> Option<String> {
