@@ -8,12 +8,14 @@ use std::time::{Duration, Instant};
 
 use kvstore::net::Client;
 use kvstore::proto::v1::{PutRequest, put_request};
+use kvstore::util::time::{Clock as _, SystemClock};
 
 use crate::WAIT_TIMEOUT;
 use crate::backup::under_load::until_done;
 use crate::harness::program;
 use crate::operations::readiness::{get, put};
 use crate::support::cluster::{Cluster, Setup};
+use crate::support::operator::POLL_INTERVAL;
 use crate::support::scenario::TURN;
 
 const SHARDS: u32 = 8;
@@ -185,4 +187,125 @@ async fn repeated_recovery_reuses_no_version_even_in_lost_shards() {
         cluster.stop_node(0).await;
         std::fs::remove_dir_all(&data).expect("removable");
     }
+}
+
+async fn run(cluster: &Cluster, line: &str) -> String {
+    let words: Vec<_> = line.split(' ').collect();
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    loop {
+        match cluster.kvstore(&words).await {
+            Ok(output) => return output,
+            Err(why) => assert!(Instant::now() < deadline, "{line}: {why}"),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until `target` has a restorable point with all writes so far, and returns its cluster id.
+async fn wait_for_point(cluster: &Cluster, target: &str) -> String {
+    let mut id = String::new();
+    // A snapshot may precede its point's time, so only the second point is certain.
+    for _ in 0..2 {
+        let started = SystemClock.now().as_millis();
+        let cluster_if_newer = |line: &str| {
+            let window: serde_json::Value = serde_json::from_str(line).expect("JSON");
+            let id = window["cluster"].as_str().map(str::to_owned);
+            id.filter(|_| window["lastMs"].as_u64() > Some(started))
+        };
+
+        let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
+        loop {
+            run(cluster, "put heartbeat 1").await;
+            let windows =
+                cluster.kvstore(&["backup", "list", target, "--windows", "-o", "json"]).await;
+            if let Some(found) = windows.iter().flat_map(|it| it.lines()).find_map(cluster_if_newer)
+            {
+                id = found;
+                break;
+            }
+            assert!(Instant::now() < deadline, "{windows:?}\n{}", cluster.tails());
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+    id
+}
+
+/// Follows "A majority lost its data" in `docs/clusters.md`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn documented_recovery_keeps_the_settings_and_resumes_backups() {
+    let _turn = TURN.lock().await;
+    let setup = Setup::of(3).whole().with(&[("KVSTORE_BACKUP_URL", "../target")]);
+    let mut cluster = Cluster::start(&setup).await;
+    let target = cluster.nodes[0].path("../target");
+    let target = target.to_str().expect("text");
+    for line in [
+        "cluster split --postpone 30d",
+        "cluster settings --replace-after 7h --moves 9 --upgrade-by-hand true",
+        &CREATE_INDEX.join(" "),
+        "put kept/before 1",
+        "node cordon n3",
+        "backup schedule --every 7d --keep-last 5 --continuous 1h --point-every 1s",
+    ] {
+        run(&cluster, line).await;
+    }
+    let old_id = wait_for_point(&cluster, target).await;
+    let settings = run(&cluster, "cluster settings").await;
+    let schedule = run(&cluster, "backup schedule").await;
+    cluster.kill_all();
+
+    let left = [cluster.nodes[0].path("data")];
+    let new = cluster.nodes[0].path("new");
+    recover(&left, &new, &[]).expect_err("it only reports");
+    let report = recover(&left, &new, &["--accept-loss"]).expect("recovered");
+
+    cluster.nodes[0].wipe();
+    std::fs::rename(&new, &left[0]).expect("one file system");
+    cluster.nodes[0].set("KVSTORE_CLUSTER_MEMBERS", "");
+    cluster.start_node(0);
+    cluster.nodes[0].ready().await;
+    assert_eq!(run(&cluster, "backup schedule").await, schedule);
+    assert_eq!(run(&cluster, "cluster settings").await, settings);
+    for expected in
+        ["\nkept: a backup every", "\nkept: the postponement", "`kvstore node cordon n3`"]
+    {
+        assert!(report.contains(expected), "{report}");
+    }
+
+    // A restart does not apply the recovered settings again.
+    let changed = run(&cluster, "cluster settings --moves 2").await;
+    wait_for_point(&cluster, target).await;
+    cluster.stop_node(0).await;
+    cluster.start_node(0);
+    cluster.nodes[0].ready().await;
+    assert_eq!(run(&cluster, "cluster settings").await, changed);
+
+    let seed = cluster.nodes[0].grpc.to_string();
+    for node in 1..3 {
+        cluster.nodes[node].wipe();
+        cluster.nodes[node].set("KVSTORE_CLUSTER_MEMBERS", "");
+        cluster.nodes[node].set("KVSTORE_CLUSTER_JOIN", &seed);
+        cluster.start_node(node);
+    }
+    cluster.ready().await;
+    run(&cluster, "node cordon n3").await;
+    run(&cluster, "put kept/after 2").await;
+    let new_id = wait_for_point(&cluster, target).await;
+    cluster
+        .done(&[
+            "backup",
+            "prune",
+            target,
+            "--cluster",
+            &old_id,
+            "--keep-last",
+            "1",
+            "--keep-points",
+            "0",
+        ])
+        .await;
+    cluster.kill_all();
+
+    let restored = Cluster::start(&Setup::of(1)).await;
+    restored.done(&["backup", "restore", target, "--at", "latest", "--cluster", &new_id]).await;
+    assert_indexed(&restored, 2).await;
 }

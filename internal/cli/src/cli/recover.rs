@@ -6,8 +6,9 @@ use serde_json::json;
 
 use super::args::{ConfigArgs, OutputArgs};
 use super::error::{Error, Result};
-use super::output::{Output, count};
-use crate::cluster::{NodeName, list};
+use super::output::{Output, age, count};
+use crate::backup::SavedSettings;
+use crate::cluster::{ClusterState, NodeLifecycle, NodeName, Release, list};
 use crate::server::{self, SurvivingCluster};
 
 pub(super) const HELP: &str =
@@ -34,7 +35,10 @@ pub(super) struct Recover {
 impl Recover {
     pub(super) fn run(self, output: &mut Output) -> Result<()> {
         let settings = self.config.load()?;
-        let left = server::recover_cluster(&self.directories, &settings, self.accept_loss)?;
+        let (left, old) = server::recover_cluster(&self.directories, &settings, self.accept_loss)?;
+        let kept = kept_settings(&old);
+        let not_kept = lost_settings(&old);
+
         let data = settings.base.storage.data_dir.display();
         if self.form.is_json() {
             output.json(&json!({
@@ -45,10 +49,18 @@ impl Recover {
                 "lostShards": left.lost,
                 "damaged": left.damaged,
                 "uncertainEntries": left.uncertain,
+                "kept": kept,
+                "notKept": not_kept,
             }))?;
         } else {
             for line in describe_recovery(&left) {
                 output.line(&line)?;
+            }
+            for setting in kept {
+                output.line(&format!("kept: {setting}"))?;
+            }
+            for setting in not_kept {
+                output.line(&format!("not kept: {setting}"))?;
             }
         }
 
@@ -101,6 +113,71 @@ fn describe_recovery(left: &SurvivingCluster) -> Vec<String> {
             count(left.uncertain, "entry", "entries")
         ));
     }
+    lines
+}
+
+/// Describes the settings of the `old` cluster with which the new cluster starts.
+fn kept_settings(old: &ClusterState) -> Vec<String> {
+    let options = SavedSettings::from(old).options().join(" ");
+    let mut lines = vec![format!("the cluster settings ({options})")];
+
+    if let Some(plan) = &old.backups {
+        lines.push(format!(
+            "a backup every {}, with its retention rules; start every node with kvstore.backup.url and the other backup settings",
+            age(plan.every_seconds.into())
+        ));
+    }
+    if let Some(continuous) = old.continuous_backup() {
+        let interval = age(continuous.interval_seconds.into());
+        let retention = age(continuous.retention_seconds.into());
+        lines.push(format!("a restore point every {interval}, retained for {retention}"));
+    }
+
+    let postponed = old.split_postponement().seconds;
+    if postponed > 0 && old.awaits_split() {
+        lines.push(format!("the postponement of the automatic split by {}", age(postponed.into())));
+    }
+    lines
+}
+
+/// Describes what the new cluster does not inherit from the `old` one, and how to set it again.
+fn lost_settings(old: &ClusterState) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (name, node) in &old.members {
+        let is_draining = node.life == NodeLifecycle::Draining;
+        for (is_set, command) in [(old.is_cordoned(name), "cordon"), (is_draining, "drain")] {
+            if is_set {
+                lines.push(format!(
+                    "the {command} of node {name}; once the nodes have joined, run `kvstore node {command} {name}`"
+                ));
+            }
+        }
+        if node.life == NodeLifecycle::Leaving {
+            lines.push(format!("the removal of node {name}; run `kvstore node remove {name}` if it is in the new cluster"));
+        }
+    }
+    for (new, replaced) in &old.replacements {
+        lines.push(format!("the pending replacement of node {replaced}; join node {new} instead"));
+    }
+
+    if old.is_splitting() {
+        lines.push("the running split; once the nodes have joined, run `kvstore cluster split` with the same options".to_owned());
+    }
+    if old.split_cancellation().is_some() {
+        lines.push("the cancellation of the split; to prevent an automatic split, start the nodes with `--set kvstore.hash-ring.split=manual`".to_owned());
+    }
+
+    let version = old.version;
+    if old.has_version() && version < Release::this(None).newest {
+        lines.push(format!(
+            "cluster version {version}; to prevent an upgrade, start the first node with `--set kvstore.cluster.version-max={version}`"
+        ));
+    }
+
+    if old.backups.is_some() {
+        lines.push("the pruning of the old cluster's backups; when you no longer need them, run `kvstore backup prune TARGET --cluster OLD_ID --keep-last 1 --keep-points 0` (`kvstore backup list TARGET` shows the id)".to_owned());
+    }
+    lines.push("the event list and the results of consistency checks".to_owned());
     lines
 }
 

@@ -150,6 +150,11 @@ impl Recovery {
 
 #[easy_ext::ext(RecoveryExt)]
 pub impl Recovery {
+    /// The last known state of the old cluster.
+    fn cluster_state(&self) -> &ClusterState {
+        &self.state
+    }
+
     /// The layout of the recovered shards, unless the configured shard count implies it.
     fn custom_layout(&self) -> Option<ShardLayout> {
         self.state.custom_layout()

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{ClusterState, RetentionPolicy};
+use crate::cluster::{ClusterState, RetentionPolicy, Settings, TransitionError};
 use crate::error::Reason;
 use crate::net::{Client, Failure};
 use crate::proto::admin::{
@@ -79,7 +79,25 @@ impl SavedSettings {
         self.options().into_iter().filter(|option| !current.contains(option)).collect()
     }
 
-    fn options(&self) -> [String; 4] {
+    /// Applies these settings to `state`. A failure leaves the earlier steps applied.
+    pub(crate) fn apply_to(&self, state: &mut ClusterState) -> Result<(), TransitionError> {
+        state.set(Settings {
+            replication_factor: self.replication_factor,
+            replace_after_seconds: self.replace_after_seconds,
+            moves_max: self.moves_max,
+            upgrade_by_hand: self.upgrade_by_hand,
+            ..state.settings.clone()
+        })?;
+
+        state.schedule_backups(self.every_seconds, self.keep)?;
+        if let Some((retention, interval)) = self.continuous {
+            state.enable_continuous_backup(retention, interval)?;
+        }
+        Ok(())
+    }
+
+    /// Returns these settings as options of `kvstore cluster settings`.
+    pub fn options(&self) -> [String; 4] {
         [
             format!("--replication-factor {}", self.replication_factor),
             format!("--replace-after {}", self.replace_after_seconds),

@@ -28,7 +28,7 @@ use uuid::Uuid;
 use super::Error;
 use super::bootstrap::{self, about, form, seeds};
 use super::identity::DataDirectory;
-use super::restore;
+use super::{recovered_settings, restore};
 use crate::cluster::{
     ClusterIdentity, ClusterState, Incarnation, JoiningNode, MembershipState, NodeName, Release,
     Settings, ShardLayout, Weight, Zone, needs_renewal,
@@ -145,19 +145,20 @@ impl Membership {
             return Ok(None);
         }
 
-        let users = restore::users(&*self.fs, &self.config.storage.data_dir)?;
-        Ok(Some(Origin::Founder {
-            meta,
-            voters,
-            state: Box::new(first_state(
-                &self.config,
-                formed,
-                &self.about.address,
-                self.initial_layout,
-                is_etcd_mode,
-            )),
-            users,
-        }))
+        let data = &self.config.storage.data_dir;
+        let users = restore::users(&*self.fs, data)?;
+        let mut state = first_state(
+            &self.config,
+            formed,
+            &self.about.address,
+            self.initial_layout,
+            is_etcd_mode,
+        );
+        // With several initial members, the directory has been reinitialized since its recovery.
+        if formed.members.len() == 1 {
+            recovered_settings::apply(&*self.fs, data, &mut state)?;
+        }
+        Ok(Some(Origin::Founder { meta, voters, state: Box::new(state), users }))
     }
 
     /// Starts two tasks that run until `stopping` is cancelled. One applies the cluster state to

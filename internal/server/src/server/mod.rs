@@ -24,6 +24,7 @@ mod ports;
 mod process;
 mod readiness;
 mod recover;
+mod recovered_settings;
 mod relay;
 mod restore;
 mod sharding;

@@ -3,7 +3,7 @@
 //! | step | state after a crash at this point |
 //! |---|---|
 //! | the marker directory [`SCRATCH`] is created | the next attempt clears the leftovers, and a node refuses to start |
-//! | shards and users are written | the same |
+//! | shards, users and settings are written | the same |
 //! | the identity is written | a node can start, and [`classify`] reports that the directory is filled |
 //! | the marker is removed | the directory is a normal data directory |
 //!
@@ -16,7 +16,7 @@ use std::path::Path;
 
 use super::restore::{self, USERS, write_users};
 use super::storage::open_environment;
-use super::{Error, identity, unused};
+use super::{Error, identity, recovered_settings, unused};
 use crate::access::Document;
 use crate::config::Config;
 use crate::storage::Environment;
@@ -67,7 +67,8 @@ fn is_leftover(data: &Path, name: &str) -> bool {
         }),
         "sled" => contains_only(&path, |entry| ["lock", "sled"].contains(&entry)),
         USERS => restore::users(&RealFileSystem, data).is_ok(),
-        _ => [USERS, identity::FILE, LOCK_FILE, "lost+found"].contains(&base_name(name)),
+        _ => [USERS, recovered_settings::FILE, identity::FILE, LOCK_FILE, "lost+found"]
+            .contains(&base_name(name)),
     }
 }
 
@@ -105,11 +106,13 @@ pub(super) fn fill(
     // Remove the leftovers of an interrupted attempt.
     unused::clear(data)?;
     clear(&scratch).map_err(failed)?;
-    match std::fs::remove_file(data.join(USERS)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(Error::file("remove", &data.join(USERS), error));
+    for name in [USERS, recovered_settings::FILE] {
+        match std::fs::remove_file(data.join(name)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(Error::file("remove", &data.join(name), error));
+            }
+            _ => {}
         }
-        _ => {}
     }
 
     shards(&*open_environment(config)?, &scratch).map_err(Error::Storage)?;
@@ -161,6 +164,7 @@ mod tests {
             "lsm/engine-1/CURRENT",
             "sled/lock",
             "access.json.tmp",
+            "recovered-settings.json",
             "identity.json.copy",
             "lost+found/",
         ];

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::Error;
 use super::identity::{self, ClusterRole, Identity};
 use super::log::LOG;
 use super::populate::{self, DirectoryState};
-use crate::cluster::{MembershipState, NodeName};
+use super::{Error, recovered_settings};
+use crate::cluster::{ClusterState, MembershipState, NodeName};
 use crate::config::{Config, Engine, NodeSettings};
 use crate::node::{self, Recovery};
 use crate::prelude::*;
@@ -39,7 +39,7 @@ pub struct SurvivingCluster {
 
 /// Reports which data can be recovered from `directories`. If `is_confirmed` is set, also writes
 /// that data to the configured data directory, under the node id of the first source directory.
-/// Performs blocking I/O.
+/// Returns the report and the last state of the old cluster. Performs blocking I/O.
 ///
 /// # Errors
 ///
@@ -50,7 +50,7 @@ pub fn recover_cluster(
     directories: &[PathBuf],
     settings: &NodeSettings,
     is_confirmed: bool,
-) -> Result<SurvivingCluster, Error> {
+) -> Result<(SurvivingCluster, ClusterState), Error> {
     let config = &settings.base;
     let failed = |error: crate::error::Error| Error::Foreign(error.to_string());
     let fs: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
@@ -107,7 +107,7 @@ pub fn recover_cluster(
         }
         populate::finish(data)?;
     }
-    Ok(left)
+    Ok((left, recovery.cluster_state().clone()))
 }
 
 /// Returns the cluster and the identity of a data directory.
@@ -145,6 +145,7 @@ fn fill(recovery: &Recovery, identity: &Identity, config: &Config) -> Result<(),
     populate::fill(&config, recovery.users(), |environment, scratch| {
         recovery.fill(environment, scratch).map_err(|error| error.to_string())
     })?;
+    recovered_settings::write(&RealFileSystem, &config.storage.data_dir, recovery.cluster_state())?;
 
     let identity = identity.clone().with_etcd_mode(recovery.is_etcd_mode());
     identity.recovered(&RealFileSystem, &config.storage.data_dir, recovery.custom_layout())
