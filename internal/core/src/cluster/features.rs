@@ -83,6 +83,8 @@ pub enum Capability {
     Indexes,
     /// Nodes exchange the state of their links, and adapt transfers and leadership to it.
     LinkHealth,
+    /// The reply to a forwarded write names the limit that the write exceeded.
+    NamedLimits,
 }
 
 impl Capability {
@@ -118,7 +120,7 @@ impl Capability {
             | Self::SplitPostponement
             | Self::EtcdMode
             | Self::Indexes => 4,
-            Self::LinkHealth => 5,
+            Self::LinkHealth | Self::NamedLimits => 5,
         }
     }
 
@@ -145,6 +147,7 @@ impl Capability {
             Self::Leases => "leases",
             Self::NodeInspection => "metrics and details of other nodes",
             Self::NodeHealth => "node health reports",
+            Self::NamedLimits => "replies that name an exceeded limit",
             Self::Cordons => "cordons",
             Self::MeteredConditions => "metered conditions",
             Self::SplitCancellation => "cancelled splits",
