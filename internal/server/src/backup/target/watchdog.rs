@@ -14,6 +14,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt as _};
 use http::Method;
 use http::header::ETAG;
@@ -60,9 +61,17 @@ impl HttpConnector for WatchdogConnector {
 #[derive(Debug)]
 struct Watchdog(HttpClient);
 
-#[tonic::async_trait]
 impl HttpService for Watchdog {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    fn call<'this: 'future, 'future>(
+        &'this self,
+        request: HttpRequest,
+    ) -> BoxFuture<'future, Result<HttpResponse, HttpError>> {
+        Box::pin(self.respond(request))
+    }
+}
+
+impl Watchdog {
+    async fn respond(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let progress = Notify::new();
         tokio::select! {
             biased;
@@ -70,9 +79,7 @@ impl HttpService for Watchdog {
             result = self.retry_when_stalled(&request, &progress) => result,
         }
     }
-}
 
-impl Watchdog {
     /// Sends `request` again whenever all of its attempts have stalled.
     async fn retry_when_stalled(
         &self,

@@ -34,9 +34,17 @@ struct ScriptedStore {
     attempts: Arc<AtomicUsize>,
 }
 
-#[tonic::async_trait]
 impl HttpService for ScriptedStore {
-    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    fn call<'this: 'future, 'future>(
+        &'this self,
+        request: HttpRequest,
+    ) -> BoxFuture<'future, Result<HttpResponse, HttpError>> {
+        Box::pin(self.respond(request))
+    }
+}
+
+impl ScriptedStore {
+    async fn respond(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         match self.script.get(self.attempts.fetch_add(1, Ordering::Relaxed)) {
             Some(Behavior::Respond) => {}
             Some(Behavior::Fail) => {
