@@ -1,7 +1,7 @@
 //! Carries the cluster-wide settings from a recovery to the first start of the recovered node.
 //!
 //! The settings become part of the new cluster's initial state, so later starts never undo an
-//! operator's changes. The status of the last backup is omitted, which makes a backup due at once.
+//! operator's changes. The status of the last backup is omitted, so a backup starts immediately.
 
 use std::io;
 use std::path::Path;

@@ -178,7 +178,7 @@ impl PointWriter {
             self.covered_ms = started_ms;
         }
 
-        // Even an idle cluster adopts a new backup at once, because it may replace corrupt files.
+        // An idle cluster also adopts a new backup immediately, which replaces a corrupt chain.
         let jobs_ended = self.agent.node()?.meta().state().map(|state| state.backup_jobs().ended);
         if is_idle && !self.needs_base() && jobs_ended == self.jobs_ended {
             return Ok(None);
