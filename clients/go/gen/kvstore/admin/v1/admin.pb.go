@@ -252,8 +252,8 @@ type Alarm struct {
 	// A stable identifier: no_leader, at_risk, read_only, disk_full, disk_filling, slow_disk, behind,
 	// damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
 	// certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded,
-	// many_leases, restore_point_late, index_mismatch, commits_stalled, replica_stalled or bad_link.
-	// Later releases may add more.
+	// many_leases, restore_point_late, index_mismatch, commits_stalled, replica_stalled, bad_link or
+	// backup_target_shared. Later releases may add more.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// "page" (act now) or "warn" (act within days).
 	Severity string `protobuf:"bytes,2,opt,name=severity,proto3" json:"severity,omitempty"`
@@ -8637,6 +8637,8 @@ type GetContinuousBackupResponse struct {
 	TargetError string `protobuf:"bytes,3,opt,name=target_error,json=targetError,proto3" json:"target_error,omitempty"`
 	// The reason why no new restore points are being written. Empty if there is no known problem.
 	ArchiverError string `protobuf:"bytes,4,opt,name=archiver_error,json=archiverError,proto3" json:"archiver_error,omitempty"`
+	// The gaps between the periods in `windows`, oldest first.
+	Gaps          []*RestoreGap `protobuf:"bytes,5,rep,name=gaps,proto3" json:"gaps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8699,6 +8701,78 @@ func (x *GetContinuousBackupResponse) GetArchiverError() string {
 	return ""
 }
 
+func (x *GetContinuousBackupResponse) GetGaps() []*RestoreGap {
+	if x != nil {
+		return x.Gaps
+	}
+	return nil
+}
+
+// A period between two restorable windows.
+type RestoreGap struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The last restorable time before the gap, in milliseconds since the Unix epoch.
+	FromMs uint64 `protobuf:"varint,1,opt,name=from_ms,json=fromMs,proto3" json:"from_ms,omitempty"`
+	// The `first_ms` of the window after the gap.
+	UntilMs uint64 `protobuf:"varint,2,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
+	// Why the period cannot be restored, such as "the cluster was split". Empty if the cause is
+	// unknown, because release 0.4.0 does not record it.
+	Cause         string `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreGap) Reset() {
+	*x = RestoreGap{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreGap) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreGap) ProtoMessage() {}
+
+func (x *RestoreGap) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreGap.ProtoReflect.Descriptor instead.
+func (*RestoreGap) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{138}
+}
+
+func (x *RestoreGap) GetFromMs() uint64 {
+	if x != nil {
+		return x.FromMs
+	}
+	return 0
+}
+
+func (x *RestoreGap) GetUntilMs() uint64 {
+	if x != nil {
+		return x.UntilMs
+	}
+	return 0
+}
+
+func (x *RestoreGap) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
 // A period that `kvstore backup restore --at` can restore.
 type RestorableWindow struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -8714,7 +8788,7 @@ type RestorableWindow struct {
 
 func (x *RestorableWindow) Reset() {
 	*x = RestorableWindow{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8726,7 +8800,7 @@ func (x *RestorableWindow) String() string {
 func (*RestorableWindow) ProtoMessage() {}
 
 func (x *RestorableWindow) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8739,7 +8813,7 @@ func (x *RestorableWindow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestorableWindow.ProtoReflect.Descriptor instead.
 func (*RestorableWindow) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *RestorableWindow) GetFirstMs() uint64 {
@@ -8774,7 +8848,7 @@ type SetContinuousBackupRequest struct {
 
 func (x *SetContinuousBackupRequest) Reset() {
 	*x = SetContinuousBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8786,7 +8860,7 @@ func (x *SetContinuousBackupRequest) String() string {
 func (*SetContinuousBackupRequest) ProtoMessage() {}
 
 func (x *SetContinuousBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8799,7 +8873,7 @@ func (x *SetContinuousBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetContinuousBackupRequest.ProtoReflect.Descriptor instead.
 func (*SetContinuousBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *SetContinuousBackupRequest) GetSettings() *ContinuousBackup {
@@ -8818,7 +8892,7 @@ type SetContinuousBackupResponse struct {
 
 func (x *SetContinuousBackupResponse) Reset() {
 	*x = SetContinuousBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8830,7 +8904,7 @@ func (x *SetContinuousBackupResponse) String() string {
 func (*SetContinuousBackupResponse) ProtoMessage() {}
 
 func (x *SetContinuousBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8843,7 +8917,7 @@ func (x *SetContinuousBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetContinuousBackupResponse.ProtoReflect.Descriptor instead.
 func (*SetContinuousBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 // Selects events.
@@ -8861,7 +8935,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8873,7 +8947,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8886,7 +8960,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *ListEventsRequest) GetLimit() uint32 {
@@ -8925,7 +8999,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8937,7 +9011,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8950,7 +9024,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *ListEventsResponse) GetEvents() []*ClusterEvent {
@@ -8997,7 +9071,7 @@ type ClusterEvent struct {
 
 func (x *ClusterEvent) Reset() {
 	*x = ClusterEvent{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9009,7 +9083,7 @@ func (x *ClusterEvent) String() string {
 func (*ClusterEvent) ProtoMessage() {}
 
 func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9022,7 +9096,7 @@ func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterEvent.ProtoReflect.Descriptor instead.
 func (*ClusterEvent) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *ClusterEvent) GetTimeMs() uint64 {
@@ -9086,7 +9160,7 @@ type RecordRestoreRequest struct {
 
 func (x *RecordRestoreRequest) Reset() {
 	*x = RecordRestoreRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9098,7 +9172,7 @@ func (x *RecordRestoreRequest) String() string {
 func (*RecordRestoreRequest) ProtoMessage() {}
 
 func (x *RecordRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9111,7 +9185,7 @@ func (x *RecordRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordRestoreRequest.ProtoReflect.Descriptor instead.
 func (*RecordRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *RecordRestoreRequest) GetSource() string {
@@ -9158,7 +9232,7 @@ type RecordRestoreResponse struct {
 
 func (x *RecordRestoreResponse) Reset() {
 	*x = RecordRestoreResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9170,7 +9244,7 @@ func (x *RecordRestoreResponse) String() string {
 func (*RecordRestoreResponse) ProtoMessage() {}
 
 func (x *RecordRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9183,7 +9257,7 @@ func (x *RecordRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordRestoreResponse.ProtoReflect.Descriptor instead.
 func (*RecordRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 // An automatic split that has not begun.
@@ -9207,7 +9281,7 @@ type PendingSplit struct {
 
 func (x *PendingSplit) Reset() {
 	*x = PendingSplit{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9219,7 +9293,7 @@ func (x *PendingSplit) String() string {
 func (*PendingSplit) ProtoMessage() {}
 
 func (x *PendingSplit) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9232,7 +9306,7 @@ func (x *PendingSplit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingSplit.ProtoReflect.Descriptor instead.
 func (*PendingSplit) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *PendingSplit) GetShards() uint32 {
@@ -9289,7 +9363,7 @@ type PostponeSplitRequest struct {
 
 func (x *PostponeSplitRequest) Reset() {
 	*x = PostponeSplitRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9301,7 +9375,7 @@ func (x *PostponeSplitRequest) String() string {
 func (*PostponeSplitRequest) ProtoMessage() {}
 
 func (x *PostponeSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9314,7 +9388,7 @@ func (x *PostponeSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PostponeSplitRequest.ProtoReflect.Descriptor instead.
 func (*PostponeSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *PostponeSplitRequest) GetSeconds() uint32 {
@@ -9335,7 +9409,7 @@ type PostponeSplitResponse struct {
 
 func (x *PostponeSplitResponse) Reset() {
 	*x = PostponeSplitResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9347,7 +9421,7 @@ func (x *PostponeSplitResponse) String() string {
 func (*PostponeSplitResponse) ProtoMessage() {}
 
 func (x *PostponeSplitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9360,7 +9434,7 @@ func (x *PostponeSplitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PostponeSplitResponse.ProtoReflect.Descriptor instead.
 func (*PostponeSplitResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{148}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *PostponeSplitResponse) GetUntilMs() uint64 {
@@ -9383,7 +9457,7 @@ type PredictSplitRequest struct {
 
 func (x *PredictSplitRequest) Reset() {
 	*x = PredictSplitRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9395,7 +9469,7 @@ func (x *PredictSplitRequest) String() string {
 func (*PredictSplitRequest) ProtoMessage() {}
 
 func (x *PredictSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9408,7 +9482,7 @@ func (x *PredictSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredictSplitRequest.ProtoReflect.Descriptor instead.
 func (*PredictSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{149}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *PredictSplitRequest) GetShards() uint32 {
@@ -9440,7 +9514,7 @@ type PredictSplitResponse struct {
 
 func (x *PredictSplitResponse) Reset() {
 	*x = PredictSplitResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9452,7 +9526,7 @@ func (x *PredictSplitResponse) String() string {
 func (*PredictSplitResponse) ProtoMessage() {}
 
 func (x *PredictSplitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9465,7 +9539,7 @@ func (x *PredictSplitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredictSplitResponse.ProtoReflect.Descriptor instead.
 func (*PredictSplitResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{150}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *PredictSplitResponse) GetShards() []*PredictedShard {
@@ -9502,7 +9576,7 @@ type PredictedShard struct {
 
 func (x *PredictedShard) Reset() {
 	*x = PredictedShard{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9514,7 +9588,7 @@ func (x *PredictedShard) String() string {
 func (*PredictedShard) ProtoMessage() {}
 
 func (x *PredictedShard) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9527,7 +9601,7 @@ func (x *PredictedShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredictedShard.ProtoReflect.Descriptor instead.
 func (*PredictedShard) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{151}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *PredictedShard) GetKeys() uint64 {
@@ -9553,7 +9627,7 @@ type GetEtcdModeRequest struct {
 
 func (x *GetEtcdModeRequest) Reset() {
 	*x = GetEtcdModeRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9565,7 +9639,7 @@ func (x *GetEtcdModeRequest) String() string {
 func (*GetEtcdModeRequest) ProtoMessage() {}
 
 func (x *GetEtcdModeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9578,7 +9652,7 @@ func (x *GetEtcdModeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEtcdModeRequest.ProtoReflect.Descriptor instead.
 func (*GetEtcdModeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{152}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{153}
 }
 
 // The cluster's mode. In an ordinary cluster, all fields have their default values.
@@ -9602,7 +9676,7 @@ type GetEtcdModeResponse struct {
 
 func (x *GetEtcdModeResponse) Reset() {
 	*x = GetEtcdModeResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9614,7 +9688,7 @@ func (x *GetEtcdModeResponse) String() string {
 func (*GetEtcdModeResponse) ProtoMessage() {}
 
 func (x *GetEtcdModeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9627,7 +9701,7 @@ func (x *GetEtcdModeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEtcdModeResponse.ProtoReflect.Descriptor instead.
 func (*GetEtcdModeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{153}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *GetEtcdModeResponse) GetEnabled() bool {
@@ -9689,7 +9763,7 @@ type LoadEtcdRowsRequest struct {
 
 func (x *LoadEtcdRowsRequest) Reset() {
 	*x = LoadEtcdRowsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9701,7 +9775,7 @@ func (x *LoadEtcdRowsRequest) String() string {
 func (*LoadEtcdRowsRequest) ProtoMessage() {}
 
 func (x *LoadEtcdRowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9714,7 +9788,7 @@ func (x *LoadEtcdRowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadEtcdRowsRequest.ProtoReflect.Descriptor instead.
 func (*LoadEtcdRowsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{154}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *LoadEtcdRowsRequest) GetRun() uint64 {
@@ -9761,7 +9835,7 @@ type LoadedEtcdRow struct {
 
 func (x *LoadedEtcdRow) Reset() {
 	*x = LoadedEtcdRow{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9773,7 +9847,7 @@ func (x *LoadedEtcdRow) String() string {
 func (*LoadedEtcdRow) ProtoMessage() {}
 
 func (x *LoadedEtcdRow) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9786,7 +9860,7 @@ func (x *LoadedEtcdRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedEtcdRow.ProtoReflect.Descriptor instead.
 func (*LoadedEtcdRow) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{155}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *LoadedEtcdRow) GetRow() *LoadedRow {
@@ -9819,7 +9893,7 @@ type LoadEtcdRowsResponse struct {
 
 func (x *LoadEtcdRowsResponse) Reset() {
 	*x = LoadEtcdRowsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9831,7 +9905,7 @@ func (x *LoadEtcdRowsResponse) String() string {
 func (*LoadEtcdRowsResponse) ProtoMessage() {}
 
 func (x *LoadEtcdRowsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9844,7 +9918,7 @@ func (x *LoadEtcdRowsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadEtcdRowsResponse.ProtoReflect.Descriptor instead.
 func (*LoadEtcdRowsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{156}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{157}
 }
 
 // Describes the source of a migration.
@@ -9862,7 +9936,7 @@ type VerifyMigrationRequest struct {
 
 func (x *VerifyMigrationRequest) Reset() {
 	*x = VerifyMigrationRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9874,7 +9948,7 @@ func (x *VerifyMigrationRequest) String() string {
 func (*VerifyMigrationRequest) ProtoMessage() {}
 
 func (x *VerifyMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9887,7 +9961,7 @@ func (x *VerifyMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyMigrationRequest.ProtoReflect.Descriptor instead.
 func (*VerifyMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{157}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *VerifyMigrationRequest) GetRun() uint64 {
@@ -9922,7 +9996,7 @@ type VerifyMigrationResponse struct {
 
 func (x *VerifyMigrationResponse) Reset() {
 	*x = VerifyMigrationResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9934,7 +10008,7 @@ func (x *VerifyMigrationResponse) String() string {
 func (*VerifyMigrationResponse) ProtoMessage() {}
 
 func (x *VerifyMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9947,7 +10021,7 @@ func (x *VerifyMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyMigrationResponse.ProtoReflect.Descriptor instead.
 func (*VerifyMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{158}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *VerifyMigrationResponse) GetDifference() string {
@@ -9973,7 +10047,7 @@ type EndMigrationRequest struct {
 
 func (x *EndMigrationRequest) Reset() {
 	*x = EndMigrationRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9985,7 +10059,7 @@ func (x *EndMigrationRequest) String() string {
 func (*EndMigrationRequest) ProtoMessage() {}
 
 func (x *EndMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9998,7 +10072,7 @@ func (x *EndMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMigrationRequest.ProtoReflect.Descriptor instead.
 func (*EndMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{159}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *EndMigrationRequest) GetRun() uint64 {
@@ -10031,7 +10105,7 @@ type EndMigrationResponse struct {
 
 func (x *EndMigrationResponse) Reset() {
 	*x = EndMigrationResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10043,7 +10117,7 @@ func (x *EndMigrationResponse) String() string {
 func (*EndMigrationResponse) ProtoMessage() {}
 
 func (x *EndMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10056,7 +10130,7 @@ func (x *EndMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMigrationResponse.ProtoReflect.Descriptor instead.
 func (*EndMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{160}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{161}
 }
 
 var File_kvstore_admin_v1_admin_proto protoreflect.FileDescriptor
@@ -10663,12 +10737,18 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x11retention_seconds\x18\x01 \x01(\rR\x10retentionSeconds\x12)\n" +
 	"\x10interval_seconds\x18\x02 \x01(\rR\x0fintervalSeconds\"A\n" +
 	"\x1aGetContinuousBackupRequest\x12#\n" +
-	"\rsettings_only\x18\x01 \x01(\bR\fsettingsOnly\"\xe5\x01\n" +
+	"\rsettings_only\x18\x01 \x01(\bR\fsettingsOnly\"\x97\x02\n" +
 	"\x1bGetContinuousBackupResponse\x12>\n" +
 	"\bsettings\x18\x01 \x01(\v2\".kvstore.admin.v1.ContinuousBackupR\bsettings\x12<\n" +
 	"\awindows\x18\x02 \x03(\v2\".kvstore.admin.v1.RestorableWindowR\awindows\x12!\n" +
 	"\ftarget_error\x18\x03 \x01(\tR\vtargetError\x12%\n" +
-	"\x0earchiver_error\x18\x04 \x01(\tR\rarchiverError\"^\n" +
+	"\x0earchiver_error\x18\x04 \x01(\tR\rarchiverError\x120\n" +
+	"\x04gaps\x18\x05 \x03(\v2\x1c.kvstore.admin.v1.RestoreGapR\x04gaps\"V\n" +
+	"\n" +
+	"RestoreGap\x12\x17\n" +
+	"\afrom_ms\x18\x01 \x01(\x04R\x06fromMs\x12\x19\n" +
+	"\buntil_ms\x18\x02 \x01(\x04R\auntilMs\x12\x14\n" +
+	"\x05cause\x18\x03 \x01(\tR\x05cause\"^\n" +
 	"\x10RestorableWindow\x12\x19\n" +
 	"\bfirst_ms\x18\x01 \x01(\x04R\afirstMs\x12\x17\n" +
 	"\alast_ms\x18\x02 \x01(\x04R\x06lastMs\x12\x16\n" +
@@ -10847,7 +10927,7 @@ func file_kvstore_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_kvstore_admin_v1_admin_proto_rawDescData
 }
 
-var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 163)
+var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 164)
 var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*StatusRequest)(nil),                 // 0: kvstore.admin.v1.StatusRequest
 	(*StatusResponse)(nil),                // 1: kvstore.admin.v1.StatusResponse
@@ -10987,34 +11067,35 @@ var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*ContinuousBackup)(nil),              // 135: kvstore.admin.v1.ContinuousBackup
 	(*GetContinuousBackupRequest)(nil),    // 136: kvstore.admin.v1.GetContinuousBackupRequest
 	(*GetContinuousBackupResponse)(nil),   // 137: kvstore.admin.v1.GetContinuousBackupResponse
-	(*RestorableWindow)(nil),              // 138: kvstore.admin.v1.RestorableWindow
-	(*SetContinuousBackupRequest)(nil),    // 139: kvstore.admin.v1.SetContinuousBackupRequest
-	(*SetContinuousBackupResponse)(nil),   // 140: kvstore.admin.v1.SetContinuousBackupResponse
-	(*ListEventsRequest)(nil),             // 141: kvstore.admin.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),            // 142: kvstore.admin.v1.ListEventsResponse
-	(*ClusterEvent)(nil),                  // 143: kvstore.admin.v1.ClusterEvent
-	(*RecordRestoreRequest)(nil),          // 144: kvstore.admin.v1.RecordRestoreRequest
-	(*RecordRestoreResponse)(nil),         // 145: kvstore.admin.v1.RecordRestoreResponse
-	(*PendingSplit)(nil),                  // 146: kvstore.admin.v1.PendingSplit
-	(*PostponeSplitRequest)(nil),          // 147: kvstore.admin.v1.PostponeSplitRequest
-	(*PostponeSplitResponse)(nil),         // 148: kvstore.admin.v1.PostponeSplitResponse
-	(*PredictSplitRequest)(nil),           // 149: kvstore.admin.v1.PredictSplitRequest
-	(*PredictSplitResponse)(nil),          // 150: kvstore.admin.v1.PredictSplitResponse
-	(*PredictedShard)(nil),                // 151: kvstore.admin.v1.PredictedShard
-	(*GetEtcdModeRequest)(nil),            // 152: kvstore.admin.v1.GetEtcdModeRequest
-	(*GetEtcdModeResponse)(nil),           // 153: kvstore.admin.v1.GetEtcdModeResponse
-	(*LoadEtcdRowsRequest)(nil),           // 154: kvstore.admin.v1.LoadEtcdRowsRequest
-	(*LoadedEtcdRow)(nil),                 // 155: kvstore.admin.v1.LoadedEtcdRow
-	(*LoadEtcdRowsResponse)(nil),          // 156: kvstore.admin.v1.LoadEtcdRowsResponse
-	(*VerifyMigrationRequest)(nil),        // 157: kvstore.admin.v1.VerifyMigrationRequest
-	(*VerifyMigrationResponse)(nil),       // 158: kvstore.admin.v1.VerifyMigrationResponse
-	(*EndMigrationRequest)(nil),           // 159: kvstore.admin.v1.EndMigrationRequest
-	(*EndMigrationResponse)(nil),          // 160: kvstore.admin.v1.EndMigrationResponse
-	nil,                                   // 161: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
-	nil,                                   // 162: kvstore.admin.v1.ClusterEvent.DetailsEntry
+	(*RestoreGap)(nil),                    // 138: kvstore.admin.v1.RestoreGap
+	(*RestorableWindow)(nil),              // 139: kvstore.admin.v1.RestorableWindow
+	(*SetContinuousBackupRequest)(nil),    // 140: kvstore.admin.v1.SetContinuousBackupRequest
+	(*SetContinuousBackupResponse)(nil),   // 141: kvstore.admin.v1.SetContinuousBackupResponse
+	(*ListEventsRequest)(nil),             // 142: kvstore.admin.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),            // 143: kvstore.admin.v1.ListEventsResponse
+	(*ClusterEvent)(nil),                  // 144: kvstore.admin.v1.ClusterEvent
+	(*RecordRestoreRequest)(nil),          // 145: kvstore.admin.v1.RecordRestoreRequest
+	(*RecordRestoreResponse)(nil),         // 146: kvstore.admin.v1.RecordRestoreResponse
+	(*PendingSplit)(nil),                  // 147: kvstore.admin.v1.PendingSplit
+	(*PostponeSplitRequest)(nil),          // 148: kvstore.admin.v1.PostponeSplitRequest
+	(*PostponeSplitResponse)(nil),         // 149: kvstore.admin.v1.PostponeSplitResponse
+	(*PredictSplitRequest)(nil),           // 150: kvstore.admin.v1.PredictSplitRequest
+	(*PredictSplitResponse)(nil),          // 151: kvstore.admin.v1.PredictSplitResponse
+	(*PredictedShard)(nil),                // 152: kvstore.admin.v1.PredictedShard
+	(*GetEtcdModeRequest)(nil),            // 153: kvstore.admin.v1.GetEtcdModeRequest
+	(*GetEtcdModeResponse)(nil),           // 154: kvstore.admin.v1.GetEtcdModeResponse
+	(*LoadEtcdRowsRequest)(nil),           // 155: kvstore.admin.v1.LoadEtcdRowsRequest
+	(*LoadedEtcdRow)(nil),                 // 156: kvstore.admin.v1.LoadedEtcdRow
+	(*LoadEtcdRowsResponse)(nil),          // 157: kvstore.admin.v1.LoadEtcdRowsResponse
+	(*VerifyMigrationRequest)(nil),        // 158: kvstore.admin.v1.VerifyMigrationRequest
+	(*VerifyMigrationResponse)(nil),       // 159: kvstore.admin.v1.VerifyMigrationResponse
+	(*EndMigrationRequest)(nil),           // 160: kvstore.admin.v1.EndMigrationRequest
+	(*EndMigrationResponse)(nil),          // 161: kvstore.admin.v1.EndMigrationResponse
+	nil,                                   // 162: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	nil,                                   // 163: kvstore.admin.v1.ClusterEvent.DetailsEntry
 }
 var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
-	161, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	162, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
 	2,   // 1: kvstore.admin.v1.StatusResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	2,   // 2: kvstore.admin.v1.ObserveResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	5,   // 3: kvstore.admin.v1.ObserveResponse.nodes:type_name -> kvstore.admin.v1.NodeFigures
@@ -11067,145 +11148,146 @@ var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
 	114, // 50: kvstore.admin.v1.SetUserRequest.roles:type_name -> kvstore.admin.v1.Names
 	114, // 51: kvstore.admin.v1.SetUserRequest.certificates:type_name -> kvstore.admin.v1.Names
 	125, // 52: kvstore.admin.v1.GetClusterHealthResponse.nodes:type_name -> kvstore.admin.v1.NodeHealth
-	146, // 53: kvstore.admin.v1.GetClusterHealthResponse.pending_split:type_name -> kvstore.admin.v1.PendingSplit
+	147, // 53: kvstore.admin.v1.GetClusterHealthResponse.pending_split:type_name -> kvstore.admin.v1.PendingSplit
 	126, // 54: kvstore.admin.v1.NodeHealth.links:type_name -> kvstore.admin.v1.PeerLink
 	135, // 55: kvstore.admin.v1.GetContinuousBackupResponse.settings:type_name -> kvstore.admin.v1.ContinuousBackup
-	138, // 56: kvstore.admin.v1.GetContinuousBackupResponse.windows:type_name -> kvstore.admin.v1.RestorableWindow
-	135, // 57: kvstore.admin.v1.SetContinuousBackupRequest.settings:type_name -> kvstore.admin.v1.ContinuousBackup
-	143, // 58: kvstore.admin.v1.ListEventsResponse.events:type_name -> kvstore.admin.v1.ClusterEvent
-	162, // 59: kvstore.admin.v1.ClusterEvent.details:type_name -> kvstore.admin.v1.ClusterEvent.DetailsEntry
-	38,  // 60: kvstore.admin.v1.PendingSplit.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	38,  // 61: kvstore.admin.v1.PredictSplitRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	151, // 62: kvstore.admin.v1.PredictSplitResponse.shards:type_name -> kvstore.admin.v1.PredictedShard
-	155, // 63: kvstore.admin.v1.LoadEtcdRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedEtcdRow
-	85,  // 64: kvstore.admin.v1.LoadedEtcdRow.row:type_name -> kvstore.admin.v1.LoadedRow
-	0,   // 65: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
-	3,   // 66: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
-	7,   // 67: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
-	11,  // 68: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
-	14,  // 69: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
-	16,  // 70: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
-	18,  // 71: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
-	21,  // 72: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
-	23,  // 73: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
-	25,  // 74: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
-	27,  // 75: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
-	29,  // 76: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
-	48,  // 77: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
-	52,  // 78: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
-	31,  // 79: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
-	35,  // 80: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
-	36,  // 81: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
-	39,  // 82: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
-	41,  // 83: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
-	43,  // 84: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
-	54,  // 85: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
-	56,  // 86: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
-	58,  // 87: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
-	61,  // 88: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
-	63,  // 89: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
-	68,  // 90: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
-	70,  // 91: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
-	74,  // 92: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
-	76,  // 93: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
-	78,  // 94: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
-	80,  // 95: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
-	83,  // 96: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
-	87,  // 97: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
-	90,  // 98: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
-	92,  // 99: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
-	94,  // 100: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
-	98,  // 101: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
-	100, // 102: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
-	102, // 103: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
-	104, // 104: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
-	110, // 105: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
-	112, // 106: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
-	115, // 107: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
-	117, // 108: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
-	119, // 109: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
-	121, // 110: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
-	123, // 111: kvstore.admin.v1.MaintenanceService.GetClusterHealth:input_type -> kvstore.admin.v1.GetClusterHealthRequest
-	127, // 112: kvstore.admin.v1.MaintenanceService.CordonNode:input_type -> kvstore.admin.v1.CordonNodeRequest
-	129, // 113: kvstore.admin.v1.MaintenanceService.UncordonNode:input_type -> kvstore.admin.v1.UncordonNodeRequest
-	131, // 114: kvstore.admin.v1.MaintenanceService.CancelSplit:input_type -> kvstore.admin.v1.CancelSplitRequest
-	133, // 115: kvstore.admin.v1.MaintenanceService.RevokeLeases:input_type -> kvstore.admin.v1.RevokeLeasesRequest
-	136, // 116: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:input_type -> kvstore.admin.v1.GetContinuousBackupRequest
-	139, // 117: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:input_type -> kvstore.admin.v1.SetContinuousBackupRequest
-	141, // 118: kvstore.admin.v1.MaintenanceService.ListEvents:input_type -> kvstore.admin.v1.ListEventsRequest
-	144, // 119: kvstore.admin.v1.MaintenanceService.RecordRestore:input_type -> kvstore.admin.v1.RecordRestoreRequest
-	147, // 120: kvstore.admin.v1.MaintenanceService.PostponeSplit:input_type -> kvstore.admin.v1.PostponeSplitRequest
-	149, // 121: kvstore.admin.v1.MaintenanceService.PredictSplit:input_type -> kvstore.admin.v1.PredictSplitRequest
-	152, // 122: kvstore.admin.v1.MaintenanceService.GetEtcdMode:input_type -> kvstore.admin.v1.GetEtcdModeRequest
-	154, // 123: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:input_type -> kvstore.admin.v1.LoadEtcdRowsRequest
-	157, // 124: kvstore.admin.v1.MaintenanceService.VerifyMigration:input_type -> kvstore.admin.v1.VerifyMigrationRequest
-	159, // 125: kvstore.admin.v1.MaintenanceService.EndMigration:input_type -> kvstore.admin.v1.EndMigrationRequest
-	1,   // 126: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
-	4,   // 127: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
-	8,   // 128: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
-	12,  // 129: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
-	15,  // 130: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
-	17,  // 131: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
-	19,  // 132: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
-	22,  // 133: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
-	24,  // 134: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
-	26,  // 135: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
-	28,  // 136: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
-	30,  // 137: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
-	49,  // 138: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
-	53,  // 139: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
-	32,  // 140: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
-	47,  // 141: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
-	37,  // 142: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
-	40,  // 143: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
-	42,  // 144: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
-	44,  // 145: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
-	55,  // 146: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
-	57,  // 147: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
-	59,  // 148: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
-	62,  // 149: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
-	64,  // 150: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
-	69,  // 151: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
-	71,  // 152: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
-	75,  // 153: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
-	77,  // 154: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
-	79,  // 155: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
-	81,  // 156: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
-	86,  // 157: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
-	89,  // 158: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
-	91,  // 159: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
-	93,  // 160: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
-	95,  // 161: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
-	99,  // 162: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
-	101, // 163: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
-	103, // 164: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
-	105, // 165: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
-	111, // 166: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
-	113, // 167: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
-	116, // 168: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
-	118, // 169: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
-	120, // 170: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
-	122, // 171: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
-	124, // 172: kvstore.admin.v1.MaintenanceService.GetClusterHealth:output_type -> kvstore.admin.v1.GetClusterHealthResponse
-	128, // 173: kvstore.admin.v1.MaintenanceService.CordonNode:output_type -> kvstore.admin.v1.CordonNodeResponse
-	130, // 174: kvstore.admin.v1.MaintenanceService.UncordonNode:output_type -> kvstore.admin.v1.UncordonNodeResponse
-	132, // 175: kvstore.admin.v1.MaintenanceService.CancelSplit:output_type -> kvstore.admin.v1.CancelSplitResponse
-	134, // 176: kvstore.admin.v1.MaintenanceService.RevokeLeases:output_type -> kvstore.admin.v1.RevokeLeasesResponse
-	137, // 177: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:output_type -> kvstore.admin.v1.GetContinuousBackupResponse
-	140, // 178: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:output_type -> kvstore.admin.v1.SetContinuousBackupResponse
-	142, // 179: kvstore.admin.v1.MaintenanceService.ListEvents:output_type -> kvstore.admin.v1.ListEventsResponse
-	145, // 180: kvstore.admin.v1.MaintenanceService.RecordRestore:output_type -> kvstore.admin.v1.RecordRestoreResponse
-	148, // 181: kvstore.admin.v1.MaintenanceService.PostponeSplit:output_type -> kvstore.admin.v1.PostponeSplitResponse
-	150, // 182: kvstore.admin.v1.MaintenanceService.PredictSplit:output_type -> kvstore.admin.v1.PredictSplitResponse
-	153, // 183: kvstore.admin.v1.MaintenanceService.GetEtcdMode:output_type -> kvstore.admin.v1.GetEtcdModeResponse
-	156, // 184: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:output_type -> kvstore.admin.v1.LoadEtcdRowsResponse
-	158, // 185: kvstore.admin.v1.MaintenanceService.VerifyMigration:output_type -> kvstore.admin.v1.VerifyMigrationResponse
-	160, // 186: kvstore.admin.v1.MaintenanceService.EndMigration:output_type -> kvstore.admin.v1.EndMigrationResponse
-	126, // [126:187] is the sub-list for method output_type
-	65,  // [65:126] is the sub-list for method input_type
-	65,  // [65:65] is the sub-list for extension type_name
-	65,  // [65:65] is the sub-list for extension extendee
-	0,   // [0:65] is the sub-list for field type_name
+	139, // 56: kvstore.admin.v1.GetContinuousBackupResponse.windows:type_name -> kvstore.admin.v1.RestorableWindow
+	138, // 57: kvstore.admin.v1.GetContinuousBackupResponse.gaps:type_name -> kvstore.admin.v1.RestoreGap
+	135, // 58: kvstore.admin.v1.SetContinuousBackupRequest.settings:type_name -> kvstore.admin.v1.ContinuousBackup
+	144, // 59: kvstore.admin.v1.ListEventsResponse.events:type_name -> kvstore.admin.v1.ClusterEvent
+	163, // 60: kvstore.admin.v1.ClusterEvent.details:type_name -> kvstore.admin.v1.ClusterEvent.DetailsEntry
+	38,  // 61: kvstore.admin.v1.PendingSplit.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	38,  // 62: kvstore.admin.v1.PredictSplitRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	152, // 63: kvstore.admin.v1.PredictSplitResponse.shards:type_name -> kvstore.admin.v1.PredictedShard
+	156, // 64: kvstore.admin.v1.LoadEtcdRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedEtcdRow
+	85,  // 65: kvstore.admin.v1.LoadedEtcdRow.row:type_name -> kvstore.admin.v1.LoadedRow
+	0,   // 66: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
+	3,   // 67: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
+	7,   // 68: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
+	11,  // 69: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
+	14,  // 70: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
+	16,  // 71: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
+	18,  // 72: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
+	21,  // 73: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
+	23,  // 74: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
+	25,  // 75: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
+	27,  // 76: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
+	29,  // 77: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
+	48,  // 78: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
+	52,  // 79: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
+	31,  // 80: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
+	35,  // 81: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
+	36,  // 82: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
+	39,  // 83: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
+	41,  // 84: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
+	43,  // 85: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
+	54,  // 86: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
+	56,  // 87: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
+	58,  // 88: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
+	61,  // 89: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
+	63,  // 90: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
+	68,  // 91: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
+	70,  // 92: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
+	74,  // 93: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
+	76,  // 94: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
+	78,  // 95: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
+	80,  // 96: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
+	83,  // 97: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
+	87,  // 98: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
+	90,  // 99: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
+	92,  // 100: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
+	94,  // 101: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
+	98,  // 102: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
+	100, // 103: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
+	102, // 104: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
+	104, // 105: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
+	110, // 106: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
+	112, // 107: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
+	115, // 108: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
+	117, // 109: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
+	119, // 110: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
+	121, // 111: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
+	123, // 112: kvstore.admin.v1.MaintenanceService.GetClusterHealth:input_type -> kvstore.admin.v1.GetClusterHealthRequest
+	127, // 113: kvstore.admin.v1.MaintenanceService.CordonNode:input_type -> kvstore.admin.v1.CordonNodeRequest
+	129, // 114: kvstore.admin.v1.MaintenanceService.UncordonNode:input_type -> kvstore.admin.v1.UncordonNodeRequest
+	131, // 115: kvstore.admin.v1.MaintenanceService.CancelSplit:input_type -> kvstore.admin.v1.CancelSplitRequest
+	133, // 116: kvstore.admin.v1.MaintenanceService.RevokeLeases:input_type -> kvstore.admin.v1.RevokeLeasesRequest
+	136, // 117: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:input_type -> kvstore.admin.v1.GetContinuousBackupRequest
+	140, // 118: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:input_type -> kvstore.admin.v1.SetContinuousBackupRequest
+	142, // 119: kvstore.admin.v1.MaintenanceService.ListEvents:input_type -> kvstore.admin.v1.ListEventsRequest
+	145, // 120: kvstore.admin.v1.MaintenanceService.RecordRestore:input_type -> kvstore.admin.v1.RecordRestoreRequest
+	148, // 121: kvstore.admin.v1.MaintenanceService.PostponeSplit:input_type -> kvstore.admin.v1.PostponeSplitRequest
+	150, // 122: kvstore.admin.v1.MaintenanceService.PredictSplit:input_type -> kvstore.admin.v1.PredictSplitRequest
+	153, // 123: kvstore.admin.v1.MaintenanceService.GetEtcdMode:input_type -> kvstore.admin.v1.GetEtcdModeRequest
+	155, // 124: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:input_type -> kvstore.admin.v1.LoadEtcdRowsRequest
+	158, // 125: kvstore.admin.v1.MaintenanceService.VerifyMigration:input_type -> kvstore.admin.v1.VerifyMigrationRequest
+	160, // 126: kvstore.admin.v1.MaintenanceService.EndMigration:input_type -> kvstore.admin.v1.EndMigrationRequest
+	1,   // 127: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
+	4,   // 128: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
+	8,   // 129: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
+	12,  // 130: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
+	15,  // 131: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
+	17,  // 132: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
+	19,  // 133: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
+	22,  // 134: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
+	24,  // 135: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
+	26,  // 136: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
+	28,  // 137: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
+	30,  // 138: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
+	49,  // 139: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
+	53,  // 140: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
+	32,  // 141: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
+	47,  // 142: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
+	37,  // 143: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
+	40,  // 144: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
+	42,  // 145: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
+	44,  // 146: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
+	55,  // 147: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
+	57,  // 148: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
+	59,  // 149: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
+	62,  // 150: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
+	64,  // 151: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
+	69,  // 152: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
+	71,  // 153: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
+	75,  // 154: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
+	77,  // 155: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
+	79,  // 156: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
+	81,  // 157: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
+	86,  // 158: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
+	89,  // 159: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
+	91,  // 160: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
+	93,  // 161: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
+	95,  // 162: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
+	99,  // 163: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
+	101, // 164: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
+	103, // 165: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
+	105, // 166: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
+	111, // 167: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
+	113, // 168: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
+	116, // 169: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
+	118, // 170: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
+	120, // 171: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
+	122, // 172: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
+	124, // 173: kvstore.admin.v1.MaintenanceService.GetClusterHealth:output_type -> kvstore.admin.v1.GetClusterHealthResponse
+	128, // 174: kvstore.admin.v1.MaintenanceService.CordonNode:output_type -> kvstore.admin.v1.CordonNodeResponse
+	130, // 175: kvstore.admin.v1.MaintenanceService.UncordonNode:output_type -> kvstore.admin.v1.UncordonNodeResponse
+	132, // 176: kvstore.admin.v1.MaintenanceService.CancelSplit:output_type -> kvstore.admin.v1.CancelSplitResponse
+	134, // 177: kvstore.admin.v1.MaintenanceService.RevokeLeases:output_type -> kvstore.admin.v1.RevokeLeasesResponse
+	137, // 178: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:output_type -> kvstore.admin.v1.GetContinuousBackupResponse
+	141, // 179: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:output_type -> kvstore.admin.v1.SetContinuousBackupResponse
+	143, // 180: kvstore.admin.v1.MaintenanceService.ListEvents:output_type -> kvstore.admin.v1.ListEventsResponse
+	146, // 181: kvstore.admin.v1.MaintenanceService.RecordRestore:output_type -> kvstore.admin.v1.RecordRestoreResponse
+	149, // 182: kvstore.admin.v1.MaintenanceService.PostponeSplit:output_type -> kvstore.admin.v1.PostponeSplitResponse
+	151, // 183: kvstore.admin.v1.MaintenanceService.PredictSplit:output_type -> kvstore.admin.v1.PredictSplitResponse
+	154, // 184: kvstore.admin.v1.MaintenanceService.GetEtcdMode:output_type -> kvstore.admin.v1.GetEtcdModeResponse
+	157, // 185: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:output_type -> kvstore.admin.v1.LoadEtcdRowsResponse
+	159, // 186: kvstore.admin.v1.MaintenanceService.VerifyMigration:output_type -> kvstore.admin.v1.VerifyMigrationResponse
+	161, // 187: kvstore.admin.v1.MaintenanceService.EndMigration:output_type -> kvstore.admin.v1.EndMigrationResponse
+	127, // [127:188] is the sub-list for method output_type
+	66,  // [66:127] is the sub-list for method input_type
+	66,  // [66:66] is the sub-list for extension type_name
+	66,  // [66:66] is the sub-list for extension extendee
+	0,   // [0:66] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_admin_v1_admin_proto_init() }
@@ -11235,15 +11317,15 @@ func file_kvstore_admin_v1_admin_proto_init() {
 	file_kvstore_admin_v1_admin_proto_msgTypes[125].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[126].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[133].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[146].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[149].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[147].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[150].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_admin_v1_admin_proto_rawDesc), len(file_kvstore_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   163,
+			NumMessages:   164,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -147,8 +147,8 @@ class Alarm(google.protobuf.message.Message):
     """A stable identifier: no_leader, at_risk, read_only, disk_full, disk_filling, slow_disk, behind,
     damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
     certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded,
-    many_leases, restore_point_late, index_mismatch, commits_stalled, replica_stalled or bad_link.
-    Later releases may add more.
+    many_leases, restore_point_late, index_mismatch, commits_stalled, replica_stalled, bad_link or
+    backup_target_shared. Later releases may add more.
     """
     severity: builtins.str
     """"page" (act now) or "warn" (act within days)."""
@@ -3808,6 +3808,7 @@ class GetContinuousBackupResponse(google.protobuf.message.Message):
     WINDOWS_FIELD_NUMBER: builtins.int
     TARGET_ERROR_FIELD_NUMBER: builtins.int
     ARCHIVER_ERROR_FIELD_NUMBER: builtins.int
+    GAPS_FIELD_NUMBER: builtins.int
     target_error: builtins.str
     """The reason why the target cannot be listed, in which case `windows` is empty. Empty otherwise."""
     archiver_error: builtins.str
@@ -3822,6 +3823,10 @@ class GetContinuousBackupResponse(google.protobuf.message.Message):
         cannot be restored. At most the newest 100 are listed.
         """
 
+    @property
+    def gaps(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RestoreGap]:
+        """The gaps between the periods in `windows`, oldest first."""
+
     def __init__(
         self,
         *,
@@ -3829,11 +3834,40 @@ class GetContinuousBackupResponse(google.protobuf.message.Message):
         windows: collections.abc.Iterable[global___RestorableWindow] | None = ...,
         target_error: builtins.str = ...,
         archiver_error: builtins.str = ...,
+        gaps: collections.abc.Iterable[global___RestoreGap] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["settings", b"settings"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["archiver_error", b"archiver_error", "settings", b"settings", "target_error", b"target_error", "windows", b"windows"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["archiver_error", b"archiver_error", "gaps", b"gaps", "settings", b"settings", "target_error", b"target_error", "windows", b"windows"]) -> None: ...
 
 global___GetContinuousBackupResponse = GetContinuousBackupResponse
+
+@typing.final
+class RestoreGap(google.protobuf.message.Message):
+    """A period between two restorable windows."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    FROM_MS_FIELD_NUMBER: builtins.int
+    UNTIL_MS_FIELD_NUMBER: builtins.int
+    CAUSE_FIELD_NUMBER: builtins.int
+    from_ms: builtins.int
+    """The last restorable time before the gap, in milliseconds since the Unix epoch."""
+    until_ms: builtins.int
+    """The `first_ms` of the window after the gap."""
+    cause: builtins.str
+    """Why the period cannot be restored, such as "the cluster was split". Empty if the cause is
+    unknown, because release 0.4.0 does not record it.
+    """
+    def __init__(
+        self,
+        *,
+        from_ms: builtins.int = ...,
+        until_ms: builtins.int = ...,
+        cause: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["cause", b"cause", "from_ms", b"from_ms", "until_ms", b"until_ms"]) -> None: ...
+
+global___RestoreGap = RestoreGap
 
 @typing.final
 class RestorableWindow(google.protobuf.message.Message):
