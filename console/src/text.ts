@@ -114,16 +114,19 @@ export function duration(seconds: number): string {
   return seconds < 1 ? `${count(1000 * seconds)} ms` : `${count(seconds)} s`;
 }
 
-/** Formats a date and time. */
-export function moment(time: number): string {
-  return new Date(time).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "short" });
-}
-
-/** Formats a time in RFC 3339, in UTC and with milliseconds: "2026-01-31T09:41:00.250Z". */
+/** Formats a time in RFC 3339 and UTC, as the CLI does: "2026-01-31T09:41:00Z". */
 export function timestamp(time: number | bigint): string {
-  return new Date(Number(time)).toISOString();
+  return exactTimestamp(time).replace(/\.\d+Z$/, "Z");
 }
 
-export function clock(time: number): string {
-  return new Date(time).toLocaleTimeString("en-GB");
+/** Like `timestamp`, with the milliseconds that select a restore point: "2026-01-31T09:41:00.250Z". */
+export function exactTimestamp(time: number | bigint): string {
+  const date = new Date(Number(time));
+  // A token's expiry can be beyond the range of `Date`, where `toISOString` throws.
+  return Number.isNaN(date.getTime()) ? "–" : date.toISOString();
+}
+
+/** Shortens `timestamp` for the axis of a chart: "09:41Z" or "09:41:15Z". */
+export function timeOfDay(time: number, withSeconds: boolean): string {
+  return `${timestamp(time).slice(11, withSeconds ? 19 : 16)}Z`;
 }

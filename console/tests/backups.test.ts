@@ -8,13 +8,14 @@ import { encodeEnvelope } from "@connectrpc/connect/protocol";
 import type { Page } from "playwright-core";
 
 import { ListBackupsResponseSchema } from "../gen/kvstore/admin/v1/admin_pb.js";
-import { assertAccessible, MARKUP, startCluster } from "./support/index.js";
+import { assertAccessible, eventually, MARKUP, startCluster } from "./support/index.js";
 
 const cluster = await startCluster({ auth: true, backups: true });
 after(() => cluster.stop());
 
 const button = (page: Page, name: string) => page.getByRole("button", { name });
-const run = (command: string) => cluster.cli(...command.split(/[\s\\]+/).slice(1));
+const words = (command: string) => command.split(/[\s\\]+/).slice(1);
+const run = (command: string) => cluster.cli(...words(command));
 const schedule = async () => (await cluster.admin.listBackups({})).schedule;
 
 test("an administrator backs up, and the restore command works", () =>
@@ -27,9 +28,90 @@ test("an administrator backs up, and the restore command works", () =>
     await page.getByLabel("Prefix", { exact: true }).fill("users/");
     await assertAccessible(page);
     await cluster.kv.delete("users/1");
-    await run(await page.getByText("kvstore backup restore").innerText());
+    await page.getByText("--newest").waitFor();
+    await page.getByLabel("Use the newest data").uncheck();
+    await page.getByText("after this backup are not restored").waitFor();
+    await run(
+      await page
+        .getByText(/kvstore backup restore/)
+        .filter({ hasText: "--name" })
+        .innerText(),
+    );
     assert.equal((await cluster.kv.get("users/1"))?.text, '"Ada"');
   }));
+
+test("times are in RFC 3339 and UTC, whatever the browser's time zone", () =>
+  cluster.visit(
+    "#/backups",
+    async (page) => {
+      const { backups } = await cluster.admin.listBackups({});
+      const started = new Date(1000 * (backups[0]?.startedSeconds ?? 0)).toISOString();
+      await page.getByRole("cell", { name: `${started.slice(0, 19)}Z`, exact: true }).waitFor();
+
+      await page.getByRole("link", { name: "Access" }).click();
+      await page.getByRole("row", { name: "oncall" }).first().waitFor();
+      await page
+        .getByRole("cell", { name: /^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ/ })
+        .first()
+        .waitFor();
+    },
+    { timezoneId: "Asia/Kolkata" },
+  ));
+
+test("continuous backup is enabled, changed and disabled, and restores use its newest point", async (context) => {
+  const source = await startCluster({ backups: true });
+  context.after(() => source.stop());
+  const replacement = await startCluster({ backups: true });
+  context.after(() => replacement.stop());
+  const status = () => source.maintenance.getContinuousBackup({});
+
+  await source.visit("#/backups", async (page) => {
+    const dialog = page.getByRole("dialog");
+    const submit = (name: string) => dialog.getByRole("button", { name, exact: true });
+    await button(page, "Enable continuous backup").click();
+    await page.getByLabel("Interval").fill("6m");
+    await page.getByText("from 1s to 5m").waitFor();
+    await page.getByLabel("Interval").fill("1s");
+    await page.getByText("needs a longer interval").waitFor();
+    assert.ok(await submit("Enable").isDisabled());
+    await page.getByLabel("Retention").fill("2h");
+    await assertAccessible(page);
+    await submit("Enable").click();
+    await page.getByText("every 1 s while keys change, kept for 2 hours").waitFor();
+    await page.getByText("Every 6 hours", { exact: true }).waitFor();
+
+    await eventually(async () => (await status()).windows.length > 0);
+    await source.kv.put("late", 1);
+    const written = Date.now();
+    await eventually(async () => {
+      // An idle cluster writes no points.
+      await source.kv.put("tick", 1);
+      return (await status()).windows.some(({ lastMs }) => lastMs > written + 1_000);
+    });
+    await page.reload();
+    const command = await page.getByText("kvstore backup restore").innerText();
+    await page
+      .getByRole("button", { name: /^Restore / })
+      .first()
+      .click();
+    assert.equal(await dialog.getByText("kvstore backup restore").innerText(), command);
+    await submit("Close").click();
+    await replacement.cli(...words(command.replace("NEW_NODE:9090", replacement.node("n1").grpc)));
+    assert.equal((await replacement.kv.get("late"))?.text, "1");
+
+    await button(page, "Edit continuous backup").click();
+    await page.getByLabel("Retention").fill("1h");
+    await page.getByText("deletes the restore points").waitFor();
+    await submit("Save").click();
+    await page.getByText("every 1 s while keys change, kept for 1 hour").waitFor();
+
+    await button(page, "Edit continuous backup").click();
+    await page.getByLabel("Write restore points").uncheck();
+    await submit("Disable").click();
+    await page.getByText("Disabled", { exact: true }).waitFor();
+    assert.equal((await source.admin.listBackups({})).schedule?.everySeconds, 6 * 3_600);
+  });
+});
 
 test("the schedule is validated, saved and removed", () =>
   cluster.visit("#/backups", async (page) => {

@@ -12,6 +12,7 @@ import {
   GetContinuousBackupResponseSchema,
   ListEventsResponseSchema,
 } from "../gen/kvstore/admin/v1/admin_pb.js";
+import { isDestructive } from "../src/events/destructive.js";
 import { deletedNothing, scopeOf } from "../src/events/scope.js";
 import { stub } from "./support/history.js";
 import { assertAccessible, eventually, MARKUP, PROGRAM, startCluster } from "./support/index.js";
@@ -39,8 +40,11 @@ function shell(command: string) {
 test("the commands on the pages enable continuous backup and undo a range delete", () =>
   cluster.visit("#/backups", async (page) => {
     await cluster.kv.put(`${PREFIX}1`, "Ada");
-    const enable = await page.getByText("--continuous 7d").innerText();
-    await shell(enable.replace("7d", "1h --point-every 1s"));
+    await button(page, "Enable continuous backup").click();
+    await page.getByLabel("Interval").fill("1s");
+    await page.getByLabel("Retention").fill("1h");
+    await shell(await page.getByText("--continuous 1h").innerText());
+    await button(page, "Cancel").click();
     await eventually(
       async () => (await cluster.maintenance.getContinuousBackup({})).windows.length > 0,
     );
@@ -76,6 +80,7 @@ test("the commands on the pages enable continuous backup and undo a range delete
 
     await cluster.cli("backup", "schedule", "--every", "1d");
     await page.reload();
+    await button(page, "Enable continuous backup").click();
     await shell(await page.getByText("schedule --continuous 7d").innerText());
     assert.equal((await cluster.admin.listBackups({})).schedule?.everySeconds, 86_400);
   }));
@@ -112,30 +117,77 @@ test("gaps, errors and an incomplete list are shown, and a delete in a gap has n
     const windows = [
       { firstMs: 1_000n, lastMs: 61_000n, points: 7n },
       { firstMs: 181_000n, lastMs: 241_000n, points: 7n },
+      { firstMs: 421_000n, lastMs: 422_000n, points: 2n },
+      { firstMs: 662_000n, lastMs: 663_000n, points: 2n },
     ];
     const status = create(GetContinuousBackupResponseSchema, {
       settings: { retentionSeconds: 3_600, intervalSeconds: 10 },
       windows,
+      gaps: [
+        { fromMs: 61_000n, untilMs: 181_000n, cause: "the cluster was split" },
+        { fromMs: 241_000n, untilMs: 421_000n },
+      ],
       archiverError: MARKUP,
     });
     await stub(page, GetContinuousBackupResponseSchema, status);
-    await page.getByRole("row", { name: /Gap.*01:01\.000Z.*03:01\.000Z 2 min/ }).waitFor();
+    await page
+      .getByRole("row", { name: /Gap.*01:01\.000Z.*03:01\.000Z 2 min.*was split/ })
+      .waitFor();
+    assert.equal(await page.getByRole("row", { name: /Gap.* [34] min.*Unknown/ }).count(), 2);
     await page.getByRole("alert").getByText(MARKUP).waitFor();
     await assertAccessible(page);
 
     const list = create(ListEventsResponseSchema, {
       events: [{ timeMs: 90_000n, kind: "range_delete", text: MARKUP, details: { prefix: "a/" } }],
-      truncated: true,
       warning: "n2 did not respond",
     });
     await page.goto(`${cluster.url}#/events`);
     await stub(page, ListEventsResponseSchema, list);
-    for (const text of [MARKUP, "n2 did not respond", "Only the newest"]) {
+    for (const text of [MARKUP, "n2 did not respond"]) {
       await page.getByText(text).waitFor();
     }
     await button(page, "Undo").click();
     await page.getByText(/No restorable window covers this time.*01:01\.000Z/).waitFor();
   }));
+
+test("only events that remove or overwrite data are destructive", () => {
+  const cases: [string, Record<string, string>, boolean][] = [
+    ["range_delete", { deleted: "0", outcome: "complete" }, false],
+    ["range_delete", { deleted: "0", outcome: "unknown" }, true],
+    ["restore", { step: "begun" }, false],
+    ["restore", { step: "users" }, true],
+    ["restore", { written: "0", deleted: "0", outcome: "complete" }, false],
+    ["restore", { written: "0", deleted: "3", outcome: "complete" }, true],
+    ["index", { change: "created" }, false],
+    ["index", { change: "dropped" }, true],
+    ["membership", { change: "joined" }, false],
+    ["membership", { change: "lost" }, true],
+    ["election", {}, false],
+  ];
+  for (const [kind, details, expected] of cases) {
+    assert.equal(isDestructive({ kind, details }), expected, `${kind} ${JSON.stringify(details)}`);
+  }
+});
+
+test("a destructive event is labelled, and stays listed after a page of routine events", async () => {
+  await cluster.kv.put("precious/1", 1);
+  await cluster.kv.deleteRange({ prefix: "precious/" });
+  for (let n = 0; n < 210; n++) {
+    await cluster.kv.deleteRange({ prefix: "empty/" });
+  }
+  await cluster.visit("#/events", async (page) => {
+    const rows = page.locator("tbody tr");
+    const precious = rows.filter({ hasText: /Destructive.*precious/ });
+    await page.getByText("Only the newest 200").waitFor();
+    await precious.waitFor();
+    await page.getByText(/The list has \d+ destructive event/).waitFor();
+
+    await page.getByLabel("Only destructive").click();
+    await rows.filter({ hasText: "empty/" }).first().waitFor({ state: "detached" });
+    await precious.waitFor();
+    await assertAccessible(page);
+  });
+});
 
 test("a node of an older release causes no errors", () =>
   cluster.visit("#/keys", async (page) => {

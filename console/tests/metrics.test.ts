@@ -94,7 +94,7 @@ test("the keyboard and the mouse move one cursor through all charts", () =>
     await legend("Errors 11");
     assert.match(
       (await page.locator(":focus").getAttribute("aria-valuetext")) ?? "",
-      /:44: Reads 300, Writes 100$/,
+      /:44Z: Reads 300, Writes 100$/,
     );
     await chart(page, "Errors per second").locator(".u-cursor-x:not(.u-off)").waitFor();
     await page.keyboard.press("Escape");

@@ -4,7 +4,7 @@ import type { VNode } from "preact";
 
 import type { Change, GetAccessResponse } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import type { Session } from "../session.js";
-import { count, moment } from "../text.js";
+import { count, timestamp } from "../text.js";
 import { Card, Empty, type Head, Notice, Table } from "../ui/index.js";
 
 const ROWS_MAX = 200;
@@ -61,7 +61,7 @@ export function EntryList<T>({ label, heads, entries, search, texts, row }: List
 export function ChangeCell({ change }: { change: Change | undefined }) {
   return (
     <td class="wrap muted small">
-      {change?.atMs ? `${moment(Number(change.atMs))}${change.by && ` by ${change.by}`}` : "–"}
+      {change?.atMs ? `${timestamp(Number(change.atMs))}${change.by && ` by ${change.by}`}` : "–"}
     </td>
   );
 }

@@ -5,7 +5,7 @@ import { useMemo, useState } from "preact/hooks";
 import { admin } from "../api.js";
 import { useAction } from "../load.js";
 import { useNavigationGuard } from "../route.js";
-import { moment } from "../text.js";
+import { timestamp } from "../text.js";
 import { Button, CopyButton, Dialog, Failure, Field, Notice } from "../ui/index.js";
 import { ANONYMOUS } from "./model.js";
 import type { AccessProps } from "./parts.js";
@@ -120,7 +120,7 @@ function ShownOnce({ token, onClose }: { token: NewToken; onClose(): void }) {
           <code>{token.id}</code>
         </dd>
         <dt>Expires</dt>
-        <dd>{token.expires ? moment(token.expires) : "Never"}</dd>
+        <dd>{token.expires ? timestamp(token.expires) : "Never"}</dd>
         <dt>HTTP header</dt>
         <dd>
           <code>authorization: Bearer TOKEN</code>

@@ -2,7 +2,7 @@
 
 import type { Token } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { admin } from "../api.js";
-import { moment } from "../text.js";
+import { timestamp } from "../text.js";
 import { Badge, Button, ConfirmDialog } from "../ui/index.js";
 import { isOwnToken } from "./model.js";
 import { type AccessProps, ChangeCell, EntryList, Lockout } from "./parts.js";
@@ -37,7 +37,7 @@ function TokenRow(props: TokenProps) {
       <td>
         <TokenStatus {...props} />
       </td>
-      <td>{token.endsMs ? moment(Number(token.endsMs)) : "Never"}</td>
+      <td>{token.endsMs ? timestamp(Number(token.endsMs)) : "Never"}</td>
       <ChangeCell change={token.changed} />
       <td class="num">
         <Button

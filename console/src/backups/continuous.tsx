@@ -1,15 +1,19 @@
 // Continuous backup: its settings, and the periods that can be restored.
 
+import { useState } from "preact/hooks";
+
 import type {
   GetContinuousBackupResponse,
   ListBackupsResponse,
   RestorableWindow,
+  RestoreGap,
 } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { ifImplemented, maintenance } from "../api.js";
 import { type Loaded, usePolled } from "../load.js";
-import { count, span, timestamp } from "../text.js";
-import { Badge, Card, Failure, Notice, Table } from "../ui/index.js";
-import { restoreAtCommand } from "./restore.js";
+import { count, exactTimestamp, span } from "../text.js";
+import { Badge, Button, Card, Failure, Notice, Table } from "../ui/index.js";
+import { ContinuousDialog } from "./continuous-form.js";
+import { ClusterHint, restoreCommand, WHOLE_CLUSTER } from "./restore.js";
 import { Snippet } from "./snippet.js";
 
 /** As long as the backup list's interval, because the node reads the target for each call. */
@@ -38,13 +42,21 @@ interface ContinuousProps {
   readonly list: ListBackupsResponse;
   /** The node's clock in milliseconds. */
   readonly now: number;
+  /** Called when the settings or the schedule may have changed. */
+  readonly onChange: () => void;
 }
 
-export function ContinuousCard({ status: { value, failure, again }, list, now }: ContinuousProps) {
+export function ContinuousCard({
+  status: { value, failure, again },
+  list,
+  now,
+  onChange,
+}: ContinuousProps) {
+  const [editing, setEditing] = useState(false);
   if (!value) {
     return <Failure error={failure} retry={again} />;
   }
-  const { settings, windows, archiverError, targetError } = value;
+  const { settings, windows, gaps, archiverError, targetError } = value;
   const newest = lastPoint(windows);
   return (
     <Card
@@ -54,12 +66,22 @@ export function ContinuousCard({ status: { value, failure, again }, list, now }:
         `A restore point every ${span(settings.intervalSeconds)} while keys change, kept for ${span(settings.retentionSeconds)}.`
       }
       actions={
-        <Badge
-          dot
-          tone={!settings ? "neutral" : archiverError ? "bad" : targetError ? "warn" : "good"}
-        >
-          {!settings ? "Disabled" : archiverError ? "Failing" : "Enabled"}
-        </Badge>
+        <>
+          <Badge
+            dot
+            tone={!settings ? "neutral" : archiverError ? "bad" : targetError ? "warn" : "good"}
+          >
+            {!settings ? "Disabled" : archiverError ? "Failing" : "Enabled"}
+          </Badge>
+          <Button
+            small
+            label={`${settings ? "Edit" : "Enable"} continuous backup`}
+            disabled={!settings && !list.target}
+            onClick={() => setEditing(true)}
+          >
+            {settings ? "Edit…" : "Enable…"}
+          </Button>
+        </>
       }
     >
       <Failure error={failure} retry={again} />
@@ -79,47 +101,57 @@ export function ContinuousCard({ status: { value, failure, again }, list, now }:
             The newest restore point is{" "}
             <strong>{span(Math.max(0, now - Number(newest)) / 1000)} old</strong>.
           </p>
-          <Windows windows={windows} />
+          <Windows windows={windows} gaps={gaps} />
           <p>
-            To restore into an empty cluster, run this command with any restorable time. To restore
-            some keys into this cluster, use <code class="backup-option">--prefix</code> instead of{" "}
-            <code class="backup-option">--endpoint</code>.
+            This command restores the newest data into an empty cluster. For an earlier state,
+            replace <code class="backup-option">--newest</code> with{" "}
+            <code class="backup-option">--at</code> and any restorable time.
           </p>
           <Snippet
-            text={restoreAtCommand(list, newest, "--endpoint=NEW_NODE:9090")}
-            label="Copy the point-in-time command"
+            text={restoreCommand(list, "--newest", ...WHOLE_CLUSTER)}
+            label="Copy the command that restores the newest data"
           />
+          <ClusterHint list={list} />
         </>
       )}
       {settings && newest === undefined && !targetError && (
         <p>Nothing is restorable yet. The first window begins when the next backup completes.</p>
       )}
-      {settings ? (
-        <small>
-          <code>kvstore backup schedule --continuous 0</code> disables it, and{" "}
-          <code>--point-every 10s</code> sets the interval.
-        </small>
-      ) : (
-        <>
-          <p>To write a restore point every few seconds, and keep the points for seven days:</p>
-          <Snippet
-            // Without --every, an existing schedule keeps its interval.
-            text={`kvstore backup schedule${list.schedule ? "" : " --every 6h"} --continuous 7d`}
-            label="Copy the command that enables continuous backup"
-          />
-        </>
+      {!settings && (
+        <p>
+          Continuous backup writes a restore point every few seconds. Without it, a restore loses
+          the writes since the last backup.
+        </p>
+      )}
+      {editing && (
+        <ContinuousDialog
+          settings={settings}
+          scheduled={list.schedule !== undefined}
+          onClose={() => {
+            setEditing(false);
+            onChange();
+          }}
+        />
       )}
     </Card>
   );
 }
 
 /** Lists the windows and the gaps between them, newest first. */
-function Windows({ windows }: { windows: readonly RestorableWindow[] }) {
+function Windows({
+  windows,
+  gaps,
+}: {
+  windows: readonly RestorableWindow[];
+  gaps: readonly RestoreGap[];
+}) {
   const rows = windows.flatMap(({ firstMs, lastMs, points }, index) => {
     const previous = lastPoint(windows.slice(0, index));
+    // An older node returns no `gaps`, so the periods come from the windows.
+    const cause = gaps.find(({ untilMs }) => untilMs === firstMs)?.cause;
     return [
       previous !== undefined && previous < firstMs && (
-        <Period key={`gap ${index}`} from={previous} to={firstMs} />
+        <Period key={`gap ${index}`} from={previous} to={firstMs} cause={cause} />
       ),
       <Period key={index} from={firstMs} to={lastMs} points={points} />,
     ];
@@ -134,6 +166,7 @@ function Windows({ windows }: { windows: readonly RestorableWindow[] }) {
         "To (UTC)",
         { label: "Length", numeric: true },
         { label: "Restore points", numeric: true },
+        "Cause of gap",
       ]}
     >
       {rows.reverse()}
@@ -141,18 +174,26 @@ function Windows({ windows }: { windows: readonly RestorableWindow[] }) {
   );
 }
 
-/** A period without `points` is a gap. */
-function Period({ from, to, points }: { from: bigint; to: bigint; points?: bigint }) {
+interface PeriodProps {
+  readonly from: bigint;
+  readonly to: bigint;
+  /** A period without `points` is a gap. */
+  readonly points?: bigint;
+  readonly cause?: string | undefined;
+}
+
+function Period({ from, to, points, cause }: PeriodProps) {
   const gap = points === undefined;
   return (
     <tr>
       <th scope="row">
         <Badge tone={gap ? "warn" : "good"}>{gap ? "Gap" : "Restorable"}</Badge>
       </th>
-      <td class="mono">{timestamp(from)}</td>
-      <td class="mono">{timestamp(to)}</td>
+      <td class="mono">{exactTimestamp(from)}</td>
+      <td class="mono">{exactTimestamp(to)}</td>
       <td class="num">{span(Number(to - from) / 1000)}</td>
       <td class="num">{gap ? "–" : count(Number(points))}</td>
+      <td class="wrap">{gap ? cause || "Unknown" : "–"}</td>
     </tr>
   );
 }

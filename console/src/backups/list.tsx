@@ -4,12 +4,15 @@ import { Archive } from "lucide";
 import { useState } from "preact/hooks";
 
 import type { ListBackupsResponse, StoredBackup } from "../../gen/kvstore/admin/v1/admin_pb.js";
-import { bytes, count, moment, visible } from "../text.js";
+import { bytes, count, timestamp, visible } from "../text.js";
 import { Badge, Button, Card, Empty, Table } from "../ui/index.js";
 import { RestoreDialog } from "./restore.js";
 
-export function BackupList({ list }: { list: ListBackupsResponse }) {
-  const [restoring, setRestoring] = useState("");
+export function BackupList({ list, firstPage }: { list: ListBackupsResponse; firstPage: boolean }) {
+  const [restoring, setRestoring] = useState<StoredBackup>();
+  const latest = list.backups.find(
+    ({ error, otherCluster }) => !error && otherCluster === restoring?.otherCluster,
+  );
   if (list.backups.length === 0) {
     return (
       <Card>
@@ -37,7 +40,7 @@ export function BackupList({ list }: { list: ListBackupsResponse }) {
           {list.backups.map((backup) => (
             <tr key={backup.name}>
               <td class="mono wrap backup-name">{visible(backup.name)}</td>
-              <td>{moment(1000 * backup.startedSeconds)}</td>
+              <td>{timestamp(1000 * backup.startedSeconds)}</td>
               {backup.error ? (
                 <td class="wrap" colSpan={4}>
                   <Badge tone="bad">Unreadable</Badge> {backup.error}
@@ -54,7 +57,7 @@ export function BackupList({ list }: { list: ListBackupsResponse }) {
                     <Button
                       small
                       label={`Restore ${backup.name}`}
-                      onClick={() => setRestoring(backup.name)}
+                      onClick={() => setRestoring(backup)}
                     >
                       Restore…
                     </Button>
@@ -67,10 +70,10 @@ export function BackupList({ list }: { list: ListBackupsResponse }) {
       </Card>
       {restoring && (
         <RestoreDialog
-          name={restoring}
-          target={list.target}
-          encrypted={list.encrypted}
-          onClose={() => setRestoring("")}
+          list={list}
+          name={restoring.name}
+          latest={firstPage && restoring.name === latest?.name}
+          onClose={() => setRestoring(undefined)}
         />
       )}
     </>

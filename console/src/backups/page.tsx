@@ -63,6 +63,10 @@ function AdminBackups({ route, view }: PageProps) {
   );
   useEffect(() => setRunning(list?.running !== undefined), [list]);
   const continuous = useContinuousBackup();
+  const reload = (): void => {
+    continuous.again();
+    again();
+  };
   const now = Number(view.cluster?.status.nowMs) || Date.now();
   const [editing, setEditing] = useState(false);
   const start = useAction(async () => {
@@ -112,9 +116,11 @@ function AdminBackups({ route, view }: PageProps) {
           <Failures list={list} />
           {configured && !pageToken && <Summary list={list} now={now} />}
           {list.running && <Running backup={list.running} />}
-          {configured && !pageToken && <ContinuousCard status={continuous} list={list} now={now} />}
+          {configured && !pageToken && (
+            <ContinuousCard status={continuous} list={list} now={now} onChange={reload} />
+          )}
           {!list.target && <NoTarget node={list.node} />}
-          {list.target && !list.targetError && <BackupList list={list} />}
+          {list.target && !list.targetError && <BackupList list={list} firstPage={!pageToken} />}
         </>
       )}
       <Pager route={route} next={list?.nextPageToken} />
@@ -130,8 +136,7 @@ function AdminBackups({ route, view }: PageProps) {
           continuous={continuous.value?.settings !== undefined}
           onClose={() => {
             setEditing(false);
-            continuous.again();
-            again();
+            reload();
           }}
         />
       )}

@@ -3,8 +3,8 @@
 import { useState } from "preact/hooks";
 
 import type { ListBackupsResponse } from "../../gen/kvstore/admin/v1/admin_pb.js";
-import { quoted, timestamp } from "../text.js";
-import { Button, Dialog, Field, Tabs } from "../ui/index.js";
+import { quoted } from "../text.js";
+import { Button, Dialog, Field, Notice, Tabs } from "../ui/index.js";
 import { Snippet } from "./snippet.js";
 
 const SCOPES = [
@@ -12,37 +12,47 @@ const SCOPES = [
   { id: "prefix", label: "One prefix" },
 ];
 
-/** Returns the command that restores the last restore point at or before `timeMs`. */
-export function restoreAtCommand(
+/** The options that replace a lost cluster. */
+export const WHOLE_CLUSTER = ["--with=users,schedule", "--endpoint=NEW_NODE:9090"];
+
+/** `source` is required, because the CLI's default omits the restore points after the last backup. */
+export function restoreCommand(
   { target, encrypted }: Pick<ListBackupsResponse, "target" | "encrypted">,
-  timeMs: bigint,
+  source: "--newest" | `--name=${string}` | `--at=${string}`,
   ...options: string[]
 ): string {
   return [
     `kvstore backup restore ${quoted(target || "TARGET")}`,
-    `--at=${timestamp(timeMs)}`,
+    source,
     ...(encrypted ? ["--key-file=KEY_FILE"] : []),
     ...options,
   ].join(" \\\n  ");
 }
 
+/** Explains `--cluster` if the target is shared. The API does not return the clusters' ids. */
+export function ClusterHint({ list }: { list: ListBackupsResponse }) {
+  return list.backups.some(({ otherCluster }) => otherCluster) ? (
+    <small>
+      If the target has backups of several clusters, add{" "}
+      <code class="backup-option">--cluster</code> with an id from <code>kvstore backup list</code>.
+    </small>
+  ) : null;
+}
+
 interface RestoreProps {
+  readonly list: ListBackupsResponse;
   readonly name: string;
-  readonly target: string;
-  readonly encrypted: boolean;
+  /** False if the user chose this backup over a newer one. */
+  readonly latest: boolean;
   readonly onClose: () => void;
 }
 
-export function RestoreDialog({ name, target, encrypted, onClose }: RestoreProps) {
+export function RestoreDialog({ list, name, latest, onClose }: RestoreProps) {
   const [scope, setScope] = useState("cluster");
   const [prefix, setPrefix] = useState("");
-  const words = [
-    `kvstore backup restore ${quoted(target)}`,
-    `--name=${quoted(name)}`,
-    encrypted && "--key-file=KEY_FILE",
-    scope === "cluster" && "--with=users,schedule",
-    scope === "cluster" ? "--endpoint=NEW_NODE:9090" : `--prefix=${quoted(prefix || "PREFIX")}`,
-  ];
+  const [newest, setNewest] = useState(latest);
+  const options = scope === "cluster" ? WHOLE_CLUSTER : [`--prefix=${quoted(prefix || "PREFIX")}`];
+  const command = restoreCommand(list, newest ? "--newest" : `--name=${quoted(name)}`, ...options);
   return (
     <Dialog
       title={`Restore ${name}`}
@@ -70,8 +80,22 @@ export function RestoreDialog({ name, target, encrypted, onClose }: RestoreProps
           />
         </Field>
       )}
-      <Snippet text={words.filter(Boolean).join(" \\\n  ")} label="Copy the restore command" />
-      <small>Run it on a machine that can read the target{encrypted && " and the key file"}.</small>
+      <label class="check">
+        <input type="checkbox" checked={newest} onChange={() => setNewest(!newest)} />
+        Use the newest data, including later backups and restore points
+      </label>
+      {!newest && <Notice tone="warn">Writes made after this backup are not restored.</Notice>}
+      {newest && scope === "prefix" && (
+        <Notice>
+          The newest data may already include a mistaken delete or overwrite. To undo one, clear the
+          checkbox, or use Undo on the Events page.
+        </Notice>
+      )}
+      <Snippet text={command} label="Copy the restore command" />
+      {newest && <ClusterHint list={list} />}
+      <small>
+        Run it on a machine that can read the target{list.encrypted && " and the key file"}.
+      </small>
     </Dialog>
   );
 }

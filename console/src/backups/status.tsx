@@ -5,7 +5,7 @@ import type {
   ListBackupsResponse,
   RunningBackup,
 } from "../../gen/kvstore/admin/v1/admin_pb.js";
-import { bytes, clock, count, moment, span } from "../text.js";
+import { bytes, count, span, timestamp } from "../text.js";
 import { Card, Meter, NodeLink, Notice, Stat } from "../ui/index.js";
 import type { Cluster } from "../verdict.js";
 import { retention } from "./schedule.js";
@@ -43,7 +43,7 @@ export function ScheduledSummary({ cluster: { status, settings } }: { cluster: C
         <Stat
           label="Latest scheduled backup"
           value={backupSeconds > 0 ? age(backupSeconds, Number(nowMs) || Date.now()) : "None"}
-          hint={backupSeconds > 0 && moment(1000 * backupSeconds)}
+          hint={backupSeconds > 0 && timestamp(1000 * backupSeconds)}
         />
         {settings ? (
           <ScheduleStat schedule={settings.backups} />
@@ -70,7 +70,7 @@ export function Summary({ list, now }: { list: ListBackupsResponse; now: number 
               ? "Unknown"
               : "None"
         }
-        hint={latest && moment(1000 * latest.startedSeconds)}
+        hint={latest && timestamp(1000 * latest.startedSeconds)}
       />
       <ScheduleStat schedule={schedule} />
       <Stat
@@ -90,7 +90,7 @@ export function Running({ backup }: { backup: RunningBackup }) {
       title={`${scheduled ? "Scheduled" : "Manual"} backup in progress`}
       description={
         <>
-          Started at {clock(1000 * startedSeconds)} on <NodeLink id={node} />
+          Started at {timestamp(1000 * startedSeconds)} on <NodeLink id={node} />
         </>
       }
       actions={
@@ -114,7 +114,7 @@ export function Failures({
           <p>
             <strong>The last {lastFailure.scheduled ? "scheduled" : "manual"} backup failed</strong>
             {lastFailure.node &&
-              ` on ${lastFailure.node}, ${moment(1000 * lastFailure.failedSeconds)}`}
+              ` on ${lastFailure.node}, ${timestamp(1000 * lastFailure.failedSeconds)}`}
           </p>
           <p>{lastFailure.message}</p>
         </Notice>

@@ -2,7 +2,7 @@
 
 import { passes } from "../api.js";
 import { address } from "../route.js";
-import { clock, visibleKey } from "../text.js";
+import { timestamp, visibleKey } from "../text.js";
 import { Badge, type Tone } from "../ui/index.js";
 import type { ReaderState } from "./reader.js";
 
@@ -31,7 +31,7 @@ export function LiveChanges({ state }: { state: ReaderState }) {
         )}
         {state.recent.map(({ kind, key, at }, index) => (
           <li key={index}>
-            <span>{clock(at)}</span>
+            <span>{timestamp(at)}</span>
             {kind === "written" || kind === "unmatched" ? (
               <a class="truncate" href={address("document", { key })}>
                 {visibleKey(key)}

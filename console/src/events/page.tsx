@@ -1,6 +1,6 @@
 // The cluster's most recent events.
 
-import { ScrollText } from "lucide";
+import { ScrollText, TriangleAlert } from "lucide";
 import { useState } from "preact/hooks";
 
 import type { ClusterEvent } from "../../gen/kvstore/admin/v1/admin_pb.js";
@@ -8,7 +8,7 @@ import { ifImplemented, maintenance } from "../api.js";
 import { usePolled } from "../load.js";
 import { FAN_OUT_TIMEOUT_MS } from "../observed.js";
 import { go } from "../route.js";
-import { count, timestamp, visible } from "../text.js";
+import { exactTimestamp, several, visible } from "../text.js";
 import {
   Badge,
   Button,
@@ -24,12 +24,11 @@ import {
   type PageProps,
   Table,
 } from "../ui/index.js";
-import { deletedNothing } from "./scope.js";
+import { isDestructive, listEvents, RECENT_MAX } from "./destructive.js";
 import { UndoDialog } from "./undo.js";
 import "./events.css";
 
 const POLL_MS = 4_000;
-const ROWS_MAX = 200;
 
 const KINDS = new Map([
   ["range_delete", "Range delete"],
@@ -49,32 +48,47 @@ export function EventsPage({ route, session: { admin } }: PageProps) {
   const { value, failure, loading, again } = usePolled(
     (signal) =>
       ifImplemented(
-        maintenance.listEvents(
-          { limit: ROWS_MAX, kinds: kind ? [kind] : [] },
-          { signal, timeoutMs: FAN_OUT_TIMEOUT_MS },
+        listEvents(
+          (request) => maintenance.listEvents(request, { signal, timeoutMs: FAN_OUT_TIMEOUT_MS }),
+          kind,
         ),
       ),
     POLL_MS,
     [kind, admin],
   );
   const [undoing, setUndoing] = useState<ClusterEvent>();
+  const onlyDestructive = route.field("only") === "destructive";
+  const destructive = value?.events.filter(isDestructive) ?? [];
+  const shown = onlyDestructive ? destructive : (value?.events ?? []);
   return (
     <>
       <PageHeader
         title="Events"
         description={`What happened in the cluster, newest first.${admin ? "" : " Only administrators see users and keys."}`}
         actions={
-          <select
-            aria-label="Kind"
-            value={kind}
-            onChange={({ currentTarget }) => go(route.with({ kind: currentTarget.value }), true)}
-          >
-            {[...new Set(["", ...KINDS.keys(), kind])].map((id) => (
-              <option key={id} value={id}>
-                {kindName(id) || "All kinds"}
-              </option>
-            ))}
-          </select>
+          <>
+            <label class="check">
+              <input
+                type="checkbox"
+                checked={onlyDestructive}
+                onChange={() =>
+                  go(route.with({ only: onlyDestructive ? "" : "destructive" }), true)
+                }
+              />
+              Only destructive
+            </label>
+            <select
+              aria-label="Kind"
+              value={kind}
+              onChange={({ currentTarget }) => go(route.with({ kind: currentTarget.value }), true)}
+            >
+              {[...new Set(["", ...KINDS.keys(), kind])].map((id) => (
+                <option key={id} value={id}>
+                  {kindName(id) || "All kinds"}
+                </option>
+              ))}
+            </select>
+          </>
         }
       />
       <Failure error={failure} retry={again} />
@@ -90,18 +104,27 @@ export function EventsPage({ route, session: { admin } }: PageProps) {
           <strong>The list may be incomplete:</strong> {value.warning}
         </Notice>
       )}
-      {value?.truncated && (
+      {!onlyDestructive && destructive[0] && (
+        <Notice tone="warn">
+          The list has <strong>{several(destructive.length, "destructive event")}</strong>. The
+          newest was at {exactTimestamp(destructive[0].timeMs)}.
+        </Notice>
+      )}
+      {!onlyDestructive && value?.truncated && (
         <Notice>
-          Only the newest {count(value.events.length)} events are shown.
+          Only the newest {RECENT_MAX} events and older destructive events are shown.
           {!kind && " Select a kind to see older events."}
         </Notice>
       )}
       {value && (
         <Card>
-          {value.events.length > 0 ? (
-            <EventTable events={value.events} admin={admin} onUndo={setUndoing} />
+          {shown.length > 0 ? (
+            <EventTable events={shown} admin={admin} onUndo={setUndoing} />
           ) : (
-            <Empty icon={ScrollText} title={kind ? "No events of this kind" : "No events"} />
+            <Empty
+              icon={ScrollText}
+              title={`No ${onlyDestructive ? "destructive " : ""}events${kind && " of this kind"}`}
+            />
           )}
         </Card>
       )}
@@ -133,12 +156,16 @@ function EventTable({ events, admin, onUndo }: TableProps) {
       ]}
     >
       {events.map((event) => {
-        const { kind, node, user, text, details } = event;
-        const time = timestamp(event.timeMs);
+        const { kind, node, user, text } = event;
+        const destructive = isDestructive(event);
+        const time = exactTimestamp(event.timeMs);
         const id = `${time} ${node} ${kind}`;
         repeats.set(id, (repeats.get(id) ?? 0) + 1);
         return (
-          <tr key={`${id} ${repeats.get(id)}`}>
+          <tr
+            key={`${id} ${repeats.get(id)}`}
+            class={destructive ? "event-destructive" : undefined}
+          >
             <td>
               <div class="row event-time">
                 <time class="mono">{time}</time>
@@ -150,10 +177,19 @@ function EventTable({ events, admin, onUndo }: TableProps) {
             </td>
             <td>{node ? <NodeLink id={node} /> : "–"}</td>
             {admin && <td>{visible(user) || "–"}</td>}
-            <td class="wrap event-text">{visible(text)}</td>
+            <td class="wrap event-text">
+              {destructive && (
+                <>
+                  <Badge tone="bad" icon={TriangleAlert}>
+                    Destructive
+                  </Badge>{" "}
+                </>
+              )}
+              {visible(text)}
+            </td>
             {admin && (
               <td class="num">
-                {kind === "range_delete" && !deletedNothing(details) && (
+                {kind === "range_delete" && destructive && (
                   <Button small label={`Undo the delete at ${time}`} onClick={() => onUndo(event)}>
                     Undo…
                   </Button>

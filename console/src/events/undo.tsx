@@ -3,11 +3,11 @@
 import type { ClusterEvent } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { admin } from "../api.js";
 import { lastPoint, useContinuousBackup } from "../backups/continuous.js";
-import { restoreAtCommand } from "../backups/restore.js";
+import { restoreCommand } from "../backups/restore.js";
 import { Snippet } from "../backups/snippet.js";
 import { useLoaded } from "../load.js";
 import { address } from "../route.js";
-import { timestamp, visible } from "../text.js";
+import { exactTimestamp, visible } from "../text.js";
 import { Button, Dialog, Failure, Loading, Notice } from "../ui/index.js";
 import { scopeOf } from "./scope.js";
 
@@ -27,7 +27,7 @@ export function UndoDialog({ event, onClose }: { event: ClusterEvent; onClose: (
       }
     >
       <p class="wrap">
-        <time class="mono">{timestamp(event.timeMs)}</time>: {visible(event.text)}
+        <time class="mono">{exactTimestamp(event.timeMs)}</time>: {visible(event.text)}
       </p>
       {"option" in scope ? (
         <Command timeMs={event.timeMs} scope={scope.option} />
@@ -63,7 +63,7 @@ function Command({ timeMs, scope }: { timeMs: bigint; scope: string }) {
         No restorable window covers this time{!settings && ", and continuous backup is disabled"}.{" "}
         {earlier === undefined
           ? "Restore the keys from an earlier backup instead."
-          : `The last restore point before it is ${timestamp(earlier)}, which lacks later writes.`}
+          : `The last restore point before it is ${exactTimestamp(earlier)}, which lacks later writes.`}
       </Notice>
     );
   }
@@ -76,7 +76,13 @@ function Command({ timeMs, scope }: { timeMs: bigint; scope: string }) {
         </Notice>
       )}
       <Snippet
-        text={restoreAtCommand(list.value, timeMs, scope, "--existing=keep", "--dry-run")}
+        text={restoreCommand(
+          list.value,
+          `--at=${exactTimestamp(timeMs)}`,
+          scope,
+          "--existing=keep",
+          "--dry-run",
+        )}
         label="Copy the undo command"
       />
       <p>

@@ -3,7 +3,7 @@
 import { Table2 } from "lucide";
 import { useMemo, useState } from "preact/hooks";
 
-import { clock } from "../text.js";
+import { timestamp } from "../text.js";
 import { Button, Card, Table } from "../ui/index.js";
 import type { Line, Panel, Stroke } from "./panels.js";
 import { Plot } from "./plot.js";
@@ -42,7 +42,7 @@ export function Chart(props: ChartProps) {
       title={panel.title}
       actions={
         <>
-          {time !== undefined && !asTable && <time class="muted small num">{clock(time)}</time>}
+          {time !== undefined && !asTable && <time class="muted small num">{timestamp(time)}</time>}
           <Button
             variant="ghost"
             small
@@ -91,7 +91,7 @@ function Graph({ panel: { title, unit, empty }, times, lines, cursor, onCursor }
         aria-valuemin={0}
         aria-valuemax={last}
         aria-valuenow={index}
-        aria-valuetext={`${clock(times[index] ?? 0)}: ${readings}`}
+        aria-valuetext={`${timestamp(times[index] ?? 0)}: ${readings}`}
         onKeyDown={onKeyDown}
         onBlur={() => onCursor(undefined)}
       >

@@ -3,7 +3,7 @@
 import { useMemo, useState } from "preact/hooks";
 
 import { parse, useHash } from "../route.js";
-import { clock, listed, span } from "../text.js";
+import { listed, span, timestamp } from "../text.js";
 import { Failure, Loading } from "../ui/index.js";
 import { Chart } from "./chart.js";
 import { RangeTabs, SilentNotice } from "./controls.js";
@@ -59,7 +59,7 @@ export function AllCharts({ node, range, compare }: AllChartsProps) {
       <p class="muted small">
         One point every {span(history.stepMs / 1000)}.{" "}
         {first > 1 &&
-          `No data before ${clock(timesOf(history)[first] ?? 0)}, because a node's history begins when it starts.`}
+          `No data before ${timestamp(timesOf(history)[first] ?? 0)}, because a node's history begins when it starts.`}
         {late.length > 0 && ` Earlier points do not include ${listed(late)}, which started later.`}
       </p>
       <ChartGrid history={history} panels={compare ? COMPARED_PANELS : TOTAL_PANELS} />

@@ -4,7 +4,7 @@ import { useEffect, useLayoutEffect, useRef } from "preact/hooks";
 import uPlot from "uplot";
 import "uplot/dist/uPlot.min.css";
 
-import { clock } from "../text.js";
+import { timeOfDay } from "../text.js";
 import type { Line } from "./panels.js";
 import { isolated } from "./series.js";
 import { tickLabels, ticks, type Unit } from "./units.js";
@@ -75,7 +75,7 @@ function optionsOf(box: HTMLElement, props: () => PlotProps): uPlot.Options {
         grid: { show: false },
         values: (plot, times, _axis, _space, step) =>
           times.map((time) => {
-            const text = clock(time).slice(0, step < 60_000 ? 8 : 5);
+            const text = timeOfDay(time, step < 60_000);
             const cutOff =
               plot.valToPos(time, "x") + (CHARACTER_PX * text.length) / 2 > plot.width - Y_AXIS_PX;
             return cutOff ? "" : text;

@@ -8,7 +8,7 @@ import { admin } from "../api.js";
 import { useLoaded } from "../load.js";
 import { FAN_OUT_TIMEOUT_MS } from "../observed.js";
 import { address, type Page } from "../route.js";
-import { clock, count, duration, visibleKey } from "../text.js";
+import { count, duration, timestamp, visibleKey } from "../text.js";
 import {
   Badge,
   Button,
@@ -107,7 +107,7 @@ export function SlowCallsTable({ calls }: { calls: readonly Call[] }) {
     >
       {calls.map(({ node, op, key, moreKeys, beganMs, seconds, stages, reason }) => (
         <tr key={`${node} ${beganMs} ${key} ${seconds}`}>
-          <td class="muted">{clock(Number(beganMs))}</td>
+          <td class="muted">{timestamp(Number(beganMs))}</td>
           {node && (
             <td>
               <span class="node-name">

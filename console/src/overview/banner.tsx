@@ -5,7 +5,7 @@ import { CircleCheck, CircleX, TriangleAlert } from "lucide";
 import type { Alarm } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import type { Since, View } from "../cluster.js";
 import { address } from "../route.js";
-import { clock } from "../text.js";
+import { timestamp } from "../text.js";
 import { Heading, Icon, Notice } from "../ui/index.js";
 import { alarmProblem, COVERED_ALARMS, type Verdict } from "../verdict.js";
 
@@ -40,7 +40,7 @@ export function Banner({ verdict, since }: { verdict: Verdict; since: View["sinc
 }
 
 function sinceText(since: Since | undefined): string {
-  return since ? `Since ${since.before ? "before " : ""}${clock(since.at)}.` : "";
+  return since ? `Since ${since.before ? "before " : ""}${timestamp(since.at)}.` : "";
 }
 
 export function Warnings({ alarms }: { alarms: readonly Alarm[] }) {

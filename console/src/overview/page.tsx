@@ -7,7 +7,7 @@ import { SilentNotice } from "../metrics/controls.js";
 import { RANGES, useHistory } from "../metrics/history.js";
 import { CLUSTER_OVERVIEW, STANDALONE_OVERVIEW } from "../metrics/panels.js";
 import { useObserved } from "../observed.js";
-import { clock } from "../text.js";
+import { timestamp } from "../text.js";
 import { Moves } from "../topology/moves.js";
 import { SplitCountdown } from "../topology/split.js";
 import { CliHint, Failure, Loading, PageHeader, type PageProps } from "../ui/index.js";
@@ -44,7 +44,7 @@ export function OverviewPage({ view, session }: PageProps) {
   return (
     <>
       {failure ? (
-        <PageHeader title={`The cluster at ${clock(heard)}`} />
+        <PageHeader title={`The cluster at ${timestamp(heard)}`} />
       ) : (
         <Banner
           verdict={withSlowNodes(withAlarms(verdict, alarms), evidenceOf(outliers))}

@@ -6,7 +6,7 @@ import { useState } from "preact/hooks";
 import { token } from "../credential.js";
 import type { Session } from "../session.js";
 import { useStore } from "../store.js";
-import { moment, visibleKey } from "../text.js";
+import { timestamp, visibleKey } from "../text.js";
 import { themeChoice, useTheme } from "../theme.js";
 import { Button, Popover, Tabs } from "../ui/index.js";
 import { type Auth, logOut, UNCONFIRMED } from "./auth.js";
@@ -97,7 +97,7 @@ function Permissions({ session }: { session: Session }) {
       {session.expires > 0 && (
         <>
           <dt>Expires</dt>
-          <dd>{moment(session.expires)}</dd>
+          <dd>{timestamp(session.expires)}</dd>
         </>
       )}
     </dl>

@@ -3,7 +3,7 @@
 import { admin, advice, type KvError } from "../api.js";
 import { usePolled } from "../load.js";
 import { address } from "../route.js";
-import { clock } from "../text.js";
+import { timestamp } from "../text.js";
 import { Notice } from "../ui/index.js";
 import { type Verdict, withAlarms } from "../verdict.js";
 
@@ -63,7 +63,7 @@ export function Outage({
   return (
     <Notice tone="bad">
       <strong>
-        {node} {since ? `has not responded since ${clock(since)}` : "is not responding"}.
+        {node} {since ? `has not responded since ${timestamp(since)}` : "is not responding"}.
       </strong>{" "}
       Start it, or open the console of another node. This page reconnects automatically.
     </Notice>

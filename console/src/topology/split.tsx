@@ -5,7 +5,7 @@ import { useState } from "preact/hooks";
 import type { PendingSplit, PredictSplitResponse } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { maintenance } from "../api.js";
 import { useAction } from "../load.js";
-import { bytes, count, moment, seconds, span, spanArgument } from "../text.js";
+import { bytes, count, seconds, span, spanArgument, timestamp } from "../text.js";
 import {
   Button,
   CliHint,
@@ -86,7 +86,7 @@ function PostponeDialog({ split, onSaved, onClose }: PostponeProps) {
   const valid = delay >= 0 && delay <= POSTPONE_MAX_SECONDS;
   const postpone = async (): Promise<void> => {
     const until = Number((await maintenance.postponeSplit({ seconds: delay }, CALL)).untilMs);
-    toast(until > 0 ? `Split postponed until ${moment(until)}` : "Postponement removed");
+    toast(until > 0 ? `Split postponed until ${timestamp(until)}` : "Postponement removed");
     onSaved();
   };
   return (
