@@ -56,6 +56,10 @@ async fn range_deletes_and_restores_are_listed_after_a_restart() {
 
     let limited = kvstore(&node, &["events", "--limit", "1"], b"");
     assert!(limited.code == 0 && limited.err.contains("older events"), "{}", limited.err);
+
+    let largest = limited.err.lines().find(|line| line.contains("not listed")).expect("a hint");
+    assert!(largest.contains(prefix["time"].as_str().expect("a time")), "{largest}");
+    assert!(largest.contains("deleted 2 keys") && !largest.contains('\u{1b}'), "{largest}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

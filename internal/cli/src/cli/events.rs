@@ -1,5 +1,6 @@
 //! `kvstore events` lists what happened in the cluster.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use clap::builder::PossibleValuesParser;
@@ -11,6 +12,7 @@ use super::args::ttl;
 use super::error::{Error, Result};
 use super::output::{Output, print_message, visible};
 use crate::backup::points::format_time;
+use crate::net::Client;
 use crate::node::events::EventKind;
 use crate::proto::admin::{ClusterEvent, ListEventsRequest};
 use crate::util::time::{Clock as _, SystemClock};
@@ -23,6 +25,12 @@ Events are listed newest first, with times in UTC. The time of a range delete is
 first key was deleted, so `kvstore backup restore --at TIME` brings the keys back.
 Only admins see users and keys.";
 
+/// The highest limit that a node accepts.
+const LIMIT_MAX: u32 = 1_000;
+
+/// Maximum number of omitted range deletes that are named below a truncated list.
+const OMITTED_DELETES_MAX: usize = 3;
+
 /// `kvstore events`.
 #[derive(clap::Args)]
 #[command(after_help = HELP)]
@@ -34,7 +42,7 @@ pub(super) struct Events {
     #[arg(long, value_name = "DURATION", value_parser = ttl)]
     since: Option<u32>,
     /// Maximum number of events, from 1 to 1000
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=i64::from(LIMIT_MAX)))]
     limit: u32,
     #[command(flatten)]
     look: InspectArgs,
@@ -48,7 +56,8 @@ impl Events {
         request.kinds = self.kind;
         request.since_ms = self.since.map_or(0, |it| now_ms.saturating_sub(u64::from(it) * 1_000));
 
-        let list = match self.look.connection.client().list_events(request).await {
+        let client = self.look.connection.client();
+        let list = match client.list_events(request.clone()).await {
             Err(failure) if failure.code == Code::Unimplemented => {
                 let message = "the node runs an older release that records no events; upgrade it";
                 return Err(Error::Failed(message.to_owned()));
@@ -70,12 +79,41 @@ impl Events {
 
         if list.truncated {
             print_message("there are older events; raise --limit, or select some with --kind");
+            for event in largest_omitted_deletes(&client, request, &list.events).await {
+                let time = format_time(event.time_ms);
+                print_message(&format!("not listed: {time} {}", visible(&event.text, false)));
+            }
         }
         if !list.warning.is_empty() {
             print_message(&format!("warning: {}", list.warning));
         }
         Ok(())
     }
+}
+
+/// Returns the largest range deletes that match `request` but are not `listed`, so that routine
+/// events do not hide them. Returns none after an error, because the list itself has succeeded.
+async fn largest_omitted_deletes(
+    client: &Client,
+    mut request: ListEventsRequest,
+    listed: &[ClusterEvent],
+) -> Vec<ClusterEvent> {
+    let kind = EventKind::RangeDelete.name().to_owned();
+    if !request.kinds.is_empty() && !request.kinds.contains(&kind) {
+        return Vec::new();
+    }
+
+    request.kinds = vec![kind];
+    request.limit = LIMIT_MAX;
+    let mut deletes = client.list_events(request).await.unwrap_or_default().events;
+
+    let deleted = |event: &ClusterEvent| -> u64 {
+        event.details.get("deleted").and_then(|count| count.parse().ok()).unwrap_or(0)
+    };
+    deletes.retain(|event| deleted(event) > 0 && !listed.contains(event));
+    deletes.sort_by_key(|event| Reverse(deleted(event)));
+    deletes.truncate(OMITTED_DELETES_MAX);
+    deletes
 }
 
 fn to_row(event: &ClusterEvent) -> Vec<String> {
