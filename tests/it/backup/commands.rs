@@ -43,7 +43,7 @@ async fn fill(node: &TestNode) {
     .await;
 }
 
-fn files(directory: &Path) -> Vec<PathBuf> {
+pub(super) fn files(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(directory).expect("lists") {
         let path = entry.expect("reads").path();

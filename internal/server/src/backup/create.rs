@@ -4,10 +4,14 @@
 //! The target's file listing is the only state reused from earlier runs. The manifest is written
 //! last, and the SSTables are then listed again in case a concurrent prune deleted some.
 //!
-//! An interrupted run leaves its SSTables behind, and the next run reuses them.
+//! An interrupted run leaves its SSTables behind, and the next run reuses them. `scrub` verifies
+//! reused SSTables, and `name_fence` separates concurrent runs that have the same name.
 //!
 //! If a node fails or has a corrupt SSTable, the backup starts over from a new cut, which uses other
 //! replicas. Replacing only that shard's checkpoint would make the backup inconsistent.
+
+mod name_fence;
+mod scrub;
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -22,12 +26,14 @@ use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::sleep;
 use uuid::Uuid;
 
+use self::name_fence::NameFence;
+use self::scrub::scrub;
 use super::agent::FileVerdict;
 use super::claim::{Claim, ClaimKind};
 use super::manifest::{BackupManifest, ManifestFile, path_of};
 use super::ownership::{is_checkpoint_file, is_checkpoint_path};
 use super::source::{Source, StartedBackup};
-use super::target::{BackupTarget, StoredFile, check_name, free_name};
+use super::target::{BackupTarget, StoredFile, check_name, free_name, io_reason};
 use super::{BackupError, Progress};
 use crate::error::{Error, Reason};
 use crate::net::Client;
@@ -233,7 +239,12 @@ async fn reserve_and_store(
     let claim = Claim::reserve_name(place, &name, contents.cluster).await?;
 
     let shards = contents.shards.clone();
-    let transfer = Box::pin(store(source, place, name, run, contents, progress));
+    let transfer = Box::pin(async {
+        let fence = NameFence::acquire(place, &name, run).await?;
+        let stored = store(source, place, &fence, contents, progress).await;
+        fence.release().await;
+        stored
+    });
     let stored = tokio::select! {
         biased;
         stored = claim.keep(place, transfer) => stored,
@@ -247,13 +258,17 @@ async fn reserve_and_store(
 async fn store(
     source: &Source<'_>,
     place: &BackupTarget,
-    name: String,
-    run: Uuid,
+    fence: &NameFence<'_>,
     contents: BackupManifest,
     progress: &dyn Progress,
 ) -> Result<BackupSummary, AttemptError> {
+    let name = fence.name.to_owned();
     let staging = place.staging_dir()?;
-    let there = place.list("tables").await?;
+    let mut there = place.list("tables").await?;
+
+    let (seed, _) = fence.run.as_u64_pair();
+    scrub(place, &contents, &mut there, seed, progress).await;
+
     let wanted = missing(&name, &contents, &there);
     let new_bytes = wanted.iter().map(|wanted| wanted.file.bytes).sum();
     let new_files = wanted.len() as u64;
@@ -262,7 +277,7 @@ async fn store(
     let engine = &contents.engine.clone();
     let bring = |(number, wanted): (usize, MissingFile)| {
         let to = staging.path().join(number.to_string());
-        async move { transfer_file(source, place, run, engine, wanted, &to, progress).await }
+        async move { transfer_file(source, place, fence, engine, wanted, &to, progress).await }
     };
     let brought = futures::stream::iter(wanted.into_iter().enumerate()).map(bring);
     let (mut transfers, mut corruption) = (pin!(brought.buffer_unordered(FILES_MAX)), Ok(()));
@@ -275,7 +290,7 @@ async fn store(
     }
     corruption?;
 
-    place.write(&path_of(&name), &contents.encode()).await?;
+    fence.commit(&contents.encode()).await?;
     let gone = missing(&name, &contents, &place.list("tables").await?);
     if let Some(gone) = gone.into_iter().find(|wanted| wanted.file.uid.is_some()) {
         place.remove([&path_of(&name)]).await?;
@@ -313,7 +328,7 @@ fn missing(
 async fn transfer_file(
     source: &Source<'_>,
     place: &BackupTarget,
-    run: Uuid,
+    fence: &NameFence<'_>,
     engine: &str,
     wanted: MissingFile,
     to: &Path,
@@ -327,11 +342,11 @@ async fn transfer_file(
     let to = own_path.as_deref().unwrap_or(to);
     let broken = |error: std::io::Error| {
         let message = format!("cannot write {}: {error}", to.display());
-        Error::new(Reason::FailedPrecondition, message)
+        Error::new(io_reason(&error), message)
     };
 
     let mut written = private::create_file(to).map_err(broken)?;
-    let mut read = source.read(run, node.clone(), shard, file.name.clone(), 0);
+    let mut read = source.read(fence.run, node.clone(), shard, file.name.clone(), 0);
     let panicked = |error: JoinError| Error::new(Reason::Internal, error.to_string());
     let (mut bytes, mut unsynced) = (0, 0);
     while let Some(part) = read.next().await.map_err(AttemptError::Unreadable)? {
@@ -374,10 +389,13 @@ async fn transfer_file(
             return Err(AttemptError::Corrupt(Error::new(Reason::Corruption, message).into()));
         }
 
-        let verdict = source.verify(run, node.clone(), shard, file.name).await;
+        let verdict = source.verify(fence.run, node.clone(), shard, file.name).await;
         return Err(corruption_error(&what, &node, &error.to_string(), verdict));
     }
 
+    if uid.is_none() {
+        fence.check().await?;
+    }
     Ok(place.store(&path, to).await?)
 }
 

@@ -21,16 +21,17 @@ use super::agent::Agent;
 use super::create::{Consistency, create_from};
 use super::node_target::{TargetSettings, on_thread};
 use super::points::Base;
-use super::prune::{Retention, prune_cluster};
+use super::prune::{PruneSummary, Retention, prune_cluster};
 use super::source::Source;
 use super::{BackupError, BackupTarget, Progress as _};
+use crate::cluster::BaseRecords as _;
 use crate::cluster::{
     BackupJob, Capability, ClusterState, CompletedBackup, ContinuousBackup, VersionGate as _,
 };
-use crate::error::Result;
+use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::prelude::*;
-use crate::util::time::{Clock as _, SystemClock};
+use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// Interval between checks of the schedule.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -186,19 +187,54 @@ impl Scheduler {
     /// Creates a backup, and prunes old backups after a scheduled one. A failed prune is reported,
     /// but the backup still counts as successful and is not retried early.
     async fn create_and_prune(&self, scheduled: bool) -> Result<AttemptOutcome, BackupError> {
-        let (agent, begun) = (&self.agent, SystemClock.now());
-        let target = agent.target_settings()?.open().await?;
+        let begun = SystemClock.now();
+        let target = self.agent.target_settings()?.open().await?;
+
+        let mut created = Box::pin(self.create(&target, scheduled, begun)).await;
+        if scheduled && let Err(BackupError::Here(error)) = &created {
+            match self.free_space(&target, error).await {
+                Ok(true) => {
+                    logging::warn!(%error, "retrying the scheduled backup after pruning its target");
+                    created = Box::pin(self.create(&target, scheduled, SystemClock.now())).await;
+                }
+                Ok(false) => {}
+                Err(error) => logging::warn!(%error, "cannot prune after a failed backup"),
+            }
+        }
+        let added_bytes = created?;
+
+        let pruned =
+            if scheduled { self.prune(&target, false).await } else { Ok(PruneSummary::default()) };
+        let took = SystemClock.now().saturating_since(begun);
+        let made = CompletedBackup {
+            begun_ms: begun.as_millis(),
+            took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
+            added_bytes,
+        };
+        let is_prune_postponed = pruned.as_ref().is_ok_and(|pruned| pruned.postponed);
+        let error = pruned.err().map(|error| format!("old backups were not removed: {error}"));
+        Ok(AttemptOutcome { made: Some(made), error, is_prune_postponed })
+    }
+
+    /// Creates a backup, and offers it as a base for restore points. Returns the uploaded bytes.
+    async fn create(
+        &self,
+        target: &BackupTarget,
+        scheduled: bool,
+        begun: Timestamp,
+    ) -> Result<u64, BackupError> {
+        let agent = &self.agent;
         let node = agent.node()?;
         let is_continuous = node.meta().state().is_some_and(|it| it.continuous_backup().is_some());
         let anchor = if is_continuous {
-            agent.choose_anchor(&target, begun.as_millis()).await?
+            agent.choose_anchor(target, begun.as_millis()).await?
         } else {
             None
         };
 
         let source = Source::Node { agent, engine: &self.engine, scheduled, anchor };
         let added =
-            create_from(&source, &target, None, Consistency::Required, agent.progress()).await?;
+            create_from(&source, target, None, Consistency::Required, agent.progress()).await?;
         logging::info!(
             name = added.name,
             keys = added.contents.keys(),
@@ -207,35 +243,48 @@ impl Scheduler {
             kind(scheduled)
         );
         if let Some(anchor) = anchor {
-            Base { name: added.name.clone(), anchor }.publish(&target, node.cluster()).await?;
+            let record = |state: &mut ClusterState| {
+                state.record_base(&added.name);
+                Ok(())
+            };
+            node.meta().change(record).await?;
+            Base { name: added.name.clone(), anchor }.publish(target, node.cluster()).await?;
         }
 
-        let pruned = if scheduled { self.prune(&target).await } else { Ok(false) };
-        let took = SystemClock.now().saturating_since(begun);
-        let made = CompletedBackup {
-            begun_ms: begun.as_millis(),
-            took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
-            added_bytes: added.new_bytes,
-        };
-        let is_prune_postponed = matches!(pruned, Ok(true));
-        let error = pruned.err().map(|error| format!("old backups were not removed: {error}"));
-        Ok(AttemptOutcome { made: Some(made), error, is_prune_postponed })
+        Ok(added.new_bytes)
     }
 
-    /// Applies the schedule's retention policy to this cluster's backups and restore points. Returns true if a running
-    /// backup has postponed the removal of their files.
-    async fn prune(&self, target: &BackupTarget) -> Result<bool> {
+    /// Prunes the target if a backup's `error` may mean that the target is full. Returns true if
+    /// anything was removed. The retention policy applies as usual.
+    ///
+    /// Other failures cause no prune, because it would remove the uploads that a retry can reuse.
+    async fn free_space(&self, target: &BackupTarget, error: &Error) -> Result<bool> {
+        if error.reason() != Reason::DiskFull {
+            // Object stores have no common status for an exceeded quota, so any error that names
+            // the target counts, provided that a backup has expired.
+            let is_from_target = error.message().contains(&target.show(""));
+            if !is_from_target || self.prune(target, true).await?.removed.is_empty() {
+                return Ok(false);
+            }
+        }
+
+        let pruned = self.prune(target, false).await?;
+        Ok(pruned.files > 0 || !pruned.removed.is_empty())
+    }
+
+    /// Applies the schedule's retention policy to this cluster's backups and restore points.
+    async fn prune(&self, target: &BackupTarget, dry_run: bool) -> Result<PruneSummary> {
         let node = self.agent.node()?;
-        let Some(state) = node.meta().state() else { return Ok(false) };
+        let Some(state) = node.meta().state() else { return Ok(PruneSummary::default()) };
         let retention = Retention {
             backups: state.backups.as_ref().map(|plan| plan.keep).unwrap_or_default(),
             points: state.continuous_backup().map(ContinuousBackup::retention),
         };
         if retention == Retention::default() {
-            return Ok(false);
+            return Ok(PruneSummary::default());
         }
 
-        Ok(prune_cluster(target, Some(node.cluster()), retention, false).await?.summary.postponed)
+        Ok(prune_cluster(target, Some(node.cluster()), retention, dry_run).await?.summary)
     }
 
     /// Repeats a postponed prune. Returns true if it was postponed again.
@@ -245,7 +294,7 @@ impl Scheduler {
         let work = move || async move {
             let prune = async {
                 let target = scheduler.agent.target_settings()?.open().await?;
-                scheduler.prune(&target).await
+                scheduler.prune(&target, false).await.map(|pruned| pruned.postponed)
             };
             stopping.run_until_cancelled(Box::pin(prune)).await.unwrap_or(Ok(false))
         };

@@ -300,7 +300,7 @@ impl BackupTarget {
 
     fn unsealed(&self, path: &str, error: &io::Error) -> Error {
         let message = format!("{} cannot be encrypted: {error}", self.show(path));
-        Error::new(Reason::FailedPrecondition, message)
+        Error::new(io_reason(error), message)
     }
 }
 
@@ -320,6 +320,12 @@ pub(super) fn scratch() -> Result<TempDir> {
         );
         Error::new(Reason::FailedPrecondition, message)
     })
+}
+
+/// Returns the reason with which a failed file operation is reported.
+pub(super) fn io_reason(error: &io::Error) -> Reason {
+    let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+    if is_full { Reason::DiskFull } else { Reason::FailedPrecondition }
 }
 
 fn is_missing(shown: &str) -> Error {

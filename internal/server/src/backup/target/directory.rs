@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 use tempfile::TempDir;
 
 use super::{Depth, LIST_BYTES_MAX, StoredFile};
-use crate::error::{Error, Reason, Result};
+use crate::error::{Error, Result};
 use crate::util::fs::{FileSystem as _, RealFileSystem, private};
 
 /// Name prefix of staging directories. A prune removes those left by a crash.
@@ -227,6 +227,5 @@ fn is_abandoned_staging_dir(entry: &fs::DirEntry) -> io::Result<bool> {
 
 fn failed(operation: &'static str, path: &Path, error: &io::Error) -> Error {
     let message = format!("cannot {operation} {}: {error}", path.display());
-    let full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
-    Error::new(if full { Reason::DiskFull } else { Reason::FailedPrecondition }, message)
+    Error::new(super::io_reason(error), message)
 }
