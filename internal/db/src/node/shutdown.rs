@@ -21,6 +21,14 @@ pub impl Node {
         join_all(probes).await.into_iter().flatten().collect()
     }
 
+    /// Returns true if the `responding` nodes are a majority of every group that is in use.
+    fn has_all_quorums(&self, responding: &BTreeSet<NodeName>) -> bool {
+        self.all_routes().filter(|route| !route.was_split()).all(|route| {
+            let voters = voters(route);
+            voters.is_empty() || has_quorum(&voters, responding)
+        })
+    }
+
     /// Stops the groups in which the `responding` nodes are not a majority. Their queued requests
     /// fail with NOT_SERVING, and their uncommitted writes with OUTCOME_UNKNOWN. Returns true if no
     /// group has a quorum.
@@ -28,7 +36,7 @@ pub impl Node {
         let mut any_has_quorum = false;
         for route in self.all_routes() {
             let voters = voters(route);
-            if 2 * voters.intersection(responding).count() > voters.len() {
+            if has_quorum(&voters, responding) {
                 any_has_quorum = true;
             } else if !voters.is_empty() && !route.was_split() {
                 route.close().await;
@@ -39,6 +47,10 @@ pub impl Node {
         }
         !any_has_quorum
     }
+}
+
+fn has_quorum(voters: &BTreeSet<NodeName>, responding: &BTreeSet<NodeName>) -> bool {
+    2 * voters.intersection(responding).count() > voters.len()
 }
 
 /// Returns the nodes of a group's voters. The set is empty for a shard that does not exist.

@@ -344,6 +344,7 @@ impl Agent {
             }
             BackupRequest::Probe { id, step } => self.probe(id, step).await.map(|()| Bytes::new()),
             BackupRequest::Progress => Ok(to_json(&self.0.progress.get())),
+            BackupRequest::Point => self.write_point_now().await.map(|done| to_json(&done)),
             BackupRequest::Look { shard } => {
                 self.restore_state(shard).await.map(|looked| to_json(&looked))
             }

@@ -51,6 +51,9 @@ pub(super) enum BackupRequest {
     Progress,
     /// Reads all documents of a shard, to verify a migration. Sent only in etcd mode.
     Census { shard: u32 },
+    /// Writes a restore point now, and returns whether all earlier changes are restorable. The node
+    /// must lead the meta group. Release 0.4.0 rejects this request.
+    Point,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -149,6 +152,7 @@ mod tests {
             BackupRequest::Census { shard: 16 },
             BackupRequest::Replicas,
             BackupRequest::Progress,
+            BackupRequest::Point,
             BackupRequest::Verify { run, shard: 1, file: "000001.sst".to_owned() },
             BackupRequest::Probe { id: run, step: ProbeStep::Check },
         ] {

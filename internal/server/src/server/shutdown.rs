@@ -4,7 +4,7 @@
 //!
 //! | Step | Deadline, as a part of the timeout |
 //! |---|---|
-//! | Report that the node is not ready, and write a restore point | 1/8 |
+//! | Report that the node is not ready, and wait for a restore point | 1/8 |
 //! | Transfer leadership | 1/4 |
 //! | Close the ports, send GOAWAY, end sessions, and let running requests finish | 3/4 |
 //! | Replicate the last events, archive the last writes, and wait for the background tasks | 7/8 |
@@ -68,7 +68,7 @@ impl Server {
         }
 
         let cluster = Arc::clone(&self.storage.cluster);
-        // Archive before the transfer, because the next leader may be stopping too.
+        // Archive first, because peers share the ports with clients, and may need this node for a quorum.
         cluster.agent().write_final_point(started + limit / 8).await;
         if timeout_at(started + limit / 4, cluster.hand_over()).await.is_err() {
             logging::warn!("leadership transfer timed out; the other nodes will hold an election");
@@ -87,8 +87,10 @@ impl Server {
         }
 
         // A node that still leads, such as a standalone node, may have accepted more writes.
-        let deadline = (Instant::now() + limit / 4).min(started + limit * 13 / 16);
-        cluster.agent().write_final_point(deadline).await;
+        if cluster.node().is_some_and(|node| node.meta().is_led_here()) {
+            let deadline = (Instant::now() + limit / 4).min(started + limit * 13 / 16);
+            cluster.agent().write_final_point(deadline).await;
+        }
         cluster.agent().stop_archiver();
 
         self.tasks.extend(cluster.take_tasks());
