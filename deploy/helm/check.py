@@ -41,6 +41,11 @@ INVALID_VALUES = {
     "backup.url=s3://a,backup.existingClaim=b": "only one of",
     "backup.every=1h": "need a target",
     "backup.keep.daily=7": "needs backup.every",
+    "backup.continuous=7d": "needs backup.every",
+    "backup.continuous=0": "needs backup.every",
+    "backup.url=s3://a,backup.every=1h,backup.continuous=true": "continuous",
+    "backup.pointEvery=5s": "needs backup.continuous",
+    "backup.url=s3://a,backup.every=1h,backup.continuous=7d,backup.pointEvery=301s": "pointEvery",
     "etcd.port=2380": "port",
     "config.kvstore.etcd.enabled=true": "use etcd.enabled",
     "config.kvstore.storage.dataDir=/tmp": "the chart manages",
@@ -97,6 +102,21 @@ def schedule_job_follows_node_affinity(plane: ControlPlane) -> None:
     affinity = json.dumps(hosts | yaml.safe_load(documented("yaml")[0])["affinity"])
     rendered = render(plane, f"{BACKUP} --set backup.every=1h --set-json 'affinity={affinity}'")
     assert specs(rendered)["Job/kvstore-backup-schedule"]["template"]["spec"]["affinity"] == hosts
+
+
+def schedule_job_sets_continuous_backup(plane: ControlPlane) -> None:
+    for values, expected in {
+        "every=1h": [],
+        "every=1h continuous=null pointEvery=null": [],
+        "every=1h continuous=7d": ["--continuous=7d"],
+        "every=1h continuous=7d pointEvery=1m": ["--continuous=7d", "--point-every=1m"],
+        "every=1h continuous=0 pointEvery=1m": ["--continuous=0"],
+        "every=0 continuous=7d pointEvery=1m": [],
+    }.items():
+        flags = " ".join(f"--set backup.{value}" for value in values.split())
+        job = specs(render(plane, f"{BACKUP} {flags}"))["Job/kvstore-backup-schedule"]
+        arguments = job["template"]["spec"]["containers"][0]["args"]
+        assert [word for word in arguments if word.startswith(("--continuous", "--point"))] == expected, values
 
 
 def examples_pass_validation(plane: ControlPlane) -> None:
@@ -175,6 +195,19 @@ def releases_keep_pods_and_volumes(plane: ControlPlane, helm: str) -> None:
     assert len(namespace.get("pvc -l app.kubernetes.io/name=kvstore,app.kubernetes.io/instance=kvstore")["items"]) == 6
 
 
+def create_secrets(environment: dict[str, str], backup_key: bytes) -> None:
+    """Creates the cluster secret, and the Secrets that TLS and BACKUP name."""
+    Path(environment["POD_STATE"], "backup.key").write_bytes(backup_key)
+    run_script(environment, documented("sh")[0].splitlines()[0])
+    run_script(environment, """
+        kubectl create secret generic backup-key --from-file=key=backup.key
+        kubectl create secret generic bucket --from-literal=AWS_REGION=test
+        kvstore cert create pods=$(seq -s, -f 127.0.1.%g 5)
+        cd security/pods
+        kubectl create secret generic certificate --from-file={tls.crt=tls.crt,tls.key=tls.key,ca.crt=ca.crt}
+    """)
+
+
 def nodes_run_with_tls_and_backups(plane: ControlPlane, program: Path) -> None:
     """Installs the defaults, secures the running cluster, grows it to five nodes, and restores a scheduled backup."""
     with local_pods(str(plane.tools / "kubectl"), program) as environment:
@@ -189,14 +222,7 @@ def nodes_run_with_tls_and_backups(plane: ControlPlane, program: Path) -> None:
         def kvstore(arguments: str) -> str:
             return shell(f"kubectl exec kvstore-0 -- sh -c 'KVSTORE_TIMEOUT=60s kvstore {arguments}'")
 
-        shell(documented("sh")[0].splitlines()[0])
-        shell("""
-            kvstore cert create pods=$(seq -s, -f 127.0.1.%g 5)
-            cd security/pods
-            kubectl create secret generic certificate --from-file={tls.crt=tls.crt,tls.key=tls.key,ca.crt=ca.crt}
-            kubectl create secret generic backup-key --from-file=key=<(head -c 32 /dev/urandom)
-            kubectl create secret generic bucket --from-literal=AWS_REGION=test
-        """)
+        create_secrets(environment, os.urandom(32))
         apply("")
         shell(f"kubectl scale statefulset/kvstore --replicas=3; {ready}")
         kvstore("put answer 42")
@@ -225,6 +251,66 @@ def nodes_run_with_tls_and_backups(plane: ControlPlane, program: Path) -> None:
 
         shell(f"kubectl scale statefulset/kvstore --replicas=5; {ready}")
         assert shell("kubectl exec kvstore-4 -- kvstore get restored --timeout 60s").strip() == "42"
+
+
+def run_helm_command(plane: ControlPlane, environment: dict[str, str], command: str) -> None:
+    """Does to the local pods what `helm install --wait` or `helm upgrade --wait` does to a cluster."""
+    _, _, release, chart, *flags = command.split()
+    assert ROOT / chart == CHART and "--wait" in flags, command
+    rendered = render(plane, " ".join(flags), release)
+
+    Path(environment["POD_STATE"], "rendered.yaml").write_text(rendered)
+    run_script(environment, """
+        kubectl apply -f rendered.yaml
+        kubectl scale statefulset/kvstore --replicas=3
+        kubectl rollout status statefulset/kvstore
+    """)
+    if "Job/kvstore-backup-schedule" in specs(rendered):
+        run_script(environment, "kubectl wait --for=condition=complete job/kvstore-backup-schedule")
+
+
+def archive_key(environment: dict[str, str], target: Path, key: str) -> None:
+    """Writes a key, and waits until a restore point has it."""
+    def kvstore(arguments: str) -> str:
+        return run_script(environment, f"kubectl exec kvstore-0 -- kvstore {arguments}")
+
+    def is_archived() -> bool:
+        windows = kvstore(f"backup list {target} --windows -o json || true").splitlines()
+        clusters = {json.loads(window)["cluster"] for window in windows}
+        restore = f"backup restore {target} --at latest --prefix {key} --to copy --dry-run --timeout 60s"
+        return any("would restore 1 key" in kvstore(f"{restore} --cluster {cluster}") for cluster in clusters)
+
+    kvstore(f"put {key} 42 --timeout 60s")
+    wait_until(f"a restore point has the key {key}", is_archived)
+
+
+def documented_restore_has_the_newest_data_and_resumes_backups(plane: ControlPlane, program: Path) -> None:
+    """Follows "Restore" in the manual, with a shared volume in place of the bucket."""
+    (plane.directory / "values.yaml").write_text(documented("yaml")[-1])
+    overrides = f"{TLS} {BACKUP} --set backup.url=,backup.pointEvery=3s"
+    backup_key = os.urandom(32)
+    target = plane.directory / "shared/kvstore"
+    target.parent.mkdir()
+
+    with local_pods(str(plane.tools / "kubectl"), program) as lost:
+        Path(lost["POD_STATE"], "shared").symlink_to(target.parent)
+        create_secrets(lost, backup_key)
+        run_helm_command(plane, lost, f"helm install kvstore {CHART} --values values.yaml --wait {overrides}")
+        archive_key(lost, target, "first")
+        # The base backup is complete by now, so only a restore point has this key.
+        archive_key(lost, target, "newest")
+
+    with local_pods(str(plane.tools / "kubectl"), program) as new:
+        Path(new["POD_STATE"], "shared").symlink_to(target.parent)
+        create_secrets(new, backup_key)
+        for command in documented("sh")[-1].splitlines():
+            if command.startswith("helm "):
+                run_helm_command(plane, new, f"{command} {overrides}")
+            else:
+                run_script(new, command.replace("s3://bucket/kvstore", str(target)))
+
+        assert run_script(new, "kubectl exec kvstore-2 -- kvstore get newest --timeout 60s").strip() == "42"
+        archive_key(new, target, "after")
 
 
 def nodes_run_in_etcd_mode(plane: ControlPlane, program: Path) -> None:
@@ -257,10 +343,12 @@ def main() -> None:
         (defaults_match_the_manifests, ()),
         (invalid_values_are_rejected, ()),
         (schedule_job_follows_node_affinity, ()),
+        (schedule_job_sets_continuous_backup, ()),
         (examples_pass_validation, ()),
         (releases_keep_pods_and_volumes, ("helm3",)),
         (releases_keep_pods_and_volumes, ("helm4",)),
         (nodes_run_with_tls_and_backups, (program,)),
+        (documented_restore_has_the_newest_data_and_resumes_backups, (program,)),
         (nodes_run_in_etcd_mode, (program,)),
     ]
     with running_control_plane() as plane:

@@ -52,6 +52,10 @@ backup:
   every: ""
   # Retention rules. If all are 0, every backup is kept.
   keep: { last: 0, hourly: 0, daily: 0, weekly: 0 }
+  # How long continuous backup keeps restore points, such as 7d. 0 disables it, and "" leaves it as it is.
+  continuous: ""
+  # The interval between restore points, from 1s to 5m. "" leaves it as it is, which is initially 10s.
+  pointEvery: ""
   # The size limit of /tmp, where backups stage SSTables. A restore needs space for the whole backup.
   stagingSize: 2Gi
 

@@ -1,4 +1,6 @@
 {{- $every := toString .Values.backup.every }}
+{{- /* The key is missing after an upgrade from an older chart with --reuse-values. */}}
+{{- $continuous := toString (get .Values.backup "continuous") }}
 {{- if $every }}
 {{- $name := include "kvstore.name" . -}}
 # The schedule is cluster state and not a node setting, so this hook sets it through the API.
@@ -35,6 +37,12 @@ spec:
             {{- if ne $every "0" }}
             {{- range $rule, $count := .Values.backup.keep }}
             - --keep-{{ $rule }}={{ int64 $count }}
+            {{- end }}
+            {{- if $continuous }}
+            - --continuous={{ $continuous }}
+            {{- end }}
+            {{- if and .Values.backup.pointEvery (ne $continuous "0") }}
+            - --point-every={{ .Values.backup.pointEvery }}
             {{- end }}
             {{- end }}
             - --timeout=1m

@@ -27,6 +27,13 @@
   {{- if and (eq (toString .every) "") (add .keep.last .keep.hourly .keep.daily .keep.weekly) }}
     {{- fail "backup.keep needs backup.every" }}
   {{- end }}
+  {{- $continuous := toString (get . "continuous") }}
+  {{- if and $continuous (eq (toString .every) "") }}
+    {{- fail "backup.continuous needs backup.every" }}
+  {{- end }}
+  {{- if and .pointEvery (not $continuous) }}
+    {{- fail "backup.pointEvery needs backup.continuous" }}
+  {{- end }}
 {{- end }}
 
 {{- range $label, $_ := include "kvstore.selector" . | fromYaml }}
