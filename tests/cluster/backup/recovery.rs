@@ -290,19 +290,13 @@ async fn documented_recovery_keeps_the_settings_and_resumes_backups() {
     run(&cluster, "node cordon n3").await;
     run(&cluster, "put kept/after 2").await;
     let new_id = wait_for_point(&cluster, target).await;
-    cluster
-        .done(&[
-            "backup",
-            "prune",
-            target,
-            "--cluster",
-            &old_id,
-            "--keep-last",
-            "1",
-            "--keep-points",
-            "0",
-        ])
-        .await;
+
+    let prune = report.split('`').find(|it| it.contains("backup prune")).expect("a command");
+    assert!(include_str!("../../../docs/clusters.md").contains(prune), "{prune}");
+    let prune = prune.replace("OLD_ID", &old_id).replace("TARGET", target);
+    cluster.done(&prune.split(' ').skip(1).collect::<Vec<_>>()).await;
+    let windows = run(&cluster, &format!("backup list {target} --windows -o json")).await;
+    assert!(!windows.contains(&old_id), "{windows}");
     cluster.kill_all();
 
     let restored = Cluster::start(&Setup::of(1)).await;

@@ -129,7 +129,7 @@ pub async fn newest(place: &BackupTarget) -> Result<String> {
         found.iter().filter_map(|it| Some(it.contents.as_ref().ok()?.cluster)).collect();
     if clusters.len() > 1 {
         let message = format!(
-            "{} has backups of {} clusters; specify a backup by name (see `kvstore backup list`)",
+            "{} has backups of {} clusters; add `--newest --cluster ID` for a cluster's newest data, or specify a backup by name (see `kvstore backup list TARGET`)",
             place.show(""),
             clusters.len()
         );

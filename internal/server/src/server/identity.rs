@@ -490,8 +490,9 @@ impl Identity {
         let path = directory.join(FILE);
         let damaged = |detail: &str| {
             Error::Foreign(format!(
-                "{} is damaged: {detail}; restore it from a backup",
-                path.display()
+                "{} is damaged: {detail}; {}",
+                path.display(),
+                crate::node::RESTORE
             ))
         };
 

@@ -79,7 +79,7 @@ impl MetadataPlan {
             self.restored.push(("users", description));
         } else {
             let warning = format!(
-                "{description}; this cluster may accept certificates that were disabled or revoked; to restore the users, run the command with --name {name} --only users"
+                "{description}; this cluster may accept certificates that were disabled or revoked; to restore the users, run `kvstore backup restore TARGET --name {name} --only users`"
             );
             self.left_out.push(("users", warning));
         }
@@ -103,12 +103,14 @@ impl MetadataPlan {
                 if (current.schedule(), current.continuous()) != (Some(schedule), continuous) =>
             {
                 let warning = format!(
-                    "the backup schedule; to restore it, run the command with --name {name} --only schedule"
+                    "the backup schedule; to restore it, run `kvstore backup restore TARGET --name {name} --only schedule`"
                 );
                 self.left_out.push(("schedule", warning));
             }
             None if is_requested => {
-                print_message("the backup has no schedule; set one with `kvstore backup schedule`");
+                print_message(
+                    "the backup has no schedule; set one, for example with `kvstore backup schedule --every 6h`",
+                );
             }
             _ => {}
         }
