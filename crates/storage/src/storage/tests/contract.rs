@@ -109,18 +109,26 @@ fn reopened_engine_claims_no_more_than_is_durable(subject: &'static Subject) {
 }
 
 /// Copies the environment's files as they would be if the process were killed now. Retries if
-/// background threads create or remove files meanwhile, because the copy would be inconsistent.
+/// background threads change the files meanwhile, because the copy would be inconsistent. Comparing
+/// names is not enough, because the WAL replaces its preallocated segment under the same name.
 fn copy_of(home: &Home) -> std::path::PathBuf {
     const TRIES_MAX: usize = 100;
     let (from, to) = (home.data(), home.beside("as-left"));
     for _ in 0..TRIES_MAX {
-        let before = files_below(&from);
         copy_files(&from, &to);
-        if files_below(&from) == before {
+        if contents_below(&from) == contents_below(&to) {
             return to;
         }
     }
-    panic!("files came and went in each of {TRIES_MAX} tries");
+    panic!("files changed in each of {TRIES_MAX} tries");
+}
+
+/// Returns each file's relative path and, unless the file has just been removed, its content.
+fn contents_below(directory: &Path) -> Vec<(std::path::PathBuf, Option<Vec<u8>>)> {
+    let read = |file: &Path| {
+        (file.strip_prefix(directory).expect("it lies below").to_owned(), fs::read(file).ok())
+    };
+    files_below(directory).iter().map(|file| read(file)).collect()
 }
 
 fn copy_files(from: &Path, to: &Path) {
