@@ -408,6 +408,22 @@ def blocked_restore_points(stage: Stage) -> None:
     node.clears("restore_point_late")
 
 
+def copied_volume(stage: Stage) -> None:
+    """Starts a copy of a node's volume with the same backup target."""
+    target = str(stage.home / "place")
+    node = stage.one(KVSTORE_BACKUP_URL=target)
+    node.run("backup", "schedule", "--every", "1h", "--continuous", "1h", "--point-every", "1s")
+    node.kill()
+    copy = Node(stage, "copy")
+    subprocess.run(["cp", "-a", node.disk / "data", copy.disk], check=True)
+
+    node.start().ready()
+    copy.start(NODE_ID="n1", KVSTORE_BACKUP_URL=target).ready()
+    node.raises("backup_target_shared", copy.put)
+    copy.kill()
+    node.clears("backup_target_shared")
+
+
 def unfinished_upgrade(stage: Stage) -> None:
     """Upgrades one node, and the others a day later."""
     first, *others = nodes = stage.three(KVSTORE_CLUSTER_VERSIONMAX="1")
@@ -516,7 +532,7 @@ def leaked_leases(stage: Stage) -> None:
 STORIES = [
     *(killed_nodes, slow_and_full_disks, stalled_follower, filling_disk, failed_disk, flipped_bit, bad_memory),
     *(blocked_backups, unfinished_upgrade, wrong_clock, old_certificate, few_files, open_address, large_key_group),
-    *(blocked_restore_points, stale_index, stalled_quorum, blocked_link),
+    *(blocked_restore_points, stale_index, stalled_quorum, blocked_link, copied_volume),
 ]
 #: Stories that need minutes of CPU in a debug build, by their alarm. They run only when named.
 LONG_STORIES = {"many_leases": leaked_leases}

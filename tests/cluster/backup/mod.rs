@@ -2,8 +2,10 @@
 
 mod drill;
 pub(crate) mod faults;
+mod final_point;
 pub(crate) mod jobs;
 mod leases;
+mod node_copy;
 pub(crate) mod recovery;
 mod site;
 pub(crate) mod under_load;

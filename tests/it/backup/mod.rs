@@ -5,3 +5,5 @@ pub(crate) mod indexes;
 mod jobs;
 mod points;
 mod restore;
+mod runbooks;
+mod target_faults;

@@ -1,5 +1,6 @@
 //! Continuous backup, `restore --at`, and what a restore reports, on a standalone node.
 
+mod histories;
 mod newest_data;
 
 use std::fs;

@@ -21,7 +21,7 @@ use self::schedule::{SCHEDULE_HELP, Schedule};
 use super::args::{Connection, OutputArgs, seconds};
 use super::error::{Error, Result};
 use super::output::{Output, age, count, print_message, size, to_count};
-use crate::backup::points::{PointIndex, check_points};
+use crate::backup::points::check_points;
 use crate::backup::{
     self, BackupListing, BackupManifest, BackupManifestExt as _, BackupTarget, Consistency, Key,
     Manifest, PruneSummary, Retention, VerifyReport,
@@ -182,7 +182,7 @@ impl Command {
                 })
             }
             Self::List { place, windows: true, key, form } => super::block_on(async {
-                let indexes = PointIndex::list(&key.open(&place).await?, None).await?;
+                let indexes = points::list_indexes(&key.open(&place).await?).await?;
                 points::list_windows(&indexes, &form, output)
             }),
             Self::List { place, key, form, .. } => {
@@ -259,7 +259,7 @@ async fn create(
     let (all, new) = (size(contents.bytes()), size(added.new_bytes));
     let mut said = format!("{}: about {keys}, {all}, of which {new} are new", added.name);
     if added.new_bytes < contents.bytes() {
-        said.push_str("; only `backup verify --deep` checks the reused files");
+        said.push_str("; reused files were sampled, and `backup verify --deep` checks all");
     }
 
     let mut object = listed(&added.name, contents);
@@ -318,7 +318,7 @@ async fn list(place: &BackupTarget, form: &OutputArgs, output: &mut Output) -> R
     if !form.is_json() {
         output.table(&rows)?;
 
-        let indexes = PointIndex::list(place, None).await?;
+        let indexes = points::list_indexes(place).await?;
         if !indexes.is_empty() {
             output.line("")?;
             points::list_windows(&indexes, form, output)?;
@@ -407,7 +407,7 @@ async fn verify(
         }
         if !damage.is_empty() {
             print_message(
-                "remove the corrupt files and create a new backup; otherwise new backups will reuse them",
+                "remove the corrupt files and create a new backup, which uploads those that the cluster still has; a backup that is still affected afterwards cannot be repaired, so remove its backups/NAME.json",
             );
             if has_points {
                 print_message(

@@ -85,6 +85,8 @@ pub enum Capability {
     LinkHealth,
     /// The reply to a forwarded write names the limit that the write exceeded.
     NamedLimits,
+    /// Backup jobs record the base of the restore points in the cluster state.
+    BaseRecords,
 }
 
 impl Capability {
@@ -120,7 +122,7 @@ impl Capability {
             | Self::SplitPostponement
             | Self::EtcdMode
             | Self::Indexes => 4,
-            Self::LinkHealth | Self::NamedLimits => 5,
+            Self::LinkHealth | Self::NamedLimits | Self::BaseRecords => 5,
         }
     }
 
@@ -148,6 +150,7 @@ impl Capability {
             Self::NodeInspection => "metrics and details of other nodes",
             Self::NodeHealth => "node health reports",
             Self::NamedLimits => "replies that name an exceeded limit",
+            Self::BaseRecords => "records of base backups",
             Self::Cordons => "cordons",
             Self::MeteredConditions => "metered conditions",
             Self::SplitCancellation => "cancelled splits",

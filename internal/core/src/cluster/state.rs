@@ -68,7 +68,7 @@ mod wiped;
 mod zone_diversity;
 
 #[doc(hidden)]
-pub use self::backup_jobs::{BackupJob, BackupJobs, FailedBackup};
+pub use self::backup_jobs::{BackupJob, BackupJobs, BaseRecords, FailedBackup};
 pub use self::backups::{BackupPlan, CompletedBackup, RetentionPolicy};
 #[doc(hidden)]
 pub use self::checks::CheckOutcome;

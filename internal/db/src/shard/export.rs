@@ -40,6 +40,10 @@ pub fn page_bytes() -> usize {
     if is_unit_test() { 1 << 10 } else { 1 << 20 }
 }
 
+/// The cause of a discontinuity if the log has another change at the requested position. Peers
+/// compare this text, so it must not change.
+pub const ROLLED_BACK: &str = "a shard's change log was rolled back";
+
 const SHARD: u8 = 1;
 const DOCUMENT: u8 = 2;
 const ABSENT: u8 = 3;
@@ -163,10 +167,13 @@ pub(crate) fn export(view: &View, request: &ExportRequest) -> Result<ExportPage>
     let mut rows = Vec::new();
     let outcome = match request {
         ExportRequest::Summary => ExportOutcome::Summary(summary(view)?),
-        ExportRequest::Since(position) if position_at(view, position.next)? != Some(*position) => {
-            discontinuity("was trimmed or rolled back")
-        }
-        ExportRequest::Since(position) => export_changes(view, position.next, 0, &mut rows)?,
+        ExportRequest::Since(position) => match position_at(view, position.next)? {
+            Some(own) if own == *position => export_changes(view, position.next, 0, &mut rows)?,
+            Some(own) if own.checksum != 0 && position.checksum != 0 => {
+                ExportOutcome::Discontinuity(ROLLED_BACK.to_owned())
+            }
+            _ => discontinuity("was trimmed or rolled back"),
+        },
         ExportRequest::Changes { number, skip } => export_changes(view, *number, *skip, &mut rows)?,
         ExportRequest::Locks { start } => export_locks(view, start, &mut rows)?,
         ExportRequest::Leases { start } => export_leases(view, *start, &mut rows)?,

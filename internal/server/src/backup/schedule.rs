@@ -24,9 +24,9 @@ use super::points::Base;
 use super::prune::{PruneSummary, Retention, prune_cluster};
 use super::source::Source;
 use super::{BackupError, BackupTarget, Progress as _};
-use crate::cluster::BaseRecords as _;
 use crate::cluster::{
-    BackupJob, Capability, ClusterState, CompletedBackup, ContinuousBackup, VersionGate as _,
+    BackupJob, BaseRecords as _, Capability, ClusterState, CompletedBackup, ContinuousBackup,
+    VersionGate as _,
 };
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;

@@ -237,6 +237,7 @@ impl Monitor {
             skew: self.skew.sample(now),
             leases: self.leases.sample(now),
             restore_points: self.cluster.agent().restore_point_lag(),
+            other_history: self.cluster.agent().running_copy(),
             ..AlarmSignals::default()
         };
 

@@ -102,7 +102,11 @@ impl Storage {
             place: config.backup.url.clone(),
             key_file: config.backup.key_file.clone(),
         };
+        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let data_dir = &config.storage.data_dir;
+        let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.clone());
         let archiver = Archiver {
+            location: format!("{host}:{}", data_dir.display()),
             agent: self.cluster.agent(),
             router: self.router.clone(),
             has_change_log: !config.watch.history_time.is_zero(),

@@ -52,9 +52,9 @@ async fn missing_schedule_and_restore_points_are_enabled() {
 
     let restore = "kvstore backup restore TARGET --at latest --prefix k --to restored";
     let error = host.shell(restore).failed(1);
-    let enable = format!("{} 7d", quoted(&error, "--continuous"));
+    let enable = quoted(&error, "--continuous");
 
-    let error = host.shell(&enable).failed(1);
+    let error = host.shell(enable).failed(1);
     assert!(error.contains("add --every"), "{error}");
     host.succeed(&format!("{enable} --every 7d --point-every 5s"));
 

@@ -3,10 +3,11 @@
 use jiff::{Span, SpanRelativeTo, Timestamp};
 use serde_json::json;
 
+use crate::backup::BackupTarget;
 use crate::backup::points::{PointIndex, RestoreTime, format_time};
 use crate::cli::args::OutputArgs;
 use crate::cli::error::Result;
-use crate::cli::output::{Output, age};
+use crate::cli::output::{Output, age, print_message};
 use crate::util::time::{Clock as _, SystemClock};
 
 /// Parses `--at`.
@@ -36,6 +37,19 @@ fn parse_time(text: &str, now_ms: u64) -> Result<RestoreTime, String> {
             "expected a time such as 2026-12-28T09:41:00Z, '5m ago', '1d 2h ago' or latest".to_owned()
         }
     })
+}
+
+/// Lists the points of all clusters, and warns of each cluster that has several histories.
+pub(super) async fn list_indexes(target: &BackupTarget) -> Result<Vec<PointIndex>> {
+    let indexes = PointIndex::list(target, None).await?;
+    for index in indexes.iter().filter(|index| index.has_diverged()) {
+        print_message(&format!(
+            "warning: copies of cluster {} have archived different data, so a restore needs one of:\n{}",
+            index.cluster,
+            index.describe_histories(target).await
+        ));
+    }
+    Ok(indexes)
 }
 
 /// Prints the restorable windows, each with the gap that precedes it.

@@ -57,6 +57,9 @@ pub(in crate::cli) struct Restore {
     /// With --at or --newest, use the data of this cluster; give its id as `backup list` shows it
     #[arg(long, value_name = "ID", requires = "state")]
     cluster: Option<String>,
+    /// With --at or --newest, use the restore points of this history, if copies of the cluster share the target
+    #[arg(long, value_name = "ID", requires = "state")]
+    history: Option<String>,
     /// Restore only keys with this prefix; the cluster does not have to be empty
     #[arg(long, value_name = "TEXT", group = "part")]
     prefix: Option<String>,
@@ -181,8 +184,13 @@ impl Restore {
 
     async fn select_source(&self, target: &BackupTarget) -> Result<RestoreSource> {
         let cluster = self.cluster.as_deref();
+        if let Some(history) = &self.history {
+            let time = self.at.unwrap_or(RestoreTime::Latest);
+            return RestoreSource::at(target, time, cluster, Some(history)).await;
+        }
+
         let source = match (self.at, &self.name) {
-            (Some(time), _) => RestoreSource::at(target, time, cluster).await?,
+            (Some(time), _) => RestoreSource::at(target, time, cluster, None).await?,
             (None, Some(name)) => return Ok(RestoreSource::backup(name.clone())),
             (None, None) if self.newest => return RestoreSource::newest(target, cluster).await,
             (None, None) => RestoreSource::backup(backup::newest(target).await?),

@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, CompletedBackup, NodeName, UnknownFields};
+use crate::cluster::{Capability, VersionGate as _};
 
 /// Maximum attempts of a job, so that a backup that crashes its node is not retried forever.
 const ATTEMPTS_MAX: u32 = 3;
@@ -25,6 +26,9 @@ pub struct BackupJobs {
     /// The failure of the job that ended last, if it failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<FailedBackup>,
+    /// The backup that a job last offered to continuous backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    last_base: Option<String>,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -130,6 +134,22 @@ impl ClusterState {
         });
         if job.scheduled {
             self.note_backup(made, error);
+        }
+    }
+}
+
+/// Distinguishes this cluster's backups from those of a copy of the cluster.
+#[easy_ext::ext(BaseRecords)]
+pub impl ClusterState {
+    /// Returns the only backup that new restore points may adopt, if one is recorded.
+    fn last_base(&self) -> Option<&str> {
+        self.backup_jobs.last_base.as_deref()
+    }
+
+    /// Records the backup `name`, unless a node might run later jobs without recording them.
+    fn record_base(&mut self, name: &str) {
+        if self.has_capability(Capability::BaseRecords) {
+            self.backup_jobs.last_base = Some(name.to_owned());
         }
     }
 }

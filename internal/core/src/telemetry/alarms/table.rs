@@ -87,6 +87,8 @@ pub struct AlarmSignals {
     pub leases: Option<(u64, String)>,
     /// A description of the delay, if this node writes the restore points and they are overdue.
     pub restore_points: Option<String>,
+    /// A description of a copy of this cluster that writes restore points to the same target.
+    pub other_history: Option<String>,
     /// Indexes that did not match their documents in a consistency check, each with its shard. They
     /// stay listed until a later check passes.
     pub faulty_indexes: Vec<String>,
@@ -279,7 +281,7 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
             let is_late = inputs.now.saturating_since(*made) > *every * 2;
             is_late.then(|| format!("the latest backup is from {}", time(*made)))
         },
-        remedy: "run kvstore backup schedule to see when backups are due, and check the node logs for errors",
+        remedy: "check the node logs for backup errors; kvstore backup schedule shows the interval",
     },
     AlarmDefinition {
         name: "mixed_versions",
@@ -430,6 +432,14 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
             Some(format!("bad network link to {peers}"))
         },
         remedy: "check the firewalls, routes and bandwidth between the nodes; kvstore node links shows all links",
+    },
+    AlarmDefinition {
+        name: "backup_target_shared",
+        description: "A copy of this cluster has different data, and writes restore points to the same backup target.",
+        severity: Page,
+        after: Duration::ZERO,
+        condition: |inputs, _| inputs.other_history.clone(),
+        remedy: "stop the copy, or give it another kvstore.backup.url; kvstore backup list shows both histories",
     },
 ];
 

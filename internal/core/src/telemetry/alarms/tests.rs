@@ -160,6 +160,11 @@ fn alarm_cases() -> Vec<(&'static str, &'static str, AlarmSignals)> {
             healthy_except(|it| it.stalled_replicas = some(&["shard-3 on n2"])),
         ),
         ("bad_link", "link to n2 (slow)", healthy_except(|it| it.bad_links = some(&["n2 (slow)"]))),
+        (
+            "backup_target_shared",
+            "a copy on n9",
+            healthy_except(|it| it.other_history = Some("a copy on n9".to_owned())),
+        ),
     ]
 }
 

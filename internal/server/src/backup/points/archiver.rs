@@ -7,20 +7,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::format::PointName;
-use super::index::PointIndex;
-use super::writer::{PointWriter, Reads};
+use super::index::{PointIndex, Window};
+use super::snapshot::Reads;
+use super::writer::PointWriter;
 use crate::backup::node_target::{on_thread, unusable};
 use crate::backup::{Agent, BackupTarget};
 use crate::cluster::{ClusterState, ContinuousBackup};
 use crate::error::{Error, Reason, Result};
-use crate::proto::admin::{self, GetContinuousBackupResponse, RestorableWindow};
+use crate::proto::admin::{self, GetContinuousBackupResponse, RestorableWindow, RestoreGap};
 use crate::router::Router;
 use crate::util::time::{Clock as _, SystemClock};
 
@@ -43,6 +45,9 @@ const LISTING_REUSE: u32 = 20;
 /// Maximum number of windows in a status.
 const WINDOWS_MAX: usize = 100;
 
+/// Maximum number of manifests that a status reads concurrently.
+const MANIFEST_READS_MAX: usize = 8;
+
 /// The background task of continuous backup.
 #[derive(Clone)]
 pub(crate) struct Archiver {
@@ -50,6 +55,8 @@ pub(crate) struct Archiver {
     pub(crate) router: Router,
     /// False if `kvstore.watch.history-time` is 0.
     pub(crate) has_change_log: bool,
+    /// The host and data directory, which distinguish this node from a copy of it.
+    pub(crate) location: String,
 }
 
 /// What a node knows about continuous backup.
@@ -60,18 +67,20 @@ pub(in crate::backup) struct ArchiverState {
     progress: Mutex<Option<ArchiverProgress>>,
     /// The last point of this node's [`PointWriter`], which is set only after it has been stored.
     pub(super) head: Mutex<Option<PointName>>,
-    /// A request for an immediate round. The response is true if all changes are restorable.
-    flush: Mutex<Option<oneshot::Sender<bool>>>,
-    flush_requested: Notify,
+    /// The requests for an immediate round. The response is true if all changes are restorable.
+    pub(super) flushes: Mutex<Vec<oneshot::Sender<bool>>>,
+    pub(super) flush_requested: Notify,
     /// Cancelled later than the node's other tasks, so that the last writes are archived.
-    stopping: CancellationToken,
+    pub(super) stopping: CancellationToken,
     /// Locked while the target is listed.
     listing: Arc<tokio::sync::Mutex<Option<WindowListing>>>,
 }
 
+#[derive(Clone)]
 struct WindowListing {
     valid_until: Instant,
     windows: Vec<RestorableWindow>,
+    gaps: Vec<RestoreGap>,
 }
 
 struct ArchiverProgress {
@@ -81,6 +90,8 @@ struct ArchiverProgress {
     problem: Option<String>,
     /// True if the only problem is that the chain has no base yet.
     awaits_base: bool,
+    /// When a running copy of this cluster was last seen in the target, and its node.
+    running_copy: Option<(Instant, String)>,
 }
 
 /// Spaces out the requests for a base.
@@ -106,8 +117,12 @@ impl Archiver {
             }
             logging::info!("this node starts writing restore points");
             let covered_at = Instant::now();
-            *progress.lock() =
-                Some(ArchiverProgress { covered_at, problem: None, awaits_base: false });
+            *progress.lock() = Some(ArchiverProgress {
+                covered_at,
+                problem: None,
+                awaits_base: false,
+                running_copy: None,
+            });
 
             let archiver = self.clone();
             let stopping = stopping.clone();
@@ -134,8 +149,8 @@ impl Archiver {
         while let Some(settings) = self.agent.led_settings() {
             let wait = last_round
                 .map_or(Duration::ZERO, |at| settings.interval().saturating_sub(at.elapsed()));
-            let flush = self.agent.archiver().flush.lock().take();
-            if flush.is_none() && !wait.is_zero() {
+            let flushes = std::mem::take(&mut *self.agent.archiver().flushes.lock());
+            if flushes.is_empty() && !wait.is_zero() {
                 let requested = self.agent.archiver().flush_requested.notified();
                 let _ = timeout(wait.min(POLL_INTERVAL), requested).await;
                 continue;
@@ -145,9 +160,12 @@ impl Archiver {
             let result = self.round(&mut writer, &reads, settings.interval()).await;
             self.record(started, result.as_ref().map(|writer| &**writer));
 
-            if let Some(flush) = flush {
-                // The request may have timed out.
-                let _ = flush.send(result.is_ok_and(|writer| writer.is_restorable()));
+            if !flushes.is_empty() {
+                let is_restorable = result.is_ok_and(|writer| writer.is_restorable());
+                for flush in flushes {
+                    // The request may have timed out.
+                    let _ = flush.send(is_restorable);
+                }
             } else if result.is_ok_and(|writer| writer.needs_base())
                 && let Err(error) = self.request_base(&mut backoff).await
             {
@@ -167,13 +185,21 @@ impl Archiver {
             unopened => {
                 let target = self.agent.target_settings()?.open().await?;
                 let clock = Arc::new(SystemClock);
-                unopened.insert(PointWriter::new(self.agent.clone(), reads.clone(), target, clock)?)
+                unopened.insert(PointWriter::new(
+                    self.agent.clone(),
+                    reads.clone(),
+                    target,
+                    clock,
+                    &self.location,
+                )?)
             }
         };
 
-        if let Some(round) = writer.begin().await? {
-            writer.finish(&round, interval).await?;
-        }
+        let result = match writer.begin().await {
+            Ok(Some(round)) => writer.finish(&round, interval).await.map(drop),
+            result => result.map(drop),
+        };
+        result.inspect_err(|error| writer.delay_cause = Some(error.message().to_owned()))?;
         Ok(writer)
     }
 
@@ -183,16 +209,19 @@ impl Archiver {
         let Some(progress) = progress.as_mut() else { return };
         let was_failing = progress.problem.is_some() && !progress.awaits_base;
 
+        if let Ok(writer) = result {
+            progress.running_copy.clone_from(&writer.detector.running_copy);
+        }
         progress.awaits_base = result.is_ok_and(|writer| !writer.is_restorable());
         progress.problem = match result {
             Ok(writer) if writer.is_restorable() => {
                 progress.covered_at = started;
                 None
             }
-            Ok(PointWriter { discontinuity: Some(cause), .. }) => {
-                Some(format!("a new backup is needed, because {cause}"))
-            }
-            Ok(_) => Some("no backup has completed for the restore points".to_owned()),
+            Ok(writer) => Some(writer.discontinuity().map_or_else(
+                || "no backup has completed for the restore points".to_owned(),
+                |cause| format!("a new backup is needed, because {cause}"),
+            )),
             Err(error) => {
                 if !was_failing {
                     logging::warn!(%error, "cannot write a restore point; will retry");
@@ -246,26 +275,9 @@ impl Archiver {
 
 impl Agent {
     /// Returns the settings if continuous backup is enabled and this node leads the meta group.
-    fn led_settings(&self) -> Option<ContinuousBackup> {
+    pub(super) fn led_settings(&self) -> Option<ContinuousBackup> {
         let meta = self.node().ok()?.meta();
         meta.state()?.continuous_backup().filter(|_| meta.is_led_here()).cloned()
-    }
-
-    /// Archives all changes so far if this node writes the restore points. Called during a shutdown.
-    pub(crate) async fn write_final_point(&self, deadline: Instant) {
-        if self.led_settings().is_none() {
-            return;
-        }
-
-        let (sender, is_archived) = oneshot::channel();
-        *self.archiver().flush.lock() = Some(sender);
-        self.archiver().flush_requested.notify_one();
-
-        if !matches!(timeout_at(deadline, is_archived).await, Ok(Ok(true))) {
-            logging::warn!(
-                "cannot write a final restore point; the last writes are not archived until this node restarts or another node takes over"
-            );
-        }
     }
 
     /// Ends [`Archiver::run`].
@@ -309,6 +321,15 @@ impl Agent {
         let is_late = progress.covered_at.elapsed() > 3 * settings.interval() + LATE_SLACK;
         let problem = progress.problem.as_deref().unwrap_or("the target or the export is slow");
         (is_late && !is_excused).then(|| format!("recent changes cannot be restored: {problem}"))
+    }
+
+    /// Describes the copy of this cluster that has recently written to the same target, if any.
+    pub(crate) fn running_copy(&self) -> Option<String> {
+        let settings = self.led_settings()?;
+        let (seen_at, origin) = self.archiver().progress.lock().as_ref()?.running_copy.clone()?;
+
+        let is_recent = seen_at.elapsed() <= 3 * settings.interval() + LATE_SLACK;
+        is_recent.then(|| format!("{origin} has this cluster's id but other data, and writes restore points to the same target"))
     }
 
     /// Enables, changes or disables continuous backup. Calls `authorize` just before the change,
@@ -363,7 +384,10 @@ impl Agent {
         }
 
         match timeout(STATUS_TIMEOUT, self.windows()).await {
-            Ok(Ok(windows)) => response.windows = windows,
+            Ok(Ok(listing)) => {
+                response.windows = listing.windows;
+                response.gaps = listing.gaps;
+            }
             Ok(Err(error)) => error.message().clone_into(&mut response.target_error),
             Err(_) => {
                 "the restore points are still being listed".clone_into(&mut response.target_error);
@@ -373,20 +397,23 @@ impl Agent {
     }
 
     /// Lists this cluster's windows. One listing runs at a time, and outlives its request.
-    async fn windows(&self) -> Result<Vec<RestorableWindow>> {
+    async fn windows(&self) -> Result<WindowListing> {
         let mut cached = Arc::clone(&self.archiver().listing).lock_owned().await;
         if let Some(listing) = cached.as_ref().filter(|it| Instant::now() < it.valid_until) {
-            return Ok(listing.windows.clone());
+            return Ok(listing.clone());
         }
 
         let settings = self.target_settings()?;
         let cluster = self.node()?.cluster();
         let list = move || async move {
             let started = Instant::now();
-            let index = PointIndex::of_cluster(&settings.open().await?, cluster).await?;
+            let target = settings.open().await?;
+            let index = PointIndex::of_cluster(&target, cluster).await?;
             let all = index.windows();
+            let newest = &all[all.len().saturating_sub(WINDOWS_MAX)..];
+            let gaps = describe_gaps(&target, &index, newest).await?;
 
-            let newest = all[all.len().saturating_sub(WINDOWS_MAX)..].iter().map(|window| {
+            let windows = newest.iter().map(|window| {
                 let mut described = RestorableWindow::default();
                 described.first_ms = window.first_ms;
                 described.last_ms = window.last_ms;
@@ -395,11 +422,33 @@ impl Agent {
             });
             let valid_until = Instant::now() + started.elapsed() * LISTING_REUSE;
             Ok(cached
-                .insert(WindowListing { valid_until, windows: newest.collect() })
-                .windows
+                .insert(WindowListing { valid_until, windows: windows.collect(), gaps })
                 .clone())
         };
         let listing = tokio::spawn(on_thread("restore-points", list)).await;
         listing.unwrap_or_else(|_| Err(Error::new(Reason::NotServing, "the node is stopping")))
     }
+}
+
+/// Returns the gaps between `windows`, which may overlap after a clock was set back.
+async fn describe_gaps(
+    target: &BackupTarget,
+    index: &PointIndex,
+    windows: &[Window],
+) -> Result<Vec<RestoreGap>> {
+    let mut covered_ms = None;
+    let mut gaps = Vec::new();
+    for window in windows {
+        if let Some(from_ms) = covered_ms.filter(|covered_ms| *covered_ms < window.first_ms) {
+            gaps.push(async move {
+                let mut gap = RestoreGap::default();
+                gap.from_ms = from_ms;
+                gap.until_ms = window.first_ms;
+                gap.cause = index.gap_cause(target, *window).await?.unwrap_or_default();
+                Ok(gap)
+            });
+        }
+        covered_ms = covered_ms.max(Some(window.last_ms));
+    }
+    stream::iter(gaps).buffered(MANIFEST_READS_MAX).try_collect().await
 }

@@ -4,17 +4,19 @@
 //! |---|---|
 //! | `points/index/CLUSTER/TIME-ID-CHAIN-ANCHOR-INTERVAL-KIND.json` | a point's manifest, which is written last |
 //! | `points/index/CLUSTER/base` | the newest backup that has an anchor |
-//! | `points/index/CLUSTER/head` | the last restorable point that was written while other points had later times |
+//! | `points/index/CLUSTER/head` | the restorable point that was written last |
+//! | `points/index/CLUSTER/writer-ID` | the history of a writer, if the cluster has several |
 //! | `points/data/CLUSTER/TIME-ID-CHAIN-NUMBER.seg` | a segment: one Zstandard frame with the rows of `shard/export` |
 //!
 //! The names alone determine the restorable windows and what a prune keeps, because reading a week
-//! of manifests from a bucket would take many minutes. Manifests, `base` and `head` are JSON with a
+//! of manifests from a bucket would take many minutes. All files except segments are JSON with a
 //! checksum, like the manifest of a backup.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::history::WriterId;
 use crate::backup::manifest::{seal, unseal};
 use crate::backup::target::BackupTarget;
 use crate::cluster::IndexCatalog;
@@ -40,6 +42,7 @@ const COMPRESSION_LEVEL: i32 = 1;
 pub struct PointName {
     /// A time just after the point's snapshot. It increases along a chain.
     pub time_ms: u64,
+    /// Random. The upper half identifies the writer, except in the points of release 0.4.0.
     pub(super) id: u64,
     pub(in crate::backup) chain: u64,
     /// The time of the base's anchor, or 0 if the point has no base.
@@ -73,6 +76,12 @@ pub(super) struct PointManifest {
     /// The cluster's secondary indexes, or `None` if it has never had any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) indexes: Option<IndexCatalog>,
+    /// The node that wrote the point, with its host and data directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) origin: Option<String>,
+    /// Why the time just before this point cannot be restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) gap_cause: Option<String>,
 }
 
 /// A shard in a restore point.
@@ -95,6 +104,10 @@ pub(super) struct Segment {
 }
 
 impl PointName {
+    pub(super) const fn writer(self) -> WriterId {
+        WriterId::of_point_id(self.id)
+    }
+
     pub(super) fn path(self, cluster: Uuid) -> String {
         let kind = if self.follows_gap { "gap" } else { "next" };
         format!(
@@ -109,7 +122,7 @@ impl PointName {
         format!("{DATA}/{cluster}/{}-{number}.seg", self.stem())
     }
 
-    /// Records this point as the cluster's newest, although other points have later times.
+    /// Records this point as the cluster's newest, even if other points have later times.
     pub(super) async fn publish_as_head(self, target: &BackupTarget, cluster: Uuid) -> Result<()> {
         write_json(target, &Self::head_path(cluster), &self).await
     }
@@ -187,6 +200,10 @@ impl Base {
 }
 
 impl PointManifest {
+    pub(super) fn origin(&self) -> &str {
+        self.origin.as_deref().unwrap_or("a node of release 0.4.0")
+    }
+
     pub(super) async fn write(&self, target: &BackupTarget, cluster: Uuid) -> Result<()> {
         write_json(target, &self.name.path(cluster), self).await
     }
@@ -243,17 +260,35 @@ impl Segment {
     }
 }
 
-async fn write_json(target: &BackupTarget, path: &str, value: &impl Serialize) -> Result<()> {
+pub(super) async fn write_json(
+    target: &BackupTarget,
+    path: &str,
+    value: &impl Serialize,
+) -> Result<()> {
     let json = serde_json::to_vec(value).expect("strings and numbers serialize to JSON");
     target.write(path, &seal(json)).await
 }
 
-async fn read_json<T: DeserializeOwned>(target: &BackupTarget, path: &str) -> Result<Option<T>> {
+pub(super) async fn read_json<T: DeserializeOwned>(
+    target: &BackupTarget,
+    path: &str,
+) -> Result<Option<T>> {
     let Some(content) = target.read(path).await? else { return Ok(None) };
     let json = unseal(&content).map_err(|cause| corrupt(target, path, &cause))?;
     serde_json::from_slice(json).map(Some).map_err(|error| {
         corrupt(target, path, &format!("the file has an unsupported format: {error}"))
     })
+}
+
+/// Treats a corrupt file as absent, so that a new chain or base replaces it.
+pub(super) fn unless_corrupt<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.reason() == Reason::Corruption => {
+            logging::warn!(%error, "continuous backup ignores a corrupt file");
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
 }
 
 pub(super) fn corrupt(target: &BackupTarget, path: &str, cause: &str) -> Error {
@@ -290,6 +325,10 @@ mod tests {
             prop_assert_eq!(PointName::of_path(&format!("{path}{extra}")), None);
             prop_assert_eq!(PointName::of_segment_path(&format!("{segment}{extra}")), None);
             prop_assert_eq!(PointName::of_path(&segment), None);
+
+            let record = name.writer().path(cluster);
+            prop_assert_eq!(WriterId::of_path(&record), Some((cluster, name.writer())));
+            prop_assert_eq!(WriterId::of_path(&format!("{record}{extra}")), None);
         }
     }
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::format::{DATA, INDEX, PointName, format_time};
+use super::format::{DATA, INDEX, PointManifest, PointName, format_time, unless_corrupt};
+use super::history::WriterId;
 use crate::backup::target::BackupTarget;
 use crate::error::{Error, Reason, Result};
 
@@ -17,7 +18,7 @@ pub(super) const IDLE_INTERVAL_MS: u64 = 5 * 60_000;
 pub(super) const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
 /// The longest period that one point stands for.
-const COVERED_MS_MAX: u64 = IDLE_INTERVAL_MS + CLOCK_TOLERANCE_MS;
+pub(super) const COVERED_MS_MAX: u64 = IDLE_INTERVAL_MS + CLOCK_TOLERANCE_MS;
 
 /// Maximum files per delete batch.
 const REMOVALS_MAX: usize = 1_000;
@@ -40,13 +41,15 @@ pub struct Window {
 }
 
 /// The restore points of one cluster.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct PointIndex {
     pub cluster: Uuid,
     /// Oldest first.
     pub(super) points: Vec<PointName>,
     /// Those of `points` whose anchor has not been pruned.
     pub(super) restorable: Vec<PointName>,
+    /// The history of each writer for which one is recorded.
+    pub(super) writers: BTreeMap<WriterId, WriterId>,
 }
 
 /// What a prune keeps: for each chain, the time from which its files are needed.
@@ -66,12 +69,24 @@ impl PointIndex {
         let folder = cluster.map_or_else(|| INDEX.to_owned(), |id| format!("{INDEX}/{id}"));
 
         let mut clusters = BTreeMap::<Uuid, Vec<PointName>>::new();
+        let mut writers = Vec::new();
         for path in target.list(&folder).await?.into_keys() {
             if let Some((cluster, name)) = PointName::of_path(&path) {
                 clusters.entry(cluster).or_default().push(name);
             }
+            writers.extend(WriterId::of_path(&path));
         }
-        Ok(clusters.into_iter().map(|(cluster, points)| Self::new(cluster, points)).collect())
+
+        let mut indexes = Vec::new();
+        for (cluster, points) in clusters {
+            let mut index = Self::new(cluster, points);
+            for (_, writer) in writers.iter().filter(|it| it.0 == cluster) {
+                let history = writer.history(target, cluster).await?;
+                index.writers.extend(history.map(|history| (*writer, history)));
+            }
+            indexes.push(index);
+        }
+        Ok(indexes)
     }
 
     /// Lists the points of `cluster`, which may have none.
@@ -91,7 +106,7 @@ impl PointIndex {
 
         let has_anchor = |point: &&PointName| times.contains(&(point.chain, point.anchor_ms));
         let restorable = points.iter().filter(has_anchor).copied().collect();
-        Self { cluster, points, restorable }
+        Self { cluster, points, restorable, writers: BTreeMap::new() }
     }
 
     /// Returns the restorable periods, ordered by their start.
@@ -115,6 +130,17 @@ impl PointIndex {
             windows[position].points += 1;
         }
         windows
+    }
+
+    /// Returns why the time before `window` cannot be restored, if its first point records that.
+    pub(super) async fn gap_cause(
+        &self,
+        target: &BackupTarget,
+        window: Window,
+    ) -> Result<Option<String>> {
+        let first = last_until(&self.restorable, window.first_ms).expect("a window of this index");
+        let manifest = unless_corrupt(PointManifest::read(target, self.cluster, first).await)?;
+        Ok(manifest.and_then(|manifest| manifest.gap_cause))
     }
 
     /// Selects the last point at or before `time_ms`.
@@ -160,14 +186,20 @@ impl PointIndex {
     /// Returns what the points of the last `retention` need, or with `None` what all points need.
     ///
     /// The retention counts archived time, and not time on a clock. Neither a long outage nor a
-    /// clock that jumps ahead therefore makes a prune remove all points.
-    pub(in crate::backup) fn retained(&self, retention: Option<Duration>) -> RetainedChains {
+    /// clock that jumps ahead therefore makes a prune remove all points. It counts back from `now_ms`
+    /// at the latest, because the newest points are not the last by time after a clock was set back.
+    pub(in crate::backup) fn retained(
+        &self,
+        retention: Option<Duration>,
+        now_ms: u64,
+    ) -> RetainedChains {
+        let past = &self.restorable[..self.restorable.partition_point(|it| it.time_ms <= now_ms)];
         let cutoff_ms = match retention {
             None => 0,
             Some(Duration::ZERO) => return RetainedChains(BTreeMap::new()),
             Some(retention) => {
                 let mut archived = Duration::ZERO;
-                let oldest = self.restorable.windows(2).rev().find(|pair| {
+                let oldest = past.windows(2).rev().find(|pair| {
                     let covered_ms = (pair[1].time_ms - pair[0].time_ms).min(COVERED_MS_MAX);
                     archived += Duration::from_millis(covered_ms);
                     archived >= retention
@@ -210,6 +242,14 @@ impl PointIndex {
                 removed.bytes += file.bytes;
             }
         }
+
+        let (kept, expired): (Vec<_>, Vec<_>) =
+            self.points.iter().partition(|it| retained.needs(**it));
+        let has_point =
+            |points: &[PointName], writer| points.iter().any(|it| it.writer() == writer);
+        let unused =
+            self.writers.keys().filter(|it| has_point(&expired, **it) && !has_point(&kept, **it));
+        paths.extend(unused.map(|writer| writer.path(self.cluster)));
         removed.files = paths.len() as u64;
 
         for paths in paths.chunks(REMOVALS_MAX).filter(|_| !dry_run) {
@@ -265,7 +305,7 @@ mod tests {
     }
 
     fn kept(index: &PointIndex, retention: Option<u64>) -> Vec<u64> {
-        let retained = index.retained(retention.map(Duration::from_secs));
+        let retained = index.retained(retention.map(Duration::from_secs), u64::MAX);
         index.points.iter().filter(|point| retained.needs(**point)).map(|point| point.id).collect()
     }
 
@@ -305,6 +345,15 @@ mod tests {
 
         let pruned = PointIndex::new(Uuid::nil(), index.points[3..].to_vec());
         assert_eq!(pruned.windows()[0].first_ms, 110_000, "the anchor of 100 is gone");
+    }
+
+    #[test]
+    fn clock_that_is_set_back_does_not_expire_the_newest_points() {
+        let earlier = [(1, DAY, 0, false), (1, DAY + 60, DAY, false), (1, DAY + 120, DAY, false)];
+        let index = index(&[&earlier[..], &[(2, 10, 0, false), (2, 20, 10, false)]].concat());
+
+        let retained = index.retained(Some(Duration::from_mins(1)), 30_000);
+        assert!(retained.needs(index.points[0]) && retained.needs(index.points[1]));
     }
 
     #[test]

@@ -1,16 +1,16 @@
 //! Finds the newest data of a cluster by its version counters, because clocks may be wrong.
 //!
 //! After a clock was set back, the newest point does not have the highest time. Reading every manifest
-//! would take minutes, so the writer then names that point in the file `head`, and only a few
+//! would take minutes, so the writer names its last point in the file `head`, and only a few
 //! candidates are compared.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use super::format::{PointManifest, PointName};
+use super::format::{PointManifest, PointName, PointShard};
 use super::index::{CLOCK_TOLERANCE_MS, PointIndex, last_until};
 use crate::backup::{BackupManifest, BackupTarget};
-use crate::error::Result;
+use crate::error::{Error, Result};
 
 /// A summary of the shards' version counters, which never decreases within one cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,8 +29,17 @@ impl DataVersion {
         Self::new(backup.shards.iter().map(|shard| shard.last_version))
     }
 
-    fn of_point(point: &PointManifest) -> Self {
-        Self::new(point.shards.iter().map(|shard| shard.summary.last_version))
+    pub(super) fn of_point(point: &PointManifest) -> Self {
+        Self::of_shards(&point.shards)
+    }
+
+    pub(super) fn of_shards(shards: &[PointShard]) -> Self {
+        Self::new(shards.iter().map(|shard| shard.summary.last_version))
+    }
+
+    /// True if this data has a version that no shard of `other` has reached.
+    pub(super) const fn exceeds(self, other: Self) -> bool {
+        self.highest > other.highest
     }
 
     fn new(counters: impl Iterator<Item = u64>) -> Self {
@@ -63,7 +72,10 @@ impl PointIndex {
     /// Returns the restorable point with the newest data, if any point is restorable.
     pub async fn latest(&self, target: &BackupTarget, now_ms: u64) -> Result<Option<LatestPoint>> {
         let Some(last) = self.restorable.last() else { return Ok(None) };
-        let head = PointName::published_head(target, self.cluster).await?;
+        let head = PointName::published_head(target, self.cluster).await.map_err(|error| {
+            let advice = "select a point by its time with --at instead";
+            Error::new(error.reason(), format!("{}; {advice}", error.message()))
+        })?;
 
         let mut names = BTreeSet::from([*last]);
         names.extend(head.filter(|head| self.restorable.binary_search(head).is_ok()));

@@ -12,22 +12,28 @@
 //! |---|---|
 //! | file names, manifests and segments | `format` |
 //! | restorable windows, selection by time, and retention | `index` |
-//! | writing one point | `writer` |
+//! | writing one point | `writer`, which reads a `snapshot` |
+//! | copies of a cluster in one target | `divergence` detects them, and `history` selects one |
 //! | the node's background task, and its status | `archiver` |
+//! | the point that a stopping node requests | `final_point` |
 //! | finding the newest data | `latest` |
 //! | reading a point for a restore | `overlay`; `fallback` replaces a corrupt base |
 //! | `kvstore backup verify` | `verify` |
 
 mod archiver;
+mod divergence;
 mod fallback;
+mod final_point;
 mod format;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
+mod history;
 mod index;
 mod latest;
 mod overlay;
 #[cfg(test)]
 pub(crate) mod simulated;
+mod snapshot;
 mod verify;
 mod writer;
 

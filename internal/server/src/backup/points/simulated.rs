@@ -13,7 +13,8 @@ use tokio::time::Instant;
 
 use super::format::{Base, PointName};
 use super::index::PointIndex;
-use super::writer::{PointWriter, Reads, Round};
+use super::snapshot::Reads;
+use super::writer::{PointWriter, Round};
 use crate::backup::manifest::{BackupManifest, ManifestShard, path_of};
 use crate::backup::restore::read;
 use crate::backup::scratch_engine::ScratchEngine;
@@ -77,7 +78,8 @@ impl SimArchive {
         clock: Arc<dyn Clock>,
     ) -> Result<SimWriter> {
         let reads = Reads { router: router.clone(), runtime: None };
-        let writer = PointWriter::new(agent.clone(), reads, self.target.clone(), clock)?;
+        let writer =
+            PointWriter::new(agent.clone(), reads, self.target.clone(), clock, "simulation")?;
         Ok(SimWriter(writer, router.clone()))
     }
 
@@ -160,6 +162,9 @@ impl SimArchive {
     pub(crate) async fn check(&self) -> Result<u64, String> {
         let mut checked = 0;
         for index in PointIndex::list(&self.target, None).await.expect("a working target") {
+            if index.has_diverged() {
+                return Err("the restore points of one cluster have two histories".to_owned());
+            }
             for name in &index.restorable {
                 let Some(expected) = self.expected.borrow_mut().remove(&name.id) else { continue };
                 let restored = self.restore(&index, *name).await.map_err(|error| error.to_string());
@@ -216,7 +221,8 @@ async fn scan(router: &Router, round: &Round) -> Result<SnapshotContents> {
     let limits = PageLimits { items: 10_000, bytes: 1 << 20 };
 
     let mut items = Vec::new();
-    let mut query = Query::new("", "", "", Direction::Forward, false)?.within(round.snapshot.id);
+    let mut query =
+        Query::new("", "", "", Direction::Forward, false)?.within(round.snapshot.views.id);
     loop {
         let page =
             router.read_page(query.clone(), limits, Freshness::Linearizable, deadline).await?;
@@ -226,10 +232,10 @@ async fn scan(router: &Router, round: &Round) -> Result<SnapshotContents> {
     }
 
     let mut leases = BTreeSet::new();
-    for shard in round.snapshot.shards() {
+    for shard in round.snapshot.views.shards() {
         let mut outcome = ExportOutcome::More(ExportRequest::Leases { start: 0 });
         while let ExportOutcome::More(request) = outcome {
-            let page = router.export(&round.snapshot, shard, request, deadline).await?;
+            let page = router.export(&round.snapshot.views, shard, request, deadline).await?;
             let mut cursor = Cursor::new(&page.rows);
             while let Some(ExportedRow::Lease { id, ttl, owner }) = ExportedRow::read(&mut cursor) {
                 leases.insert((id, ttl, owner.to_owned()));

@@ -42,7 +42,7 @@ pub async fn check_points(
 
     for index in &indexes {
         let cluster = index.cluster;
-        let retained = index.retained(None);
+        let retained = index.retained(None, u64::MAX);
         let needed = index.points.iter().filter(|point| retained.needs(**point));
         let read =
             async |name: &PointName| (*name, PointManifest::read(target, cluster, *name).await);

@@ -1,6 +1,6 @@
 //! Writes one restore point per round: takes a snapshot, exports its changes, and stores them.
 //!
-//! A writer continues from the newest manifest in the target. If two writers overlap after an
+//! A writer continues from the newest manifest of its history. If two writers overlap after an
 //! election, the chain forks and both branches are valid, so writers need no fencing.
 //!
 //! Nothing here delays the trimming of change logs. If needed changes are gone, a new chain begins.
@@ -10,24 +10,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use tokio::runtime::Handle;
-use tokio::time::Instant;
-use tokio_util::task::AbortOnDropHandle;
 use uuid::Uuid;
 
-use super::format::{Base, PointManifest, PointName, PointShard, Segment, VERSION};
-use super::index::{CLOCK_TOLERANCE_MS, IDLE_INTERVAL_MS, PointIndex};
+use super::divergence::DivergenceDetector;
+use super::format::{Base, PointManifest, PointName, Segment, VERSION, unless_corrupt};
+use super::history::WriterId;
+use super::index::{CLOCK_TOLERANCE_MS, IDLE_INTERVAL_MS};
+use super::snapshot::{PointSnapshot, READS_MAX, Reads, unexpected_page};
 use crate::backup::Agent;
 use crate::backup::manifest::path_of;
 use crate::backup::target::BackupTarget;
-use crate::cluster::IndexCatalog;
-use crate::error::{Error, Reason, Result};
+use crate::cluster::{BaseRecords as _, IndexCatalog};
+use crate::error::{Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::node::ShardRoute;
 use crate::prelude::*;
 use crate::raft::types::random_id;
-use crate::router::{Router, Snapshot};
-use crate::shard::export::{ExportOutcome, ExportPage, ExportRequest, ExportedRow, page_bytes};
+use crate::router::Router;
+use crate::shard::export::{ExportOutcome, ExportRequest, ExportedRow, page_bytes};
 use crate::types::ShardId;
 use crate::util::time::Clock;
 
@@ -35,12 +34,6 @@ use crate::util::time::Clock;
 fn segment_bytes() -> usize {
     4 * page_bytes()
 }
-
-/// Maximum number of pages that are read concurrently.
-const READS_MAX: usize = 4;
-
-/// Timeout for a snapshot, and for one page excluding its transfer.
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// After this many consecutive rounds whose snapshot has expired, a new chain begins, because the
 /// backlog is evidently too large to export.
@@ -51,6 +44,9 @@ const DEPTH_MAX: u64 = 20_000;
 
 /// Changes that are not archived for two intervals and this long make a gap.
 const GAP_SLACK: Duration = Duration::from_secs(5);
+
+/// The cause of a gap before a writer's first point.
+const NO_WRITER: &str = "no node could write restore points, for example during a restart, or continuous backup was disabled";
 
 /// Appends points to a cluster's chain.
 pub(super) struct PointWriter {
@@ -63,70 +59,25 @@ pub(super) struct PointWriter {
     head: Option<PointManifest>,
     /// The last time at which `head` was known to contain all changes.
     covered_ms: u64,
-    /// The highest time of any point in the target when `head` was loaded.
-    listed_ms: u64,
+    pub(super) detector: DivergenceDetector,
+    /// Describes this node in manifests.
+    origin: String,
+    /// Why the changes since `covered_ms` have not been archived.
+    pub(super) delay_cause: Option<String>,
     /// A published backup that is not a base of this branch.
     rejected: Option<Base>,
     /// The number of backup jobs that had ended when the published base was last found unchanged.
     jobs_ended: Option<u64>,
     expiries: u32,
-    /// The reason why the current chain began, until the chain is restorable.
-    pub(super) discontinuity: Option<String>,
-}
-
-/// Runs the router's reads.
-#[derive(Clone)]
-pub(super) struct Reads {
-    pub(super) router: Router,
-    /// The node's runtime, if the writer has another. Peer connections must not depend on a runtime
-    /// that blocks on the target.
-    pub(super) runtime: Option<Handle>,
 }
 
 /// A snapshot that is about to become a point. Dropping the round releases the snapshot.
 pub(super) struct Round {
-    reads: Reads,
-    pub(super) snapshot: Snapshot,
+    pub(super) snapshot: PointSnapshot,
     time_ms: u64,
     /// The base, with the number of points between its anchor and this round.
     base: Option<(Base, u64)>,
     indexes: Option<IndexCatalog>,
-}
-
-impl Reads {
-    /// Runs a read whose response has up to about `bytes`.
-    async fn run<T, F>(&self, bytes: usize, read: impl FnOnce(Router, Instant) -> F) -> Result<T>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T>> + Send + 'static,
-    {
-        let deadline = Instant::now() + READ_TIMEOUT + ShardRoute::transfer_time(bytes);
-        let read = Box::pin(read(self.router.clone(), deadline));
-        let Some(runtime) = &self.runtime else { return read.await };
-
-        let result = AbortOnDropHandle::new(runtime.spawn(read)).await;
-        result.unwrap_or_else(|_| Err(Error::new(Reason::NotServing, "the node is stopping")))
-    }
-}
-
-impl Round {
-    async fn export(&self, shard: u32, request: ExportRequest) -> Result<ExportPage> {
-        let snapshot = self.snapshot.clone();
-        let export = |router: Router, deadline| async move {
-            router.export(&snapshot, ShardId(shard), request, deadline).await
-        };
-        self.reads.run(page_bytes(), export).await
-    }
-}
-
-impl Drop for Round {
-    fn drop(&mut self) {
-        let runtime = self.reads.runtime.clone().or_else(|| Handle::try_current().ok());
-        if let Some(runtime) = runtime {
-            let _context = runtime.enter();
-            self.reads.router.end_snapshot(self.snapshot.id, Duration::ZERO);
-        }
-    }
 }
 
 impl Drop for PointWriter {
@@ -141,26 +92,37 @@ impl PointWriter {
         reads: Reads,
         target: BackupTarget,
         clock: Arc<dyn Clock>,
+        location: &str,
     ) -> Result<Self> {
+        let node = agent.node()?;
+        let cluster = node.cluster();
+        let id = WriterId::of_point_id(random_number());
+
         Ok(Self {
-            cluster: agent.node()?.cluster(),
+            detector: DivergenceDetector::new(id, reads.clone(), target.clone(), cluster),
+            origin: format!("node {} at {location}", node.name()),
+            delay_cause: Some(NO_WRITER.to_owned()),
+            cluster,
             agent,
             reads,
             target,
             clock,
             head: None,
             covered_ms: 0,
-            listed_ms: 0,
             rejected: None,
             jobs_ended: None,
             expiries: 0,
-            discontinuity: None,
         })
     }
 
     /// True if the last point has a base.
     pub(super) fn is_restorable(&self) -> bool {
         self.head.as_ref().is_some_and(|head| head.base.is_some())
+    }
+
+    /// Returns the reason why the current chain is not restorable, if it follows another chain.
+    pub(super) fn discontinuity(&self) -> Option<&str> {
+        self.head.as_ref().filter(|head| head.base.is_none())?.gap_cause.as_deref()
     }
 
     /// True if the chain needs a backup.
@@ -172,10 +134,13 @@ impl PointWriter {
     pub(super) async fn begin(&mut self) -> Result<Option<Round>> {
         let started_ms = self.clock.now().as_millis();
         self.load_head(started_ms).await?;
+        self.detector.check().await?;
 
         let is_idle = self.is_idle(started_ms).await?;
         if is_idle {
             self.covered_ms = started_ms;
+            self.delay_cause = None;
+            self.detector.publish(self.head.as_ref()).await?;
         }
 
         // An idle cluster also adopts a new backup immediately, which replaces a corrupt chain.
@@ -193,14 +158,13 @@ impl PointWriter {
             return Ok(None);
         }
 
-        let take = |router: Router, deadline| async move { router.snapshot(deadline).await };
-        let snapshot = self.reads.run(0, take).await?;
+        let snapshot = self.reads.snapshot().await?;
         let indexes = self.index_catalog()?;
 
         // Read the clock afterwards, so that a point contains nothing later than its time.
         let earliest_ms = self.head.as_ref().map_or(1, |head| head.name.time_ms + 1);
         let time_ms = self.clock.now().as_millis().max(earliest_ms);
-        Ok(Some(Round { reads: self.reads.clone(), snapshot, time_ms, base, indexes }))
+        Ok(Some(Round { snapshot, time_ms, base, indexes }))
     }
 
     /// Stores the point of `round`, and returns its name.
@@ -214,15 +178,12 @@ impl PointWriter {
         manifest.write(&self.target, self.cluster).await?;
 
         let name = manifest.name;
-        if manifest.base.is_some() {
-            if name.time_ms <= self.listed_ms {
-                name.publish_as_head(&self.target, self.cluster).await?;
-            }
-            self.discontinuity = None;
-        }
+        self.delay_cause = None;
         self.expiries = 0;
         self.covered_ms = name.time_ms;
         self.set_head(Some(manifest));
+
+        self.detector.publish(self.head.as_ref()).await?;
         Ok(name)
     }
 
@@ -260,12 +221,9 @@ impl PointWriter {
         }
 
         self.set_head(None);
-        let index = PointIndex::of_cluster(&self.target, self.cluster).await?;
-        self.listed_ms = index.points.last().map_or(0, |point| point.time_ms);
-        if let Some(name) = index.newest(now_ms) {
-            let manifest = PointManifest::read(&self.target, self.cluster, name).await;
-            self.set_head(unless_corrupt(manifest)?);
-            self.covered_ms = name.time_ms;
+        if let Some(head) = self.detector.choose_head(latest_ms).await? {
+            self.covered_ms = head.name.time_ms;
+            self.set_head(Some(head));
         }
         Ok(())
     }
@@ -280,7 +238,10 @@ impl PointWriter {
     async fn is_idle(&self, now_ms: u64) -> Result<bool> {
         let is_recent = |head: &&PointManifest| now_ms < head.name.time_ms + IDLE_INTERVAL_MS;
         let Some(head) = self.head.as_ref().filter(is_recent) else { return Ok(false) };
-        if head.indexes != self.index_catalog()? {
+
+        // A history is listed only once it has a point.
+        let lacks_point = self.detector.has_diverged && head.name.writer() != self.detector.writer;
+        if lacks_point || head.indexes != self.index_catalog()? {
             return Ok(false);
         }
 
@@ -296,7 +257,13 @@ impl PointWriter {
 
         let is_new =
             |base: &Base| ![&head.base, &self.rejected].iter().any(|it| it.as_ref() == Some(base));
-        if let Some(mut base) = published.flatten().filter(is_new) {
+
+        // A copy of this cluster can publish a backup whose anchor is a common predecessor.
+        let state = self.agent.node()?.meta().state();
+        let recorded = state.as_ref().and_then(|state| state.last_base());
+        let is_own = |base: &Base| recorded.is_none_or(|name| name == base.name);
+
+        if let Some(mut base) = published.flatten().filter(is_new).filter(is_own) {
             if let Some(depth) = self.depth_of(head, base.anchor).await?
                 && self.exists(&base).await?
             {
@@ -335,10 +302,10 @@ impl PointWriter {
     }
 
     /// Stores the segments of a point, and returns its manifest.
-    async fn export(&mut self, round: &Round, interval: Duration) -> Result<PointManifest> {
+    async fn export(&self, round: &Round, interval: Duration) -> Result<PointManifest> {
         let name = PointName {
             time_ms: round.time_ms,
-            id: random_number(),
+            id: self.detector.writer.point_id(random_number()),
             chain: random_number(),
             anchor_ms: 0,
             interval: interval.as_secs(),
@@ -350,11 +317,17 @@ impl PointWriter {
             predecessor: None,
             base: None,
             depth: 0,
-            shards: summarize(round).await?,
+            shards: round.snapshot.summarize().await?,
             segments: Vec::new(),
             indexes: round.indexes.clone(),
+            origin: Some(self.origin.clone()),
+            gap_cause: None,
         };
-        let Some(head) = &self.head else { return Ok(first) };
+        let Some(head) = &self.head else {
+            let cause = "the earlier restore points have data that this cluster lacks";
+            let gap_cause = self.detector.has_diverged.then(|| cause.to_owned());
+            return Ok(PointManifest { gap_cause, ..first });
+        };
 
         let ids =
             |point: &PointManifest| point.shards.iter().map(|it| it.shard).collect::<Vec<_>>();
@@ -373,8 +346,7 @@ impl PointWriter {
         logging::warn!(
             "continuous backup has a gap until the next backup completes, because {cause}"
         );
-        self.discontinuity = Some(cause);
-        Ok(first)
+        Ok(PointManifest { gap_cause: Some(cause), ..first })
     }
 
     /// Describes the point that follows `head` and has the state of `first`, without its segments.
@@ -391,6 +363,14 @@ impl PointWriter {
 
         let uncovered = Duration::from_millis(round.time_ms.saturating_sub(self.covered_ms));
         next.name.follows_gap = uncovered > 2 * interval + GAP_SLACK;
+        next.gap_cause = if head.base.is_none() {
+            head.gap_cause.clone()
+        } else if round.base.is_none() {
+            Some("the backup that the restore points need was removed".to_owned())
+        } else {
+            let slow = "the target or the export was slow, or the clock was changed";
+            next.name.follows_gap.then(|| self.delay_cause.as_deref().unwrap_or(slow).to_owned())
+        };
 
         if let Some((base, depth)) = &round.base {
             next.name.anchor_ms = base.anchor.time_ms;
@@ -429,7 +409,7 @@ impl PointWriter {
         while !requests.is_empty() {
             let reads =
                 requests.drain(..requests.len().min(READS_MAX)).map(async |(shard, request)| {
-                    round.export(shard, request).await.map(|page| (shard, page))
+                    round.snapshot.export(shard, request).await.map(|page| (shard, page))
                 });
             let pages = try_join_all(reads).await?;
 
@@ -457,35 +437,6 @@ impl PointWriter {
         assert!(rows.is_empty(), "every exported row is in a segment");
         Ok(None)
     }
-}
-
-async fn summarize(round: &Round) -> Result<Vec<PointShard>> {
-    let summarize = async |shard: &ShardId| {
-        let page = round.export(shard.0, ExportRequest::Summary).await?;
-        let ExportOutcome::Summary(summary) = page.outcome else { return Err(unexpected_page()) };
-        Ok(PointShard { shard: shard.0, summary, lists_leases: false })
-    };
-
-    let mut shards = Vec::new();
-    for chunk in round.snapshot.shards().collect::<Vec<_>>().chunks(READS_MAX) {
-        shards.extend(try_join_all(chunk.iter().map(summarize)).await?);
-    }
-    Ok(shards)
-}
-
-/// Treats a corrupt file as absent, so that a new chain or base replaces it.
-fn unless_corrupt<T>(result: Result<T>) -> Result<Option<T>> {
-    match result {
-        Err(error) if error.reason() == Reason::Corruption => {
-            logging::warn!(%error, "continuous backup ignores a corrupt file");
-            Ok(None)
-        }
-        result => result.map(Some),
-    }
-}
-
-fn unexpected_page() -> Error {
-    Error::new(Reason::Internal, "a node returned the wrong kind of export page")
 }
 
 fn random_number() -> u64 {

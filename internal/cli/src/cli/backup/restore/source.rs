@@ -50,7 +50,8 @@ impl RestoreSource {
         };
 
         let index = PointIndex::of_cluster(target, manifest.cluster).await?;
-        match index.latest(target, SystemClock.now().as_millis()).await? {
+        let history = index.select_history(target, RestoreTime::Latest, None).await?;
+        match history.latest(target, SystemClock.now().as_millis()).await? {
             Some(point) if point.follows(&manifest) => {
                 Self::point(target, index, point.name()).await
             }
@@ -101,6 +102,7 @@ impl RestoreSource {
         target: &BackupTarget,
         time: RestoreTime,
         cluster: Option<&str>,
+        history: Option<&str>,
     ) -> Result<Self> {
         let mut indexes = PointIndex::list(target, None).await?;
         indexes.retain(|index| index.cluster.to_string().starts_with(cluster.unwrap_or_default()));
@@ -109,7 +111,7 @@ impl RestoreSource {
         let problem = match (indexes.len(), cluster) {
             (1, _) => None,
             (0, None) => Some(format!(
-                "{place} has no restore points; enable them with `kvstore backup schedule --continuous`, or choose a backup with --name"
+                "{place} has no restore points; enable them with `kvstore backup schedule --continuous 7d`, or choose a backup with --name"
             )),
             (0, Some(id)) => Some(format!(
                 "{place} has no restore points of cluster {id:?}; see `kvstore backup list`"
@@ -123,17 +125,19 @@ impl RestoreSource {
         }
 
         let index = indexes.remove(0);
+        let history = index.select_history(target, time, history).await?;
+
         let now_ms = SystemClock.now().as_millis();
         let point = match time {
-            RestoreTime::At(time_ms) => index.select(time_ms, now_ms)?,
+            RestoreTime::At(time_ms) => history.select(time_ms, now_ms)?,
             RestoreTime::Latest => {
                 let message = "FAILED_PRECONDITION: no restore point is restorable, because continuous backup has not completed its first backup";
-                let latest = index.latest(target, now_ms).await?;
+                let latest = history.latest(target, now_ms).await?;
                 latest.ok_or_else(|| Error::Failed(message.to_owned()))?.name()
             }
         };
         if let RestoreTime::At(time_ms) = time
-            && index.is_newest(point, now_ms)
+            && history.is_newest(point, now_ms)
             && time_ms > point.time_ms + STALE_MS
         {
             print_message(&format!(
