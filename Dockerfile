@@ -20,6 +20,7 @@ COPY crates crates
 COPY clients/rust clients/rust
 COPY internal/config internal/config
 COPY internal/core internal/core
+COPY internal/etcd-snapshot internal/etcd-snapshot
 COPY internal/logging internal/logging
 COPY internal/net internal/net
 COPY internal/peers internal/peers
