@@ -25,7 +25,6 @@ use super::prepared::{BackupListing, list};
 use super::target::BackupTarget;
 use crate::cluster::RetentionPolicy;
 use crate::error::{Error, Reason, Result};
-use crate::util::time::{Clock as _, SystemClock};
 
 /// Maximum files per delete batch.
 const FILES_MAX: usize = 1_000;
@@ -233,7 +232,7 @@ async fn prune_now(
     // them before the backups, so that no point outlives its base.
     let mut report = PruneReport::default();
     for index in PointIndex::list(place, cluster).await? {
-        let retained = index.retained(keep.points, SystemClock.now().as_millis());
+        let retained = index.retained(keep.points, index.head_ms(place).await?);
         let is_base = |manifest: &BackupManifest| {
             manifest.cluster == index.cluster
                 && manifest.anchor.is_some_and(|it| retained.needs(it))

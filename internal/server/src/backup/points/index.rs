@@ -183,17 +183,23 @@ impl PointIndex {
         self.newest(now_ms) == Some(point)
     }
 
+    /// Returns the time of the point that was written last, or `u64::MAX` if that is not recorded.
+    pub(in crate::backup) async fn head_ms(&self, target: &BackupTarget) -> Result<u64> {
+        let head = unless_corrupt(PointName::published_head(target, self.cluster).await)?;
+        Ok(head.flatten().map_or(u64::MAX, |head| head.time_ms))
+    }
+
     /// Returns what the points of the last `retention` need, or with `None` what all points need.
     ///
     /// The retention counts archived time, and not time on a clock. Neither a long outage nor a
-    /// clock that jumps ahead therefore makes a prune remove all points. It counts back from `now_ms`
-    /// at the latest, because the newest points are not the last by time after a clock was set back.
+    /// clock that jumps ahead therefore makes a prune remove all points. It counts back from `head_ms`,
+    /// because the newest points are not the last by time after a clock was set back.
     pub(in crate::backup) fn retained(
         &self,
         retention: Option<Duration>,
-        now_ms: u64,
+        head_ms: u64,
     ) -> RetainedChains {
-        let past = &self.restorable[..self.restorable.partition_point(|it| it.time_ms <= now_ms)];
+        let past = &self.restorable[..self.restorable.partition_point(|it| it.time_ms <= head_ms)];
         let cutoff_ms = match retention {
             None => 0,
             Some(Duration::ZERO) => return RetainedChains(BTreeMap::new()),
