@@ -53,10 +53,16 @@ def go_build(module: Path, *arguments: str | Path) -> None:
 
 @functools.cache
 def etcd_tool(name: str) -> Path:
-    """Returns the path of `etcd`, `etcdctl` or `benchmark`."""
+    """Returns the path of `etcd`, `etcdctl`, `etcdutl` or `benchmark`."""
     optional = [name] if name == "benchmark" else []
     directory = subprocess.check_output([str(ROOT / "scripts/etcd-tools"), *optional], text=True)
     return Path(directory.strip()) / name
+
+
+@functools.cache
+def kubernetes() -> Path:
+    """Returns the directory of kubeadm, kubectl and the control plane's binaries."""
+    return Path(subprocess.check_output([ROOT / "scripts/kubernetes-tools"], text=True).strip())
 
 
 def coredns() -> Path:
@@ -72,6 +78,20 @@ def coredns() -> Path:
 
 def traefik() -> Path:
     return install_once(f"traefik-{TRAEFIK}", lambda prefix: conda(prefix, f"traefik={TRAEFIK}")) / "bin/traefik"
+
+
+def lua() -> list[str]:
+    """Returns the command that runs Lua with lua-cjson, both from the distribution's Debian packages."""
+
+    def install(prefix: Path) -> None:
+        prefix.mkdir(parents=True)
+        installer("env", "-C", prefix, "apt-get", "download", "-qq", "lua5.1", "lua-cjson")
+        for package in prefix.glob("*.deb"):
+            installer("dpkg", "--extract", package, prefix)
+
+    prefix = install_once("lua-cjson", install)
+    modules = next(prefix.glob("usr/lib/*/lua/5.1"))
+    return ["env", f"LUA_CPATH={modules}/?.so", str(prefix / "usr/bin/lua5.1")]
 
 
 def jetcd() -> Path:
