@@ -250,7 +250,7 @@ class Drill:
         self.kubernetes.expect_objects(objects)
         require(all("etcd" not in machine.pods for machine in self.machines), "etcd still runs")
         self.check_stage("on-kvstore", self.kvstore)
-        self.page.run("snapshot save")
+        require("etcd_server_has_leader 1" in self.page.run("snapshot save"), "the metrics report no leader")
 
     def stop_api_servers(self) -> dict[str, Object]:
         """Returns the objects from just before the stop."""
