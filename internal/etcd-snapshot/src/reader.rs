@@ -1,5 +1,6 @@
 //! Validates and reads a snapshot, or a copy of an etcd member's `member/snap/db`.
 
+use std::fs::File;
 use std::path::Path;
 
 use bytes::{Buf as _, Bytes};
@@ -70,6 +71,11 @@ impl Snapshot {
     /// corruption before it acts on any data.
     pub fn open(path: &Path) -> Result<Self, Error> {
         Self::validate(Source::open(path)?)
+    }
+
+    /// Like [`Self::open`], for a file that is already open. Its position is ignored.
+    pub fn from_file(file: File) -> Result<Self, Error> {
+        Self::validate(Source::from_file(file)?)
     }
 
     /// Like [`Self::open`], for a snapshot in memory.

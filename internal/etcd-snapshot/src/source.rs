@@ -34,6 +34,10 @@ impl Source {
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, message).into());
         }
 
+        Self::from_file(file)
+    }
+
+    pub(crate) fn from_file(file: File) -> Result<Self> {
         let size = file.metadata()?.len();
         Ok(Self::File { file: Arc::new(file), size })
     }

@@ -2,6 +2,7 @@
 
 mod backup;
 mod bad_input;
+mod cli;
 mod gateway;
 mod indexes;
 mod kv;
@@ -9,7 +10,9 @@ mod lease;
 mod lock;
 mod maintenance;
 mod migrate;
+mod operators;
 mod roles;
+mod snapshot;
 mod support;
 mod watch;
 mod watch_roles;

@@ -91,11 +91,6 @@ impl DiskSpace {
         self.fs.space(&self.directory).map_or(u64::MAX, |space| space.available)
     }
 
-    /// Queries the free space above the reserve.
-    pub(crate) fn spare_bytes(&self) -> u64 {
-        self.free_bytes().saturating_sub(self.free_min)
-    }
-
     /// Queries the free space and classifies it.
     pub(crate) fn pressure(&self) -> DiskPressure {
         let free = self.free_bytes();
@@ -218,6 +213,17 @@ impl DiskSpace {
 
 #[easy_ext::ext(DiskSpaceExt)]
 pub impl DiskSpace {
+    /// Returns true if temporary files may grow by `bytes`. They must not cause
+    /// [`DiskPressure::Low`], which shortens the change logs.
+    fn admit_temporary(&self, bytes: u64) -> bool {
+        self.take_space(bytes, self.free_min.saturating_add(self.free_min.min(AMPLE_BYTES)))
+    }
+
+    /// Queries the free space above the reserve.
+    fn spare_bytes(&self) -> u64 {
+        self.free_bytes().saturating_sub(self.free_min)
+    }
+
     /// Returns the latest result of [`DiskSpace::pressure`], without a system call.
     fn last_pressure(&self) -> DiskPressure {
         *self.last_pressure.lock()

@@ -14,6 +14,7 @@
 //! participant. The primary shard's view reveals this, and the pending writes are then added to the
 //! participant's view.
 
+pub(crate) mod etcd;
 pub(crate) mod export;
 pub(crate) mod key_group;
 

@@ -20,7 +20,7 @@ def run(bed: Testbed) -> None:
     compaction(etcdctl)
     maintenance(cluster)
     if bed.system == "kvstore":
-        unsupported_calls(bed, cluster)
+        unsupported_calls(cluster)
 
 
 def keys(etcdctl: Etcdctl) -> None:
@@ -149,9 +149,8 @@ def maintenance(cluster: Cluster) -> None:
     expect(etcdctl("defrag").count("Finished defragmenting"), 3, "the number of defragmented members")
 
 
-def unsupported_calls(bed: Testbed, cluster: Cluster) -> None:
+def unsupported_calls(cluster: Cluster) -> None:
     etcdctl = Etcdctl(f"--endpoints={cluster.members[0].url}")
-    expect_failure(etcdctl.command("snapshot", "save", str(bed.home / "snapshot.db")), "kvstore backup create")
     expect_failure(etcdctl.command("member", "remove", "1"), "kvstore node remove")
     expect_failure(etcdctl.command("user", "add", "ada:secret"), "kvstore user")
     expect_failure(etcdctl.command("role", "add", "orders"), "kvstore role")

@@ -35,6 +35,10 @@ def run(bed: Testbed) -> None:
         check_role(bed, name, user)
     expect(admin.value("salaries/ada"), "secret", "the value after the denied writes")
 
+    save = ["snapshot", "save", str(bed.home / "snapshot.db")]
+    expect_failure(ada.command(*save), DENIED)
+    admin(*save)
+
     expect_failure(client().command("get", "orders/ada"), "etcdserver: user name is empty")
     wrong_password = "etcdserver: authentication failed, invalid user ID or password"
     expect_failure(client("--user=ada:wrong").command("get", "orders/ada"), wrong_password)

@@ -1,7 +1,6 @@
 //! The backup command that an error or a warning suggests ends the problem.
 
 use super::{Host, quoted};
-use crate::harness::ports::free_port;
 use crate::support::node::eventually;
 
 const NEW_DIRECTORY: &str = "kvstore.storage.data-dir=new";
@@ -80,22 +79,4 @@ async fn corrupt_table_that_verify_names_is_replaced() {
     std::fs::remove_file(host.path(named.expect("a file name"))).expect("removed");
     host.succeed("kvstore backup create TARGET");
     host.succeed(verify);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcd_snapshot_is_replaced_by_a_backup() {
-    let port = free_port();
-    let settings = ["kvstore.etcd.enabled=true", &format!("kvstore.etcd.port={port}")];
-    let mut host = Host::start(&settings);
-    host.succeed("kvstore put k 1");
-
-    let url = format!("http://127.0.0.1:{port}/v3/maintenance/snapshot");
-    let response = reqwest::Client::new().post(url).body("{}").send().await.expect("a response");
-    let error = response.text().await.expect("a body");
-    host.succeed(quoted(&error, "kvstore backup"));
-
-    host.kill();
-    host.succeed("kvstore backup restore backups/* --data-dir new --etcd");
-    host.restart(&[settings[0], settings[1], NEW_DIRECTORY]);
-    assert_eq!(host.succeed("kvstore get k"), "1");
 }

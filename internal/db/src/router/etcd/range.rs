@@ -33,6 +33,13 @@ impl RangeReader {
         Self { query, freshness, revision: None, sorted, count: 0, more: false, is_done: false }
     }
 
+    /// Creates a reader for a `revision` that was current a moment ago. Like the later pages of any
+    /// range, its reads need no read barrier and succeed until the revision is trimmed.
+    pub(in crate::router) fn retained(query: RangeQuery, revision: Revision) -> Self {
+        let revision = Some(revision);
+        Self { revision, ..Self::new(RangeQuery { revision, ..query }, Freshness::Stale) }
+    }
+
     /// Reads one page of about 4 MiB at most, and returns the next records of the result. There may
     /// be none although the read is not done.
     pub async fn next(&mut self, router: &Router, deadline: Instant) -> EtcdResult<Vec<Record>> {

@@ -6,10 +6,12 @@
 //! * `port`: assembles the services and their middleware. `paths` classifies the methods.
 //! * `kv`: the KV service. `validate` checks its requests, `request` converts them to commands,
 //!   `response` converts the results, and `range` reads ranges. `txn_limits` rejects oversized
-//!   transactions before they are decoded.
+//!   transactions before they are decoded, and `txn_memory` reserves memory for their responses.
 //! * `watch`, `lease`, `lock`, `election`, `cluster` and `maintenance`: the services of those names.
+//! * `snapshot`: builds and streams the file of `etcdctl snapshot save`.
 //! * `gateway`: JSON over HTTP, and the health endpoints.
-//! * `auth`: the Auth service, and the metadata that carries tokens.
+//! * `metrics`: the Prometheus metrics that have etcd's names.
+//! * `auth`: the Auth service, and the metadata that carries tokens. `passwords` schedules bcrypt.
 //! * `convert` and `errors`: etcd's forms of keys, records and errors.
 //!
 //! Calls are counted under the labels of the equivalent native operations, so that the console,
@@ -22,15 +24,20 @@ mod election;
 mod errors;
 pub(super) mod gateway;
 mod kv;
+mod leader;
 mod lease;
 mod lock;
 mod maintenance;
+mod metrics;
+mod passwords;
 pub(super) mod paths;
 mod port;
 mod range;
 mod request;
 mod response;
+mod snapshot;
 pub(super) mod txn_limits;
+mod txn_memory;
 mod validate;
 mod watch;
 
@@ -47,6 +54,8 @@ use xxhash_rust::xxh64::xxh64;
 pub(super) use self::auth::token;
 pub use self::convert::etcd_value;
 use self::errors::to_status;
+use self::passwords::PasswordChecker;
+pub use self::passwords::hash_password;
 pub(crate) use self::port::EtcdPort;
 use super::Api;
 use super::call::{self, Call, ClientDeadline};
@@ -77,12 +86,15 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct EtcdService {
     api: Api,
     member_id: u64,
+    snapshots: snapshot::SnapshotQueue,
+    passwords: Arc<PasswordChecker>,
 }
 
 impl EtcdService {
     /// Creates the handlers for the node that serves `api`.
     pub(crate) fn new(api: Api) -> Self {
-        Self { member_id: member_id(&api.0.node.id), api }
+        let snapshots = snapshot::SnapshotQueue::default();
+        Self { member_id: member_id(&api.0.node.id), snapshots, passwords: Arc::default(), api }
     }
 
     /// Splits a request into its message and its context. Fails if the node is stopping or degraded.
