@@ -73,6 +73,7 @@ pub use self::watch::Watch;
 pub use crate::endpoint::connect;
 use crate::proto::working;
 use crate::proto::working::admin::admin_service_client::AdminServiceClient;
+use crate::proto::working::admin::etcd_admin_service_client::EtcdAdminServiceClient;
 use crate::proto::working::admin::maintenance_service_client::MaintenanceServiceClient;
 use crate::proto::working::admin::{
     BackupSchedule, ReadBackupRequest, UpdateClusterSettingsRequest, UpdateClusterSettingsResponse,
@@ -404,6 +405,16 @@ impl Client {
         verify_migration: maintenance(VerifyMigrationRequest) -> VerifyMigrationResponse, slow_write;
         /// Reopens the cluster after a migration from etcd. Idempotent.
         end_migration: maintenance(EndMigrationRequest) -> EndMigrationResponse, slow_write;
+        /// Sets a user's password for the etcd port. Idempotent.
+        set_password: etcd_admin(SetPasswordRequest) -> SetPasswordResponse, write;
+        /// Removes a user's password.
+        delete_password: etcd_admin(DeletePasswordRequest) -> DeletePasswordResponse, mutation;
+        /// Lists the users who have a password.
+        list_passwords: etcd_admin(ListPasswordsRequest) -> ListPasswordsResponse, read;
+        /// Returns whether the cluster is in etcd mode, and optionally its revisions.
+        get_keyspace: etcd_admin(GetKeyspaceRequest) -> GetKeyspaceResponse, read;
+        /// Reads one page of a key's history in etcd mode.
+        get_key_history: etcd_admin(GetKeyHistoryRequest) -> GetKeyHistoryResponse, read;
     }
 }
 
@@ -417,6 +428,10 @@ fn admin(channel: Channel) -> AdminServiceClient<Channel> {
 
 fn maintenance(channel: Channel) -> MaintenanceServiceClient<Channel> {
     MaintenanceServiceClient::new(channel)
+}
+
+fn etcd_admin(channel: Channel) -> EtcdAdminServiceClient<Channel> {
+    EtcdAdminServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
 /// Generates a request id: a random UUID.

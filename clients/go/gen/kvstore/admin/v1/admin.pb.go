@@ -6916,7 +6916,7 @@ type User struct {
 	// Whether the user's credentials are rejected.
 	Disabled bool `protobuf:"varint,3,opt,name=disabled,proto3" json:"disabled,omitempty"`
 	// The certificate names that authenticate as this user. Each is a full name with its type, for
-	// example `URI:spiffe://a/b`.
+	// example `URI:spiffe://a/b`. `CN:NAME` is the subject's common name, and needs cluster version 5.
 	Certificates []string `protobuf:"bytes,4,rep,name=certificates,proto3" json:"certificates,omitempty"`
 	// The maximum number of calls per second on each node. 0 means no limit.
 	Rate uint32 `protobuf:"varint,5,opt,name=rate,proto3" json:"rate,omitempty"`
@@ -9670,8 +9670,11 @@ type GetEtcdModeResponse struct {
 	KeyBytesMax uint64 `protobuf:"varint,5,opt,name=key_bytes_max,json=keyBytesMax,proto3" json:"key_bytes_max,omitempty"`
 	// The responding node's limit on the size of a value.
 	ValueBytesMax uint64 `protobuf:"varint,6,opt,name=value_bytes_max,json=valueBytesMax,proto3" json:"value_bytes_max,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The responding node's limit on the size of the history. 0 before cluster version 5, which is
+	// needed for `LoadEtcdRowsRequest.history` and `EndMigrationRequest.skip_revisions`.
+	HistoryBytesMax uint64 `protobuf:"varint,7,opt,name=history_bytes_max,json=historyBytesMax,proto3" json:"history_bytes_max,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *GetEtcdModeResponse) Reset() {
@@ -9746,6 +9749,13 @@ func (x *GetEtcdModeResponse) GetValueBytesMax() uint64 {
 	return 0
 }
 
+func (x *GetEtcdModeResponse) GetHistoryBytesMax() uint64 {
+	if x != nil {
+		return x.HistoryBytesMax
+	}
+	return 0
+}
+
 // A batch of changes for a cluster in etcd mode, which has one slice. Send leases with LoadRows.
 type LoadEtcdRowsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -9756,7 +9766,10 @@ type LoadEtcdRowsRequest struct {
 	// The rows to store. They replace earlier rows with the same keys.
 	Rows []*LoadedEtcdRow `protobuf:"bytes,3,rep,name=rows,proto3" json:"rows,omitempty"`
 	// The keys to delete before the rows are stored.
-	DeletedKeys   []string `protobuf:"bytes,4,rep,name=deleted_keys,json=deletedKeys,proto3" json:"deleted_keys,omitempty"`
+	DeletedKeys []string `protobuf:"bytes,4,rep,name=deleted_keys,json=deletedKeys,proto3" json:"deleted_keys,omitempty"`
+	// Revisions to replay, instead of `rows` and `deleted_keys`. Those two fields are rejected while
+	// a replayed revision is retained.
+	History       *LoadedEtcdHistory `protobuf:"bytes,5,opt,name=history,proto3" json:"history,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9815,6 +9828,13 @@ func (x *LoadEtcdRowsRequest) GetRows() []*LoadedEtcdRow {
 func (x *LoadEtcdRowsRequest) GetDeletedKeys() []string {
 	if x != nil {
 		return x.DeletedKeys
+	}
+	return nil
+}
+
+func (x *LoadEtcdRowsRequest) GetHistory() *LoadedEtcdHistory {
+	if x != nil {
+		return x.History
 	}
 	return nil
 }
@@ -9886,7 +9906,11 @@ func (x *LoadedEtcdRow) GetWrites() uint64 {
 
 // The batch is stored.
 type LoadEtcdRowsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// After a batch with `history`, the oldest replayed revision that is retained, or 0.
+	FirstRevision uint64 `protobuf:"varint,1,opt,name=first_revision,json=firstRevision,proto3" json:"first_revision,omitempty"`
+	// After a batch with `history`, the newest replayed revision that is retained, or 0.
+	LastRevision  uint64 `protobuf:"varint,2,opt,name=last_revision,json=lastRevision,proto3" json:"last_revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9919,6 +9943,20 @@ func (x *LoadEtcdRowsResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use LoadEtcdRowsResponse.ProtoReflect.Descriptor instead.
 func (*LoadEtcdRowsResponse) Descriptor() ([]byte, []int) {
 	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{157}
+}
+
+func (x *LoadEtcdRowsResponse) GetFirstRevision() uint64 {
+	if x != nil {
+		return x.FirstRevision
+	}
+	return 0
+}
+
+func (x *LoadEtcdRowsResponse) GetLastRevision() uint64 {
+	if x != nil {
+		return x.LastRevision
+	}
+	return 0
 }
 
 // Describes the source of a migration.
@@ -9989,7 +10027,9 @@ func (x *VerifyMigrationRequest) GetKeys() uint64 {
 type VerifyMigrationResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A human-readable difference between the loaded rows and the source. Empty if none was found.
-	Difference    string `protobuf:"bytes,1,opt,name=difference,proto3" json:"difference,omitempty"`
+	Difference string `protobuf:"bytes,1,opt,name=difference,proto3" json:"difference,omitempty"`
+	// A checksum of the stored keys, values and metadata. Absent if the node's release is 0.4.0.
+	Digest        *uint64 `protobuf:"fixed64,2,opt,name=digest,proto3,oneof" json:"digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10031,6 +10071,13 @@ func (x *VerifyMigrationResponse) GetDifference() string {
 	return ""
 }
 
+func (x *VerifyMigrationResponse) GetDigest() uint64 {
+	if x != nil && x.Digest != nil {
+		return *x.Digest
+	}
+	return 0
+}
+
 // Finishes or aborts a migration.
 type EndMigrationRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -10040,7 +10087,10 @@ type EndMigrationRequest struct {
 	// earlier revisions are compacted.
 	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	// Abort the migration: discard the loaded rows and leave the cluster empty.
-	GiveUp        bool `protobuf:"varint,3,opt,name=give_up,json=giveUp,proto3" json:"give_up,omitempty"`
+	GiveUp bool `protobuf:"varint,3,opt,name=give_up,json=giveUp,proto3" json:"give_up,omitempty"`
+	// Jump to a much later revision, as a restore does, because clients may have seen revisions after
+	// `revision`.
+	SkipRevisions bool `protobuf:"varint,4,opt,name=skip_revisions,json=skipRevisions,proto3" json:"skip_revisions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -10096,6 +10146,13 @@ func (x *EndMigrationRequest) GetGiveUp() bool {
 	return false
 }
 
+func (x *EndMigrationRequest) GetSkipRevisions() bool {
+	if x != nil {
+		return x.SkipRevisions
+	}
+	return false
+}
+
 // The cluster serves requests again.
 type EndMigrationResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -10131,6 +10188,676 @@ func (x *EndMigrationResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use EndMigrationResponse.ProtoReflect.Descriptor instead.
 func (*EndMigrationResponse) Descriptor() ([]byte, []int) {
 	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{161}
+}
+
+// Consecutive revisions of etcd, which clients can read and watch after the migration. The replay
+// stops before a revision that is too large for the batch, or does not follow from the loaded rows.
+type LoadedEtcdHistory struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// All events of the revisions, in order. A deletion has only a key, and its revision as the version.
+	Events []*LoadedEtcdRow `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
+	// Before the replay, some of the oldest revisions are discarded if the history exceeds this size.
+	RetainedBytes uint64 `protobuf:"varint,2,opt,name=retained_bytes,json=retainedBytes,proto3" json:"retained_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadedEtcdHistory) Reset() {
+	*x = LoadedEtcdHistory{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[162]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadedEtcdHistory) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadedEtcdHistory) ProtoMessage() {}
+
+func (x *LoadedEtcdHistory) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[162]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadedEtcdHistory.ProtoReflect.Descriptor instead.
+func (*LoadedEtcdHistory) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{162}
+}
+
+func (x *LoadedEtcdHistory) GetEvents() []*LoadedEtcdRow {
+	if x != nil {
+		return x.Events
+	}
+	return nil
+}
+
+func (x *LoadedEtcdHistory) GetRetainedBytes() uint64 {
+	if x != nil {
+		return x.RetainedBytes
+	}
+	return 0
+}
+
+// Sets a user's password.
+type SetPasswordRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The user's name.
+	User string `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	// The password's bcrypt hash, as etcd stores it: `$2a$`, `$2b$` or `$2y$`, with a cost of 4 to 14.
+	BcryptHash    string `protobuf:"bytes,2,opt,name=bcrypt_hash,json=bcryptHash,proto3" json:"bcrypt_hash,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetPasswordRequest) Reset() {
+	*x = SetPasswordRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[163]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetPasswordRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetPasswordRequest) ProtoMessage() {}
+
+func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[163]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetPasswordRequest.ProtoReflect.Descriptor instead.
+func (*SetPasswordRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{163}
+}
+
+func (x *SetPasswordRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *SetPasswordRequest) GetBcryptHash() string {
+	if x != nil {
+		return x.BcryptHash
+	}
+	return ""
+}
+
+// The result of setting a password.
+type SetPasswordResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Nodes that have not confirmed the change, including nodes that are down. Usually empty.
+	Pending       []string `protobuf:"bytes,1,rep,name=pending,proto3" json:"pending,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetPasswordResponse) Reset() {
+	*x = SetPasswordResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[164]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetPasswordResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetPasswordResponse) ProtoMessage() {}
+
+func (x *SetPasswordResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[164]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetPasswordResponse.ProtoReflect.Descriptor instead.
+func (*SetPasswordResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{164}
+}
+
+func (x *SetPasswordResponse) GetPending() []string {
+	if x != nil {
+		return x.Pending
+	}
+	return nil
+}
+
+// Removes a user's password.
+type DeletePasswordRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The user's name.
+	User          string `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeletePasswordRequest) Reset() {
+	*x = DeletePasswordRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[165]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeletePasswordRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeletePasswordRequest) ProtoMessage() {}
+
+func (x *DeletePasswordRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[165]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeletePasswordRequest.ProtoReflect.Descriptor instead.
+func (*DeletePasswordRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{165}
+}
+
+func (x *DeletePasswordRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+// The result of removing a password.
+type DeletePasswordResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether the user had a password.
+	Deleted bool `protobuf:"varint,1,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// Nodes that have not confirmed the change, including nodes that are down. Usually empty.
+	Pending       []string `protobuf:"bytes,2,rep,name=pending,proto3" json:"pending,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeletePasswordResponse) Reset() {
+	*x = DeletePasswordResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[166]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeletePasswordResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeletePasswordResponse) ProtoMessage() {}
+
+func (x *DeletePasswordResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[166]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeletePasswordResponse.ProtoReflect.Descriptor instead.
+func (*DeletePasswordResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{166}
+}
+
+func (x *DeletePasswordResponse) GetDeleted() bool {
+	if x != nil {
+		return x.Deleted
+	}
+	return false
+}
+
+func (x *DeletePasswordResponse) GetPending() []string {
+	if x != nil {
+		return x.Pending
+	}
+	return nil
+}
+
+// Requests the users who have a password.
+type ListPasswordsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListPasswordsRequest) Reset() {
+	*x = ListPasswordsRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[167]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListPasswordsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListPasswordsRequest) ProtoMessage() {}
+
+func (x *ListPasswordsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[167]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListPasswordsRequest.ProtoReflect.Descriptor instead.
+func (*ListPasswordsRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{167}
+}
+
+// The users who have a password.
+type ListPasswordsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The users' names, in order.
+	Users         []string `protobuf:"bytes,1,rep,name=users,proto3" json:"users,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListPasswordsResponse) Reset() {
+	*x = ListPasswordsResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[168]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListPasswordsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListPasswordsResponse) ProtoMessage() {}
+
+func (x *ListPasswordsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[168]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListPasswordsResponse.ProtoReflect.Descriptor instead.
+func (*ListPasswordsResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{168}
+}
+
+func (x *ListPasswordsResponse) GetUsers() []string {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+// Requests the mode of the keyspace.
+type GetKeyspaceRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Also return the revisions, which needs a quorum.
+	Revisions     bool `protobuf:"varint,1,opt,name=revisions,proto3" json:"revisions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetKeyspaceRequest) Reset() {
+	*x = GetKeyspaceRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[169]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetKeyspaceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetKeyspaceRequest) ProtoMessage() {}
+
+func (x *GetKeyspaceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[169]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetKeyspaceRequest.ProtoReflect.Descriptor instead.
+func (*GetKeyspaceRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{169}
+}
+
+func (x *GetKeyspaceRequest) GetRevisions() bool {
+	if x != nil {
+		return x.Revisions
+	}
+	return false
+}
+
+// The mode of the keyspace. The revisions are 0 outside etcd mode, and unless they were requested.
+type GetKeyspaceResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True if the cluster is in etcd mode.
+	EtcdMode bool `protobuf:"varint,1,opt,name=etcd_mode,json=etcdMode,proto3" json:"etcd_mode,omitempty"`
+	// The current revision.
+	Revision uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The oldest readable revision, or 0 if the store was never compacted.
+	CompactedRevision uint64 `protobuf:"varint,3,opt,name=compacted_revision,json=compactedRevision,proto3" json:"compacted_revision,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *GetKeyspaceResponse) Reset() {
+	*x = GetKeyspaceResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[170]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetKeyspaceResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetKeyspaceResponse) ProtoMessage() {}
+
+func (x *GetKeyspaceResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[170]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetKeyspaceResponse.ProtoReflect.Descriptor instead.
+func (*GetKeyspaceResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{170}
+}
+
+func (x *GetKeyspaceResponse) GetEtcdMode() bool {
+	if x != nil {
+		return x.EtcdMode
+	}
+	return false
+}
+
+func (x *GetKeyspaceResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *GetKeyspaceResponse) GetCompactedRevision() uint64 {
+	if x != nil {
+		return x.CompactedRevision
+	}
+	return 0
+}
+
+// Requests one page of a key's history.
+type GetKeyHistoryRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The native key, in which each character is one byte of the etcd key.
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The newest revision to list. Defaults to the current revision.
+	MaxRevision uint64 `protobuf:"varint,2,opt,name=max_revision,json=maxRevision,proto3" json:"max_revision,omitempty"`
+	// The maximum number of changes, up to 100. Defaults to 20. A page also ends at about 4 MiB.
+	Limit uint32 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
+	// Omit the values.
+	OmitValues    bool `protobuf:"varint,4,opt,name=omit_values,json=omitValues,proto3" json:"omit_values,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetKeyHistoryRequest) Reset() {
+	*x = GetKeyHistoryRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[171]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetKeyHistoryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetKeyHistoryRequest) ProtoMessage() {}
+
+func (x *GetKeyHistoryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[171]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetKeyHistoryRequest.ProtoReflect.Descriptor instead.
+func (*GetKeyHistoryRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{171}
+}
+
+func (x *GetKeyHistoryRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *GetKeyHistoryRequest) GetMaxRevision() uint64 {
+	if x != nil {
+		return x.MaxRevision
+	}
+	return 0
+}
+
+func (x *GetKeyHistoryRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *GetKeyHistoryRequest) GetOmitValues() bool {
+	if x != nil {
+		return x.OmitValues
+	}
+	return false
+}
+
+// One page of a key's history.
+type GetKeyHistoryResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The changes, newest first.
+	Changes []*KeyChange `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
+	// The `max_revision` of the next page, or 0 if this is the last page.
+	NextRevision uint64 `protobuf:"varint,2,opt,name=next_revision,json=nextRevision,proto3" json:"next_revision,omitempty"`
+	// The store's current revision.
+	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The oldest readable revision, or 0 if the store was never compacted.
+	CompactedRevision uint64 `protobuf:"varint,4,opt,name=compacted_revision,json=compactedRevision,proto3" json:"compacted_revision,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *GetKeyHistoryResponse) Reset() {
+	*x = GetKeyHistoryResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[172]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetKeyHistoryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetKeyHistoryResponse) ProtoMessage() {}
+
+func (x *GetKeyHistoryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[172]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetKeyHistoryResponse.ProtoReflect.Descriptor instead.
+func (*GetKeyHistoryResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{172}
+}
+
+func (x *GetKeyHistoryResponse) GetChanges() []*KeyChange {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+func (x *GetKeyHistoryResponse) GetNextRevision() uint64 {
+	if x != nil {
+		return x.NextRevision
+	}
+	return 0
+}
+
+func (x *GetKeyHistoryResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *GetKeyHistoryResponse) GetCompactedRevision() uint64 {
+	if x != nil {
+		return x.CompactedRevision
+	}
+	return 0
+}
+
+// A put or a delete of a key.
+type KeyChange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The revision of the change.
+	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The number of writes since the key was created, which etcd calls its version. 0 for a delete.
+	Writes uint64 `protobuf:"varint,2,opt,name=writes,proto3" json:"writes,omitempty"`
+	// The key's lease, or 0 if it has none.
+	Lease uint64 `protobuf:"varint,3,opt,name=lease,proto3" json:"lease,omitempty"`
+	// The stored bytes.
+	Value         []byte `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyChange) Reset() {
+	*x = KeyChange{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[173]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyChange) ProtoMessage() {}
+
+func (x *KeyChange) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[173]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyChange.ProtoReflect.Descriptor instead.
+func (*KeyChange) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{173}
+}
+
+func (x *KeyChange) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *KeyChange) GetWrites() uint64 {
+	if x != nil {
+		return x.Writes
+	}
+	return 0
+}
+
+func (x *KeyChange) GetLease() uint64 {
+	if x != nil {
+		return x.Lease
+	}
+	return 0
+}
+
+func (x *KeyChange) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
 }
 
 var File_kvstore_admin_v1_admin_proto protoreflect.FileDescriptor
@@ -10807,37 +11534,83 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x0ePredictedShard\x12\x12\n" +
 	"\x04keys\x18\x01 \x01(\x04R\x04keys\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\"\x14\n" +
-	"\x12GetEtcdModeRequest\"\xcb\x01\n" +
+	"\x12GetEtcdModeRequest\"\xf7\x01\n" +
 	"\x13GetEtcdModeResponse\x12\x18\n" +
 	"\aenabled\x18\x01 \x01(\bR\aenabled\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x14\n" +
 	"\x05empty\x18\x03 \x01(\bR\x05empty\x12\x1c\n" +
 	"\trestoring\x18\x04 \x01(\bR\trestoring\x12\"\n" +
 	"\rkey_bytes_max\x18\x05 \x01(\x04R\vkeyBytesMax\x12&\n" +
-	"\x0fvalue_bytes_max\x18\x06 \x01(\x04R\rvalueBytesMax\"\x97\x01\n" +
+	"\x0fvalue_bytes_max\x18\x06 \x01(\x04R\rvalueBytesMax\x12*\n" +
+	"\x11history_bytes_max\x18\a \x01(\x04R\x0fhistoryBytesMax\"\xd6\x01\n" +
 	"\x13LoadEtcdRowsRequest\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\x04R\x03run\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x123\n" +
 	"\x04rows\x18\x03 \x03(\v2\x1f.kvstore.admin.v1.LoadedEtcdRowR\x04rows\x12!\n" +
-	"\fdeleted_keys\x18\x04 \x03(\tR\vdeletedKeys\"\x7f\n" +
+	"\fdeleted_keys\x18\x04 \x03(\tR\vdeletedKeys\x12=\n" +
+	"\ahistory\x18\x05 \x01(\v2#.kvstore.admin.v1.LoadedEtcdHistoryR\ahistory\"\x7f\n" +
 	"\rLoadedEtcdRow\x12-\n" +
 	"\x03row\x18\x01 \x01(\v2\x1b.kvstore.admin.v1.LoadedRowR\x03row\x12'\n" +
 	"\x0fcreate_revision\x18\x02 \x01(\x04R\x0ecreateRevision\x12\x16\n" +
-	"\x06writes\x18\x03 \x01(\x04R\x06writes\"\x16\n" +
-	"\x14LoadEtcdRowsResponse\"Z\n" +
+	"\x06writes\x18\x03 \x01(\x04R\x06writes\"b\n" +
+	"\x14LoadEtcdRowsResponse\x12%\n" +
+	"\x0efirst_revision\x18\x01 \x01(\x04R\rfirstRevision\x12#\n" +
+	"\rlast_revision\x18\x02 \x01(\x04R\flastRevision\"Z\n" +
 	"\x16VerifyMigrationRequest\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\x04R\x03run\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x12\n" +
-	"\x04keys\x18\x03 \x01(\x04R\x04keys\"9\n" +
+	"\x04keys\x18\x03 \x01(\x04R\x04keys\"a\n" +
 	"\x17VerifyMigrationResponse\x12\x1e\n" +
 	"\n" +
 	"difference\x18\x01 \x01(\tR\n" +
-	"difference\"\\\n" +
+	"difference\x12\x1b\n" +
+	"\x06digest\x18\x02 \x01(\x06H\x00R\x06digest\x88\x01\x01B\t\n" +
+	"\a_digest\"\x83\x01\n" +
 	"\x13EndMigrationRequest\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\x04R\x03run\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x17\n" +
-	"\agive_up\x18\x03 \x01(\bR\x06giveUp\"\x16\n" +
-	"\x14EndMigrationResponse2\xe0\"\n" +
+	"\agive_up\x18\x03 \x01(\bR\x06giveUp\x12%\n" +
+	"\x0eskip_revisions\x18\x04 \x01(\bR\rskipRevisions\"\x16\n" +
+	"\x14EndMigrationResponse\"s\n" +
+	"\x11LoadedEtcdHistory\x127\n" +
+	"\x06events\x18\x01 \x03(\v2\x1f.kvstore.admin.v1.LoadedEtcdRowR\x06events\x12%\n" +
+	"\x0eretained_bytes\x18\x02 \x01(\x04R\rretainedBytes\"I\n" +
+	"\x12SetPasswordRequest\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x1f\n" +
+	"\vbcrypt_hash\x18\x02 \x01(\tR\n" +
+	"bcryptHash\"/\n" +
+	"\x13SetPasswordResponse\x12\x18\n" +
+	"\apending\x18\x01 \x03(\tR\apending\"+\n" +
+	"\x15DeletePasswordRequest\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\"L\n" +
+	"\x16DeletePasswordResponse\x12\x18\n" +
+	"\adeleted\x18\x01 \x01(\bR\adeleted\x12\x18\n" +
+	"\apending\x18\x02 \x03(\tR\apending\"\x16\n" +
+	"\x14ListPasswordsRequest\"-\n" +
+	"\x15ListPasswordsResponse\x12\x14\n" +
+	"\x05users\x18\x01 \x03(\tR\x05users\"2\n" +
+	"\x12GetKeyspaceRequest\x12\x1c\n" +
+	"\trevisions\x18\x01 \x01(\bR\trevisions\"}\n" +
+	"\x13GetKeyspaceResponse\x12\x1b\n" +
+	"\tetcd_mode\x18\x01 \x01(\bR\betcdMode\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\x12-\n" +
+	"\x12compacted_revision\x18\x03 \x01(\x04R\x11compactedRevision\"\x82\x01\n" +
+	"\x14GetKeyHistoryRequest\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12!\n" +
+	"\fmax_revision\x18\x02 \x01(\x04R\vmaxRevision\x12\x14\n" +
+	"\x05limit\x18\x03 \x01(\rR\x05limit\x12\x1f\n" +
+	"\vomit_values\x18\x04 \x01(\bR\n" +
+	"omitValues\"\xbe\x01\n" +
+	"\x15GetKeyHistoryResponse\x125\n" +
+	"\achanges\x18\x01 \x03(\v2\x1b.kvstore.admin.v1.KeyChangeR\achanges\x12#\n" +
+	"\rnext_revision\x18\x02 \x01(\x04R\fnextRevision\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\x12-\n" +
+	"\x12compacted_revision\x18\x04 \x01(\x04R\x11compactedRevision\"k\n" +
+	"\tKeyChange\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
+	"\x06writes\x18\x02 \x01(\x04R\x06writes\x12\x14\n" +
+	"\x05lease\x18\x03 \x01(\x04R\x05lease\x12\x14\n" +
+	"\x05value\x18\x04 \x01(\fR\x05value2\xe0\"\n" +
 	"\fAdminService\x12K\n" +
 	"\x06Status\x12\x1f.kvstore.admin.v1.StatusRequest\x1a .kvstore.admin.v1.StatusResponse\x12N\n" +
 	"\aObserve\x12 .kvstore.admin.v1.ObserveRequest\x1a!.kvstore.admin.v1.ObserveResponse\x12l\n" +
@@ -10911,7 +11684,13 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\vGetEtcdMode\x12$.kvstore.admin.v1.GetEtcdModeRequest\x1a%.kvstore.admin.v1.GetEtcdModeResponse\x12]\n" +
 	"\fLoadEtcdRows\x12%.kvstore.admin.v1.LoadEtcdRowsRequest\x1a&.kvstore.admin.v1.LoadEtcdRowsResponse\x12f\n" +
 	"\x0fVerifyMigration\x12(.kvstore.admin.v1.VerifyMigrationRequest\x1a).kvstore.admin.v1.VerifyMigrationResponse\x12]\n" +
-	"\fEndMigration\x12%.kvstore.admin.v1.EndMigrationRequest\x1a&.kvstore.admin.v1.EndMigrationResponseBn\n" +
+	"\fEndMigration\x12%.kvstore.admin.v1.EndMigrationRequest\x1a&.kvstore.admin.v1.EndMigrationResponse2\xf3\x03\n" +
+	"\x10EtcdAdminService\x12Z\n" +
+	"\vSetPassword\x12$.kvstore.admin.v1.SetPasswordRequest\x1a%.kvstore.admin.v1.SetPasswordResponse\x12c\n" +
+	"\x0eDeletePassword\x12'.kvstore.admin.v1.DeletePasswordRequest\x1a(.kvstore.admin.v1.DeletePasswordResponse\x12`\n" +
+	"\rListPasswords\x12&.kvstore.admin.v1.ListPasswordsRequest\x1a'.kvstore.admin.v1.ListPasswordsResponse\x12Z\n" +
+	"\vGetKeyspace\x12$.kvstore.admin.v1.GetKeyspaceRequest\x1a%.kvstore.admin.v1.GetKeyspaceResponse\x12`\n" +
+	"\rGetKeyHistory\x12&.kvstore.admin.v1.GetKeyHistoryRequest\x1a'.kvstore.admin.v1.GetKeyHistoryResponseBn\n" +
 	"\x1aio.github.kvstore.admin.v1B\n" +
 	"AdminProtoP\x01ZBgithub.com/kvstore/kvstore/clients/go/gen/kvstore/admin/v1;adminv1b\x06proto3"
 
@@ -10927,7 +11706,7 @@ func file_kvstore_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_kvstore_admin_v1_admin_proto_rawDescData
 }
 
-var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 164)
+var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 176)
 var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*StatusRequest)(nil),                 // 0: kvstore.admin.v1.StatusRequest
 	(*StatusResponse)(nil),                // 1: kvstore.admin.v1.StatusResponse
@@ -11091,11 +11870,23 @@ var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*VerifyMigrationResponse)(nil),       // 159: kvstore.admin.v1.VerifyMigrationResponse
 	(*EndMigrationRequest)(nil),           // 160: kvstore.admin.v1.EndMigrationRequest
 	(*EndMigrationResponse)(nil),          // 161: kvstore.admin.v1.EndMigrationResponse
-	nil,                                   // 162: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
-	nil,                                   // 163: kvstore.admin.v1.ClusterEvent.DetailsEntry
+	(*LoadedEtcdHistory)(nil),             // 162: kvstore.admin.v1.LoadedEtcdHistory
+	(*SetPasswordRequest)(nil),            // 163: kvstore.admin.v1.SetPasswordRequest
+	(*SetPasswordResponse)(nil),           // 164: kvstore.admin.v1.SetPasswordResponse
+	(*DeletePasswordRequest)(nil),         // 165: kvstore.admin.v1.DeletePasswordRequest
+	(*DeletePasswordResponse)(nil),        // 166: kvstore.admin.v1.DeletePasswordResponse
+	(*ListPasswordsRequest)(nil),          // 167: kvstore.admin.v1.ListPasswordsRequest
+	(*ListPasswordsResponse)(nil),         // 168: kvstore.admin.v1.ListPasswordsResponse
+	(*GetKeyspaceRequest)(nil),            // 169: kvstore.admin.v1.GetKeyspaceRequest
+	(*GetKeyspaceResponse)(nil),           // 170: kvstore.admin.v1.GetKeyspaceResponse
+	(*GetKeyHistoryRequest)(nil),          // 171: kvstore.admin.v1.GetKeyHistoryRequest
+	(*GetKeyHistoryResponse)(nil),         // 172: kvstore.admin.v1.GetKeyHistoryResponse
+	(*KeyChange)(nil),                     // 173: kvstore.admin.v1.KeyChange
+	nil,                                   // 174: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	nil,                                   // 175: kvstore.admin.v1.ClusterEvent.DetailsEntry
 }
 var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
-	162, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	174, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
 	2,   // 1: kvstore.admin.v1.StatusResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	2,   // 2: kvstore.admin.v1.ObserveResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	5,   // 3: kvstore.admin.v1.ObserveResponse.nodes:type_name -> kvstore.admin.v1.NodeFigures
@@ -11155,139 +11946,152 @@ var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
 	138, // 57: kvstore.admin.v1.GetContinuousBackupResponse.gaps:type_name -> kvstore.admin.v1.RestoreGap
 	135, // 58: kvstore.admin.v1.SetContinuousBackupRequest.settings:type_name -> kvstore.admin.v1.ContinuousBackup
 	144, // 59: kvstore.admin.v1.ListEventsResponse.events:type_name -> kvstore.admin.v1.ClusterEvent
-	163, // 60: kvstore.admin.v1.ClusterEvent.details:type_name -> kvstore.admin.v1.ClusterEvent.DetailsEntry
+	175, // 60: kvstore.admin.v1.ClusterEvent.details:type_name -> kvstore.admin.v1.ClusterEvent.DetailsEntry
 	38,  // 61: kvstore.admin.v1.PendingSplit.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
 	38,  // 62: kvstore.admin.v1.PredictSplitRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
 	152, // 63: kvstore.admin.v1.PredictSplitResponse.shards:type_name -> kvstore.admin.v1.PredictedShard
 	156, // 64: kvstore.admin.v1.LoadEtcdRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedEtcdRow
-	85,  // 65: kvstore.admin.v1.LoadedEtcdRow.row:type_name -> kvstore.admin.v1.LoadedRow
-	0,   // 66: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
-	3,   // 67: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
-	7,   // 68: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
-	11,  // 69: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
-	14,  // 70: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
-	16,  // 71: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
-	18,  // 72: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
-	21,  // 73: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
-	23,  // 74: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
-	25,  // 75: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
-	27,  // 76: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
-	29,  // 77: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
-	48,  // 78: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
-	52,  // 79: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
-	31,  // 80: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
-	35,  // 81: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
-	36,  // 82: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
-	39,  // 83: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
-	41,  // 84: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
-	43,  // 85: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
-	54,  // 86: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
-	56,  // 87: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
-	58,  // 88: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
-	61,  // 89: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
-	63,  // 90: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
-	68,  // 91: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
-	70,  // 92: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
-	74,  // 93: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
-	76,  // 94: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
-	78,  // 95: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
-	80,  // 96: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
-	83,  // 97: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
-	87,  // 98: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
-	90,  // 99: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
-	92,  // 100: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
-	94,  // 101: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
-	98,  // 102: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
-	100, // 103: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
-	102, // 104: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
-	104, // 105: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
-	110, // 106: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
-	112, // 107: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
-	115, // 108: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
-	117, // 109: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
-	119, // 110: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
-	121, // 111: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
-	123, // 112: kvstore.admin.v1.MaintenanceService.GetClusterHealth:input_type -> kvstore.admin.v1.GetClusterHealthRequest
-	127, // 113: kvstore.admin.v1.MaintenanceService.CordonNode:input_type -> kvstore.admin.v1.CordonNodeRequest
-	129, // 114: kvstore.admin.v1.MaintenanceService.UncordonNode:input_type -> kvstore.admin.v1.UncordonNodeRequest
-	131, // 115: kvstore.admin.v1.MaintenanceService.CancelSplit:input_type -> kvstore.admin.v1.CancelSplitRequest
-	133, // 116: kvstore.admin.v1.MaintenanceService.RevokeLeases:input_type -> kvstore.admin.v1.RevokeLeasesRequest
-	136, // 117: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:input_type -> kvstore.admin.v1.GetContinuousBackupRequest
-	140, // 118: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:input_type -> kvstore.admin.v1.SetContinuousBackupRequest
-	142, // 119: kvstore.admin.v1.MaintenanceService.ListEvents:input_type -> kvstore.admin.v1.ListEventsRequest
-	145, // 120: kvstore.admin.v1.MaintenanceService.RecordRestore:input_type -> kvstore.admin.v1.RecordRestoreRequest
-	148, // 121: kvstore.admin.v1.MaintenanceService.PostponeSplit:input_type -> kvstore.admin.v1.PostponeSplitRequest
-	150, // 122: kvstore.admin.v1.MaintenanceService.PredictSplit:input_type -> kvstore.admin.v1.PredictSplitRequest
-	153, // 123: kvstore.admin.v1.MaintenanceService.GetEtcdMode:input_type -> kvstore.admin.v1.GetEtcdModeRequest
-	155, // 124: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:input_type -> kvstore.admin.v1.LoadEtcdRowsRequest
-	158, // 125: kvstore.admin.v1.MaintenanceService.VerifyMigration:input_type -> kvstore.admin.v1.VerifyMigrationRequest
-	160, // 126: kvstore.admin.v1.MaintenanceService.EndMigration:input_type -> kvstore.admin.v1.EndMigrationRequest
-	1,   // 127: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
-	4,   // 128: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
-	8,   // 129: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
-	12,  // 130: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
-	15,  // 131: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
-	17,  // 132: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
-	19,  // 133: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
-	22,  // 134: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
-	24,  // 135: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
-	26,  // 136: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
-	28,  // 137: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
-	30,  // 138: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
-	49,  // 139: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
-	53,  // 140: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
-	32,  // 141: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
-	47,  // 142: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
-	37,  // 143: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
-	40,  // 144: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
-	42,  // 145: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
-	44,  // 146: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
-	55,  // 147: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
-	57,  // 148: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
-	59,  // 149: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
-	62,  // 150: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
-	64,  // 151: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
-	69,  // 152: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
-	71,  // 153: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
-	75,  // 154: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
-	77,  // 155: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
-	79,  // 156: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
-	81,  // 157: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
-	86,  // 158: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
-	89,  // 159: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
-	91,  // 160: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
-	93,  // 161: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
-	95,  // 162: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
-	99,  // 163: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
-	101, // 164: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
-	103, // 165: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
-	105, // 166: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
-	111, // 167: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
-	113, // 168: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
-	116, // 169: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
-	118, // 170: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
-	120, // 171: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
-	122, // 172: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
-	124, // 173: kvstore.admin.v1.MaintenanceService.GetClusterHealth:output_type -> kvstore.admin.v1.GetClusterHealthResponse
-	128, // 174: kvstore.admin.v1.MaintenanceService.CordonNode:output_type -> kvstore.admin.v1.CordonNodeResponse
-	130, // 175: kvstore.admin.v1.MaintenanceService.UncordonNode:output_type -> kvstore.admin.v1.UncordonNodeResponse
-	132, // 176: kvstore.admin.v1.MaintenanceService.CancelSplit:output_type -> kvstore.admin.v1.CancelSplitResponse
-	134, // 177: kvstore.admin.v1.MaintenanceService.RevokeLeases:output_type -> kvstore.admin.v1.RevokeLeasesResponse
-	137, // 178: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:output_type -> kvstore.admin.v1.GetContinuousBackupResponse
-	141, // 179: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:output_type -> kvstore.admin.v1.SetContinuousBackupResponse
-	143, // 180: kvstore.admin.v1.MaintenanceService.ListEvents:output_type -> kvstore.admin.v1.ListEventsResponse
-	146, // 181: kvstore.admin.v1.MaintenanceService.RecordRestore:output_type -> kvstore.admin.v1.RecordRestoreResponse
-	149, // 182: kvstore.admin.v1.MaintenanceService.PostponeSplit:output_type -> kvstore.admin.v1.PostponeSplitResponse
-	151, // 183: kvstore.admin.v1.MaintenanceService.PredictSplit:output_type -> kvstore.admin.v1.PredictSplitResponse
-	154, // 184: kvstore.admin.v1.MaintenanceService.GetEtcdMode:output_type -> kvstore.admin.v1.GetEtcdModeResponse
-	157, // 185: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:output_type -> kvstore.admin.v1.LoadEtcdRowsResponse
-	159, // 186: kvstore.admin.v1.MaintenanceService.VerifyMigration:output_type -> kvstore.admin.v1.VerifyMigrationResponse
-	161, // 187: kvstore.admin.v1.MaintenanceService.EndMigration:output_type -> kvstore.admin.v1.EndMigrationResponse
-	127, // [127:188] is the sub-list for method output_type
-	66,  // [66:127] is the sub-list for method input_type
-	66,  // [66:66] is the sub-list for extension type_name
-	66,  // [66:66] is the sub-list for extension extendee
-	0,   // [0:66] is the sub-list for field type_name
+	162, // 65: kvstore.admin.v1.LoadEtcdRowsRequest.history:type_name -> kvstore.admin.v1.LoadedEtcdHistory
+	85,  // 66: kvstore.admin.v1.LoadedEtcdRow.row:type_name -> kvstore.admin.v1.LoadedRow
+	156, // 67: kvstore.admin.v1.LoadedEtcdHistory.events:type_name -> kvstore.admin.v1.LoadedEtcdRow
+	173, // 68: kvstore.admin.v1.GetKeyHistoryResponse.changes:type_name -> kvstore.admin.v1.KeyChange
+	0,   // 69: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
+	3,   // 70: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
+	7,   // 71: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
+	11,  // 72: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
+	14,  // 73: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
+	16,  // 74: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
+	18,  // 75: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
+	21,  // 76: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
+	23,  // 77: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
+	25,  // 78: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
+	27,  // 79: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
+	29,  // 80: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
+	48,  // 81: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
+	52,  // 82: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
+	31,  // 83: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
+	35,  // 84: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
+	36,  // 85: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
+	39,  // 86: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
+	41,  // 87: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
+	43,  // 88: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
+	54,  // 89: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
+	56,  // 90: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
+	58,  // 91: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
+	61,  // 92: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
+	63,  // 93: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
+	68,  // 94: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
+	70,  // 95: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
+	74,  // 96: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
+	76,  // 97: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
+	78,  // 98: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
+	80,  // 99: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
+	83,  // 100: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
+	87,  // 101: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
+	90,  // 102: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
+	92,  // 103: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
+	94,  // 104: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
+	98,  // 105: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
+	100, // 106: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
+	102, // 107: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
+	104, // 108: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
+	110, // 109: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
+	112, // 110: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
+	115, // 111: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
+	117, // 112: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
+	119, // 113: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
+	121, // 114: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
+	123, // 115: kvstore.admin.v1.MaintenanceService.GetClusterHealth:input_type -> kvstore.admin.v1.GetClusterHealthRequest
+	127, // 116: kvstore.admin.v1.MaintenanceService.CordonNode:input_type -> kvstore.admin.v1.CordonNodeRequest
+	129, // 117: kvstore.admin.v1.MaintenanceService.UncordonNode:input_type -> kvstore.admin.v1.UncordonNodeRequest
+	131, // 118: kvstore.admin.v1.MaintenanceService.CancelSplit:input_type -> kvstore.admin.v1.CancelSplitRequest
+	133, // 119: kvstore.admin.v1.MaintenanceService.RevokeLeases:input_type -> kvstore.admin.v1.RevokeLeasesRequest
+	136, // 120: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:input_type -> kvstore.admin.v1.GetContinuousBackupRequest
+	140, // 121: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:input_type -> kvstore.admin.v1.SetContinuousBackupRequest
+	142, // 122: kvstore.admin.v1.MaintenanceService.ListEvents:input_type -> kvstore.admin.v1.ListEventsRequest
+	145, // 123: kvstore.admin.v1.MaintenanceService.RecordRestore:input_type -> kvstore.admin.v1.RecordRestoreRequest
+	148, // 124: kvstore.admin.v1.MaintenanceService.PostponeSplit:input_type -> kvstore.admin.v1.PostponeSplitRequest
+	150, // 125: kvstore.admin.v1.MaintenanceService.PredictSplit:input_type -> kvstore.admin.v1.PredictSplitRequest
+	153, // 126: kvstore.admin.v1.MaintenanceService.GetEtcdMode:input_type -> kvstore.admin.v1.GetEtcdModeRequest
+	155, // 127: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:input_type -> kvstore.admin.v1.LoadEtcdRowsRequest
+	158, // 128: kvstore.admin.v1.MaintenanceService.VerifyMigration:input_type -> kvstore.admin.v1.VerifyMigrationRequest
+	160, // 129: kvstore.admin.v1.MaintenanceService.EndMigration:input_type -> kvstore.admin.v1.EndMigrationRequest
+	163, // 130: kvstore.admin.v1.EtcdAdminService.SetPassword:input_type -> kvstore.admin.v1.SetPasswordRequest
+	165, // 131: kvstore.admin.v1.EtcdAdminService.DeletePassword:input_type -> kvstore.admin.v1.DeletePasswordRequest
+	167, // 132: kvstore.admin.v1.EtcdAdminService.ListPasswords:input_type -> kvstore.admin.v1.ListPasswordsRequest
+	169, // 133: kvstore.admin.v1.EtcdAdminService.GetKeyspace:input_type -> kvstore.admin.v1.GetKeyspaceRequest
+	171, // 134: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:input_type -> kvstore.admin.v1.GetKeyHistoryRequest
+	1,   // 135: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
+	4,   // 136: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
+	8,   // 137: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
+	12,  // 138: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
+	15,  // 139: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
+	17,  // 140: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
+	19,  // 141: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
+	22,  // 142: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
+	24,  // 143: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
+	26,  // 144: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
+	28,  // 145: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
+	30,  // 146: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
+	49,  // 147: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
+	53,  // 148: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
+	32,  // 149: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
+	47,  // 150: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
+	37,  // 151: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
+	40,  // 152: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
+	42,  // 153: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
+	44,  // 154: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
+	55,  // 155: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
+	57,  // 156: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
+	59,  // 157: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
+	62,  // 158: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
+	64,  // 159: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
+	69,  // 160: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
+	71,  // 161: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
+	75,  // 162: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
+	77,  // 163: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
+	79,  // 164: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
+	81,  // 165: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
+	86,  // 166: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
+	89,  // 167: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
+	91,  // 168: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
+	93,  // 169: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
+	95,  // 170: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
+	99,  // 171: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
+	101, // 172: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
+	103, // 173: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
+	105, // 174: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
+	111, // 175: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
+	113, // 176: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
+	116, // 177: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
+	118, // 178: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
+	120, // 179: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
+	122, // 180: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
+	124, // 181: kvstore.admin.v1.MaintenanceService.GetClusterHealth:output_type -> kvstore.admin.v1.GetClusterHealthResponse
+	128, // 182: kvstore.admin.v1.MaintenanceService.CordonNode:output_type -> kvstore.admin.v1.CordonNodeResponse
+	130, // 183: kvstore.admin.v1.MaintenanceService.UncordonNode:output_type -> kvstore.admin.v1.UncordonNodeResponse
+	132, // 184: kvstore.admin.v1.MaintenanceService.CancelSplit:output_type -> kvstore.admin.v1.CancelSplitResponse
+	134, // 185: kvstore.admin.v1.MaintenanceService.RevokeLeases:output_type -> kvstore.admin.v1.RevokeLeasesResponse
+	137, // 186: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:output_type -> kvstore.admin.v1.GetContinuousBackupResponse
+	141, // 187: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:output_type -> kvstore.admin.v1.SetContinuousBackupResponse
+	143, // 188: kvstore.admin.v1.MaintenanceService.ListEvents:output_type -> kvstore.admin.v1.ListEventsResponse
+	146, // 189: kvstore.admin.v1.MaintenanceService.RecordRestore:output_type -> kvstore.admin.v1.RecordRestoreResponse
+	149, // 190: kvstore.admin.v1.MaintenanceService.PostponeSplit:output_type -> kvstore.admin.v1.PostponeSplitResponse
+	151, // 191: kvstore.admin.v1.MaintenanceService.PredictSplit:output_type -> kvstore.admin.v1.PredictSplitResponse
+	154, // 192: kvstore.admin.v1.MaintenanceService.GetEtcdMode:output_type -> kvstore.admin.v1.GetEtcdModeResponse
+	157, // 193: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:output_type -> kvstore.admin.v1.LoadEtcdRowsResponse
+	159, // 194: kvstore.admin.v1.MaintenanceService.VerifyMigration:output_type -> kvstore.admin.v1.VerifyMigrationResponse
+	161, // 195: kvstore.admin.v1.MaintenanceService.EndMigration:output_type -> kvstore.admin.v1.EndMigrationResponse
+	164, // 196: kvstore.admin.v1.EtcdAdminService.SetPassword:output_type -> kvstore.admin.v1.SetPasswordResponse
+	166, // 197: kvstore.admin.v1.EtcdAdminService.DeletePassword:output_type -> kvstore.admin.v1.DeletePasswordResponse
+	168, // 198: kvstore.admin.v1.EtcdAdminService.ListPasswords:output_type -> kvstore.admin.v1.ListPasswordsResponse
+	170, // 199: kvstore.admin.v1.EtcdAdminService.GetKeyspace:output_type -> kvstore.admin.v1.GetKeyspaceResponse
+	172, // 200: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:output_type -> kvstore.admin.v1.GetKeyHistoryResponse
+	135, // [135:201] is the sub-list for method output_type
+	69,  // [69:135] is the sub-list for method input_type
+	69,  // [69:69] is the sub-list for extension type_name
+	69,  // [69:69] is the sub-list for extension extendee
+	0,   // [0:69] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_admin_v1_admin_proto_init() }
@@ -11319,15 +12123,16 @@ func file_kvstore_admin_v1_admin_proto_init() {
 	file_kvstore_admin_v1_admin_proto_msgTypes[133].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[147].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[150].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[159].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_admin_v1_admin_proto_rawDesc), len(file_kvstore_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   164,
+			NumMessages:   176,
 			NumExtensions: 0,
-			NumServices:   2,
+			NumServices:   3,
 		},
 		GoTypes:           file_kvstore_admin_v1_admin_proto_goTypes,
 		DependencyIndexes: file_kvstore_admin_v1_admin_proto_depIdxs,

@@ -2701,3 +2701,279 @@ var MaintenanceService_ServiceDesc = grpc.ServiceDesc{
 	Streams:  []grpc.StreamDesc{},
 	Metadata: "kvstore/admin/v1/admin.proto",
 }
+
+const (
+	EtcdAdminService_SetPassword_FullMethodName    = "/kvstore.admin.v1.EtcdAdminService/SetPassword"
+	EtcdAdminService_DeletePassword_FullMethodName = "/kvstore.admin.v1.EtcdAdminService/DeletePassword"
+	EtcdAdminService_ListPasswords_FullMethodName  = "/kvstore.admin.v1.EtcdAdminService/ListPasswords"
+	EtcdAdminService_GetKeyspace_FullMethodName    = "/kvstore.admin.v1.EtcdAdminService/GetKeyspace"
+	EtcdAdminService_GetKeyHistory_FullMethodName  = "/kvstore.admin.v1.EtcdAdminService/GetKeyHistory"
+)
+
+// EtcdAdminServiceClient is the client API for EtcdAdminService service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Manages what only a cluster in etcd mode has. Release 0.4.0 lacks this service.
+type EtcdAdminServiceClient interface {
+	// Sets the password with which an existing user logs in on the etcd port, and revokes the tokens
+	// of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode, and below cluster
+	// version 5.
+	SetPassword(ctx context.Context, in *SetPasswordRequest, opts ...grpc.CallOption) (*SetPasswordResponse, error)
+	// Removes a user's password, and revokes the tokens that were issued for it.
+	DeletePassword(ctx context.Context, in *DeletePasswordRequest, opts ...grpc.CallOption) (*DeletePasswordResponse, error)
+	// Lists the users who have a password. Never returns a hash.
+	ListPasswords(ctx context.Context, in *ListPasswordsRequest, opts ...grpc.CallOption) (*ListPasswordsResponse, error)
+	// Returns whether the cluster is in etcd mode, and optionally its revisions. Every authenticated
+	// client may call it.
+	GetKeyspace(ctx context.Context, in *GetKeyspaceRequest, opts ...grpc.CallOption) (*GetKeyspaceResponse, error)
+	// Lists the puts and deletes of a key that are not compacted, newest first. Needs read permission
+	// for the key, etcd mode and cluster version 5.
+	GetKeyHistory(ctx context.Context, in *GetKeyHistoryRequest, opts ...grpc.CallOption) (*GetKeyHistoryResponse, error)
+}
+
+type etcdAdminServiceClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewEtcdAdminServiceClient(cc grpc.ClientConnInterface) EtcdAdminServiceClient {
+	return &etcdAdminServiceClient{cc}
+}
+
+func (c *etcdAdminServiceClient) SetPassword(ctx context.Context, in *SetPasswordRequest, opts ...grpc.CallOption) (*SetPasswordResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetPasswordResponse)
+	err := c.cc.Invoke(ctx, EtcdAdminService_SetPassword_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *etcdAdminServiceClient) DeletePassword(ctx context.Context, in *DeletePasswordRequest, opts ...grpc.CallOption) (*DeletePasswordResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeletePasswordResponse)
+	err := c.cc.Invoke(ctx, EtcdAdminService_DeletePassword_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *etcdAdminServiceClient) ListPasswords(ctx context.Context, in *ListPasswordsRequest, opts ...grpc.CallOption) (*ListPasswordsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListPasswordsResponse)
+	err := c.cc.Invoke(ctx, EtcdAdminService_ListPasswords_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *etcdAdminServiceClient) GetKeyspace(ctx context.Context, in *GetKeyspaceRequest, opts ...grpc.CallOption) (*GetKeyspaceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetKeyspaceResponse)
+	err := c.cc.Invoke(ctx, EtcdAdminService_GetKeyspace_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *etcdAdminServiceClient) GetKeyHistory(ctx context.Context, in *GetKeyHistoryRequest, opts ...grpc.CallOption) (*GetKeyHistoryResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetKeyHistoryResponse)
+	err := c.cc.Invoke(ctx, EtcdAdminService_GetKeyHistory_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// EtcdAdminServiceServer is the server API for EtcdAdminService service.
+// All implementations must embed UnimplementedEtcdAdminServiceServer
+// for forward compatibility.
+//
+// Manages what only a cluster in etcd mode has. Release 0.4.0 lacks this service.
+type EtcdAdminServiceServer interface {
+	// Sets the password with which an existing user logs in on the etcd port, and revokes the tokens
+	// of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode, and below cluster
+	// version 5.
+	SetPassword(context.Context, *SetPasswordRequest) (*SetPasswordResponse, error)
+	// Removes a user's password, and revokes the tokens that were issued for it.
+	DeletePassword(context.Context, *DeletePasswordRequest) (*DeletePasswordResponse, error)
+	// Lists the users who have a password. Never returns a hash.
+	ListPasswords(context.Context, *ListPasswordsRequest) (*ListPasswordsResponse, error)
+	// Returns whether the cluster is in etcd mode, and optionally its revisions. Every authenticated
+	// client may call it.
+	GetKeyspace(context.Context, *GetKeyspaceRequest) (*GetKeyspaceResponse, error)
+	// Lists the puts and deletes of a key that are not compacted, newest first. Needs read permission
+	// for the key, etcd mode and cluster version 5.
+	GetKeyHistory(context.Context, *GetKeyHistoryRequest) (*GetKeyHistoryResponse, error)
+	mustEmbedUnimplementedEtcdAdminServiceServer()
+}
+
+// UnimplementedEtcdAdminServiceServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedEtcdAdminServiceServer struct{}
+
+func (UnimplementedEtcdAdminServiceServer) SetPassword(context.Context, *SetPasswordRequest) (*SetPasswordResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method SetPassword not implemented")
+}
+func (UnimplementedEtcdAdminServiceServer) DeletePassword(context.Context, *DeletePasswordRequest) (*DeletePasswordResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method DeletePassword not implemented")
+}
+func (UnimplementedEtcdAdminServiceServer) ListPasswords(context.Context, *ListPasswordsRequest) (*ListPasswordsResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ListPasswords not implemented")
+}
+func (UnimplementedEtcdAdminServiceServer) GetKeyspace(context.Context, *GetKeyspaceRequest) (*GetKeyspaceResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method GetKeyspace not implemented")
+}
+func (UnimplementedEtcdAdminServiceServer) GetKeyHistory(context.Context, *GetKeyHistoryRequest) (*GetKeyHistoryResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method GetKeyHistory not implemented")
+}
+func (UnimplementedEtcdAdminServiceServer) mustEmbedUnimplementedEtcdAdminServiceServer() {}
+func (UnimplementedEtcdAdminServiceServer) testEmbeddedByValue()                          {}
+
+// UnsafeEtcdAdminServiceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to EtcdAdminServiceServer will
+// result in compilation errors.
+type UnsafeEtcdAdminServiceServer interface {
+	mustEmbedUnimplementedEtcdAdminServiceServer()
+}
+
+func RegisterEtcdAdminServiceServer(s grpc.ServiceRegistrar, srv EtcdAdminServiceServer) {
+	// If the following call pancis, it indicates UnimplementedEtcdAdminServiceServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&EtcdAdminService_ServiceDesc, srv)
+}
+
+func _EtcdAdminService_SetPassword_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetPasswordRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(EtcdAdminServiceServer).SetPassword(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: EtcdAdminService_SetPassword_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(EtcdAdminServiceServer).SetPassword(ctx, req.(*SetPasswordRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _EtcdAdminService_DeletePassword_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeletePasswordRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(EtcdAdminServiceServer).DeletePassword(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: EtcdAdminService_DeletePassword_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(EtcdAdminServiceServer).DeletePassword(ctx, req.(*DeletePasswordRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _EtcdAdminService_ListPasswords_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListPasswordsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(EtcdAdminServiceServer).ListPasswords(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: EtcdAdminService_ListPasswords_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(EtcdAdminServiceServer).ListPasswords(ctx, req.(*ListPasswordsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _EtcdAdminService_GetKeyspace_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetKeyspaceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(EtcdAdminServiceServer).GetKeyspace(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: EtcdAdminService_GetKeyspace_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(EtcdAdminServiceServer).GetKeyspace(ctx, req.(*GetKeyspaceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _EtcdAdminService_GetKeyHistory_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetKeyHistoryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(EtcdAdminServiceServer).GetKeyHistory(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: EtcdAdminService_GetKeyHistory_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(EtcdAdminServiceServer).GetKeyHistory(ctx, req.(*GetKeyHistoryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// EtcdAdminService_ServiceDesc is the grpc.ServiceDesc for EtcdAdminService service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var EtcdAdminService_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "kvstore.admin.v1.EtcdAdminService",
+	HandlerType: (*EtcdAdminServiceServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "SetPassword",
+			Handler:    _EtcdAdminService_SetPassword_Handler,
+		},
+		{
+			MethodName: "DeletePassword",
+			Handler:    _EtcdAdminService_DeletePassword_Handler,
+		},
+		{
+			MethodName: "ListPasswords",
+			Handler:    _EtcdAdminService_ListPasswords_Handler,
+		},
+		{
+			MethodName: "GetKeyspace",
+			Handler:    _EtcdAdminService_GetKeyspace_Handler,
+		},
+		{
+			MethodName: "GetKeyHistory",
+			Handler:    _EtcdAdminService_GetKeyHistory_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "kvstore/admin/v1/admin.proto",
+}

@@ -3071,7 +3071,7 @@ class User(google.protobuf.message.Message):
     @property
     def certificates(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """The certificate names that authenticate as this user. Each is a full name with its type, for
-        example `URI:spiffe://a/b`.
+        example `URI:spiffe://a/b`. `CN:NAME` is the subject's common name, and needs cluster version 5.
         """
 
     @property
@@ -4272,6 +4272,7 @@ class GetEtcdModeResponse(google.protobuf.message.Message):
     RESTORING_FIELD_NUMBER: builtins.int
     KEY_BYTES_MAX_FIELD_NUMBER: builtins.int
     VALUE_BYTES_MAX_FIELD_NUMBER: builtins.int
+    HISTORY_BYTES_MAX_FIELD_NUMBER: builtins.int
     enabled: builtins.bool
     """True if the cluster is in etcd mode."""
     revision: builtins.int
@@ -4284,6 +4285,10 @@ class GetEtcdModeResponse(google.protobuf.message.Message):
     """The responding node's limit on the size of a key. A byte above 127 counts twice."""
     value_bytes_max: builtins.int
     """The responding node's limit on the size of a value."""
+    history_bytes_max: builtins.int
+    """The responding node's limit on the size of the history. 0 before cluster version 5, which is
+    needed for `LoadEtcdRowsRequest.history` and `EndMigrationRequest.skip_revisions`.
+    """
     def __init__(
         self,
         *,
@@ -4293,8 +4298,9 @@ class GetEtcdModeResponse(google.protobuf.message.Message):
         restoring: builtins.bool = ...,
         key_bytes_max: builtins.int = ...,
         value_bytes_max: builtins.int = ...,
+        history_bytes_max: builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["empty", b"empty", "enabled", b"enabled", "key_bytes_max", b"key_bytes_max", "restoring", b"restoring", "revision", b"revision", "value_bytes_max", b"value_bytes_max"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["empty", b"empty", "enabled", b"enabled", "history_bytes_max", b"history_bytes_max", "key_bytes_max", b"key_bytes_max", "restoring", b"restoring", "revision", b"revision", "value_bytes_max", b"value_bytes_max"]) -> None: ...
 
 global___GetEtcdModeResponse = GetEtcdModeResponse
 
@@ -4308,6 +4314,7 @@ class LoadEtcdRowsRequest(google.protobuf.message.Message):
     NUMBER_FIELD_NUMBER: builtins.int
     ROWS_FIELD_NUMBER: builtins.int
     DELETED_KEYS_FIELD_NUMBER: builtins.int
+    HISTORY_FIELD_NUMBER: builtins.int
     run: builtins.int
     """The restore's id, from BeginRestoreResponse."""
     number: builtins.int
@@ -4320,6 +4327,12 @@ class LoadEtcdRowsRequest(google.protobuf.message.Message):
     def deleted_keys(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """The keys to delete before the rows are stored."""
 
+    @property
+    def history(self) -> global___LoadedEtcdHistory:
+        """Revisions to replay, instead of `rows` and `deleted_keys`. Those two fields are rejected while
+        a replayed revision is retained.
+        """
+
     def __init__(
         self,
         *,
@@ -4327,8 +4340,10 @@ class LoadEtcdRowsRequest(google.protobuf.message.Message):
         number: builtins.int = ...,
         rows: collections.abc.Iterable[global___LoadedEtcdRow] | None = ...,
         deleted_keys: collections.abc.Iterable[builtins.str] | None = ...,
+        history: global___LoadedEtcdHistory | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["deleted_keys", b"deleted_keys", "number", b"number", "rows", b"rows", "run", b"run"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["history", b"history"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["deleted_keys", b"deleted_keys", "history", b"history", "number", b"number", "rows", b"rows", "run", b"run"]) -> None: ...
 
 global___LoadEtcdRowsRequest = LoadEtcdRowsRequest
 
@@ -4369,9 +4384,19 @@ class LoadEtcdRowsResponse(google.protobuf.message.Message):
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
+    FIRST_REVISION_FIELD_NUMBER: builtins.int
+    LAST_REVISION_FIELD_NUMBER: builtins.int
+    first_revision: builtins.int
+    """After a batch with `history`, the oldest replayed revision that is retained, or 0."""
+    last_revision: builtins.int
+    """After a batch with `history`, the newest replayed revision that is retained, or 0."""
     def __init__(
         self,
+        *,
+        first_revision: builtins.int = ...,
+        last_revision: builtins.int = ...,
     ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["first_revision", b"first_revision", "last_revision", b"last_revision"]) -> None: ...
 
 global___LoadEtcdRowsResponse = LoadEtcdRowsResponse
 
@@ -4408,14 +4433,20 @@ class VerifyMigrationResponse(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     DIFFERENCE_FIELD_NUMBER: builtins.int
+    DIGEST_FIELD_NUMBER: builtins.int
     difference: builtins.str
     """A human-readable difference between the loaded rows and the source. Empty if none was found."""
+    digest: builtins.int
+    """A checksum of the stored keys, values and metadata. Absent if the node's release is 0.4.0."""
     def __init__(
         self,
         *,
         difference: builtins.str = ...,
+        digest: builtins.int | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["difference", b"difference"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_digest", b"_digest", "digest", b"digest"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_digest", b"_digest", "difference", b"difference", "digest", b"digest"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_digest", b"_digest"]) -> typing.Literal["digest"] | None: ...
 
 global___VerifyMigrationResponse = VerifyMigrationResponse
 
@@ -4428,6 +4459,7 @@ class EndMigrationRequest(google.protobuf.message.Message):
     RUN_FIELD_NUMBER: builtins.int
     REVISION_FIELD_NUMBER: builtins.int
     GIVE_UP_FIELD_NUMBER: builtins.int
+    SKIP_REVISIONS_FIELD_NUMBER: builtins.int
     run: builtins.int
     """The restore's id, from BeginRestoreResponse."""
     revision: builtins.int
@@ -4436,14 +4468,19 @@ class EndMigrationRequest(google.protobuf.message.Message):
     """
     give_up: builtins.bool
     """Abort the migration: discard the loaded rows and leave the cluster empty."""
+    skip_revisions: builtins.bool
+    """Jump to a much later revision, as a restore does, because clients may have seen revisions after
+    `revision`.
+    """
     def __init__(
         self,
         *,
         run: builtins.int = ...,
         revision: builtins.int = ...,
         give_up: builtins.bool = ...,
+        skip_revisions: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["give_up", b"give_up", "revision", b"revision", "run", b"run"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["give_up", b"give_up", "revision", b"revision", "run", b"run", "skip_revisions", b"skip_revisions"]) -> None: ...
 
 global___EndMigrationRequest = EndMigrationRequest
 
@@ -4458,3 +4495,281 @@ class EndMigrationResponse(google.protobuf.message.Message):
     ) -> None: ...
 
 global___EndMigrationResponse = EndMigrationResponse
+
+@typing.final
+class LoadedEtcdHistory(google.protobuf.message.Message):
+    """Consecutive revisions of etcd, which clients can read and watch after the migration. The replay
+    stops before a revision that is too large for the batch, or does not follow from the loaded rows.
+    """
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    EVENTS_FIELD_NUMBER: builtins.int
+    RETAINED_BYTES_FIELD_NUMBER: builtins.int
+    retained_bytes: builtins.int
+    """Before the replay, some of the oldest revisions are discarded if the history exceeds this size."""
+    @property
+    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___LoadedEtcdRow]:
+        """All events of the revisions, in order. A deletion has only a key, and its revision as the version."""
+
+    def __init__(
+        self,
+        *,
+        events: collections.abc.Iterable[global___LoadedEtcdRow] | None = ...,
+        retained_bytes: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["events", b"events", "retained_bytes", b"retained_bytes"]) -> None: ...
+
+global___LoadedEtcdHistory = LoadedEtcdHistory
+
+@typing.final
+class SetPasswordRequest(google.protobuf.message.Message):
+    """Sets a user's password."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    USER_FIELD_NUMBER: builtins.int
+    BCRYPT_HASH_FIELD_NUMBER: builtins.int
+    user: builtins.str
+    """The user's name."""
+    bcrypt_hash: builtins.str
+    """The password's bcrypt hash, as etcd stores it: `$2a$`, `$2b$` or `$2y$`, with a cost of 4 to 14."""
+    def __init__(
+        self,
+        *,
+        user: builtins.str = ...,
+        bcrypt_hash: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bcrypt_hash", b"bcrypt_hash", "user", b"user"]) -> None: ...
+
+global___SetPasswordRequest = SetPasswordRequest
+
+@typing.final
+class SetPasswordResponse(google.protobuf.message.Message):
+    """The result of setting a password."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PENDING_FIELD_NUMBER: builtins.int
+    @property
+    def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
+
+    def __init__(
+        self,
+        *,
+        pending: collections.abc.Iterable[builtins.str] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["pending", b"pending"]) -> None: ...
+
+global___SetPasswordResponse = SetPasswordResponse
+
+@typing.final
+class DeletePasswordRequest(google.protobuf.message.Message):
+    """Removes a user's password."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    USER_FIELD_NUMBER: builtins.int
+    user: builtins.str
+    """The user's name."""
+    def __init__(
+        self,
+        *,
+        user: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["user", b"user"]) -> None: ...
+
+global___DeletePasswordRequest = DeletePasswordRequest
+
+@typing.final
+class DeletePasswordResponse(google.protobuf.message.Message):
+    """The result of removing a password."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    DELETED_FIELD_NUMBER: builtins.int
+    PENDING_FIELD_NUMBER: builtins.int
+    deleted: builtins.bool
+    """Whether the user had a password."""
+    @property
+    def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
+
+    def __init__(
+        self,
+        *,
+        deleted: builtins.bool = ...,
+        pending: collections.abc.Iterable[builtins.str] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["deleted", b"deleted", "pending", b"pending"]) -> None: ...
+
+global___DeletePasswordResponse = DeletePasswordResponse
+
+@typing.final
+class ListPasswordsRequest(google.protobuf.message.Message):
+    """Requests the users who have a password."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___ListPasswordsRequest = ListPasswordsRequest
+
+@typing.final
+class ListPasswordsResponse(google.protobuf.message.Message):
+    """The users who have a password."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    USERS_FIELD_NUMBER: builtins.int
+    @property
+    def users(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The users' names, in order."""
+
+    def __init__(
+        self,
+        *,
+        users: collections.abc.Iterable[builtins.str] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["users", b"users"]) -> None: ...
+
+global___ListPasswordsResponse = ListPasswordsResponse
+
+@typing.final
+class GetKeyspaceRequest(google.protobuf.message.Message):
+    """Requests the mode of the keyspace."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    REVISIONS_FIELD_NUMBER: builtins.int
+    revisions: builtins.bool
+    """Also return the revisions, which needs a quorum."""
+    def __init__(
+        self,
+        *,
+        revisions: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["revisions", b"revisions"]) -> None: ...
+
+global___GetKeyspaceRequest = GetKeyspaceRequest
+
+@typing.final
+class GetKeyspaceResponse(google.protobuf.message.Message):
+    """The mode of the keyspace. The revisions are 0 outside etcd mode, and unless they were requested."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ETCD_MODE_FIELD_NUMBER: builtins.int
+    REVISION_FIELD_NUMBER: builtins.int
+    COMPACTED_REVISION_FIELD_NUMBER: builtins.int
+    etcd_mode: builtins.bool
+    """True if the cluster is in etcd mode."""
+    revision: builtins.int
+    """The current revision."""
+    compacted_revision: builtins.int
+    """The oldest readable revision, or 0 if the store was never compacted."""
+    def __init__(
+        self,
+        *,
+        etcd_mode: builtins.bool = ...,
+        revision: builtins.int = ...,
+        compacted_revision: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["compacted_revision", b"compacted_revision", "etcd_mode", b"etcd_mode", "revision", b"revision"]) -> None: ...
+
+global___GetKeyspaceResponse = GetKeyspaceResponse
+
+@typing.final
+class GetKeyHistoryRequest(google.protobuf.message.Message):
+    """Requests one page of a key's history."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: builtins.int
+    MAX_REVISION_FIELD_NUMBER: builtins.int
+    LIMIT_FIELD_NUMBER: builtins.int
+    OMIT_VALUES_FIELD_NUMBER: builtins.int
+    key: builtins.str
+    """The native key, in which each character is one byte of the etcd key."""
+    max_revision: builtins.int
+    """The newest revision to list. Defaults to the current revision."""
+    limit: builtins.int
+    """The maximum number of changes, up to 100. Defaults to 20. A page also ends at about 4 MiB."""
+    omit_values: builtins.bool
+    """Omit the values."""
+    def __init__(
+        self,
+        *,
+        key: builtins.str = ...,
+        max_revision: builtins.int = ...,
+        limit: builtins.int = ...,
+        omit_values: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["key", b"key", "limit", b"limit", "max_revision", b"max_revision", "omit_values", b"omit_values"]) -> None: ...
+
+global___GetKeyHistoryRequest = GetKeyHistoryRequest
+
+@typing.final
+class GetKeyHistoryResponse(google.protobuf.message.Message):
+    """One page of a key's history."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    CHANGES_FIELD_NUMBER: builtins.int
+    NEXT_REVISION_FIELD_NUMBER: builtins.int
+    REVISION_FIELD_NUMBER: builtins.int
+    COMPACTED_REVISION_FIELD_NUMBER: builtins.int
+    next_revision: builtins.int
+    """The `max_revision` of the next page, or 0 if this is the last page."""
+    revision: builtins.int
+    """The store's current revision."""
+    compacted_revision: builtins.int
+    """The oldest readable revision, or 0 if the store was never compacted."""
+    @property
+    def changes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KeyChange]:
+        """The changes, newest first."""
+
+    def __init__(
+        self,
+        *,
+        changes: collections.abc.Iterable[global___KeyChange] | None = ...,
+        next_revision: builtins.int = ...,
+        revision: builtins.int = ...,
+        compacted_revision: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["changes", b"changes", "compacted_revision", b"compacted_revision", "next_revision", b"next_revision", "revision", b"revision"]) -> None: ...
+
+global___GetKeyHistoryResponse = GetKeyHistoryResponse
+
+@typing.final
+class KeyChange(google.protobuf.message.Message):
+    """A put or a delete of a key."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    REVISION_FIELD_NUMBER: builtins.int
+    WRITES_FIELD_NUMBER: builtins.int
+    LEASE_FIELD_NUMBER: builtins.int
+    VALUE_FIELD_NUMBER: builtins.int
+    revision: builtins.int
+    """The revision of the change."""
+    writes: builtins.int
+    """The number of writes since the key was created, which etcd calls its version. 0 for a delete."""
+    lease: builtins.int
+    """The key's lease, or 0 if it has none."""
+    value: builtins.bytes
+    """The stored bytes."""
+    def __init__(
+        self,
+        *,
+        revision: builtins.int = ...,
+        writes: builtins.int = ...,
+        lease: builtins.int = ...,
+        value: builtins.bytes = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["lease", b"lease", "revision", b"revision", "value", b"value", "writes", b"writes"]) -> None: ...
+
+global___KeyChange = KeyChange

@@ -2193,3 +2193,208 @@ class MaintenanceService(object):
             kvstore_dot_admin_dot_v1_dot_admin__pb2.EndMigrationResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+
+class EtcdAdminServiceStub(object):
+    """Manages what only a cluster in etcd mode has. Release 0.4.0 lacks this service.
+    """
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.SetPassword = channel.unary_unary(
+                '/kvstore.admin.v1.EtcdAdminService/SetPassword',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.SetPasswordRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.SetPasswordResponse.FromString,
+                )
+        self.DeletePassword = channel.unary_unary(
+                '/kvstore.admin.v1.EtcdAdminService/DeletePassword',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.DeletePasswordRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.DeletePasswordResponse.FromString,
+                )
+        self.ListPasswords = channel.unary_unary(
+                '/kvstore.admin.v1.EtcdAdminService/ListPasswords',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListPasswordsRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListPasswordsResponse.FromString,
+                )
+        self.GetKeyspace = channel.unary_unary(
+                '/kvstore.admin.v1.EtcdAdminService/GetKeyspace',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetKeyspaceRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetKeyspaceResponse.FromString,
+                )
+        self.GetKeyHistory = channel.unary_unary(
+                '/kvstore.admin.v1.EtcdAdminService/GetKeyHistory',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetKeyHistoryRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetKeyHistoryResponse.FromString,
+                )
+
+
+class EtcdAdminServiceServicer(object):
+    """Manages what only a cluster in etcd mode has. Release 0.4.0 lacks this service.
+    """
+
+    def SetPassword(self, request, context):
+        """Sets the password with which an existing user logs in on the etcd port, and revokes the tokens
+        of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode, and below cluster
+        version 5.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeletePassword(self, request, context):
+        """Removes a user's password, and revokes the tokens that were issued for it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListPasswords(self, request, context):
+        """Lists the users who have a password. Never returns a hash.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetKeyspace(self, request, context):
+        """Returns whether the cluster is in etcd mode, and optionally its revisions. Every authenticated
+        client may call it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetKeyHistory(self, request, context):
+        """Lists the puts and deletes of a key that are not compacted, newest first. Needs read permission
+        for the key, etcd mode and cluster version 5.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_EtcdAdminServiceServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'SetPassword': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetPassword,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.SetPasswordRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.SetPasswordResponse.SerializeToString,
+            ),
+            'DeletePassword': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeletePassword,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.DeletePasswordRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.DeletePasswordResponse.SerializeToString,
+            ),
+            'ListPasswords': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListPasswords,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListPasswordsRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListPasswordsResponse.SerializeToString,
+            ),
+            'GetKeyspace': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetKeyspace,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetKeyspaceRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetKeyspaceResponse.SerializeToString,
+            ),
+            'GetKeyHistory': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetKeyHistory,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetKeyHistoryRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetKeyHistoryResponse.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'kvstore.admin.v1.EtcdAdminService', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+
+
+ # This class is part of an EXPERIMENTAL API.
+class EtcdAdminService(object):
+    """Manages what only a cluster in etcd mode has. Release 0.4.0 lacks this service.
+    """
+
+    @staticmethod
+    def SetPassword(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.EtcdAdminService/SetPassword',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.SetPasswordRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.SetPasswordResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def DeletePassword(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.EtcdAdminService/DeletePassword',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.DeletePasswordRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.DeletePasswordResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListPasswords(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.EtcdAdminService/ListPasswords',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.ListPasswordsRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.ListPasswordsResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def GetKeyspace(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.EtcdAdminService/GetKeyspace',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.GetKeyspaceRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.GetKeyspaceResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def GetKeyHistory(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.EtcdAdminService/GetKeyHistory',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.GetKeyHistoryRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.GetKeyHistoryResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

@@ -1530,3 +1530,136 @@ class MaintenanceServiceServicer(metaclass=abc.ABCMeta):
         """
 
 def add_MaintenanceServiceServicer_to_server(servicer: MaintenanceServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+
+class EtcdAdminServiceStub:
+    """Manages what only a cluster in etcd mode has. Release 0.4.0 lacks this service."""
+
+    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
+    SetPassword: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.SetPasswordRequest,
+        kvstore.admin.v1.admin_pb2.SetPasswordResponse,
+    ]
+    """Sets the password with which an existing user logs in on the etcd port, and revokes the tokens
+    of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode, and below cluster
+    version 5.
+    """
+
+    DeletePassword: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.DeletePasswordRequest,
+        kvstore.admin.v1.admin_pb2.DeletePasswordResponse,
+    ]
+    """Removes a user's password, and revokes the tokens that were issued for it."""
+
+    ListPasswords: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.ListPasswordsRequest,
+        kvstore.admin.v1.admin_pb2.ListPasswordsResponse,
+    ]
+    """Lists the users who have a password. Never returns a hash."""
+
+    GetKeyspace: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.GetKeyspaceRequest,
+        kvstore.admin.v1.admin_pb2.GetKeyspaceResponse,
+    ]
+    """Returns whether the cluster is in etcd mode, and optionally its revisions. Every authenticated
+    client may call it.
+    """
+
+    GetKeyHistory: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.GetKeyHistoryRequest,
+        kvstore.admin.v1.admin_pb2.GetKeyHistoryResponse,
+    ]
+    """Lists the puts and deletes of a key that are not compacted, newest first. Needs read permission
+    for the key, etcd mode and cluster version 5.
+    """
+
+class EtcdAdminServiceAsyncStub:
+    """Manages what only a cluster in etcd mode has. Release 0.4.0 lacks this service."""
+
+    SetPassword: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.SetPasswordRequest,
+        kvstore.admin.v1.admin_pb2.SetPasswordResponse,
+    ]
+    """Sets the password with which an existing user logs in on the etcd port, and revokes the tokens
+    of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode, and below cluster
+    version 5.
+    """
+
+    DeletePassword: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.DeletePasswordRequest,
+        kvstore.admin.v1.admin_pb2.DeletePasswordResponse,
+    ]
+    """Removes a user's password, and revokes the tokens that were issued for it."""
+
+    ListPasswords: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.ListPasswordsRequest,
+        kvstore.admin.v1.admin_pb2.ListPasswordsResponse,
+    ]
+    """Lists the users who have a password. Never returns a hash."""
+
+    GetKeyspace: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.GetKeyspaceRequest,
+        kvstore.admin.v1.admin_pb2.GetKeyspaceResponse,
+    ]
+    """Returns whether the cluster is in etcd mode, and optionally its revisions. Every authenticated
+    client may call it.
+    """
+
+    GetKeyHistory: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.GetKeyHistoryRequest,
+        kvstore.admin.v1.admin_pb2.GetKeyHistoryResponse,
+    ]
+    """Lists the puts and deletes of a key that are not compacted, newest first. Needs read permission
+    for the key, etcd mode and cluster version 5.
+    """
+
+class EtcdAdminServiceServicer(metaclass=abc.ABCMeta):
+    """Manages what only a cluster in etcd mode has. Release 0.4.0 lacks this service."""
+
+    @abc.abstractmethod
+    def SetPassword(
+        self,
+        request: kvstore.admin.v1.admin_pb2.SetPasswordRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.SetPasswordResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.SetPasswordResponse]]:
+        """Sets the password with which an existing user logs in on the etcd port, and revokes the tokens
+        of the previous password. Idempotent. FAILED_PRECONDITION outside etcd mode, and below cluster
+        version 5.
+        """
+
+    @abc.abstractmethod
+    def DeletePassword(
+        self,
+        request: kvstore.admin.v1.admin_pb2.DeletePasswordRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.DeletePasswordResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.DeletePasswordResponse]]:
+        """Removes a user's password, and revokes the tokens that were issued for it."""
+
+    @abc.abstractmethod
+    def ListPasswords(
+        self,
+        request: kvstore.admin.v1.admin_pb2.ListPasswordsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.ListPasswordsResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.ListPasswordsResponse]]:
+        """Lists the users who have a password. Never returns a hash."""
+
+    @abc.abstractmethod
+    def GetKeyspace(
+        self,
+        request: kvstore.admin.v1.admin_pb2.GetKeyspaceRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetKeyspaceResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetKeyspaceResponse]]:
+        """Returns whether the cluster is in etcd mode, and optionally its revisions. Every authenticated
+        client may call it.
+        """
+
+    @abc.abstractmethod
+    def GetKeyHistory(
+        self,
+        request: kvstore.admin.v1.admin_pb2.GetKeyHistoryRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetKeyHistoryResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetKeyHistoryResponse]]:
+        """Lists the puts and deletes of a key that are not compacted, newest first. Needs read permission
+        for the key, etcd mode and cluster version 5.
+        """
+
+def add_EtcdAdminServiceServicer_to_server(servicer: EtcdAdminServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
