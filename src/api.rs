@@ -23,4 +23,5 @@ pub mod fuzzing {
         TARGETS, Target, access_document, certificate, credential, etcd_gateway, etcd_txn,
         issuer_keys, jwt, rest_diagnosis,
     };
+    pub use kvstore_internal_server::server::http2_frames;
 }

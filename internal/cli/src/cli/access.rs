@@ -3,6 +3,9 @@
 //! Tokens are generated on the client. Nodes receive only a token's hash, so the token cannot leak
 //! through a node's logs or responses.
 
+mod password;
+mod prefixes;
+
 use std::fs::{self, DirBuilder};
 use std::io::Write as _;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
@@ -11,6 +14,8 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use serde_json::json;
 
+use self::password::PasswordArgs;
+use self::prefixes::{PrefixFormat, add_etcd_spellings, is_ascii};
 use super::admin::{InspectArgs, pair, row};
 use super::args::ttl;
 use super::cert::share_a_certificate;
@@ -38,10 +43,13 @@ pub(super) enum UserCommand {
         /// Remove all of the user's roles
         #[arg(long)]
         no_role: bool,
-        /// Certificate name that identifies the user (exact match); may be repeated. Replaces the
-        /// user's current certificate names
+        /// Certificate name that identifies the user (exact match), where KIND is URI, DNS, IP,
+        /// email or CN; may be repeated. Replaces the user's current certificate names
         #[arg(long = "certificate", value_name = "KIND:NAME")]
         certificates: Vec<String>,
+        /// Remove all of the user's certificate names
+        #[arg(long, conflicts_with = "certificates")]
+        no_certificate: bool,
         /// Revoke all certificates issued to the user so far
         #[arg(long)]
         new_certificates: bool,
@@ -60,6 +68,8 @@ pub(super) enum UserCommand {
         #[command(flatten)]
         look: InspectArgs,
     },
+    /// Set or remove the password with which a user logs in on the etcd port
+    Password(PasswordArgs),
     /// Disable a user, rejecting all of their credentials
     Disable {
         /// Name of the user
@@ -91,6 +101,7 @@ impl UserCommand {
                 roles,
                 no_role,
                 certificates,
+                no_certificate,
                 new_certificates,
                 rate,
                 in_flight,
@@ -103,7 +114,11 @@ impl UserCommand {
                     name,
                     roles: if roles.is_empty() && !no_role { None } else { names(roles) },
                     disabled: enable.then_some(false),
-                    certificates: if certificates.is_empty() { None } else { names(certificates) },
+                    certificates: if certificates.is_empty() && !no_certificate {
+                        None
+                    } else {
+                        names(certificates)
+                    },
                     new_certificates,
                     rate,
                     in_flight,
@@ -112,6 +127,7 @@ impl UserCommand {
 
                 set_user(request, "is set", &look, output).await
             }
+            Self::Password(args) => args.run(output).await,
             Self::Disable { name, force, look } => {
                 let disabled = Some(true);
                 let request = SetUserRequest { name, disabled, force, ..SetUserRequest::default() };
@@ -184,7 +200,9 @@ fn done(
 }
 
 async fn list_users(look: &InspectArgs, output: &mut Output) -> Result<()> {
-    let users = look.connection.client().get_access(GetAccessRequest {}).await?.users;
+    let client = look.connection.client();
+    let users = client.get_access(GetAccessRequest {}).await?.users;
+    let passwords = password::users(&client).await?;
     if look.form.is_json() {
         return users.iter().try_for_each(|user| {
             output.json(&json!({
@@ -192,6 +210,7 @@ async fn list_users(look: &InspectArgs, output: &mut Output) -> Result<()> {
                 "roles": user.roles,
                 "disabled": user.disabled,
                 "certificates": user.certificates,
+                "hasPassword": passwords.contains(&user.name),
                 "rate": user.rate,
                 "inFlight": user.in_flight,
                 "changedBy": user.changed.as_ref().map(|changed| &changed.by),
@@ -200,12 +219,21 @@ async fn list_users(look: &InspectArgs, output: &mut Output) -> Result<()> {
         });
     }
 
-    let mut rows = vec![row(["USER", "ROLES", "STATE", "CHANGED", "BY"])];
+    let mut rows = vec![row(["USER", "ROLES", "STATE", "CHANGED", "BY", "CREDENTIALS"])];
     rows.extend(users.into_iter().map(|user| {
         let state = if user.disabled { "disabled" } else { "" };
         let changed = user.changed.unwrap_or_default();
         let at = time(changed.at_ms).unwrap_or_default();
-        vec![user.name, user.roles.join(" "), state.to_owned(), at, changed.by]
+        let mut credentials = user.certificates;
+        credentials.extend(passwords.contains(&user.name).then(|| "password".to_owned()));
+        vec![
+            user.name,
+            user.roles.join(" "),
+            state.to_owned(),
+            at,
+            changed.by,
+            credentials.join(" "),
+        ]
     }));
     output.table(&rows)
 }
@@ -253,8 +281,11 @@ impl RoleCommand {
                         ));
                     }
                 }
-                let request = SetRoleRequest { name: name.clone(), read, write, observe };
-                warn_pending_nodes(&look.connection.client().set_role(request).await?.pending);
+
+                let client = look.connection.client();
+                let mut request = SetRoleRequest { name: name.clone(), read, write, observe };
+                add_etcd_spellings(&client, &mut request).await?;
+                warn_pending_nodes(&client.set_role(request).await?.pending);
                 look.form.done(output, &format!("role {name} is set"), &json!({ "role": name }))
             }
             Self::Delete { name, look } => {
@@ -286,13 +317,11 @@ async fn list_roles(look: &InspectArgs, output: &mut Output) -> Result<()> {
         row([READER, "all keys", "", ""]),
     ];
 
-    let keys = |prefixes: Vec<String>| {
-        let quoted: Vec<_> = prefixes.iter().map(|prefix| format!("{prefix:?}")).collect();
-        quoted.join(" ")
-    };
+    let prefixes = roles.iter().flat_map(|role| role.read.iter().chain(&role.write));
+    let format = PrefixFormat::of(look, is_ascii(prefixes)).await;
     rows.extend(roles.into_iter().map(|role| {
         let observes = if role.observe { "yes" } else { "" };
-        vec![role.name, keys(role.read), keys(role.write), observes.to_owned()]
+        vec![role.name, format.list(&role.read), format.list(&role.write), observes.to_owned()]
     }));
     output.table(&rows)
 }
@@ -464,10 +493,11 @@ pub(super) async fn who_am_i(look: &InspectArgs, output: &mut Output) -> Result<
 
     let user =
         if who.user.is_empty() { "none: authentication is disabled".to_owned() } else { who.user };
+    let format = PrefixFormat::of(look, is_ascii(who.read.iter().chain(&who.write))).await;
     let keys = |prefixes: &[String]| match prefixes {
         [] => "no keys".to_owned(),
         [all] if all.is_empty() => "all keys".to_owned(),
-        some => some.iter().map(|prefix| format!("{prefix:?}")).collect::<Vec<_>>().join(" "),
+        some => format.list(some),
     };
     let yes = |is: bool| if is { "yes" } else { "no" };
 

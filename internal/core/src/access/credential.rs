@@ -104,7 +104,7 @@ fn keyed(secret: &str) -> Hmac<Sha256> {
 
 /// The cluster secrets that authenticate operators.
 #[derive(Clone, Default)]
-pub struct Secrets(Vec<Hmac<Sha256>>);
+pub struct Secrets(pub(super) Vec<Hmac<Sha256>>);
 
 impl Secrets {
     /// Accepts proofs made with any of `secrets`. Empty secrets are ignored.

@@ -22,6 +22,7 @@
 
 mod deleted;
 mod incarnations;
+mod passwords;
 mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +32,7 @@ use serde::{Deserialize, Serialize};
 use self::deleted::{EncodedDocument, Tombstones};
 use self::incarnations::Incarnations;
 pub use self::incarnations::principal_name;
+pub use self::passwords::{DocumentPasswordsExt, Password, check_password_hash};
 use super::credential::TokenHash;
 use super::lookup::OTHERS;
 use super::rights::{Keys, Rights};
@@ -161,6 +163,8 @@ pub struct Document {
     pub tokens: BTreeMap<String, Token>,
     deleted: Tombstones,
     incarnations: Incarnations,
+    /// The passwords, by user name.
+    passwords: BTreeMap<String, Password>,
 }
 
 impl Default for Document {
@@ -176,6 +180,7 @@ impl Default for Document {
             tokens,
             deleted,
             incarnations: Incarnations::default(),
+            passwords: BTreeMap::new(),
         }
     }
 }
@@ -312,6 +317,7 @@ impl Document {
         }
         self.tokens.retain(|_, token| token.user != name);
         self.incarnations.remove(name);
+        self.passwords.remove(name);
         self.deleted.add(name, user.certificates_made_after.max(now.as_millis()));
         Ok(true)
     }
@@ -410,11 +416,11 @@ impl Document {
         for (count, name) in (1..).zip(names) {
             check_count("certificate names", count)?;
             let has_kind = name.split_once(':').is_some_and(|(kind, name)| {
-                matches!(kind, "URI" | "DNS" | "IP" | "email") && !name.is_empty()
+                matches!(kind, "URI" | "DNS" | "IP" | "email" | "CN") && !name.is_empty()
             });
             if !has_kind || name.len() > CERTIFICATE_NAME_MAX {
                 return refuse(format!(
-                    "{name:?} is not a valid certificate name; it must start with URI:, DNS:, IP: or email:"
+                    "{name:?} is not a valid certificate name; it must start with URI:, DNS:, IP:, email: or CN:"
                 ));
             }
             if name.starts_with(super::USER_URI_PREFIX) {

@@ -19,9 +19,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::connection::{Certificate, Connection};
 use super::credential::{PROOF, Secrets, TOKEN, TokenHash};
-use super::document::{ANONYMOUS, Document, OPERATOR, User};
+use super::document::{ANONYMOUS, Document, DocumentPasswordsExt as _, OPERATOR, Password, User};
 use super::jwt::{Claims, IssuerKeys};
 use super::limits::Limits;
+use super::login::{self, LoginToken};
 use super::rights::Rights;
 use super::{Caller, USER_URI_PREFIX};
 use crate::error::{Error, Reason, Result};
@@ -43,6 +44,8 @@ pub(super) enum CredentialKind {
         is_guarded: bool,
     },
     Token(TokenHash),
+    /// The password for which a login token was issued.
+    Login(Arc<Password>),
     /// The name in the certificate.
     Certificate(String),
     /// The claims of a JWT.
@@ -57,6 +60,7 @@ impl fmt::Display for CredentialKind {
             Self::Token(hash) => write!(f, "token {}", hash.id()),
             Self::Certificate(name) => write!(f, "certificate {name}"),
             Self::Signed(claims) => write!(f, "JWT with key {}", claims.key()),
+            Self::Login(_) => f.write_str("password"),
             Self::Proof => f.write_str("cluster secret"),
         }
     }
@@ -108,6 +112,8 @@ struct Table {
     tokens: HashMap<TokenHash, Caller>,
     /// Users by exact certificate name.
     certificates: HashMap<String, CertificateUser, BuildHasherDefault<NameHasher>>,
+    /// The enabled users who have a password, by name.
+    logins: HashMap<Arc<str>, PasswordUser>,
     /// The limits of each user that has any.
     limits: HashMap<Arc<str>, Arc<Limits>>,
     /// Call counters by user, including [`ANONYMOUS`] and [`OTHERS`].
@@ -141,6 +147,12 @@ struct CertificateUser {
     caller: Arc<AuthenticatedCaller>,
     /// Certificates issued at or before this time are rejected.
     made_after: Option<Timestamp>,
+}
+
+/// A user who can log in with a password.
+struct PasswordUser {
+    caller: Arc<AuthenticatedCaller>,
+    password: Arc<Password>,
 }
 
 /// Returns call counters for the users in `document`, reusing the counters of the previous table
@@ -203,6 +215,15 @@ impl Table {
             }
         }
 
+        let mut logins = HashMap::new();
+        for (name, rights) in &users {
+            if let Some(password) = document.and_then(|document| document.password(name)) {
+                let password = Arc::new(password.clone());
+                let caller = caller(name, rights, CredentialKind::Login(Arc::clone(&password)));
+                logins.insert(Arc::clone(name), PasswordUser { caller, password });
+            }
+        }
+
         let set = document.and_then(|document| Some((document, document.users.get(ANONYMOUS)?)));
         let anonymous = [false, true].map(|is_guarded| {
             let rights = match set {
@@ -220,7 +241,7 @@ impl Table {
         });
 
         let people = document.map(Document::without_tokens);
-        Self { people, tokens, certificates, limits, calls, anonymous, number }
+        Self { people, tokens, certificates, logins, limits, calls, anonymous, number }
     }
 
     /// True if a cached caller comes from this table and has not expired.
@@ -232,6 +253,22 @@ impl Table {
     fn token(&self, hash: &TokenHash, now: Timestamp) -> Result<Caller> {
         let caller = self.tokens.get(hash).filter(|caller| now < caller.ends);
         caller.cloned().ok_or_else(|| self.unknown())
+    }
+
+    fn login_token(&self, text: &str, secrets: &Secrets, now: Timestamp) -> Result<Caller> {
+        let token = LoginToken::parse(text).ok_or_else(|| self.unknown())?;
+        let caller = self.password_user(&token.user, |password| token.verify(secrets, password))?;
+        if now >= token.ends {
+            return Err(self.unknown().because("the token from Authenticate has expired"));
+        }
+        Ok(Caller { ends: token.ends, ..caller })
+    }
+
+    /// Returns the user `name`, if `accepts` holds for that user's current password.
+    fn password_user(&self, name: &str, accepts: impl Fn(&Password) -> bool) -> Result<Caller> {
+        let user = self.logins.get(name).filter(|user| accepts(&user.password));
+        let user = user.ok_or_else(|| self.unknown())?;
+        Ok(Caller::without_expiry(Arc::clone(&user.caller)))
     }
 
     /// Authenticates a client certificate with the given issue and expiry times, if the certificate
@@ -386,13 +423,17 @@ impl Access {
     ) -> Result<Caller> {
         let table = self.table.load();
         match secret {
-            Some(token) if token.starts_with(TOKEN) => {
+            Some(token) if token.starts_with(TOKEN) || token.starts_with(login::PREFIX) => {
                 let last = connection.last_token.caller_of(token);
                 if let Some(caller) = last.filter(|caller| table.is_current(caller, now)) {
                     return Ok(caller);
                 }
 
-                let caller = table.token(&TokenHash::of(token), now)?;
+                let caller = if token.starts_with(TOKEN) {
+                    table.token(&TokenHash::of(token), now)?
+                } else {
+                    table.login_token(token, &self.secrets.load(), now)?
+                };
                 connection.last_token.remember(token, &caller);
                 Ok(caller)
             }
@@ -477,6 +518,9 @@ impl Access {
         let renewed = match &known.shown {
             CredentialKind::Nothing { is_guarded } => table.anonymous(*is_guarded)?,
             CredentialKind::Token(hash) => table.token(hash, now)?,
+            CredentialKind::Login(password) => {
+                table.password_user(&known.name, |current| *current == **password)?
+            }
             CredentialKind::Certificate(name) => {
                 let found = table.certificate(name, (caller.made, caller.ends), now)?;
                 found.ok_or_else(|| table.unknown())?
@@ -488,5 +532,28 @@ impl Access {
         };
         *caller = renewed;
         Ok(())
+    }
+}
+
+/// Logins with a password.
+#[easy_ext::ext(AccessLoginExt)]
+pub impl Access {
+    /// Returns the password of `user`, if that user is enabled and has one.
+    fn password(&self, user: &str) -> Option<Arc<Password>> {
+        self.table.load().logins.get(user).map(|user| Arc::clone(&user.password))
+    }
+
+    /// Issues a token to a client that has proved that it knows `password`.
+    ///
+    /// # Errors
+    ///
+    /// BAD_CREDENTIAL if the user's password has changed in the meantime.
+    fn issue_token(&self, user: &str, password: &Password, now: Timestamp) -> Result<String> {
+        let table = self.table.load();
+        table.password_user(user, |current| current == password)?;
+
+        let ends = now.saturating_add(login::LIFETIME);
+        LoginToken::issue(&self.secrets.load(), user, password, ends)
+            .ok_or_else(|| table.unknown().because("this node has no cluster secret"))
     }
 }

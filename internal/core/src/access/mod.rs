@@ -5,6 +5,7 @@
 //! | [`allow`], the only way to obtain a [`Grant`] | this file |
 //! | the replicated users, roles and tokens | `document` |
 //! | mapping credentials to callers | `lookup`, `credential` |
+//! | tokens that are issued for a password | `login` |
 //! | JWTs from an external issuer | `jwt` |
 //! | permissions as key sets | `rights` |
 //! | rate and concurrency limits | `limits` |
@@ -29,6 +30,7 @@ mod document;
 mod freshness;
 mod jwt;
 mod limits;
+mod login;
 mod lookup;
 mod rights;
 
@@ -45,12 +47,13 @@ pub use self::document::{
     ADMIN, ANONYMOUS, ChangeRecord, DOCUMENT_BYTES_MAX, Document, OBSERVER, OPERATOR, READER, Role,
     Token, User, UserChange, is_built_in,
 };
+pub use self::document::{DocumentPasswordsExt, Password, check_password_hash};
 #[doc(hidden)]
 pub use self::freshness::Freshness;
 pub use self::jwt::{Issuer, IssuerKeys};
 pub use self::limits::CallPermit;
-pub use self::lookup::Access;
 use self::lookup::AuthenticatedCaller;
+pub use self::lookup::{Access, AccessLoginExt};
 pub use self::rights::{Keys, Rights};
 use crate::error::{Error, Reason, Result};
 use crate::storage::KeyRange;
@@ -59,6 +62,9 @@ use crate::util::time::Timestamp;
 
 /// A certificate name of the form `URI:kvstore:user:NAME` authenticates the user `NAME`.
 const USER_URI_PREFIX: &str = "URI:kvstore:user:";
+
+/// The type of a certificate name that stands for the common name of the certificate's subject.
+pub const COMMON_NAME_PREFIX: &str = "CN:";
 
 /// The error metadata field that identifies the denied key in the audit log. See [`hash_of_key`].
 pub const KEY_HASH: &str = "key_hash";

@@ -87,6 +87,16 @@ pub enum Capability {
     NamedLimits,
     /// Backup jobs record the base of the restore points in the cluster state.
     BaseRecords,
+    /// Nodes forward reads of a key's history in etcd mode.
+    KeyHistory,
+    /// Users can have passwords, and be bound to the common names of certificates.
+    EtcdCredentials,
+    /// Commands carry their user's write permissions, which must cover the keys of a lease.
+    LeaseScopes,
+    /// In etcd mode, large changes store previous values separately, and ranges skip deleted keys.
+    LargeRevisions,
+    /// A migration replays the history of etcd.
+    HistoryReplay,
 }
 
 impl Capability {
@@ -122,7 +132,14 @@ impl Capability {
             | Self::SplitPostponement
             | Self::EtcdMode
             | Self::Indexes => 4,
-            Self::LinkHealth | Self::NamedLimits | Self::BaseRecords => 5,
+            Self::LinkHealth
+            | Self::LargeRevisions
+            | Self::NamedLimits
+            | Self::BaseRecords
+            | Self::KeyHistory
+            | Self::EtcdCredentials
+            | Self::LeaseScopes
+            | Self::HistoryReplay => 5,
         }
     }
 
@@ -150,7 +167,12 @@ impl Capability {
             Self::NodeInspection => "metrics and details of other nodes",
             Self::NodeHealth => "node health reports",
             Self::NamedLimits => "replies that name an exceeded limit",
+            Self::HistoryReplay => "migrations with history",
             Self::BaseRecords => "records of base backups",
+            Self::LargeRevisions => "large revisions",
+            Self::EtcdCredentials => "passwords and certificate common names",
+            Self::LeaseScopes => "permission checks for the keys of leases",
+            Self::KeyHistory => "key histories",
             Self::Cordons => "cordons",
             Self::MeteredConditions => "metered conditions",
             Self::SplitCancellation => "cancelled splits",

@@ -24,6 +24,7 @@
 
 use super::TtlSeconds;
 use super::fields::read_bool;
+use super::lease_scope::principal;
 use crate::types::LeaseId;
 use crate::util::coding::{Cursor, put_slice, put_varint};
 use crate::util::time::Timestamp;
@@ -169,8 +170,9 @@ pub enum LeaseBacklog {
     Ready = 2,
 }
 
-/// The owner of the leases that were migrated from etcd, which has no owners. Every user may use such
-/// a lease. No principal ends with a line feed, and the text before it is shown as the owner's name.
+/// The owner of the leases that were migrated from etcd, which has no owners. Every user who may write
+/// the keys of such a lease may use it. No principal ends with a line feed, and the text before the
+/// line feed is shown as the owner's name.
 #[doc(hidden)]
 pub const MIGRATED_OWNER: &str = "(migrated)\n";
 
@@ -179,7 +181,7 @@ impl LeaseUser {
     pub fn may_use(&self, owner: &str) -> bool {
         match self {
             Self::Any => true,
-            Self::Named(name) => name == owner || owner == MIGRATED_OWNER,
+            Self::Named(name) => principal(name) == owner || owner == MIGRATED_OWNER,
         }
     }
 

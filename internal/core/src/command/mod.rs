@@ -14,6 +14,7 @@ pub mod etcd;
 pub mod fields;
 mod index;
 mod lease;
+mod lease_scope;
 mod split;
 mod txn;
 mod txn_encoding;
@@ -35,6 +36,7 @@ pub use self::lease::{
     LeaseBacklog, LeaseCommand, LeaseError, LeaseOutcome, LeaseRef, LeaseUser, Postponement,
     lease_hash, new_lease_id, put_lease_ids, read_lease_ids,
 };
+pub use self::lease_scope::LeaseScope;
 pub use self::split::{CopiedRow, Split};
 pub use self::txn::{
     Condition, FoundValue, Operation, OperationError, OperationResult, Predicate, Txn, TxnOutcome,

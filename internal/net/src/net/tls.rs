@@ -19,6 +19,7 @@ mod certificate;
 mod issue;
 mod node;
 mod revocable;
+mod version1;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -34,13 +35,14 @@ use kvstore_client::tls::files::{CommonFiles, ENCRYPTED, KeyPair, is_encrypted, 
 pub use kvstore_client::tls::provider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 
-pub use self::certificate::{CertificateInfo, facts};
+pub use self::certificate::{CertificateInfo, common_name, facts};
 pub use self::issue::{Authority, IssuedCertificate, Subject};
 pub use self::node::{
     NodeFiles, NodeRequirements, NodeSecurity, PEER_PROTOCOL, SECRETS_MAX, is_of_node,
 };
 #[doc(hidden)]
 pub use self::revocable::{Certified, Revocable, TrustWatch};
+pub use self::version1::is_version1;
 
 /// Name of the file with the JWT issuer's public keys.
 pub const ISSUER_KEYS: &str = "jwks.json";

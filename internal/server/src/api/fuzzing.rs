@@ -20,7 +20,7 @@ use crate::access::{
     ADMIN, Access, Connection, Document, Issuer, IssuerKeys, LastToken, Permission, Secrets, Token,
     TokenHash, allow, make_proof,
 };
-use crate::net::tls::facts;
+use crate::net::tls::{common_name, facts, is_version1};
 use crate::util::time::{Clock as _, SystemClock};
 
 /// A fuzz target.
@@ -38,6 +38,7 @@ pub const TARGETS: [(&str, Target); 5] = [
 /// Fuzzes the parser of the access document, which holds users, roles and tokens.
 pub fn access_document(data: &[u8]) {
     let Ok(document) = Document::from_json(data) else { return };
+    let _ = Document::from_backup(data);
     let again = Document::from_json(document.to_json().as_bytes());
     assert_eq!(again.as_ref(), Ok(&document), "the document round-trips");
     let access = Access::default();
@@ -52,7 +53,12 @@ pub fn access_document(data: &[u8]) {
 
 /// Fuzzes the parser of a client certificate's names and validity period.
 pub fn certificate(data: &[u8]) {
-    let Ok(facts) = facts(&CertificateDer::from(data)) else { return };
+    let certificate = CertificateDer::from(data);
+    assert!(common_name(&certificate).is_none_or(|name| name.len() < data.len()));
+    let is_version1 = is_version1(&certificate);
+
+    let Ok(facts) = facts(&certificate) else { return };
+    assert!(!is_version1 || facts.names.is_empty(), "version 1 has no extensions");
     assert!(facts.made() >= facts.begins);
     assert!(facts.names.iter().all(|name| name.contains(':')));
 }

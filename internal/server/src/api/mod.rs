@@ -60,7 +60,10 @@ pub use self::admin::observe::{ObserveHandler, Observer, PeerNodes};
 pub use self::admin::{AdminApi, Operations};
 pub(crate) use self::etcd::EtcdPort;
 pub use self::etcd::etcd_value;
-pub(crate) use self::etcd::paths::{ETCD_STREAM_WINDOW, is_etcd_path};
+pub use self::etcd::hash_password;
+pub(crate) use self::etcd::paths::{
+    ETCD_STREAM_WINDOW, is_etcd_path, is_waiting as is_etcd_stream,
+};
 pub(crate) use self::grpc::buffers::ResponseStream;
 pub(crate) use self::grpc::direct::DirectRoute;
 pub use self::grpc::routes::grpc_routes;
@@ -72,6 +75,7 @@ use self::middleware::audit::Audit;
 pub use self::middleware::auth::AuthLayer;
 pub(crate) use self::middleware::client::ClientConnection;
 pub use self::middleware::draining::ConnectionDraining;
+pub(crate) use self::middleware::stream_slots::StreamSlots;
 pub use self::middleware::trace::TraceLayer;
 pub use self::rest::decode::{errors::timestamp_hint, parse_txn};
 pub use self::status::codes;

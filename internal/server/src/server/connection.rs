@@ -13,6 +13,7 @@
 //! * At shutdown, running calls may finish. A connection without calls is closed after
 //!   [`DRAIN_TIMEOUT`].
 
+mod authority;
 mod backlog;
 mod failover;
 mod linger;
@@ -47,8 +48,10 @@ pub(super) use self::backlog::Backlog;
 use self::failover::Failover;
 use self::linger::Linger;
 use self::resets::Resets;
+#[cfg(any(test, feature = "testing"))]
+pub use self::resets::http2_frames;
 use crate::access::Connection;
-use crate::api::{self, ClientConnection, ConnectionDraining, TrafficGate};
+use crate::api::{self, ClientConnection, ConnectionDraining, StreamSlots, TrafficGate};
 use crate::config::{Config, Http2};
 
 /// Timeout for the first bytes of a connection. For HTTP/2, this covers the whole preface.
@@ -86,6 +89,10 @@ pub(super) const STREAM_WINDOW: u32 = 256 << 10;
 /// Beyond that, h2 assumes a flood and closes the connection.
 const CONNECTION_WINDOW: u32 = 64 << 20;
 
+/// The number of long-lived streams on one connection to the etcd port, unless
+/// `kvstore.http2.max-concurrent-streams` is higher.
+const ETCD_STREAM_SLOTS: u32 = 8_192;
+
 /// A connection's limit on stream resets per second is this factor times its maximum number of
 /// concurrent streams. The limit must allow bursts, because after a stall the node reads the
 /// cancellations of many timed-out calls at once. A rapid reset attack ([`resets`]) still exceeds
@@ -108,6 +115,8 @@ pub(super) struct Protocol {
     pub(super) http2: Http2,
     /// The HTTP/2 flow-control window of each stream.
     pub(super) stream_window: u32,
+    /// The number of etcd's long-lived streams that a connection may have besides its other calls.
+    pub(super) stream_slots: Option<u32>,
     pub(super) traffic: Arc<TrafficGate>,
 }
 
@@ -118,24 +127,31 @@ impl Protocol {
             idle_timeout: config.http1.idle_timeout,
             http2: config.http2.clone(),
             stream_window: STREAM_WINDOW,
+            stream_slots: None,
             traffic,
         }
     }
 
     /// Returns the protocol of the etcd port. Its connections have no maximum age, because an idle
     /// watch would reconnect with a revision that may have been compacted. Its stream window is
-    /// smaller, because clients keep many streams open and each is charged for its window.
+    /// smaller, because clients keep many streams open.
     pub(super) fn etcd(config: &Config, traffic: Arc<TrafficGate>) -> Self {
         let mut protocol = Self::new(true, config, traffic);
         protocol.http2.connection_age = None;
         protocol.stream_window = api::ETCD_STREAM_WINDOW;
+        protocol.stream_slots = Some(ETCD_STREAM_SLOTS.max(config.http2.max_concurrent_streams));
         protocol
+    }
+
+    /// Returns the limit on concurrent streams that the node advertises.
+    fn streams_max(&self) -> u32 {
+        self.http2.max_concurrent_streams.saturating_add(self.stream_slots.unwrap_or(0))
     }
 
     /// Returns the number of stream resets allowed per second on one connection.
     fn resets(&self) -> usize {
         let (least, most) = RESET_STREAMS;
-        self.http2.max_concurrent_streams.clamp(least, most) as usize * RESETS_PER_STREAM
+        self.streams_max().clamp(least, most) as usize * RESETS_PER_STREAM
     }
 
     fn builder(&self, state: &Arc<State>) -> Builder<Calls> {
@@ -157,11 +173,15 @@ impl Protocol {
             .timer(TokioTimer::new())
             .initial_stream_window_size(self.stream_window)
             .initial_connection_window_size(CONNECTION_WINDOW)
-            .max_concurrent_streams(http2.max_concurrent_streams)
+            .max_concurrent_streams(self.streams_max())
             .max_pending_accept_reset_streams(self.resets())
             .max_header_list_size(HEADERS_BYTES_MAX)
             .keep_alive_interval(http2.keep_alive_interval)
             .keep_alive_timeout(http2.keep_alive_timeout);
+        if self.stream_slots.is_some() {
+            // h2 counts a request that arrives after its stream was rejected as a protocol error.
+            builder.http2().max_local_error_reset_streams(self.resets());
+        }
         builder
     }
 }
@@ -201,6 +221,7 @@ where
         caller,
         state: Arc::clone(&state),
         traffic: Arc::clone(&protocol.traffic),
+        stream_slots: protocol.stream_slots.map(StreamSlots::new),
         keep_alive: HeaderValue::from_str(&idle).expect("digits are legal in a header"),
     };
 
@@ -457,6 +478,7 @@ struct ConnectionService<S> {
     caller: Option<Arc<Connection>>,
     state: Arc<State>,
     traffic: Arc<TrafficGate>,
+    stream_slots: Option<StreamSlots>,
     keep_alive: HeaderValue,
 }
 
@@ -475,6 +497,11 @@ where
         request.extensions_mut().insert(Arc::clone(&self.client));
         if request.uri().path() == api::SESSION {
             request.extensions_mut().insert(ConnectionDraining(self.state.old.clone()));
+        }
+        if let Some(slots) = &self.stream_slots
+            && api::is_etcd_stream(request.uri().path())
+        {
+            request.extensions_mut().insert(slots.clone());
         }
         if request.version() == Version::HTTP_2 && is_kv_call(request.uri().path()) {
             self.state.has_kv_calls.store(true, Ordering::Relaxed);
@@ -590,7 +617,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for CountingStream<T> {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        let came = &buffer.filled()[before..];
+        let came = &mut buffer.filled_mut()[before..];
         self.state.bytes.fetch_add(came.len() as u64, Ordering::Relaxed);
         if !self.resets.allow(came) {
             return Poll::Ready(Err(io::Error::other("the client cancels too many requests")));

@@ -52,6 +52,8 @@ use tower::layer::util::Stack;
 use tower::util::Either;
 
 use self::connection::Protocol;
+#[cfg(any(test, feature = "testing"))]
+pub use self::connection::http2_frames;
 pub use self::etcd::resolve_etcd_mode;
 use self::etcd::{EtcdHandle, EtcdServer};
 pub use self::identity::FILE as IDENTITY;

@@ -16,6 +16,7 @@ mod jwks;
 mod key_source;
 #[cfg(test)]
 mod node_tests;
+mod rejections;
 #[cfg(test)]
 mod reload_tests;
 #[cfg(test)]
@@ -46,13 +47,14 @@ use tokio_util::sync::CancellationToken;
 use self::expiry::{ExpiryNotice, Urgency};
 use self::jwks::KeyFetcher;
 use self::key_source::KeySource;
+use self::rejections::RejectionLog;
 use super::Error;
 use super::metrics::{int_gauge, int_gauges};
-use crate::access::{Access, Certificate, Connection, LastToken, Secrets};
+use crate::access::{Access, COMMON_NAME_PREFIX, Certificate, Connection, LastToken, Secrets};
 use crate::config::Config;
 use crate::net::tls::{
     CERTIFICATE, Files, ISSUER_KEYS, KEY, NodeFiles, NodeRequirements, NodeSecurity, PEER_PROTOCOL,
-    Revocable, SECRET, SecurityDirError, TrustWatch, channel_key, facts,
+    Revocable, SECRET, SecurityDirError, TrustWatch, channel_key, common_name, facts,
 };
 use crate::peers::TlsInfo;
 use crate::telemetry::Metrics;
@@ -118,6 +120,7 @@ pub(super) struct Tls {
     ports: ArcSwap<Ports>,
     watched: Mutex<DirectoryWatch>,
     gauges: Gauges,
+    rejections: RejectionLog,
 }
 
 /// The TLS configurations of both ports, built from one load of the security directory.
@@ -225,6 +228,7 @@ impl Tls {
             ports: ArcSwap::from_pointee(ports),
             watched: Mutex::new(watched),
             gauges: Gauges::new(metrics),
+            rejections: RejectionLog::default(),
         };
 
         tls.warn_world_readable();
@@ -267,7 +271,7 @@ impl Tls {
         match greeted {
             Ok(Ok(arrived)) => arrived,
             Ok(Err(error)) => {
-                logging::debug!(%address, %error, "TLS handshake failed");
+                self.rejections.record(address, &error);
                 None
             }
             Err(_) => {
@@ -318,6 +322,7 @@ impl Tls {
         let session = stream.get_ref().1;
         let channel = channel_key(session);
         let shown = session.peer_certificates().and_then(<[_]>::first);
+        let subject = shown.and_then(common_name).map(|name| format!("{COMMON_NAME_PREFIX}{name}"));
         let shown = shown.map(facts).transpose().map_err(io::Error::other)?;
         let kind = if session.alpn_protocol() == Some(PEER_PROTOCOL) {
             let key =
@@ -331,7 +336,8 @@ impl Tls {
         let certificate = shown.map(|facts| Certificate {
             made: facts.made(),
             ends: facts.ends,
-            names: facts.names,
+            // The first name that is bound to a user counts, so alternative names take precedence.
+            names: facts.names.into_iter().chain(subject).collect(),
         });
         let arrived =
             AcceptedStream { on_loopback, connection: connection(channel, certificate), kind };

@@ -43,6 +43,8 @@ type Options struct {
 	ProgressInterval time.Duration
 	// Settings are KEY=VALUE pairs that apply only to kvstore.
 	Settings []string
+	// Security is a security directory, with which both systems also serve TLS and verify client certificates.
+	Security string
 }
 
 // A Node is a server process whose ports, data and log outlast a restart.
@@ -50,6 +52,8 @@ type Node struct {
 	Name string
 	// Address is the host and port of the etcd API.
 	Address string
+	// TLSAddress replaces Address for TLS, if the cluster has a security directory.
+	TLSAddress string
 
 	t         testing.TB
 	directory string
@@ -81,6 +85,9 @@ func Start(t testing.TB, system System, options Options) []*Node {
 			arguments = node.etcdArguments
 		}
 		node.command = append([]string{binary}, arguments(nodes, options)...)
+		if options.Security != "" {
+			node.secure(system, options.Security)
+		}
 		node.Start()
 		t.Cleanup(node.finish)
 	}

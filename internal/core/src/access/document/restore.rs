@@ -25,6 +25,9 @@ impl Document {
                 return Err(format!("a token of {:?} has an invalid hash or no user", token.user));
             }
         }
+        for (name, password) in &document.passwords {
+            document.check_password(name, password.hash()).map_err(message)?;
+        }
         Ok(document)
     }
 

@@ -308,7 +308,7 @@ fn lease_error(outcome: &LeaseOutcome) -> Error {
     match outcome {
         LeaseOutcome::NotOwner(id) => {
             let message = format!(
-                "lease {id} belongs to another user; only its owner and administrators may use it"
+                "lease {id} belongs to another user, or has a key that you may not write; only its owner and administrators may use it"
             );
             Error::new(Reason::NotAllowed, message).with("lease", id)
         }

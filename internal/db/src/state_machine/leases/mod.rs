@@ -9,6 +9,7 @@
 //! This file handles lease rows, and `members.rs` the rows that tie keys to them.
 
 mod members;
+mod permissions;
 pub mod rows;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ use std::time::Duration;
 use self::members::Work;
 use self::rows::{COUNT, END, LEASE, LeaseRow, decode_count, lease_key, malformed};
 use super::record::RowKey;
+use super::work::WorkBudget;
 use super::{CommandBatch, Removal};
 use crate::command::{
     LeaseBacklog, LeaseCommand, LeaseError, LeaseOutcome, LeaseRef, LeaseUser, Postponement,
@@ -66,7 +68,7 @@ impl CommandBatch<'_> {
             return Ok(Ok(()));
         }
         Ok(match self.lease_row(lease.id)? {
-            Some(row) if lease.user.may_use(&row.owner) => Ok(()),
+            Some(row) if self.may_extend(lease.id, &row.owner, &lease.user, &self.work)? => Ok(()),
             Some(_) => Err(LeaseError::NotOwner),
             None => Err(LeaseError::NotFound),
         })
@@ -131,10 +133,12 @@ impl CommandBatch<'_> {
     fn renew(&mut self, ids: &[LeaseId], user: &LeaseUser) -> Result<LeaseOutcome> {
         let mut ended = Vec::new();
         let mut denied = None;
+        // A renewal cannot be deferred, so it does not use the budget of the entry.
+        let budget = WorkBudget::default();
         for &id in ids {
             match self.lease_row(id)? {
                 Some(_) if injected_bugs::is(Bug::IgnoredRenewal) => {}
-                Some(lease) if user.may_use(&lease.owner) => {
+                Some(lease) if self.may_extend(id, &lease.owner, user, &budget)? => {
                     let deadline = self.lease_deadline(lease.ttl).max(lease.deadline);
                     let lease = LeaseRow { deadline, graces: 0, ..lease };
                     self.put_row(lease_key(id), lease.encode(), None);
@@ -150,7 +154,7 @@ impl CommandBatch<'_> {
     pub(super) fn revoke(&mut self, id: LeaseId, user: &LeaseUser) -> Result<LeaseOutcome> {
         let mut work = Work::default();
         if let Some(lease) = self.lease_row(id)? {
-            if !user.may_use(&lease.owner) {
+            if !self.may_revoke(id, &lease.owner, user)? {
                 return Ok(LeaseOutcome::NotOwner(id));
             }
             self.remove_lease(id)?;

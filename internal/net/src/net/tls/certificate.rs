@@ -65,6 +65,15 @@ pub fn facts(certificate: &CertificateDer<'_>) -> Result<CertificateInfo, String
     })
 }
 
+/// Returns the common name of the certificate's subject. A subject with several common names has
+/// none, because programs disagree on which of them counts.
+pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
+    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+    let names: Vec<_> = parsed.subject().iter_common_name().collect();
+    let [name] = names[..] else { return None };
+    name.as_str().ok().map(str::to_owned)
+}
+
 /// The TLS roles that a certificate's extended key usage allows.
 pub(super) struct Usages {
     pub(super) server: bool,

@@ -22,14 +22,15 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
     ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme, version,
 };
 use tokio_util::sync::CancellationToken;
 
 use super::certificate::usages;
+use super::version1::ClientVerifier;
 use super::{
     CA, CERTIFICATE, CertificateInfo, Files, ISSUER_CA, Identity, SECRET, SecurityDirError,
     content, provider,
@@ -218,9 +219,7 @@ impl NodeFiles {
     /// Creates the verifier for client certificates. Returns `None` if no CA is trusted.
     fn client_verifier(&self) -> Result<Option<Arc<dyn ClientCertVerifier>>, String> {
         let Some(roots) = &self.authorities else { return Ok(None) };
-        let (roots, provider) = (Arc::clone(roots), Arc::clone(provider()));
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider);
-        verifier.allow_unauthenticated().build().map(Some).map_err(|error| error.to_string())
+        Ok(Some(Arc::new(ClientVerifier::new(Arc::clone(roots))?)))
     }
 
     /// The secrets accepted from other nodes. This node authenticates itself with the first secret

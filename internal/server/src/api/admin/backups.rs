@@ -325,6 +325,9 @@ impl Handler<'_> {
             users.map_err(|why| Error::new(Reason::InvalidRequest, why).with("field", "access"))?;
         // Validate every part before the users change, because the caller may lose its access.
         self.admin.api.check_incarnations(users.as_ref())?;
+        if let Some(users) = &users {
+            self.admin.api.check_etcd_credentials(users)?;
+        }
         if let Some(end) = &end {
             check_last_version(end.last_version)?;
         }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::access::{Document, TokenHash};
+use crate::access::{Document, DocumentPasswordsExt as _, TokenHash};
 
 /// Maximum logged length of one value, in characters. Limiting each value instead of the whole
 /// description means that a long value cannot hide the change of another field.
@@ -23,7 +23,18 @@ pub(super) fn of_users(before: &Document, after: &Document) -> String {
     let mut changes = entries(&before.roles, &after.roles, |name| format!("role {name}"));
     changes.extend(entries(&before.users, &after.users, |name| format!("user {name}")));
     changes.extend(entries(&before.tokens, &after.tokens, |hash| format!("token {}", token(hash))));
+    changes.extend(after.users.keys().filter_map(|name| of_password(before, after, name)));
     changes.join("; ")
+}
+
+fn of_password(before: &Document, after: &Document, user: &str) -> Option<String> {
+    let change = match (before.password(user), after.password(user)) {
+        (old, new) if old == new => return None,
+        (None, _) => "set",
+        (_, None) => "removed",
+        _ => "changed",
+    };
+    Some(format!("user {user}: password {change}"))
 }
 
 fn entries<T: Serialize + PartialEq>(
@@ -65,7 +76,7 @@ pub(super) fn of_fields<T: Serialize>(before: Option<&T>, after: &T) -> String {
 }
 
 /// Describes one text field of a request.
-pub(super) fn of_field(name: &str, value: &str) -> String {
+pub(in crate::api) fn of_field(name: &str, value: &str) -> String {
     format!("{name} {}", shortened(Some(&value.into())))
 }
 

@@ -123,6 +123,20 @@ admin_services! {
         }
         streaming {}
     }
+
+    service etcd_admin_service_server::EtcdAdminService {
+        forwarded {
+            ListPasswords list_passwords(ListPasswordsRequest) -> ListPasswordsResponse [Admin]
+                |admin, _, _| admin.api.password_users();
+        }
+        handled {
+            SetPassword set_password(SetPasswordRequest) -> SetPasswordResponse [Admin];
+            DeletePassword delete_password(DeletePasswordRequest) -> DeletePasswordResponse [Admin];
+            GetKeyspace get_keyspace(GetKeyspaceRequest) -> GetKeyspaceResponse [Known];
+            GetKeyHistory get_key_history(GetKeyHistoryRequest) -> GetKeyHistoryResponse [Known];
+        }
+        streaming {}
+    }
 }
 
 fn read_backup(

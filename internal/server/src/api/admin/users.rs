@@ -7,8 +7,8 @@ use std::time::Duration;
 use http::HeaderMap;
 
 use crate::access::{
-    Caller, ChangeRecord, Document, Keys, Permission, Rights, Role, TOKEN, Token, TokenHash,
-    UserChange,
+    Caller, ChangeRecord, Document, DocumentPasswordsExt as _, Keys, Permission, Rights, Role,
+    TOKEN, Token, TokenHash, UserChange,
 };
 use crate::api::Api;
 use crate::api::admin::changes;
@@ -54,6 +54,12 @@ impl Api {
             }
             let before = document.clone();
             let done = change(document);
+            if !before.has_etcd_credentials()
+                && let Err(error) = api.check_etcd_credentials(document)
+            {
+                *document = before;
+                return Err(TransitionError(denied.get_or_init(|| error).message().to_owned()));
+            }
             describe_change(changes::of_users(&before, document));
             done
         });

@@ -1,7 +1,7 @@
 //! The Auth service, and the metadata in which etcd's clients send their token.
 //!
-//! A user's password is one of its kvstore tokens. `Authenticate` checks it and returns it
-//! unchanged, so tokens work on every node and survive restarts.
+//! `Authenticate` exchanges a user's password for a login token. It also accepts one of the user's
+//! kvstore tokens, which it returns unchanged. Both kinds work on every node and survive restarts.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::errors::{etcd_status, to_status};
 use super::{EtcdService, Reply, paths};
-use crate::access::{Caller, Connection, TOKEN};
+use crate::access::{AccessLoginExt as _, Caller, Connection, Password, TOKEN};
 use crate::api::middleware::auth::secret;
 use crate::error::{Error, Kind, Reason, Result};
 use crate::proto::etcd::etcdserverpb::auth_server::Auth;
@@ -53,24 +53,65 @@ impl Auth for EtcdService {
         request: Request<AuthenticateRequest>,
     ) -> Reply<AuthenticateResponse> {
         self.api.check_serving().map_err(to_status)?;
-        let is_token = request.get_ref().password.starts_with(TOKEN);
-        let Some(connection) = connection(&request).filter(|it| it.is_guarded || is_token) else {
+        let login = request.get_ref();
+        let stored = self.api.0.node.access.password(&login.name);
+        let is_checked = stored.is_some() || login.password.starts_with(TOKEN);
+        let Some(connection) = connection(&request).filter(|it| it.is_guarded || is_checked) else {
             return Err(etcd_status(Code::FailedPrecondition, "authentication is not enabled"));
         };
 
-        if let Err(error) = self.check_password(connection, request.get_ref()) {
-            let origin = self.origin(&request, paths::AUTHENTICATE);
+        let token = match (self.check_token(connection, login), stored) {
+            (Ok(()), _) => Ok(login.password.clone()),
+            (Err(_), Some(stored)) => self.log_in(connection, login, &stored).await,
+            // Keep the specific cause for a token or a JWT.
+            (Err(error), None) if is_checked || login.password.split('.').count() == 3 => {
+                Err(error)
+            }
+            (Err(error), None) => {
+                Err(error.because("the user is unknown, is disabled or has no password"))
+            }
+        };
+        let token = token.map_err(|error| {
+            let mut origin = self.origin(&request, paths::AUTHENTICATE);
+            // An unknown name may be a password that was typed into the wrong field.
+            if self.api.0.node.access.password(&login.name).is_some() {
+                origin.set_target(&login.name);
+            }
             self.audit_denial(&Caller::nobody(), &origin, &error);
-            return Err(rejection(error));
-        }
+            rejection(error)
+        })?;
 
         let header = self.local_header(self.deadline()).await;
-        Ok(Response::new(AuthenticateResponse { header, token: request.into_inner().password }))
+        Ok(Response::new(AuthenticateResponse { header, token }))
     }
 }
 
 impl EtcdService {
-    fn check_password(&self, connection: &Connection, request: &AuthenticateRequest) -> Result<()> {
+    /// Returns a login token if the request has the password `stored`.
+    async fn log_in(
+        &self,
+        connection: &Connection,
+        request: &AuthenticateRequest,
+        stored: &Password,
+    ) -> Result<String> {
+        let access = &self.api.0.node.access;
+        access.freshness.check(&Caller::nobody(), || SystemClock.steady())?;
+
+        let peer = connection.address;
+        if !self.passwords.check(peer, &request.password, stored.hash(), self.deadline()).await? {
+            let why = "the password is wrong";
+            return Err(Error::new(Reason::BadCredential, why).because(why));
+        }
+        access.issue_token(&request.name, stored, SystemClock.now())
+    }
+
+    /// Checks that the request's password is a token of its user.
+    fn check_token(&self, connection: &Connection, request: &AuthenticateRequest) -> Result<()> {
+        // Without required authentication, other text would be ignored in favor of a certificate.
+        if !connection.is_guarded && !request.password.starts_with(TOKEN) {
+            return Err(Error::new(Reason::BadCredential, "the password is not a token"));
+        }
+
         let access = &self.api.0.node.access;
         let caller = access.identify(connection, Some(&request.password), SystemClock.now())?;
         access.freshness.check(&caller, || SystemClock.steady())?;

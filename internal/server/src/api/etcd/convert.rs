@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tonic::Status;
 
 use super::errors::to_status;
-use crate::access::Permission;
+use crate::access::{Caller, Keys, Permission};
 use crate::api::kv::validate;
 use crate::command::etcd::{KeySpan, Record, etcd_key};
 use crate::proto::etcd::mvccpb::KeyValue;
@@ -54,21 +54,44 @@ pub(super) fn key_value(record: Record) -> KeyValue {
 }
 
 /// Returns the permission to read all keys of `span`.
-pub(super) fn readable(span: &KeySpan) -> Permission<'_> {
+pub(super) fn readable<'a>(caller: &'a Caller, span: &'a KeySpan) -> Permission<'a> {
     match span {
         KeySpan::One(key) => Permission::Read(key),
         KeySpan::Range { start, end } => {
-            Permission::ReadRange(KeyRange::new(start, end.as_deref()))
+            let granted = caller.rights().map(|rights| &rights.read);
+            Permission::ReadRange(range_to_check(KeyRange::new(start, end.as_deref()), granted))
         }
     }
 }
 
 /// Returns the permission to write all keys of `span`.
-pub(super) fn writable(span: &KeySpan) -> Permission<'_> {
+pub(super) fn writable<'a>(caller: &'a Caller, span: &'a KeySpan) -> Permission<'a> {
     match span {
         KeySpan::One(key) => Permission::Write(key),
         KeySpan::Range { start, end } => {
-            Permission::WriteRange(KeyRange::new(start, end.as_deref()))
+            let granted = caller.rights().map(|rights| &rights.write);
+            Permission::WriteRange(range_to_check(KeyRange::new(start, end.as_deref()), granted))
         }
     }
+}
+
+/// Removes a granted prefix from the end of `range`, if the range ends where etcd ends that prefix.
+///
+/// Permissions compare UTF-8. For a prefix whose last byte is `7f`, `bf` or `ff`, etcd's end follows
+/// the end of the permission, although no etcd key lies between the two.
+fn range_to_check<'a>(range: KeyRange<'a>, granted: Option<&'a Keys>) -> KeyRange<'a> {
+    let Some(granted) = granted.filter(|granted| !granted.covers(range)) else { return range };
+
+    let last = granted.prefixes().iter().find(|prefix| is_prefix_end(prefix, range.end));
+    last.map_or(range, |prefix| KeyRange::new(range.start, Some(prefix.as_bytes())))
+}
+
+/// True if `end` is the bound that etcd's clients send for `prefix`. Both are in the stored form.
+fn is_prefix_end(prefix: &str, end: Option<&[u8]>) -> bool {
+    let mut stem = prefix.trim_end_matches('\u{ff}').chars();
+    let Some(last) = stem.next_back() else { return end.is_none() };
+    let Ok(last) = u8::try_from(last) else { return false };
+
+    let rest = end.and_then(|end| end.strip_prefix(stem.as_str().as_bytes()));
+    rest == Some(char::from(last + 1).encode_utf8(&mut [0; 2]).as_bytes())
 }

@@ -16,7 +16,7 @@ use super::lock::{
 use super::watch::RangeObserver;
 use super::{EtcdService, Reply};
 use crate::access::Permission;
-use crate::api::grpc::STREAM_BUFFER_BYTES;
+use crate::api::etcd::paths::KEPT_BUFFER_BYTES;
 use crate::api::grpc::buffers::{ResponseStream, streaming};
 use crate::command::etcd::{EtcdOperation, EtcdTxn, KeySpan, Operand, Record, Revision};
 use crate::proto::etcd::v3electionpb::election_server::Election;
@@ -92,7 +92,7 @@ impl Election for EtcdService {
                 ..EtcdTxn::of(put_operation(key, value, lease))
             };
 
-            match run(router, txn, &call).await? {
+            match run(self, router, txn, &call).await? {
                 (revision, result) if result.succeeded => {
                     Ok(Response::new(ProclaimResponse { header: self.header(revision) }))
                 }
@@ -106,8 +106,8 @@ impl Election for EtcdService {
         let (request, call) = self.call(request)?;
         let read = self.observed(Rpc::Txn, Subject::of(""), async {
             let queue = queue_span(&request.name);
-            let router = self.authorize(&call.caller, readable(&queue))?;
-            run(router, read_leader(queue), &call).await
+            let router = self.authorize(&call.caller, readable(&call.caller, &queue))?;
+            run(self, router, read_leader(queue), &call).await
         });
 
         let (revision, result) = read.await?;
@@ -132,7 +132,7 @@ impl Election for EtcdService {
             let (revision, leader) = state.next().await?;
             Ok(Some((service.leader_response(revision, leader), (service, state))))
         });
-        Ok(streaming(self.api.counted("grpc", responses), STREAM_BUFFER_BYTES))
+        Ok(streaming(self.api.counted("grpc", responses), KEPT_BUFFER_BYTES))
     }
 
     async fn resign(&self, request: Request<ResignRequest>) -> Reply<ResignResponse> {
@@ -140,9 +140,10 @@ impl Election for EtcdService {
         self.observed(Rpc::Txn, Subject::of(""), async {
             let leader = request.leader.ok_or_else(|| Status::unknown(MISSING_LEADER))?;
             let span = single_key(&leader.key)?;
-            let router = self.authorize(&call.caller, writable(&span))?;
+            let router = self.authorize(&call.caller, writable(&call.caller, &span))?;
 
-            let (revision, _) = run(router, delete_if_created_at(span, leader.rev), &call).await?;
+            let (revision, _) =
+                run(self, router, delete_if_created_at(span, leader.rev), &call).await?;
             Ok(Response::new(ResignResponse { header: self.header(revision) }))
         })
         .await

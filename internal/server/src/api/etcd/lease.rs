@@ -1,5 +1,5 @@
 //! etcd's Lease service. Lease ids are the native ids, cast to signed numbers. As in the native API,
-//! only a lease's owner and administrators may use it.
+//! only a lease's owner and administrators may use it. The shard also checks the lease's keys.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,14 +17,14 @@ use super::errors::{etcd_status, to_status};
 use super::{EtcdService, Reply};
 use crate::access::{Caller, Permission};
 use crate::api::call::Call;
-use crate::api::grpc::STREAM_BUFFER_BYTES;
+use crate::api::etcd::paths::KEPT_BUFFER_BYTES;
 use crate::api::grpc::buffers::{ResponseStream, streaming};
 use crate::api::kv::leases::{WRITER, lease_user};
-use crate::api::memory::ELEMENT_BYTES;
+use crate::api::memory::{CallMemory, ELEMENT_BYTES};
 use crate::budget::Share;
 use crate::cluster::key_hash;
-use crate::command::etcd::{EtcdError, Revision};
-use crate::command::{TtlSeconds, new_lease_id};
+use crate::command::etcd::{EtcdError, EtcdOperation, EtcdTxn, PutLease, Revision};
+use crate::command::{LeaseUser, TtlSeconds, new_lease_id};
 use crate::prelude::*;
 use crate::proto::etcd::etcdserverpb::lease_server::Lease;
 use crate::proto::etcd::etcdserverpb::{
@@ -44,6 +44,9 @@ const TTL_MIN: i64 = 2;
 /// Maximum number of pipelined keep-alive requests that one command renews.
 const RENEWALS_MAX: usize = 1_000;
 
+/// Memory that a renewal uses until its response is encoded.
+const RENEWAL_BYTES: usize = 256;
+
 /// The number of leases that are listed per read.
 const LIST_PAGE: usize = 10_000;
 
@@ -55,6 +58,8 @@ struct KeepAlive {
     interruption: BoxFuture<'static, Status>,
     /// The results for one batch of requests, in order.
     ready: VecDeque<Result<LeaseKeepAliveResponse, Status>>,
+    /// Charged for the current batch.
+    memory: CallMemory,
 }
 
 #[tonic::async_trait]
@@ -84,7 +89,7 @@ impl Lease for EtcdService {
             let router = self.authorize(&call.caller, WRITER)?;
             let id = lease_id(request.id).ok_or_else(|| to_status(EtcdError::LeaseNotFound))?;
             let revision = router
-                .etcd_revoke(id, lease_user(&call.caller), call.deadline)
+                .etcd_revoke(id, self.api.lease_writer(&call.caller), call.deadline)
                 .await
                 .map_err(to_status)?;
             Ok(Response::new(LeaseRevokeResponse { header: self.header(revision) }))
@@ -101,6 +106,7 @@ impl Lease for EtcdService {
 
         let state = Box::new(KeepAlive {
             service: self.clone(),
+            memory: call.memory.sibling(0).map_err(to_status)?,
             caller: call.caller,
             requests: requests.ready_chunks(RENEWALS_MAX),
             interruption,
@@ -109,7 +115,7 @@ impl Lease for EtcdService {
         let responses = stream::try_unfold(state, |mut state| async {
             Ok(state.next().await?.map(|response| (response, state)))
         });
-        Ok(streaming(self.api.counted("grpc", responses), STREAM_BUFFER_BYTES))
+        Ok(streaming(self.api.counted("grpc", responses), KEPT_BUFFER_BYTES))
     }
 
     async fn lease_time_to_live(
@@ -178,7 +184,12 @@ impl Lease for EtcdService {
 }
 
 impl EtcdService {
-    /// Creates a lease with the id `chosen`, or else with a random positive id.
+    /// Returns the user for the command of `txn`. Only a put with a lease needs the permissions.
+    pub(super) fn txn_user(&self, txn: &EtcdTxn, caller: &Caller) -> LeaseUser {
+        if attaches_key(txn) { self.api.lease_writer(caller) } else { lease_user(caller) }
+    }
+
+    /// Creates a lease with the id `chosen`, or else with a generated id.
     pub(super) async fn grant(
         &self,
         chosen: Option<LeaseId>,
@@ -191,11 +202,12 @@ impl EtcdService {
             let ttl = ttl.ok_or_else(|| etcd_status(Code::OutOfRange, "too large lease TTL"))?;
             let owner = call.caller.principal().unwrap_or_default();
             let limit = LeaseLimit::new(self.api.has_lease_shares());
+            let now_ms = self.node().map_or(0, |node| node.events().now().as_millis());
 
             // A grant fails at the deadline, which bounds the retries.
             loop {
                 let random = || key_hash(random_id().as_bytes());
-                let id = chosen.unwrap_or_else(|| new_lease_id(random(), random()));
+                let id = chosen.unwrap_or_else(|| generated_id(now_ms, random()));
                 match router.etcd_grant(id, ttl, owner, limit, call.deadline).await {
                     Err(EtcdFailure::Rejected(EtcdError::LeaseExists)) if chosen.is_none() => {}
                     revision => return Ok((id, revision.map_err(to_status)?)),
@@ -241,10 +253,16 @@ impl EtcdService {
 impl KeepAlive {
     /// Returns the next response, or `None` once the client has closed the stream.
     async fn next(&mut self) -> Result<Option<LeaseKeepAliveResponse>, Status> {
-        let Self { service, caller, requests, interruption, ready } = self;
+        let Self { service, caller, requests, interruption, ready, memory } = self;
         if ready.is_empty() {
+            ready.shrink_to_fit();
+            memory.release_request();
+
             let batch = async {
-                let Some(requests) = requests.next().await else { return Ok(VecDeque::new()) };
+                let Some(mut requests) = requests.next().await else { return Ok(VecDeque::new()) };
+                requests.shrink_to_fit();
+                memory.charge_batch(requests.len() * RENEWAL_BYTES).map_err(to_status)?;
+
                 service.api.renew(caller).map_err(to_status)?;
                 service
                     .observed(Rpc::RenewLeases, Subject::of(""), renew(service, caller, requests))
@@ -268,7 +286,7 @@ async fn renew(
     requests: Vec<Result<LeaseKeepAliveRequest, Status>>,
 ) -> Result<VecDeque<Result<LeaseKeepAliveResponse, Status>>, Status> {
     let router = service.authorize(caller, WRITER)?;
-    let user = lease_user(caller);
+    let user = service.api.lease_writer(caller);
     let deadline = service.deadline();
 
     // The revision is read first, so that a renewed lease is known to be live at that revision.
@@ -349,6 +367,22 @@ async fn leases_by_deadline(
     Ok(leases)
 }
 
+fn attaches_key(txn: &EtcdTxn) -> bool {
+    txn.operations().any(|operation| match operation {
+        EtcdOperation::Put(put) => matches!(put.lease, PutLease::Attach(_)),
+        EtcdOperation::Txn(nested) => attaches_key(nested),
+        EtcdOperation::Range(_) | EtcdOperation::Delete { .. } => false,
+    })
+}
+
+/// Returns a positive id that has 16 bits of the time, in steps of 4 s, before its 47 random bits.
+///
+/// The key of a lock ends with its lease id. As with etcd's increasing ids, the tombstones of past
+/// holders then form one run that scans skip, instead of lying between the keys of the waiters.
+fn generated_id(now_ms: u64, random: u64) -> LeaseId {
+    new_lease_id((now_ms / 4_000) << 48, random)
+}
+
 /// Converts an id from a request, in which 0 means no lease.
 pub(super) fn lease_id(id: i64) -> Option<LeaseId> {
     LeaseId::new(id.cast_unsigned())
@@ -360,4 +394,16 @@ fn seconds_left(lease: &LiveLease) -> i64 {
     let ttl = u64::from(lease.ttl.get());
     let left = lease.left.saturating_sub(Duration::from_millis(ttl + 1));
     left.as_secs().min(ttl - 1).cast_signed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn generated_ids_are_positive_and_ordered_by_time() {
+        let now_ms = 1_800_000_000_000;
+        assert!(generated_id(now_ms, u64::MAX) < generated_id(now_ms + 4_000, 0));
+        assert_eq!(generated_id(65_535 * 4_000, u64::MAX).get().cast_signed(), i64::MAX);
+    }
 }

@@ -18,7 +18,6 @@ use super::watch::RangeObserver;
 use super::{EtcdService, Reply};
 use crate::access::Permission;
 use crate::api::call::Call;
-use crate::api::kv::leases::lease_user;
 use crate::command::LeaseUser;
 use crate::command::etcd::{
     Comparison, EtcdError, EtcdOperation, EtcdOperationResult, EtcdPut, EtcdTxn, KeySpan, Operand,
@@ -72,10 +71,10 @@ impl Lock for EtcdService {
         let (request, call) = self.call(request)?;
         self.observed(Rpc::Delete, Subject::of(""), async {
             let span = single_key(&request.key)?;
-            let router = self.authorize(&call.caller, writable(&span))?;
+            let router = self.authorize(&call.caller, writable(&call.caller, &span))?;
 
             let txn = EtcdTxn::of(EtcdOperation::Delete { span, returns_previous: false });
-            let (revision, _) = run(router, txn, &call).await?;
+            let (revision, _) = run(self, router, txn, &call).await?;
             Ok(Response::new(UnlockResponse { header: self.header(revision) }))
         })
         .await
@@ -197,8 +196,9 @@ async fn join_queue(
         failure: update.into_iter().chain(reads).collect(),
     };
 
-    let (revision, result) =
-        service.observed(Rpc::Txn, Subject::of(key.as_str()), run(&router, txn, &call)).await?;
+    let (revision, result) = service
+        .observed(Rpc::Txn, Subject::of(key.as_str()), run(&service, &router, txn, &call))
+        .await?;
     let is_new = result.succeeded;
     let has_updated = matches!(
         result.results.first(),
@@ -257,13 +257,13 @@ async fn wait_for_predecessors(
 /// Runs a transaction for a lock or an election. etcd's services of that kind are clients of its KV
 /// service, and return its errors without their status code.
 pub(super) async fn run(
+    service: &EtcdService,
     router: &Router,
     txn: EtcdTxn,
     call: &Call,
 ) -> Result<(Revision, TxnResult), Status> {
-    let result = router
-        .etcd_txn(txn, lease_user(&call.caller), Freshness::Linearizable, call.deadline)
-        .await;
+    let user = service.txn_user(&txn, &call.caller);
+    let result = router.etcd_txn(txn, user, Freshness::Linearizable, call.deadline).await;
     result.map_err(|failure| match failure {
         EtcdFailure::Rejected(EtcdError::LeaseNotFound) => {
             Status::unknown(to_status(failure).message())

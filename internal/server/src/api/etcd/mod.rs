@@ -163,7 +163,11 @@ impl EtcdService {
         let mut failures = 0;
         loop {
             sleep(interval).await;
-            match self.check_leader() {
+            let checked = match self.check_leader() {
+                Ok(()) => Box::pin(self.confirm_quorum(self.deadline())).await,
+                Err(error) => Err(error),
+            };
+            match checked {
                 Ok(()) => failures = 0,
                 Err(error) if failures + 1 == LEADERLESS_TIMEOUTS => return error,
                 Err(_) => failures += 1,

@@ -201,11 +201,11 @@ pub(super) fn authorize(caller: &Caller, txn: &EtcdTxn) -> Result<Grant> {
     let check = |permission| allow(caller, permission).map(drop);
 
     for comparison in &txn.comparisons {
-        check(readable(&comparison.span))?;
+        check(readable(caller, &comparison.span))?;
     }
     for operation in txn.operations() {
         match operation {
-            EtcdOperation::Range(query) => check(readable(&query.span))?,
+            EtcdOperation::Range(query) => check(readable(caller, &query.span))?,
             EtcdOperation::Put(put) => {
                 check(Permission::Write(&put.key))?;
                 if put.returns_previous {
@@ -213,9 +213,9 @@ pub(super) fn authorize(caller: &Caller, txn: &EtcdTxn) -> Result<Grant> {
                 }
             }
             EtcdOperation::Delete { span, returns_previous } => {
-                check(writable(span))?;
+                check(writable(caller, span))?;
                 if *returns_previous {
-                    check(readable(span))?;
+                    check(readable(caller, span))?;
                 }
             }
             EtcdOperation::Txn(nested) => authorize(caller, nested).map(drop)?,

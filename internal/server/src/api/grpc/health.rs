@@ -22,18 +22,20 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use super::routes::SMALL_REQUEST_BYTES;
 use crate::api::{AdminApi, Api};
 use crate::proto::admin::admin_service_server::AdminServiceServer;
+use crate::proto::admin::etcd_admin_service_server::EtcdAdminServiceServer;
 use crate::proto::admin::maintenance_service_server::MaintenanceServiceServer;
 use crate::proto::v1::kv_service_server::KvServiceServer;
 use crate::proto::v1::query_service_server::QueryServiceServer;
 use crate::telemetry::{self, Health};
 
 /// The service names that can be checked.
-const NAMES: [&str; 6] = [
+const NAMES: [&str; 7] = [
     "",
     KvServiceServer::<Api>::NAME,
     QueryServiceServer::<Api>::NAME,
     AdminServiceServer::<AdminApi>::NAME,
     MaintenanceServiceServer::<AdminApi>::NAME,
+    EtcdAdminServiceServer::<AdminApi>::NAME,
     HealthServer::<HealthService>::NAME,
 ];
 

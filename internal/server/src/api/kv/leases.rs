@@ -7,7 +7,7 @@ use super::validate;
 use crate::access::{Caller, Grant, Permission, allow, principal_name};
 use crate::api::{Api, call::Call};
 use crate::cluster::Capability;
-use crate::command::{LeaseRef, LeaseUser, TtlSeconds};
+use crate::command::{LeaseRef, LeaseScope, LeaseUser, TtlSeconds, Txn};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::proto::v1::{
@@ -17,6 +17,7 @@ use crate::proto::v1::{
 };
 use crate::router::{LeaseLimit, Router};
 use crate::shard::leases::{KEYS_MAX, LISTED_BYTES, LiveLease};
+use crate::storage::KeyRange;
 use crate::telemetry::Subject;
 use crate::types::{Key, LeaseId};
 
@@ -58,7 +59,8 @@ impl Api {
             validate::batch_entries(request.ids.len(), self.0.limits.batch_entries)?;
             let ids: Vec<_> =
                 request.ids.into_iter().map(validate::lease_id).collect::<Result<_>>()?;
-            let ended = router.renew_leases(&ids, &lease_user(&call.caller), call.deadline).await?;
+            let user = self.lease_writer(&call.caller);
+            let ended = router.renew_leases(&ids, &user, call.deadline).await?;
             Ok(RenewLeasesResponse { ended: ended.into_iter().map(LeaseId::get).collect() })
         })
         .await
@@ -72,7 +74,8 @@ impl Api {
     ) -> Result<RevokeLeaseResponse> {
         self.observed(Rpc::RevokeLease, Subject::of(""), async {
             let router = self.lease_router(allow(&call.caller, WRITER)?)?;
-            let (id, user) = (validate::lease_id(request.id)?, lease_user(&call.caller));
+            let id = validate::lease_id(request.id)?;
+            let user = self.lease_writer(&call.caller);
             Ok(RevokeLeaseResponse {
                 revoked: router.revoke_lease(id, &user, call.deadline).await?,
             })
@@ -124,6 +127,43 @@ impl Api {
             Ok(call.memory.settle(ListLeasesResponse { leases, next_page_token }))
         })
         .await
+    }
+
+    /// Like [`lease_user`], for a command that renews or revokes a lease, or attaches a key. In etcd
+    /// mode, the result also has the caller's write permissions, unless those cover all keys.
+    pub(in crate::api) fn lease_writer(&self, caller: &Caller) -> LeaseUser {
+        match caller.principal().zip(caller.rights()) {
+            Some((principal, rights))
+                if self.is_etcd_mode()
+                    && !rights.write.covers(KeyRange::ALL)
+                    && self.0.cluster.check_capability(Capability::LeaseScopes).is_ok() =>
+            {
+                LeaseScope::user(principal, rights.write.prefixes())
+            }
+            _ => lease_user(caller),
+        }
+    }
+
+    /// Adds the caller's write permissions to the leased puts of `txn`. Each put has its own copy,
+    /// which counts toward the size of the transaction.
+    pub(super) fn scope_leases(&self, txn: &mut Txn, caller: &Caller) -> Result<()> {
+        if !self.is_etcd_mode() {
+            return Ok(());
+        }
+
+        let user = self.lease_writer(caller);
+        let added = user.size_bytes() - lease_user(caller).size_bytes();
+        if added > 0 {
+            validate::batch_size(
+                0,
+                txn.size_bytes() + txn.leases().count() * added,
+                self.limits(),
+            )?;
+            for (_, lease) in txn.leases_mut() {
+                lease.user.clone_from(&user);
+            }
+        }
+        Ok(())
     }
 
     fn lease_router(&self, granted: Grant) -> Result<&Router> {

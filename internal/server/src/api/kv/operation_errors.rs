@@ -42,7 +42,10 @@ pub(super) fn operation_error(
         OperationError::LeaseNotFound => {
             of_lease(Reason::LeaseNotFound, "has expired, was revoked or never existed")
         }
-        OperationError::LeaseNotOwned => of_lease(Reason::NotAllowed, "belongs to another user"),
+        OperationError::LeaseNotOwned => of_lease(
+            Reason::NotAllowed,
+            "belongs to another user, or has a key that you may not write",
+        ),
         OperationError::Mismatch { expected, actual } => {
             rejection_error(Outcome::Mismatch { expected, actual }, None)
         }

@@ -71,7 +71,7 @@ impl Api {
             checked_condition(condition, limits)
                 .map_err(|error| within("conditions", position, &error))
         });
-        let txn = Txn {
+        let mut txn = Txn {
             conditions: conditions.collect::<Result<_>>()?,
             operations: checked_operations(operations, OPERATIONS, &call.caller, limits)?,
             otherwise: checked_operations(otherwise, OTHERWISE, &call.caller, limits)?,
@@ -81,7 +81,7 @@ impl Api {
         let request_id = call.request_id(request_id.as_deref())?;
 
         let context = ResponseContext::of(&txn);
-        let router = self.router_for(&txn, call)?.charging(call.memory.account());
+        let router = self.router_for(&mut txn, call)?.charging(call.memory.account());
         let (most, deadline) = (self.read_bytes(context.most_gets(), false), call.deadline);
         if call.memory.try_reserve_response(most) {
             return Ok((context, Either::Left(router.txn(txn, request_id, deadline)?)));
@@ -95,13 +95,15 @@ impl Api {
         Ok((context, Either::Right(later)))
     }
 
-    /// Returns the router if the client may run `txn`, and all nodes can apply it.
-    pub(super) fn router_for(&self, txn: &Txn, call: &Call) -> Result<&Router> {
+    /// Returns the router if the client may run `txn`, and all nodes can apply it. Adds the
+    /// permissions that only the shard can check to `txn`.
+    pub(super) fn router_for(&self, txn: &mut Txn, call: &Call) -> Result<&Router> {
         let (read, write) = needs(txn);
         let granted = allow(&call.caller, Permission::Each { read: &read, write: &write })?;
         let tests_lease = txn.conditions.iter().any(|it| matches!(it.test, Predicate::Lease(_)));
         if tests_lease || txn.leases().next().is_some() {
             self.0.cluster.check_capability(Capability::Leases)?;
+            self.scope_leases(txn, &call.caller)?;
         }
         if txn.needs_version_3() {
             self.0.cluster.check_capability(Capability::Documents)?;

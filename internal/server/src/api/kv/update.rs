@@ -91,9 +91,9 @@ impl Api {
 
         let if_version = if_version.map(Version);
         let operations = vec![Operation::Update { key, if_version, update: update.clone() }];
-        let txn = Txn { operations, ..Txn::default() };
+        let mut txn = Txn { operations, ..Txn::default() };
         let request_id = call.request_id(request_id)?;
-        let outcome = self.router_for(&txn, call)?.txn(txn, request_id, call.deadline)?;
+        let outcome = self.router_for(&mut txn, call)?.txn(txn, request_id, call.deadline)?;
 
         let page_bytes = self.limits().page_bytes;
         Ok(Box::pin(async move {

@@ -24,8 +24,11 @@ use crate::error::{Error, Kind, Reason};
 use crate::node::events::Event;
 
 /// The path prefixes of the administrative gRPC services, whose method names are distinct.
-const ADMIN_SERVICES: [&str; 2] =
-    ["/kvstore.admin.v1.AdminService/", "/kvstore.admin.v1.MaintenanceService/"];
+const ADMIN_SERVICES: [&str; 3] = [
+    "/kvstore.admin.v1.AdminService/",
+    "/kvstore.admin.v1.MaintenanceService/",
+    "/kvstore.admin.v1.EtcdAdminService/",
+];
 
 /// The logged result of a successful call.
 pub(super) const OK: &str = "Ok";
@@ -94,7 +97,7 @@ impl AuditedCall {
         self.action = action(method, self.uri.path());
     }
 
-    pub(super) fn set_target(&mut self, target: &str) {
+    pub(in crate::api) fn set_target(&mut self, target: &str) {
         self.target = target.chars().take(TARGET_MAX).collect();
     }
 
@@ -129,9 +132,10 @@ pub(in crate::api) fn method(uri: &Uri) -> String {
     path.chars().take(TEXT_MAX).collect()
 }
 
-/// Returns the method name if `path` belongs to an administrative gRPC service.
+/// Returns the method name if `path` is an administrative gRPC method.
 pub(super) fn admin_method(path: &str) -> Option<&str> {
-    ADMIN_SERVICES.into_iter().find_map(|service| path.strip_prefix(service))
+    let native = ADMIN_SERVICES.into_iter().find_map(|service| path.strip_prefix(service));
+    native.or_else(|| crate::api::etcd::paths::admin_method(path))
 }
 
 /// Returns the RPC name of a request that creates or drops an index, on any transport.

@@ -39,7 +39,9 @@ use pin_project_lite::pin_project;
 use tonic::body::Body;
 use tower::{Layer, Service};
 
-use crate::access::{Access, CallPermit, Caller, Connection, Permission, allow};
+use crate::access::{
+    Access, COMMON_NAME_PREFIX, CallPermit, Caller, Connection, Permission, allow,
+};
 use crate::api::admin::service::permission_of;
 use crate::api::etcd::{self, paths::is_etcd_path};
 use crate::api::middleware::admin_call::{AdminCall, AdminFuture};
@@ -175,6 +177,20 @@ fn admit(
     caller.enter(|| SystemClock.steady())
 }
 
+/// Explains a missing credential if the client has a valid certificate that no user is bound to. The
+/// audit log gets the remedy too, because etcd's clients show only etcd's text.
+#[cold]
+fn with_remedy(error: Error, connection: &Connection, asked: &mut AuditedCall) -> Error {
+    let names = connection.certificate.as_ref().map_or(&[][..], |it| &it.names);
+    let name = names.iter().find(|name| name.starts_with(COMMON_NAME_PREFIX)).or(names.first());
+    let Some(name) = name.filter(|_| error.reason() == Reason::LoginRequired) else { return error };
+
+    let remedy = "the client certificate belongs to no enabled user; bind its name with `kvstore user set USER --certificate NAME`";
+    asked.set_target(&name.escape_debug().to_string());
+    let message = format!("{}; {remedy}, where NAME is {name:?}", error.message());
+    Error::new(Reason::LoginRequired, message).because(remedy)
+}
+
 /// Returns the token or operator proof in the `authorization` header. The string is empty if the
 /// header is malformed.
 pub(in crate::api) fn secret(headers: &HeaderMap) -> Option<Cow<'_, str>> {
@@ -261,18 +277,21 @@ where
             asked.set_admin_only(request.method());
         }
         let AuthLayer { access, audit } = &self.layer;
-        let refuse = |caller: Option<&Caller>, error: &Error| {
-            audit.refused(caller, &asked, error);
+        let refuse = |caller: Option<&Caller>, asked: &AuditedCall, error: &Error| {
+            audit.refused(caller, asked, error);
             let refused = Some(refuse(error, request.headers()));
             Either::Left(AuthFuture { inner: None, refused, watched: None })
         };
         let caller = match self.layer.identify(connection, required, &request) {
             Ok(caller) => caller,
-            Err(error) => return refuse(None, &error),
+            Err(error) => return refuse(None, &asked, &error),
         };
         let running = match admit(access, &caller, required, connection) {
             Ok(running) => running,
-            Err(error) => return refuse(Some(&caller), &error),
+            Err(error) => {
+                let error = with_remedy(error, connection, &mut asked);
+                return refuse(Some(&caller), &asked, &error);
+            }
         };
         let is_guarded = connection.is_guarded;
         if request.uri().path() == SESSION {

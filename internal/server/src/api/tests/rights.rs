@@ -1,5 +1,6 @@
 //! Fixtures for the authorization tests: a node with users, its callers, and log capture.
 
+mod common_names;
 mod console;
 mod enforcement;
 mod leases;

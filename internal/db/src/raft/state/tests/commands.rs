@@ -11,11 +11,13 @@ use rand::{Rng as _, RngCore as _, SeedableRng as _};
 use super::updates;
 use super::*;
 use crate::cluster::{IndexCatalog, IndexDefinition};
+use crate::command::etcd::{Record, RecordMeta};
 use crate::command::{
     self, Backfill, Commit, CommitDecision, Condition, CopiedRow, IndexCommand, LeaseCommand,
-    LeaseRef, LeaseUser, Operation, ParticipantResults, Postponement, Predicate, Prepare,
-    PrepareNumber, Split, Txn, TxnId, TxnStep, TxnStepResult, Update,
+    LeaseRef, LeaseScope, LeaseUser, MIGRATED_OWNER, Operation, ParticipantResults, Postponement,
+    Predicate, Prepare, PrepareNumber, Split, Txn, TxnId, TxnStep, TxnStepResult, Update,
 };
+use crate::state_machine::etcd::replay::{ReplayedWrite, replay_rows};
 use crate::state_machine::etcd::tests::EtcdGenerator;
 use crate::state_machine::indexes::ShardCatalog;
 use crate::state_machine::leases::rows::scan_timers;
@@ -275,7 +277,11 @@ impl Generator {
             }
             CommandKind::Rows => {
                 let number = self.copying.and_then(|copying| copying.parts).unwrap_or(0);
-                let rows = self.keys(8).iter().map(|key| self.row(key)).collect();
+                let rows = if self.workload.is_etcd && self.random.random() {
+                    self.replay(number)
+                } else {
+                    self.keys(8).iter().map(|key| self.row(key)).collect()
+                };
                 Change::Split(Split::Rows { attempt, number, rows })
             }
             CommandKind::Serve => {
@@ -327,7 +333,9 @@ impl Generator {
         match kind {
             CommandKind::Grant => {
                 let ttl = self.ttl().unwrap_or(TtlSeconds::MIN);
-                LeaseCommand::Grant { id, ttl, owner: "ada".to_owned(), leases_max: 3 }
+                let is_migrated = self.workload.is_etcd && id.get().is_multiple_of(2);
+                let owner = if is_migrated { MIGRATED_OWNER } else { "ada" };
+                LeaseCommand::Grant { id, ttl, owner: owner.to_owned(), leases_max: 3 }
             }
             CommandKind::Renew => LeaseCommand::Renew { ids, user },
             CommandKind::Revoke => LeaseCommand::Revoke { id, user },
@@ -343,7 +351,13 @@ impl Generator {
     fn lease(&mut self) -> LeaseRef {
         let id = LeaseId::MIN.saturating_add(self.random.random_range(0..4));
         let name = ["ada", "bob"].get(self.random.random_range(0..5_usize));
-        let user = name.map_or(LeaseUser::Any, |name| LeaseUser::Named((*name).to_owned()));
+        let user = match name {
+            Some(name) if self.workload.is_etcd => {
+                LeaseScope::user(name, &["00".to_owned(), "a\0".to_owned()])
+            }
+            Some(name) => LeaseUser::Named((*name).to_owned()),
+            None => LeaseUser::Any,
+        };
         LeaseRef { id, user, is_verified: self.random.random() }
     }
 
@@ -421,6 +435,21 @@ impl Generator {
             value: self.random.random_ratio(4, 5).then(|| row.into()),
             lives_ms: expires.then(|| self.random.random_range(0..4_000)),
         }
+    }
+
+    /// Returns two revisions of a migration, which continue those of the previous `part`.
+    fn replay(&mut self, part: u64) -> Vec<CopiedRow> {
+        let revision = self.last_version.0 + 2 * (part + 1);
+        let keys = self.keys(3);
+
+        let mut writes = Vec::new();
+        for key in &keys {
+            let lease = self.random.random_ratio(1, 4).then(|| self.lease().id);
+            let meta = RecordMeta::after_write(None, revision, lease);
+            writes.push(ReplayedWrite::Put(Record { key: key.clone(), value: self.value(), meta }));
+        }
+        writes.extend(keys.into_iter().take(1).map(|key| ReplayedWrite::Delete(key, revision + 1)));
+        replay_rows(&writes, self.random.random_range(0..1_000))
     }
 
     fn new_txn(&mut self) -> TxnId {

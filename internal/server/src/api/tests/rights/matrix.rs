@@ -19,7 +19,7 @@ const KNOWN: &str = "PROWA";
 const WRITERS: &str = "PWA";
 
 /// The callers allowed to use each gRPC method. Key operations use a key in the prefix.
-pub(super) const METHODS: [(&str, &str); 95] = [
+pub(super) const METHODS: [(&str, &str); 100] = [
     ("/kvstore.v1.KvService/Get", "RA"),
     ("/kvstore.v1.KvService/BatchGet", "RA"),
     ("/kvstore.v1.KvService/Range", "RA"),
@@ -107,6 +107,11 @@ pub(super) const METHODS: [(&str, &str); 95] = [
     ("/kvstore.admin.v1.MaintenanceService/LoadEtcdRows", "A"),
     ("/kvstore.admin.v1.MaintenanceService/VerifyMigration", "A"),
     ("/kvstore.admin.v1.MaintenanceService/EndMigration", "A"),
+    ("/kvstore.admin.v1.EtcdAdminService/SetPassword", "A"),
+    ("/kvstore.admin.v1.EtcdAdminService/DeletePassword", "A"),
+    ("/kvstore.admin.v1.EtcdAdminService/ListPasswords", "A"),
+    ("/kvstore.admin.v1.EtcdAdminService/GetKeyspace", KNOWN),
+    ("/kvstore.admin.v1.EtcdAdminService/GetKeyHistory", "RA"),
     ("/kvstore.raft.v1.RaftService/Handshake", ""),
     ("/kvstore.raft.v1.RaftService/Exchange", ""),
     ("/kvstore.raft.v1.RaftService/SendFiles", ""),
@@ -259,6 +264,7 @@ fn message(method: &str) -> Vec<u8> {
         // have the same protobuf field numbers in both.
         "Scan" | "DeleteRange" => scan.encode_to_vec(),
         "Query" => parse::<crate::proto::v1::QueryRequest>(r#"{"prefix": "a/"}"#).encode_to_vec(),
+        "GetKeyHistory" => get("a/1").encode_to_vec(),
         "Watch" | "Poll" => watch.encode_to_vec(),
         _ => Vec::new(),
     })

@@ -10,12 +10,16 @@ use tonic::{Response, Status};
 use super::journal::Lease;
 use super::requests::{call, put, random_key, revision, txn};
 use super::{Client, Profile, Shared, Step, Workload};
+use crate::access::{Caller, Permission, allow};
 use crate::api::etcd::EtcdService;
+use crate::command::LeaseScope;
+use crate::prelude::*;
 use crate::proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use crate::proto::etcd::etcdserverpb::lease_server::{Lease as _, LeaseServer};
 use crate::proto::etcd::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
 };
+use crate::types::LeaseId;
 
 /// The shortest TTL that etcd grants.
 const TTL_SECONDS: u8 = 2;
@@ -48,6 +52,8 @@ impl Workload for Leases {
             if world.one_in(2) {
                 world.sleep_ms(0..200).await;
                 self.revoke(client, id).await;
+            } else if id % 4 == 0 {
+                self.revoke_as_tenant(client, id).await;
             }
             Ok(())
         })
@@ -89,6 +95,23 @@ impl Leases {
             client.world.count("etcd: revocation");
             self.0.history.see(revision(response.header));
             self.update(id, |lease| lease.revoked_at = Some(revision(response.header)));
+        }
+    }
+
+    /// Sends a revocation that succeeds only if the lease's shared key has been replaced. All replicas
+    /// must agree on that.
+    async fn revoke_as_tenant(&self, client: &Client<'_>, id: i64) {
+        self.update(id, |lease| lease.is_revocation_sent = true);
+
+        let lease = LeaseId::new(id.cast_unsigned()).expect("a granted id");
+        let revoked = client.call(async |node, call| {
+            let router = node.api.router(allow(&Caller::OPEN, Permission::Known)?);
+            let user = LeaseScope::user("", &["lease/".to_owned()]);
+            Ok(router.etcd_revoke(lease, user, call.deadline).await)
+        });
+        if let Ok(Ok(revision)) = revoked.await {
+            self.0.history.see(revision.cast_signed());
+            self.update(id, |lease| lease.revoked_at = Some(revision.cast_signed()));
         }
     }
 

@@ -1,0 +1,89 @@
+//! `kvstore user password`. The password is hashed locally, so that the request contains only the hash.
+
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, Read};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use serde_json::json;
+
+use super::warn_pending_nodes;
+use crate::api::hash_password;
+use crate::cli::admin::InspectArgs;
+use crate::cli::error::{Error, Result};
+use crate::cli::output::Output;
+use crate::net::Client;
+use crate::proto::admin::{DeletePasswordRequest, ListPasswordsRequest, SetPasswordRequest};
+
+/// Maximum number of bytes that are read from a password file.
+const LINE_BYTES_MAX: u64 = 4_096;
+
+/// The arguments of `kvstore user password`.
+#[derive(Args)]
+pub(in crate::cli) struct PasswordArgs {
+    /// Name of the user
+    name: String,
+    /// Read the new password from the first line of this file; `-` is stdin
+    #[arg(long, value_name = "FILE", required_unless_present = "remove")]
+    file: Option<PathBuf>,
+    /// Remove the password
+    #[arg(long, conflicts_with = "file")]
+    remove: bool,
+    #[command(flatten)]
+    look: InspectArgs,
+}
+
+impl PasswordArgs {
+    pub(super) async fn run(self, output: &mut Output) -> Result<()> {
+        let pending = match &self.file {
+            Some(file) => self.set(file).await?,
+            None => self.delete().await?,
+        };
+        warn_pending_nodes(&pending);
+
+        let name = &self.name;
+        let state = if self.remove { "removed" } else { "set" };
+        let object = json!({ "user": name, "hasPassword": !self.remove, "pending": pending });
+        self.look.form.done(output, &format!("the password of {name} is {state}"), &object)
+    }
+
+    async fn set(&self, file: &Path) -> Result<Vec<String>> {
+        let password = first_line(file)
+            .map_err(|error| Error::Failed(format!("cannot read {}: {error}", file.display())))?;
+
+        let mut request = SetPasswordRequest::default();
+        request.user.clone_from(&self.name);
+        request.bcrypt_hash = hash_password(&password).map_err(Error::Failed)?;
+        Ok(self.look.connection.client().set_password(request).await?.pending)
+    }
+
+    /// Fails if there was no password, because a mistyped name must not look like a revocation.
+    async fn delete(&self) -> Result<Vec<String>> {
+        let mut request = DeletePasswordRequest::default();
+        request.user.clone_from(&self.name);
+
+        let response = self.look.connection.client().delete_password(request).await?;
+        if !response.deleted {
+            return Err(Error::Failed(format!(
+                "{} has no password, so nothing was removed; see `kvstore user list`",
+                self.name
+            )));
+        }
+        Ok(response.pending)
+    }
+}
+
+fn first_line(path: &Path) -> io::Result<String> {
+    let input: Box<dyn Read> =
+        if path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
+    let line = BufReader::new(input.take(LINE_BYTES_MAX)).lines().next();
+    Ok(line.transpose()?.unwrap_or_default())
+}
+
+/// Returns the users who have a password. A cluster with a node of release 0.4.0 has none.
+pub(super) async fn users(client: &Client) -> Result<Vec<String>> {
+    match client.list_passwords(ListPasswordsRequest::default()).await {
+        Err(failure) if failure.is_unimplemented() => Ok(Vec::new()),
+        response => Ok(response?.users),
+    }
+}
