@@ -25,8 +25,8 @@ use crate::support::node::{TestNode, eventually};
 /// A negative id, which has the top bit set.
 pub(super) const LEASE: i64 = -2;
 
-/// Revisions after a restore have 16 digits.
-const FLOOR: i64 = 1_000_000_000_000_000;
+/// Revisions after a restore have 13 or 14 digits.
+const RESTORED: std::ops::Range<i64> = 1_000_000_000_000..100_000_000_000_000;
 
 /// Runs a command against `node`, in `directory`.
 fn cli(node: &TestNode, directory: &Path, line: &str) -> Ended {
@@ -65,15 +65,19 @@ pub(super) async fn contents(etcd: &EtcdNode) -> (Vec<KeyValue>, i64) {
     (response.kvs, revision(response.header))
 }
 
-/// Checks that `etcd` has the `expected` records of [`populate`] with compacted history, and that
-/// writes and the lease continue from them. Returns the revision at which it was found.
+/// Checks that `etcd` has the `expected` records of [`populate`] and, after a restore, no history,
+/// and that writes and the lease continue from them. Returns the revision at which it was found.
 pub(super) async fn assert_continues(etcd: &EtcdNode, expected: &[KeyValue]) -> i64 {
     let (records, current) = contents(etcd).await;
     assert_eq!(records, expected);
 
     let mut kv = etcd.kv().await;
     let earlier = kv.range(RangeRequest { revision: current - 1, ..all() }).await;
-    assert_error(earlier, Code::OutOfRange, "mvcc: required revision has been compacted");
+    if current > RESTORED.start {
+        assert_error(earlier, Code::OutOfRange, "mvcc: required revision has been compacted");
+    } else {
+        earlier.expect("a migration keeps the history");
+    }
 
     kv.put(put("app/rewritten", "3")).await.expect("a put");
     let written = &kv.range(get("app/rewritten")).await.expect("a get").into_inner().kvs[0];
@@ -106,7 +110,7 @@ async fn full_restore_keeps_revisions_and_needs_etcd_mode() {
     let restored = EtcdNode::start().await;
     succeeds(cli(&restored.node, "backup restore target"));
     assert_indexed(&restored.node).await;
-    assert!(assert_continues(&restored, &saved).await > FLOOR);
+    assert!(RESTORED.contains(&assert_continues(&restored, &saved).await));
 
     // A prefix restore makes ordinary writes.
     source.kv().await.delete_range(delete("app/", "app0")).await.expect("a delete");
@@ -142,10 +146,14 @@ async fn restore_point_keeps_revisions() {
 
     populate(&source).await;
     cli(&source.node, "put only-in-base 1").done();
+    for key in ["large/1", "large/2"] {
+        source.kv().await.put(put(key, vec![7; 100_000])).await.expect("a put");
+    }
     cli(&source.node, "backup schedule --every 7d --continuous 1h --point-every 1s").done();
     wait_for_point().await;
 
     cli(&source.node, "delete only-in-base").done();
+    source.kv().await.delete_range(delete("large/", "large0")).await.expect("a large delete");
     for request in [put("later", "1"), PutRequest { lease: LEASE, ..put("later", "2") }] {
         source.kv().await.put(request).await.expect("a put");
     }
@@ -161,7 +169,7 @@ async fn restore_point_keeps_revisions() {
     let heartbeat = restored.kv().await.range(get("heartbeat")).await.expect("a get").into_inner();
     let position = saved.iter().position(|record| record.key == "heartbeat").expect("a heartbeat");
     saved[position] = heartbeat.kvs[0].clone();
-    assert!(assert_continues(&restored, &saved).await > FLOOR);
+    assert!(RESTORED.contains(&assert_continues(&restored, &saved).await));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -182,7 +190,7 @@ async fn node_copy_keeps_revisions() {
     run(restore.arg(etcd.node.data()), b"").done();
 
     etcd.node.open().await;
-    assert!(assert_continues(&etcd, &saved).await > FLOOR);
+    assert!(RESTORED.contains(&assert_continues(&etcd, &saved).await));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -210,7 +218,7 @@ async fn ordinary_backup_is_restored_only_without_ttls_and_wide_characters() {
     let (records, current) = contents(&etcd).await;
     assert_eq!(pairs(&records), r"caf\xe9=1");
     assert_eq!((records[0].create_revision, records[0].version), (records[0].mod_revision, 1));
-    assert!(current > FLOOR);
+    assert!(RESTORED.contains(&current));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

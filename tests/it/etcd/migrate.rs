@@ -141,7 +141,8 @@ async fn failed_migration_can_be_repeated_or_aborted() {
     // The next attempt must discard these keys, although it never sees their deletion.
     source.kv().await.delete_range(delete("load/", "load0")).await.expect("a delete");
     let (records, revision) = contents(&source).await;
-    migrate(&source, &target.node, "--yes").done();
+    let repeated = migrate(&source, &target.node, "--yes");
+    assert_eq!(repeated.code, 0, "{}", repeated.err);
     assert_eq!(assert_continues(&target, &records).await, revision);
 }
 
@@ -168,6 +169,13 @@ async fn dry_run_lists_all_oversized_keys_and_changes_nothing() {
 
     let error = migrate(&source, &target.node, "--yes").failed(1);
     assert!(error.contains("LIMIT_EXCEEDED: \"large\""), "{error}");
+
+    // Oversized entries that are only in the history shorten the history.
+    kv.put(put("large", "small")).await.expect("a put");
+    kv.delete_range(delete("z", "\0")).await.expect("a delete");
+    let migrated = migrate(&source, &target.node, "--yes");
+    assert!(migrated.err.contains("the history up to revision 6"), "{}", migrated.err);
+    assert_eq!(contents(&target).await, contents(&source).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

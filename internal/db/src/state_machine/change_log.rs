@@ -21,7 +21,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::events::{Header, put_gone, put_leased, put_stored, put_touched};
-use super::record::{CHANGES_END, EXPIRIES_END, EXPIRY, HISTORY, RowKey};
+use super::record::{EXPIRIES_END, EXPIRY, HISTORY, RowKey};
 use super::{CommandBatch, Lifetime, Removal};
 use crate::command::etcd::Revision;
 use crate::command::{ChangeLogUpdate, EntryRules};
@@ -127,7 +127,7 @@ impl ChangeLogBounds {
         }
     }
 
-    fn encode(self) -> SmallVec<[u8; 33]> {
+    pub(super) fn encode(self) -> SmallVec<[u8; 33]> {
         let mut row = SmallVec::from_slice(
             [self.next, self.first, self.bytes].map(u64::to_le_bytes).as_flattened(),
         );
@@ -318,8 +318,9 @@ impl CommandBatch<'_> {
         let key = change_key(marks.next);
         self.batch.put(&[&key], &[&header, events], None);
 
+        let detached_bytes = self.etcd.detacher.end_change();
         marks.next += 1;
-        marks.bytes += (key.len() + header.len() + events.len()) as u64;
+        marks.bytes += (key.len() + header.len() + events.len() + detached_bytes) as u64;
         events.clear();
     }
 
@@ -486,10 +487,12 @@ pub fn read_changes(engine: &dyn Reader, from: u64, bytes_max: usize) -> Result<
         return Ok(None);
     }
 
+    // Later rows may exist, because a migration stages its history there.
     let start = change_key(from);
+    let end = change_key(marks.next);
     let mut rows = Vec::new();
     let mut bytes = 0;
-    let mut scan = engine.scan(KeyRange::new(&start, Some(&CHANGES_END)), Direction::Forward)?;
+    let mut scan = engine.scan(KeyRange::new(&start, Some(&end)), Direction::Forward)?;
     while bytes < bytes_max
         && let Some(row) = scan.next()?
     {

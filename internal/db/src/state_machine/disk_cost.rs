@@ -100,15 +100,16 @@ pub(crate) fn may_rewrite(command: &Command, rules: EntryRules) -> bool {
         Change::Put { .. }
         | Change::PutMany { .. }
         | Change::Delete { .. }
-        | Change::DeleteMany { .. } => rules == EntryRules::Etcd,
+        | Change::DeleteMany { .. } => rules.is_etcd(),
         Change::Etcd(etcd) => matches!(**etcd, EtcdCommand::Txn { .. }),
-        Change::Txn(txn) => rules == EntryRules::Etcd || has_rewrite(txn),
+        Change::Txn(txn) => rules.is_etcd() || has_rewrite(txn),
         Change::TxnStep(step) => match &**step {
             // Locking a key that has a TTL rewrites its value.
             TxnStep::Prepare(_) => true,
             TxnStep::Commit(commit) => has_rewrite(&commit.part),
             TxnStep::Finish { .. } | TxnStep::Settle { .. } | TxnStep::Forget { .. } => false,
         },
+        Change::Split(Split::Rows { rows, .. }) => super::etcd::replay::is_replay(rows),
         Change::Tick
         | Change::Split(_)
         | Change::History(_)

@@ -26,6 +26,7 @@
 //! because a session pipelines them and a later entry could overtake a deferred one.
 
 use super::disk_cost::{RewriteCost, rewrite_cost};
+use super::etcd::replay::is_replay;
 use super::indexes::ENTRY_PARSED_BYTES_MAX;
 use super::{CommandBatch, EntryLimit, ShardHeader};
 use crate::command::etcd::EtcdCommand;
@@ -170,7 +171,7 @@ fn is_etcd_txn(command: &Command) -> bool {
 fn is_mandatory(command: &Command, head: &ShardHeader) -> bool {
     match &command.change {
         Change::TxnStep(step) => matches!(**step, TxnStep::Finish { .. }),
-        Change::Split(Split::Rows { .. }) => head.indexes.is_some(),
+        Change::Split(Split::Rows { rows, .. }) => head.indexes.is_some() && !is_replay(rows),
         _ => false,
     }
 }

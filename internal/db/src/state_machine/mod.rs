@@ -197,7 +197,7 @@ impl<'a> CommandBatch<'a> {
         self.clock = reached;
         self.batch.advance_clock(self.clock);
 
-        if self.rules == EntryRules::Etcd {
+        if self.rules.is_etcd() {
             self.enter_etcd_mode();
         }
         Ok(())
@@ -319,6 +319,9 @@ impl<'a> CommandBatch<'a> {
     /// has begun.
     fn split(&mut self, step: &Split) -> Result<bool> {
         let Some(mut mark) = SplitState::after(self.head.mark, step) else { return Ok(false) };
+        if self.head.mark != Some(mark) && self.bypasses_replay(step)? {
+            return Ok(false);
+        }
         if let Split::AlignClock { elapsed_ms, .. } = step {
             let origin = *mark.origin.get_or_insert(self.now);
             self.skip_to(origin.saturating_add(Duration::from_millis(*elapsed_ms)));
@@ -330,6 +333,7 @@ impl<'a> CommandBatch<'a> {
         }
 
         let is_etcd = self.is_etcd();
+        let had_copied = self.etcd.has_copied;
         self.etcd.has_copied |=
             is_etcd && matches!(step, Split::Receive { .. } | Split::Rows { .. });
         match step {
@@ -351,13 +355,19 @@ impl<'a> CommandBatch<'a> {
                     self.write_resync_marker();
                 }
             }
+            Split::Rows { rows, .. } if is_etcd && etcd::replay::is_replay(rows) => {
+                // A replay would not see the entry's earlier steps. Its sender checks the progress.
+                if !had_copied {
+                    self.replay(rows)?;
+                }
+            }
             Split::Rows { rows, .. } => {
                 let origin = mark.origin.unwrap_or(self.clock);
                 for row in rows {
                     self.copy(row, origin)?;
                 }
             }
-            Split::Serve { last_version, .. } if is_etcd => self.skip_to_revision(last_version.0),
+            Split::Serve { last_version, .. } if is_etcd => self.open_history(last_version.0)?,
             Split::Serve { last_version, .. } => {
                 self.head.last_version = self.head.last_version.max(*last_version);
                 self.write_resync_marker();

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -41,6 +41,7 @@ use crate::raft::blocking::{blocking, wait_while};
 use crate::raft::files::remove_files;
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::state_machine::copied_leases::has_leases;
+use crate::state_machine::etcd::replay::staged_revisions;
 use crate::state_machine::leases::rows::lease_count;
 use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END};
 use crate::storage::{self, Direction, KeyRange, check_table, checkpoint_files};
@@ -86,6 +87,8 @@ struct Inner {
     catalog: SharedCatalog,
     progress: JobProgress,
     archiver: ArchiverState,
+    /// The size limit of the history in etcd mode, which also applies during a migration.
+    etcd_history_bytes: AtomicU64,
 }
 
 struct Run {
@@ -146,6 +149,9 @@ pub(super) struct RestoreState {
     /// The shard's revision, which has a meaning only in etcd mode.
     #[serde(default)]
     pub(super) revision: u64,
+    /// The first and the last revision of the history that an unfinished migration has replayed.
+    #[serde(default)]
+    pub(super) staged: Option<(u64, u64)>,
 }
 
 /// A chunk of a file, with a CRC-32C computed by the node that read it from disk.
@@ -180,6 +186,7 @@ impl Agent {
             catalog: Arc::default(),
             progress: JobProgress::default(),
             archiver: ArchiverState::default(),
+            etcd_history_bytes: AtomicU64::new(u64::MAX),
         }))
     }
 
@@ -202,6 +209,14 @@ impl Agent {
 
     pub(super) fn archiver(&self) -> &ArchiverState {
         &self.0.archiver
+    }
+
+    pub(crate) fn etcd_history_bytes(&self) -> u64 {
+        self.0.etcd_history_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn limit_etcd_history(&self, bytes: u64) {
+        self.0.etcd_history_bytes.store(bytes, Ordering::Relaxed);
     }
 
     pub(super) fn throttle(&self) -> &Throttle {
@@ -554,6 +569,7 @@ impl Agent {
             is_empty,
             has_leases,
             revision: replica.state().last_version().0.max(1),
+            staged: replica.state().with_engine(|engine| staged_revisions(engine))?,
         })
     }
 

@@ -3,23 +3,27 @@
 //! Both use the protocol of `load`. Rows also carry their create revision and write count, and a
 //! migration may overwrite and delete the rows that it has loaded. A migration ends at exactly the
 //! source's revision instead of the version floor, because clients continue with the revisions that
-//! they know.
+//! they know. It also replays the source's history (`state_machine/etcd/replay.rs`).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::agent::{Agent, RestoreState};
 use super::rpc::BackupRequest;
-use crate::command::etcd::{Record, Revision, is_etcd_key};
+use crate::cluster::{Capability, VersionGate as _};
+use crate::command::etcd::{Record, RecordMeta, Revision, etcd_key, is_etcd_key};
 use crate::command::{CopiedRow, Split};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
+use crate::raft::state::revision_floor;
+use crate::state_machine::etcd::replay::{ReplayedWrite, replay_rows};
 use crate::state_machine::leases::rows::lease_key;
 use crate::state_machine::record::{
     DOCUMENT, DOCUMENTS_END, StoredDocument, document_key, revised_row,
 };
 use crate::storage::{Direction, KeyRange, Reader};
-use crate::types::{Key, Version};
+use crate::types::{Key, LeaseId, Version};
 
 /// The state of a cluster in etcd mode, as far as it matters to a restore or a migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,16 +32,19 @@ pub(crate) struct EtcdTarget {
     /// True if the cluster has neither keys nor leases.
     pub(crate) is_empty: bool,
     pub(crate) is_restoring: bool,
+    pub(crate) can_replay: bool,
 }
 
 /// The result of reading all documents of a shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct DocumentCensus {
+pub(crate) struct DocumentCensus {
     keys: u64,
     /// The highest mod revision.
     revision: Revision,
     /// A key whose lease does not exist, with the id of that lease.
     orphan: Option<(String, u64)>,
+    /// The wrapping sum of each document's [`record_digest`]. Release 0.4.0 omits this field.
+    pub(crate) digest: Option<u64>,
 }
 
 impl DocumentCensus {
@@ -47,9 +54,16 @@ impl DocumentCensus {
         let mut documents = engine.scan(documents, Direction::Forward)?;
 
         let mut census = Self::default();
+        let mut digest = 0_u64;
         while let Some(entry) = documents.next()? {
-            let stored = StoredDocument::decode(entry.value)
+            let key = String::from_utf8(entry.key[1..].to_vec()).ok();
+            let key = key.and_then(|key| Key::new(key).ok());
+            let (key, stored) = key
+                .zip(StoredDocument::decode(entry.value))
                 .ok_or_else(|| Error::new(Reason::Corruption, "a loaded document is malformed"))?;
+
+            let record = record_digest(&etcd_key(&key), stored.value().bytes(), &stored.meta());
+            digest = digest.wrapping_add(record);
             census.keys += 1;
             census.revision = census.revision.max(stored.version.0);
 
@@ -57,15 +71,14 @@ impl DocumentCensus {
                 && census.orphan.is_none()
                 && engine.get(&lease_key(lease))?.is_none()
             {
-                let key = String::from_utf8_lossy(&entry.key[1..]).into_owned();
-                census.orphan = Some((key, lease.get()));
+                census.orphan = Some((key.into_string(), lease.get()));
             }
         }
-        Ok(census)
+        Ok(Self { digest: Some(digest), ..census })
     }
 
     /// Describes a difference from a source that has `keys` keys at `revision`.
-    fn difference(&self, revision: Revision, keys: u64) -> Option<String> {
+    pub(crate) fn difference(&self, revision: Revision, keys: u64) -> Option<String> {
         if self.keys != keys {
             return Some(format!("{} keys were loaded, but the source has {keys}", self.keys));
         }
@@ -76,6 +89,16 @@ impl DocumentCensus {
         let (key, lease) = self.orphan.as_ref()?;
         Some(format!("the key {key:?} is attached to lease {lease:016x}, which was not loaded"))
     }
+}
+
+/// Hashes all fields of a record, given its etcd key. The command line and the nodes may have
+/// different releases, so the function must not change.
+pub fn record_digest(key: &[u8], value: &[u8], meta: &RecordMeta) -> u64 {
+    let RecordMeta { create_revision, mod_revision, writes, lease } = *meta;
+    let lease = lease.map_or(0, LeaseId::get);
+
+    let fields = [xxh3_64(key), xxh3_64(value), create_revision, mod_revision, writes, lease];
+    xxh3_64(fields.map(u64::to_le_bytes).as_flattened())
 }
 
 /// Fails if a document cannot exist in etcd mode.
@@ -103,8 +126,12 @@ impl Agent {
         }
 
         let (_, state) = self.etcd_state().await?;
-        let is_restoring = state.parts.is_some();
-        Ok(Some(EtcdTarget { revision: state.revision, is_empty: state.is_empty, is_restoring }))
+        Ok(Some(EtcdTarget {
+            revision: state.revision,
+            is_empty: state.is_empty,
+            is_restoring: state.parts.is_some(),
+            can_replay: self.node()?.has_capability(Capability::HistoryReplay),
+        }))
     }
 
     /// Loads part `number` of a restore, which deletes `deleted` and then stores `records`.
@@ -136,35 +163,65 @@ impl Agent {
         self.load_part(run, 0, number, rows).await
     }
 
-    /// Compares the loaded rows with a source that has `keys` keys at `revision`, and describes a
-    /// difference.
-    pub(crate) async fn verify_migration(
+    /// Loads part `number` of a migration, which trims the replayed history towards
+    /// `retained_bytes` and appends `writes`. Returns that history's first and last revision.
+    /// Idempotent.
+    pub(crate) async fn replay_etcd(
         &self,
         run: u64,
-        revision: Revision,
-        keys: u64,
-    ) -> Result<Option<String>> {
-        let (shard, state) = self.etcd_state().await?;
-        if state.attempt != run || state.parts.is_none() {
-            return Err(superseded_error());
+        number: u64,
+        writes: &[ReplayedWrite],
+        retained_bytes: u64,
+    ) -> Result<Option<(Revision, Revision)>> {
+        self.etcd_shard()?;
+        if !self.node()?.has_capability(Capability::HistoryReplay) {
+            let message =
+                "a migration with history needs cluster version 5; run `kvstore cluster upgrade`";
+            return Err(Error::new(Reason::FailedPrecondition, message));
+        }
+        for write in writes {
+            let (ReplayedWrite::Put(Record { key, .. }) | ReplayedWrite::Delete(key, _)) = write;
+            check_etcd_document(key, None)?;
         }
 
-        let survey = self.survey().await?;
-        let census: DocumentCensus =
-            self.at_replica(&survey, shard, BackupRequest::Census { shard }).await?;
-        Ok(census.difference(revision, keys))
+        self.load_part(run, 0, number, replay_rows(writes, retained_bytes)).await?;
+        Ok(self.migration_state(run).await?.1.staged)
     }
 
-    /// Opens the cluster to clients at exactly `revision`. Idempotent.
+    /// Reads the documents that the migration `run` has loaded.
+    pub(crate) async fn migration_census(&self, run: u64) -> Result<DocumentCensus> {
+        let (shard, _) = self.migration_state(run).await?;
+        let survey = self.survey().await?;
+        self.at_replica(&survey, shard, BackupRequest::Census { shard }).await
+    }
+
+    /// Opens the cluster to clients at exactly `revision`, or with `skips_revisions` at the version
+    /// floor above it. Idempotent.
     ///
     /// # Errors
     ///
     /// FAILED_PRECONDITION if the cluster has already used that revision, or another restore has
     /// begun.
-    pub(crate) async fn finish_migration(&self, run: u64, revision: Revision) -> Result<()> {
+    pub(crate) async fn finish_migration(
+        &self,
+        run: u64,
+        mut revision: Revision,
+        skips_revisions: bool,
+    ) -> Result<()> {
         let (shard, state) = self.etcd_state().await?;
         if state.attempt != run {
             return Err(superseded_error());
+        }
+
+        if skips_revisions {
+            let now = self.node()?.meta().route().wall_clock()?;
+            revision = revision_floor(Version(revision.max(state.revision)), now).0;
+        }
+        if let Some((_, last)) = state.staged.filter(|(_, last)| *last != revision) {
+            let message = format!(
+                "the migration cannot end at revision {revision}, because its history ends at revision {last}"
+            );
+            return Err(Error::new(Reason::FailedPrecondition, message));
         }
         if state.parts.is_some() && state.revision >= revision {
             let message = format!(
@@ -184,6 +241,14 @@ impl Agent {
         let shards = [self.etcd_shard()?];
         let attempt = self.discard_rows(&shards, run).await?;
         self.step_all(&shards, &Split::Serve { attempt, last_version: Version::ABSENT }).await
+    }
+
+    async fn migration_state(&self, run: u64) -> Result<(u32, RestoreState)> {
+        let (shard, state) = self.etcd_state().await?;
+        if state.attempt != run || state.parts.is_none() {
+            return Err(superseded_error());
+        }
+        Ok((shard, state))
     }
 
     async fn etcd_state(&self) -> Result<(u32, RestoreState)> {

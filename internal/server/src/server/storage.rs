@@ -52,7 +52,7 @@ impl Storage {
         let directory = DataDirectory::open(&*fs, settings)?;
         let environment = open_environment(config)?;
         let shared = Arc::clone(&environment);
-        let cluster = Cluster::open(config, fs, directory, shared, stopping.clone())?;
+        let cluster = Cluster::open(settings, fs, directory, shared, stopping.clone())?;
         let data = (!in_memory).then(|| config.storage.data_dir.clone());
         Ok(Self { environment, data, router: cluster.router(), cluster: Arc::new(cluster) })
     }
@@ -70,6 +70,7 @@ impl Storage {
         let archived = settings.archived_history_limits();
         // A node whose settings contradict etcd mode stops when it inherits the mode.
         let etcd = settings.in_etcd_mode().map_or(archived, |it| it.archived_history_limits());
+        self.cluster.agent().limit_etcd_history(etcd.1);
         let cluster = Arc::clone(&self.cluster);
         let limits = move || {
             // Until the state is known, keep what continuous backup may need.

@@ -1,14 +1,17 @@
 """`kvstore etcd migrate` copies a live etcd under write load, while running clients hold a lock and watch."""
 
+import http.client
 import itertools
 import json
 import threading
 from base64 import b64decode, b64encode
+from contextlib import closing
+from pathlib import Path
 from typing import Any
 
-from harness import require, wait_until
+from harness import SETUP_TIMEOUT, require, wait_until
 from proxy import Proxy
-from testbed import Cluster, Etcdctl, Testbed, expect, expect_failure, http_request, output
+from testbed import Cluster, Etcdctl, Testbed, expect, http_request, output
 
 LOCK_TTL = 30
 LOAD_KEYS = 200
@@ -48,11 +51,11 @@ class WriteLoad:
 class Migration:
     """A running `kvstore etcd migrate`."""
 
-    def __init__(self, bed: Testbed, source: Cluster, target: Cluster) -> None:
+    def __init__(self, bed: Testbed, source: Cluster, target: Cluster, name: str = "migrate") -> None:
         self.source = source
         self.target = target
-        self.cut_over = bed.home / "cut-over"
-        self.program = bed.start("migrate", migrate_command(source, target, f"--cut-over-file={self.cut_over}", "--output=json"))
+        self.cut_over = bed.home / f"{name}-cut-over"
+        self.program = bed.start(name, migrate_command(source, target, f"--cut-over-file={self.cut_over}", "--output=json"))
 
     def wait_caught_up(self) -> None:
         """Waits until the keys are copied, and the command follows the source's changes."""
@@ -96,6 +99,22 @@ def dump(etcdctl: Etcdctl) -> tuple[int, dict[bytes, Any]]:
     return response["header"]["revision"], {b64decode(entry["key"]): entry for entry in response.get("kvs", [])}
 
 
+def events(cluster: Cluster, start: int) -> list[Any]:
+    """Returns all events from the revision `start` to the current revision, with their previous values."""
+    end = cluster.etcdctl().revision()
+    request = {"key": encode(b"\0"), "range_end": encode(b"\0"), "start_revision": start, "prev_kv": True}
+
+    received: list[Any] = []
+    with closing(http.client.HTTPConnection(cluster.members[0].address, timeout=SETUP_TIMEOUT)) as connection:
+        connection.request("POST", "/v3/watch", json.dumps({"create_request": request}))
+        response = connection.getresponse()
+        while not received or int(received[-1]["kv"]["mod_revision"]) < end:
+            result = json.loads(response.readline())["result"]
+            require(not result.get("canceled"), f"the watch from revision {start} was cancelled: {result}")
+            received += result.get("events", [])
+    return received
+
+
 def encode(data: bytes) -> str:
     return b64encode(data).decode()
 
@@ -114,8 +133,8 @@ def populate(source: Cluster) -> None:
         require(status == 200, f"the put of {key!r} failed: {text!r}")
 
 
-def run(bed: Testbed) -> None:
-    source = bed.etcd_cluster(1, "source")
+def run(bed: Testbed, etcd: Path | None = None) -> None:
+    source = bed.etcd_cluster(1, "source", binary=etcd)
     target = bed.cluster(3)
     populate(source)
     dry_run(source, target)
@@ -125,27 +144,35 @@ def run(bed: Testbed) -> None:
     holder = bed.start("lock-holder", application.command("lock", f"--ttl={LOCK_TTL}", "mutex"))
     lease = holder.wait_for_lines(1)[0].removeprefix("mutex/")
 
+    # Both watches are idle from now on, so clientv3 resumes them long before the final revision.
+    start = application.json("put", "signal", "before")["header"]["revision"]
+    watch = bed.start("watch", application.command("watch", f"--rev={start}", "signal"))
+    behind = bed.start("watch-behind", application.command("watch", f"--rev={start}", "--prefix", "signal"))
+    watch.wait_for_lines(3)
+    behind.wait_for_lines(3)
+
     with WriteLoad(source) as load:
         load.wait_for_writes(LOAD_KEYS)
         migration = Migration(bed, source, target)
         migration.wait_caught_up()
         load.wait_for_writes(LOAD_KEYS)
 
-    # The watch receives the final revision, so that it resumes at the first revision of the new cluster.
-    last_write = application.json("put", "signal", "before")["header"]["revision"]
-    watch = bed.start("watch", application.command("watch", f"--rev={last_write}", "signal"))
-    watch.wait_for_lines(3)
     [counter] = application.json("get", "counter")["kvs"]
 
     proxy.switch(None)
+    last_write = source.etcdctl().json("put", "signal/missed", "meanwhile")["header"]["revision"]
     expect(migration.finish(), last_write, "the final revision")
+    require("again" not in migration.program.stderr.read_text(), "the cut-over read all keys of etcd")
+    history = events(source, 2)
     source.kill()
     proxy.switch(target.members[0])
 
     etcdctl = target.etcdctl()
     expect(etcdctl.json("put", "signal", "after")["header"]["revision"], last_write + 1, "the next revision")
     expect(watch.wait_for_lines(6), ["PUT", "signal", "before", "PUT", "signal", "after"], "the events across the migration")
-    expect_failure(etcdctl.command("get", f"--rev={last_write - 1}", "signal"), "required revision has been compacted")
+    expect(behind.wait_for_lines(9)[2::3], ["before", "meanwhile", "after"], "the values of a watch that missed an event")
+    expect(events(target, 2)[:-1], history, "the migrated history")
+    expect(etcdctl("get", f"--rev={counter['create_revision']}", "--print-value-only", "counter"), "1", "an earlier value")
 
     swap = f'mod("counter") = "{counter["mod_revision"]}"\n\nput counter 3\n\n\n'
     expect(etcdctl("txn", stdin=swap).split()[0], "SUCCESS", "a compare-and-swap with a revision from etcd")

@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 use std::thread::{self, JoinHandle};
 
+use super::summary::{Omission, print_omissions};
 use crate::cli::error::{Error, Result};
 use crate::cli::output::{is_confirmed, print_message};
 
@@ -42,12 +43,14 @@ impl CutOver {
     }
 
     /// Reports that the migration has caught up, and says what to do next.
-    pub(super) fn announce(&self, revision: u64) {
+    pub(super) fn announce(&self, revision: u64, omitted: &[Omission]) {
         let action = match self {
             Self::Confirmed => return,
             Self::File(file) => format!("create {}", file.display()),
             Self::Prompt(_) => "answer y".to_owned(),
         };
+
+        print_omissions(omitted);
         print_message(&format!(
             "caught up with etcd at revision {revision}; disconnect the applications from etcd, and then {action}"
         ));

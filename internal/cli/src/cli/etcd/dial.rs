@@ -34,7 +34,7 @@ const KEEP_ALIVE: KeepAlive = KeepAlive {
 #[derive(clap::Args)]
 pub(super) struct SourceArgs {
     /// Client URL of an etcd member; may be repeated to fail over to the next member
-    #[arg(long, value_name = "URL", value_delimiter = ',', required_unless_present = "give_up")]
+    #[arg(long, value_name = "URL", value_delimiter = ',', required_unless_present_any = ["give_up", "from_snapshot"])]
     from: Vec<Endpoint>,
     /// CA certificates that verify etcd; defaults to the system's
     #[arg(long = "from-cacert", value_name = "FILE")]
@@ -45,7 +45,7 @@ pub(super) struct SourceArgs {
     /// Private key of the client certificate
     #[arg(long = "from-key", value_name = "FILE", requires = "certificate")]
     key: Option<PathBuf>,
-    /// etcd user who may read all keys
+    /// etcd user who may read all keys; migrating users needs the role root
     #[arg(long = "from-user", value_name = "NAME")]
     user: Option<String>,
     /// File with the user's password; defaults to the variable ETCDCTL_PASSWORD

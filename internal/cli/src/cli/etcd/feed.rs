@@ -24,7 +24,7 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of consecutive watches that fail before they complete a revision.
 const FAILURES_MAX: u32 = 5;
 
-/// The events after a revision, in order. After a failure, a part of one revision may be repeated.
+/// The events after a revision, in order and exactly once.
 pub(super) struct Feed<'a> {
     source: &'a Source,
     has_previous: bool,
@@ -40,6 +40,10 @@ struct EventQueue {
     complete: Revision,
     /// The highest revision of any received event.
     newest: Revision,
+    /// The number of events after `complete` that were queued, and that the current watch has
+    /// delivered. A new watch repeats the queued events.
+    queued: usize,
+    delivered: usize,
 }
 
 impl<'a> Feed<'a> {
@@ -93,6 +97,7 @@ impl<'a> Feed<'a> {
         if self.failures == FAILURES_MAX {
             return Err(failure.into());
         }
+        self.events.delivered = 0;
         self.source.fail_over();
         sleep(RETRY_DELAY).await;
         Ok(())
@@ -104,7 +109,9 @@ impl<'a> Feed<'a> {
             range_end: UNBOUNDED,
             start_revision: (self.events.complete + 1).cast_signed(),
             prev_kv: self.has_previous,
-            fragment: true,
+            // etcd's work for a fragment is quadratic in its events, so fragments are only the
+            // fallback for a response that may have been too large.
+            fragment: self.failures > 0,
             ..WatchCreateRequest::default()
         };
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
@@ -120,24 +127,46 @@ impl<'a> Feed<'a> {
 
 impl EventQueue {
     const fn after(revision: Revision) -> Self {
-        Self { waiting: VecDeque::new(), complete: revision, newest: revision }
+        Self {
+            waiting: VecDeque::new(),
+            complete: revision,
+            newest: revision,
+            queued: 0,
+            delivered: 0,
+        }
     }
 
     /// Adds the events of a response. A skipped revision counts as compacted, because older releases
     /// of etcd silently drop the deletions at the compacted revision (etcd issue 18089).
     fn push(&mut self, response: WatchResponse) -> Result<(), AttemptError> {
-        for revision in response.events.iter().map(revision_of) {
+        let ends_revision = !response.fragment && !response.events.is_empty();
+        for event in response.events {
+            let revision = revision_of(&event);
             if revision > self.newest + 1 {
                 return Err(AttemptError::Compacted);
             }
-            self.newest = self.newest.max(revision);
+            if revision > self.newest {
+                self.end_revision();
+                self.newest = revision;
+            }
+
+            self.delivered += 1;
+            if self.delivered > self.queued {
+                self.queued += 1;
+                self.waiting.push_back(event);
+            }
         }
 
-        if let Some(last) = response.events.last().map(revision_of) {
-            self.complete = self.complete.max(last.saturating_sub(response.fragment.into()));
+        if ends_revision {
+            self.end_revision();
         }
-        self.waiting.extend(response.events);
         Ok(())
+    }
+
+    const fn end_revision(&mut self) {
+        self.complete = self.newest;
+        self.queued = 0;
+        self.delivered = 0;
     }
 }
 
@@ -169,6 +198,17 @@ mod tests {
             queue.push(response(revisions, fragment)).expect("no revision is skipped");
             assert_eq!(queue.complete, complete, "after {revisions:?}");
         }
+    }
+
+    #[test]
+    fn new_watch_repeats_no_event() {
+        let mut queue = EventQueue::after(4);
+        queue.push(response(&[5, 6, 6], true)).expect("no revision is skipped");
+
+        queue.delivered = 0;
+        queue.push(response(&[6], true)).expect("no revision is skipped");
+        queue.push(response(&[6, 6, 7], false)).expect("no revision is skipped");
+        assert_eq!(queue.waiting.iter().map(revision_of).collect::<Vec<_>>(), [5, 6, 6, 6, 7]);
     }
 
     #[test]

@@ -1,28 +1,33 @@
-//! The steps of a migration: a snapshot, change data capture, and a verified cut-over.
+//! A migration from a running etcd: a snapshot, change data capture, and a verified cut-over.
 //!
-//! 1. Copy all keys at one revision.
+//! 1. Copy the keys, the history and the users, and compare the copy with etcd.
 //! 2. Load the later changes, until the operator confirms that the applications are disconnected.
 //! 3. Read the leases and then the final revision, and load the changes up to that revision. In this
 //!    order, a lease that has ended has no keys left at the final revision.
 //! 4. Verify the copy, and check that no application has written since.
 //! 5. Open the cluster at the final revision.
 
-use std::fmt;
 use std::time::Duration;
 
 use futures::future::try_join;
-use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::cut_over::CutOver;
+use super::digest::SourceDigest;
 use super::feed::{Feed, revision_of};
+use super::loader::Loader;
 use super::source::{AttemptError, Source};
-use super::target::{Loader, Oversized, Target};
+use super::summary::{Omission, Summary};
+use super::survey::{Survey, WATCHED_REVISIONS_MAX};
+use super::target::{Oversized, Target, left_closed};
+use super::users::UserArgs;
 use crate::backup::Progress as _;
 use crate::cli::backup::Bar;
 use crate::cli::error::{Error, Result};
 use crate::cli::output::{count, print_message};
 use crate::command::etcd::Revision;
+use crate::proto::admin::VerifyMigrationResponse;
+use crate::proto::etcd::etcdserverpb::LeaseTimeToLiveResponse;
 use crate::proto::etcd::mvccpb::KeyValue;
 use crate::proto::etcd::mvccpb::event::EventType;
 
@@ -42,19 +47,13 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// application that is still connected.
 const QUIET_TIME: Duration = Duration::from_secs(1);
 
-/// The contents of etcd at one revision.
-#[derive(Debug, Clone, Copy, Serialize)]
-pub(super) struct Summary {
-    revision: Revision,
-    keys: u64,
-    leases: u64,
-}
-
 /// Loads etcd's changes after the copy.
 struct Follower<'a> {
     source: &'a Source,
     loader: Loader<'a>,
+    survey: Survey<'a>,
     feed: Feed<'a>,
+    digest: SourceDigest,
     /// The revision of the last change that was passed to the loader.
     revision: Revision,
     reported_at: Instant,
@@ -64,14 +63,19 @@ struct Follower<'a> {
 pub(super) async fn migrate(
     source: &Source,
     target: &Target,
+    users: UserArgs,
     mut cut_over: CutOver,
 ) -> Result<Summary> {
     let mut attempt = 1;
     loop {
-        let loader = target.begin().await?;
-        match load(source, loader, &mut cut_over).await {
+        // The oldest revisions are the first to be compacted, so the last attempt reads none.
+        let watched_max = if attempt < ATTEMPTS_MAX { WATCHED_REVISIONS_MAX } else { 0 };
+        let survey = Survey::take(source, target, users, watched_max).await?;
+
+        let loader = Loader::begin(target, survey.filter()).await?;
+        match Box::pin(load(source, survey, loader, &mut cut_over)).await {
             Ok((loader, summary)) => {
-                loader.finish(summary.revision).await?;
+                loader.finish(summary.revision, false).await?;
                 return Ok(summary);
             }
             Err(AttemptError::Compacted) if attempt < ATTEMPTS_MAX => {
@@ -80,12 +84,7 @@ pub(super) async fn migrate(
                 );
                 attempt += 1;
             }
-            Err(error) => {
-                return Err(Error::Failed(format!(
-                    "{}; etcd is unchanged, and the cluster rejects requests until you run the command again, or abort with `kvstore etcd migrate --give-up`",
-                    Error::from(error)
-                )));
-            }
+            Err(error) => return Err(left_closed(&error.into())),
         }
     }
 }
@@ -94,27 +93,49 @@ pub(super) async fn migrate(
 pub(super) async fn dry_run(
     source: &Source,
     target: &Target,
+    users: UserArgs,
     mut report: impl FnMut(Oversized) -> Result<()>,
 ) -> Result<Summary> {
     let revision = source.revision().await?;
     let check = async |record: KeyValue| target.oversized(&record).map_or(Ok(()), &mut report);
     let keys = read_keys(source, revision, "checking", check).await?;
 
-    let leases = source.leases().await?.len() as u64;
-    Ok(Summary { revision, keys, leases })
+    let mut summary = summary_of(revision, keys, &source.leases().await?);
+    let survey = Survey::take(source, target, users, WATCHED_REVISIONS_MAX).await?;
+    survey.describe(&mut summary);
+    match &survey.snapshot {
+        Some(snapshot) => summary.omitted.extend(snapshot.check_history(target)?),
+        None => summary.omitted.extend(survey.filter().omission()),
+    }
+    Ok(summary)
 }
 
 /// Runs all steps but the last.
 async fn load<'a>(
     source: &'a Source,
+    mut survey: Survey<'a>,
     mut loader: Loader<'a>,
     cut_over: &mut CutOver,
 ) -> Result<(Loader<'a>, Summary), AttemptError> {
-    let revision = source.revision().await?;
-    read_keys(source, revision, "copying", async |record| loader.put(record).await).await?;
+    let revision = if let Some(snapshot) = survey.snapshot.take() {
+        snapshot.load(&mut loader).await?;
+        snapshot.revision()
+    } else {
+        read_keys(source, survey.base, "copying", async |record| loader.load(record).await).await?;
+        survey.base
+    };
 
-    let feed = Feed::after(source, revision, false);
-    let mut follower = Follower { source, loader, feed, revision, reported_at: Instant::now() };
+    let mut follower = Follower {
+        source,
+        loader,
+        survey,
+        feed: Feed::after(source, revision, false),
+        digest: SourceDigest::default(),
+        revision,
+        reported_at: Instant::now(),
+    };
+    follower.verify_copy().await?;
+    follower.survey.create_users().await?;
     loop {
         follower.follow(cut_over).await?;
         match follower.cut_over().await? {
@@ -157,6 +178,48 @@ async fn read_keys(
 }
 
 impl Follower<'_> {
+    /// Compares all values while the applications still run, and starts to maintain the digest.
+    async fn verify_copy(&mut self) -> Result<(), AttemptError> {
+        let revision = self.source.revision().await?;
+        self.load_until(revision).await?;
+        self.feed = Feed::after(self.source, revision, true);
+
+        // Only the digest matters, because the leases are not loaded yet.
+        let keys = self.read_digest(revision).await?;
+        let stored = self.loader.verify(revision, keys).await?.digest;
+        if stored.is_none() {
+            print_message("warning: values are not verified, because a node runs release 0.4.0");
+        }
+        Ok(self.check_digest(revision, stored)?)
+    }
+
+    /// Computes the digest from all keys at `revision`, and returns their number.
+    async fn read_digest(&mut self, revision: Revision) -> Result<u64, AttemptError> {
+        self.digest = SourceDigest::default();
+        let digest = &mut self.digest;
+        let add = async |record: KeyValue| {
+            digest.add(&record);
+            Ok(())
+        };
+        read_keys(self.source, revision, "verifying", add).await
+    }
+
+    fn check_digest(&self, revision: Revision, stored: Option<u64>) -> Result<()> {
+        if stored.is_none_or(|stored| stored == self.digest.sum()) {
+            return Ok(());
+        }
+        Err(Error::Failed(format!(
+            "the copy differs from etcd at revision {revision}: the checksums of the keys and values do not match; compare etcd's members with `etcdctl endpoint hashkv`"
+        )))
+    }
+
+    /// Adds the users, and what does not carry over, to `summary`.
+    fn describe(&self, mut summary: Summary) -> Summary {
+        self.survey.describe(&mut summary);
+        summary.omitted.extend(self.loader.omission());
+        summary
+    }
+
     /// Loads changes until the cut-over is confirmed.
     async fn follow(&mut self, cut_over: &mut CutOver) -> Result<(), AttemptError> {
         let mut has_caught_up = false;
@@ -166,7 +229,7 @@ impl Follower<'_> {
 
             if !has_caught_up && started.elapsed() < ROUND_TIME_MAX {
                 has_caught_up = true;
-                cut_over.announce(self.revision);
+                cut_over.announce(self.revision, &self.describe(Summary::default()).omitted);
             }
             // A script's confirmation also counts while a distant etcd makes every round slow.
             if (has_caught_up || !cut_over.is_interactive()) && cut_over.poll()? {
@@ -190,16 +253,20 @@ impl Follower<'_> {
             }
 
             self.revision = revision_of(&event);
-            match (event.r#type(), event.kv.unwrap_or_default()) {
-                (EventType::Put, record) => self.loader.put(record).await?,
-                (EventType::Delete, record) => self.loader.delete(record.key).await?,
-            }
+            self.digest.update(&event);
+
+            let is_delete = event.r#type() == EventType::Delete;
+            let change = event.kv.unwrap_or_default();
+            let version = if is_delete { 0 } else { change.version };
+            self.loader.load(KeyValue { version, ..change }).await?;
         }
-        Ok(self.loader.flush().await?)
+        Ok(self.loader.catch_up().await?)
     }
 
     /// Loads etcd's final state and verifies it. The inner error describes a failed check.
     async fn cut_over(&mut self) -> Result<Result<Summary, String>, AttemptError> {
+        self.survey.update_users().await?;
+
         let leases = self.source.leases().await?;
         let revision = self.source.revision().await?;
         let quiet_until = Instant::now() + QUIET_TIME;
@@ -207,7 +274,15 @@ impl Follower<'_> {
         self.load_until(revision).await?;
         self.loader.put_leases(&leases).await?;
         let keys = self.source.count(revision).await?;
-        let difference = self.loader.verify(revision, keys).await?;
+        let VerifyMigrationResponse { difference, digest, .. } =
+            self.loader.verify(revision, keys).await?;
+
+        // An event lacks its previous value if a compaction has overtaken the watch.
+        if self.check_digest(revision, digest).is_err() {
+            print_message("reading all keys of etcd again, to verify the copy");
+            self.read_digest(revision).await?;
+            self.check_digest(revision, digest)?;
+        }
 
         sleep_until(quiet_until).await;
         if let Some(key) = self.first_write_after(revision).await? {
@@ -215,12 +290,12 @@ impl Follower<'_> {
                 "an application is still connected to etcd: it wrote \"{key}\" after the final revision {revision}"
             )));
         }
-        if let Some(difference) = difference {
+        if !difference.is_empty() {
             return Ok(Err(format!(
                 "the copy differs from etcd at revision {revision}: {difference}"
             )));
         }
-        Ok(Ok(Summary { revision, keys, leases: leases.len() as u64 }))
+        Ok(Ok(self.describe(summary_of(revision, keys, &leases))))
     }
 
     /// Returns the first key that a client has changed after `revision`. The end of a lease does not
@@ -245,10 +320,7 @@ impl Follower<'_> {
     }
 }
 
-impl fmt::Display for Summary {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let keys = count(self.keys, "key", "keys");
-        let leases = count(self.leases, "lease", "leases");
-        write!(f, "{keys} and {leases} at revision {}", self.revision)
-    }
+fn summary_of(revision: Revision, keys: u64, leases: &[LeaseTimeToLiveResponse]) -> Summary {
+    let omitted = leases.iter().filter_map(Omission::of_lease).collect();
+    Summary { revision, keys, leases: leases.len() as u64, access: None, omitted }
 }

@@ -1,16 +1,27 @@
-//! `etcd migrate`: moves the contents of a running etcd into an empty cluster in etcd mode.
+//! `etcd migrate`, which moves the contents of etcd into an empty cluster in etcd mode, and the
+//! commands for that mode's keys (`keys`).
 //!
-//! * `migration`: the steps of a migration, and the dry run.
-//! * `cut_over`: the operator's confirmation.
-//! * `dial`, `source`, `feed`: connect to etcd, read its keys and leases, and watch it.
-//! * `target`: the client side of the restore protocol (`backup/load_etcd.rs`).
+//! * `migration`, `survey`, `cut_over`: the steps for a running etcd.
+//! * `offline`: the steps for a snapshot file.
+//! * `dial`, `source`, `feed`, `snapshot`: connect to etcd, and read it.
+//! * `target`, `loader`, `history`, `users`: check the cluster, and write to it.
+//! * `digest`, `summary`: verify and report the result.
 
 mod cut_over;
 mod dial;
+mod digest;
 mod feed;
+mod history;
+mod keys;
+mod loader;
 mod migration;
+mod offline;
+mod snapshot;
 mod source;
+mod summary;
+mod survey;
 mod target;
+mod users;
 
 use std::path::PathBuf;
 
@@ -19,44 +30,61 @@ use serde_json::json;
 
 use self::cut_over::CutOver;
 use self::dial::SourceArgs;
+use self::offline::OfflineMigration;
 use self::source::Source;
-use self::target::Target;
+use self::summary::print_omissions;
+use self::target::{Oversized, Target};
+use self::users::{AccessPlan, UserArgs};
 use super::args::{Connection, OutputArgs};
 use super::error::{Error, Result};
 use super::output::{Output, count, print_message};
 
 const MIGRATE_HELP: &str =
     "The cluster must be empty and in etcd mode (`kvstore serve --etcd`). It rejects client requests until
-the migration ends. The command never writes to etcd, and does not migrate etcd's users.
+the migration ends. The command never writes to etcd. It copies keys, history, leases, users and roles,
+and verifies all values before the cluster opens. After an interruption, run it again to start over.
 
-The command copies all keys and then follows etcd's changes. When it has caught up, disconnect the
-applications from etcd and confirm. It then copies the leases, verifies the copy, and opens the cluster
-at etcd's final revision. After an interruption, run the command again to start over.";
+With --from, the command follows etcd's changes. When it has caught up, disconnect the applications from
+etcd and confirm. The cluster then opens at etcd's final revision. TMPDIR needs space for a snapshot.
+
+With --from-snapshot, the cluster opens at a much later revision, so that clients reload their caches,
+unless you add --final.";
 
 /// `kvstore etcd ...`.
 #[derive(Subcommand)]
 pub(super) enum Command {
-    /// Copy a running etcd into this cluster, with its revisions and leases
+    /// Copy a running etcd or its snapshot into this cluster, with revisions, leases and users
     #[command(after_help = MIGRATE_HELP)]
     Migrate(Box<Migrate>),
+    #[command(flatten)]
+    Keys(Box<keys::Command>),
 }
 
 /// `kvstore etcd migrate`.
 #[derive(clap::Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a command-line flag")]
 pub(super) struct Migrate {
     #[command(flatten)]
     source: SourceArgs,
+    /// Read a file from `etcdctl snapshot save` (etcd 3.4 or later) instead of a running etcd
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["SourceArgs", "cut_over_file"])]
+    from_snapshot: Option<PathBuf>,
+    /// Continue at the file's revision and keep its history, because no write followed the snapshot
+    #[arg(long = "final", requires = "from_snapshot", conflicts_with_all = ["SourceArgs", "give_up"])]
+    is_final: bool,
+    #[command(flatten)]
+    users: UserArgs,
     /// Do not ask for confirmation, because the applications are already disconnected from etcd
     #[arg(long, short, group = "action")]
     yes: bool,
     /// Instead of asking for confirmation, follow etcd until this file is created
     #[arg(long, value_name = "FILE", group = "action")]
     cut_over_file: Option<PathBuf>,
-    /// List the keys and values that exceed the cluster's limits, without writing anything
+    /// List everything that would not carry over, without writing anything
     #[arg(long, group = "action")]
     dry_run: bool,
     /// Abort an interrupted migration and leave the cluster empty
-    #[arg(long, group = "action", conflicts_with = "SourceArgs")]
+    #[arg(long, group = "action", conflicts_with_all = ["SourceArgs", "UserArgs", "from_snapshot"])]
     give_up: bool,
     #[command(flatten)]
     form: OutputArgs,
@@ -66,36 +94,52 @@ pub(super) struct Migrate {
 
 impl Command {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
-        let Self::Migrate(command) = self;
-        if command.give_up {
-            command.give_up(output).await
-        } else if command.dry_run {
-            command.dry_run(output).await
-        } else {
-            command.migrate(output).await
+        match self {
+            Self::Migrate(command) if command.give_up => command.give_up(output).await,
+            Self::Migrate(command) if command.dry_run => Box::pin(command.dry_run(output)).await,
+            Self::Migrate(command) => Box::pin(command.migrate(output)).await,
+            Self::Keys(command) => command.run(output).await,
         }
     }
 }
 
 impl Migrate {
     async fn migrate(&self, output: &mut Output) -> Result<()> {
-        let cut_over = CutOver::new(self.yes, self.cut_over_file.clone())?;
-        let (source, target) = self.connect().await?;
-        let summary = Box::pin(migration::migrate(&source, &target, cut_over)).await?;
+        let summary = if let Some(path) = &self.from_snapshot {
+            let target = self.empty_target().await?;
+            let reject = |problem: Oversized| Err(problem.error());
+            let file = OfflineMigration::prepare(path, self.is_final, &target, self.users, reject);
+            file.await?.migrate().await?
+        } else {
+            let cut_over = CutOver::new(self.yes, self.cut_over_file.clone())?;
+            let (source, target) = self.connect().await?;
+            Box::pin(migration::migrate(&source, &target, self.users, cut_over)).await?
+        };
+
+        print_omissions(&summary.omitted);
+        if let Err(error) = users::remove_marker(&self.connection.client()).await {
+            print_message(&format!("warning: migrated users may keep an empty role: {error}"));
+        }
 
         let text = format!("migrated {summary}; point the applications at this cluster");
         self.form.done(output, &text, &json!(summary))
     }
 
     async fn dry_run(&self, output: &mut Output) -> Result<()> {
-        let (source, target) = self.connect().await?;
-
         let mut oversized = 0;
-        let list = |problem: target::Oversized| {
+        let list = |problem: Oversized| {
             oversized += 1;
             self.form.done(output, &problem.to_string(), &json!(problem))
         };
-        let summary = Box::pin(migration::dry_run(&source, &target, list)).await?;
+        let summary = if let Some(path) = &self.from_snapshot {
+            let target = self.empty_target().await?;
+            let file = OfflineMigration::prepare(path, self.is_final, &target, self.users, list);
+            file.await?.dry_run()?
+        } else {
+            let (source, target) = self.connect().await?;
+            Box::pin(migration::dry_run(&source, &target, self.users, list)).await?
+        };
+        print_omissions(&summary.omitted);
 
         if oversized > 0 {
             output.finish()?;
@@ -112,7 +156,9 @@ impl Migrate {
     }
 
     async fn give_up(&self, output: &mut Output) -> Result<()> {
-        Target::open(self.connection.client()).await?.give_up().await?;
+        let target = Target::open(self.connection.client()).await?;
+        target.give_up().await?;
+        AccessPlan::default().apply(target.client()).await?;
 
         let text = "aborted the migration; the cluster is empty and serves requests";
         self.form.done(output, text, &json!({ "gaveUp": true }))
@@ -121,9 +167,15 @@ impl Migrate {
     /// Connects to both sides, and checks that the cluster can receive the source.
     async fn connect(&self) -> Result<(Source, Target)> {
         let source = Source::new(self.source.dialer()?);
-        let target = Target::open(self.connection.client()).await?;
+        let target = self.empty_target().await?;
 
-        target.check(source.revision().await?)?;
+        target.check_revision(source.revision().await?)?;
         Ok((source, target))
+    }
+
+    async fn empty_target(&self) -> Result<Target> {
+        let target = Target::open(self.connection.client()).await?;
+        target.check_empty()?;
+        Ok(target)
     }
 }

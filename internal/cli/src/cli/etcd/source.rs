@@ -15,11 +15,12 @@ use super::dial::{Dialer, Session};
 use crate::cli::error::Error;
 use crate::command::etcd::Revision;
 use crate::net;
+use crate::proto::etcd::etcdserverpb::auth_client::AuthClient;
 use crate::proto::etcd::etcdserverpb::kv_client::KvClient;
 use crate::proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use crate::proto::etcd::etcdserverpb::{
-    LeaseLeasesRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest,
-    RangeResponse,
+    AuthStatusRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    RangeRequest, RangeResponse,
 };
 
 /// As a key, the lowest key. As the end of a range, no bound.
@@ -39,7 +40,7 @@ const PAGE_KEYS_MAX: usize = 10_000;
 const LEASE_READS_MAX: usize = 64;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-const CALL_TIMEOUT: Duration = Duration::from_mins(1);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// For how long a call is retried after its first failure, and the delay between attempts.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -86,6 +87,42 @@ impl Source {
     pub(super) async fn revision(&self) -> Result<Revision, AttemptError> {
         let request = RangeRequest { key: UNBOUNDED, count_only: true, ..RangeRequest::default() };
         Ok(self.range(request).await?.header.unwrap_or_default().revision.cast_unsigned())
+    }
+
+    /// True if `revision` exists and is not compacted.
+    pub(super) async fn retains(&self, revision: Revision) -> Result<bool, AttemptError> {
+        let request = RangeRequest { range_end: Bytes::new(), ..keys_from(UNBOUNDED, revision) };
+        match self.range(request).await {
+            Ok(_) => Ok(revision > 0),
+            Err(status) if is_compacted(&status) => Ok(false),
+            Err(status) => Err(status.into()),
+        }
+    }
+
+    /// Returns the oldest readable revision that is at most `age_max` before the current revision.
+    pub(super) async fn oldest_revision(&self, age_max: u64) -> Result<Revision, AttemptError> {
+        let mut high = self.revision().await?;
+        let mut low = high.saturating_sub(age_max).max(1);
+        while low < high {
+            let middle = low.midpoint(high);
+            if self.retains(middle).await? {
+                high = middle;
+            } else {
+                low = middle + 1;
+            }
+        }
+        Ok(low)
+    }
+
+    /// Returns whether authentication is enabled, and the revision of the users and roles. etcd 3.4
+    /// lacks this call, and later releases may deny it.
+    pub(super) async fn auth_status(&self) -> Option<(bool, u64)> {
+        let read = async |session: Session| {
+            let request = session.request(AuthStatusRequest {});
+            AuthClient::new(session.channel).auth_status(request).await
+        };
+        let status = self.call(read).await.ok()?;
+        Some((status.enabled, status.auth_revision))
     }
 
     /// Returns the number of keys at `revision`.
@@ -241,7 +278,7 @@ pub(super) fn timed_out() -> Status {
 }
 
 /// True if another member or a new token may help. Broken connections have several of these codes.
-fn is_transient(status: &Status) -> bool {
+pub(super) fn is_transient(status: &Status) -> bool {
     use Code::{Cancelled, DeadlineExceeded, Internal, Unauthenticated, Unavailable, Unknown};
 
     matches!(

@@ -4,18 +4,26 @@
 //! revision index (`index.rs`), and logs an event with the new and the previous row. `keyspace.rs`
 //! combines the three to read any retained revision, and `history.rs` trims them.
 
+mod detached;
 mod history;
 mod index;
+mod key_history;
 mod keyspace;
 mod read;
+pub mod replay;
+mod scan;
+mod superseded;
 #[cfg(test)]
 pub(crate) mod tests;
 mod txn;
 
 use std::collections::BTreeSet;
 
+use self::detached::Detacher;
+pub use self::detached::read_detached;
 pub(crate) use self::history::raise_revision;
 use self::index::index_key;
+pub use self::key_history::KeyHistoryQuery;
 use self::keyspace::{Keyspace, RecentWrites};
 pub use self::read::PAGE_BYTES;
 pub(crate) use self::read::read_etcd;
@@ -31,8 +39,8 @@ use crate::command::etcd::{
     is_etcd_key,
 };
 use crate::command::{
-    Change, LeaseBacklog, LeaseError, LeaseOutcome, LeaseRef, LeaseUser, Operation, Outcome, Txn,
-    Update,
+    Change, EntryRules, LeaseBacklog, LeaseError, LeaseOutcome, LeaseRef, LeaseUser, Operation,
+    Outcome, Txn, Update,
 };
 use crate::error::Result;
 use crate::prelude::*;
@@ -45,6 +53,7 @@ type Verdict<T = EtcdResponse> = Result<T, EtcdError>;
 #[derive(Default)]
 pub(super) struct RevisionWriter {
     recent: RecentWrites,
+    pub(super) detacher: Detacher,
     /// The member rows that the batch has added, which a scan of the engine would miss.
     pub(super) attached: BTreeSet<(LeaseId, Key)>,
     /// True while the keys of an ended lease are removed. That must not fail, and has its own limit.
@@ -150,7 +159,7 @@ impl CommandBatch<'_> {
 
     fn keyspace(&self) -> Keyspace<'_> {
         let bounds = self.head.history.expect("a shard in etcd mode has a change log");
-        Keyspace::new(self.engine, bounds, &self.etcd.recent, &self.work)
+        Keyspace::new(self.engine, bounds, &self.etcd.recent, &self.work).with_rules(self.rules)
     }
 
     fn etcd_txn(&mut self, txn: &EtcdTxn, user: &LeaseUser) -> Result<Verdict> {
@@ -187,7 +196,8 @@ impl CommandBatch<'_> {
         removal: Removal,
     ) -> Result<()> {
         // Previous values can be far larger than the command, so stop reading them at the limit.
-        if self.etcd.is_oversized {
+        let may_detach = self.rules >= EntryRules::Etcd5;
+        if self.etcd.is_oversized || (may_detach && self.is_full()) {
             return Ok(());
         }
 
@@ -217,6 +227,9 @@ impl CommandBatch<'_> {
             previous.as_ref(),
             has_expired,
         );
+        if may_detach {
+            self.etcd.detacher.add_event(&mut self.writing.events, revision, &mut self.batch);
+        }
         self.etcd.is_oversized =
             self.writing.events.len() > ROW_BYTES_MAX && !self.etcd.is_releasing;
 

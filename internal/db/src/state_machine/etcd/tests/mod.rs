@@ -4,6 +4,8 @@
 mod commands;
 mod format;
 mod model;
+mod replay;
+mod work;
 
 use std::sync::Arc;
 
@@ -34,6 +36,7 @@ use crate::util::time::Timestamp;
 struct Store {
     engine: Arc<dyn StorageEngine>,
     now: Timestamp,
+    rules: EntryRules,
     /// The limit that the last entry exceeded.
     limit: Option<EntryLimit>,
 }
@@ -41,19 +44,25 @@ struct Store {
 impl Store {
     fn new() -> Self {
         let engine = MemoryEnvironment::new().open("shard").expect("opens");
-        let mut store = Self { engine, now: Timestamp::from_millis(1_000_000), limit: None };
+        let mut store = Self {
+            engine,
+            now: Timestamp::from_millis(1_000_000),
+            rules: EntryRules::Etcd5,
+            limit: None,
+        };
         store.apply([Change::Tick.into()]);
         store
     }
 
     fn apply(&mut self, commands: impl IntoIterator<Item = Command>) -> Vec<Outcome> {
         let commands: Vec<_> = commands.into_iter().collect();
-        let proposal = encode_proposal_with(self.now, EntryRules::Etcd, commands.iter());
+        let proposal = encode_proposal_with(self.now, self.rules, commands.iter());
         let (stamp, commands) = decode_proposal(&proposal).expect("decodes");
 
         let head = ShardHeader::read(&*self.engine).expect("reads");
-        let effect = apply_entry(&*self.engine, &head, stamp, proposal.rules(), commands.iter())
-            .expect("applies");
+        let effect =
+            apply_entry(&*self.engine, &head, stamp, EntryRules::of(&proposal), commands.iter())
+                .expect("applies");
         self.engine.write(&effect.batch, Durability::None).expect("writes");
         self.limit = effect.limit;
         decode_outcomes(&encode_outcomes(&effect.outcomes)).expect("decodes")
@@ -99,10 +108,16 @@ impl Store {
     }
 
     fn index_rows(&self) -> usize {
-        let mut rows = self
-            .engine
-            .scan(KeyRange::new(&INDEX, Some(&INDEX_END)), Direction::Forward)
-            .expect("scans");
+        self.count_rows(&INDEX, &INDEX_END)
+    }
+
+    fn detached_rows(&self) -> usize {
+        self.count_rows(&detached::row_key(0, &[]), &detached::row_key(Revision::MAX, &[]))
+    }
+
+    fn count_rows(&self, start: &[u8], end: &[u8]) -> usize {
+        let mut rows =
+            self.engine.scan(KeyRange::new(start, Some(end)), Direction::Forward).expect("scans");
         std::iter::from_fn(|| rows.next().expect("reads").map(drop)).count()
     }
 }
@@ -125,21 +140,24 @@ fn put(name: &str, value: impl Into<Bytes>, lease: u64) -> Command {
     single(EtcdOperation::Put(EtcdPut { key: key(name), value, lease, returns_previous: false }))
 }
 
+fn delete_all() -> Command {
+    single(EtcdOperation::Delete { span: all(), returns_previous: false })
+}
+
 fn grant(id: u64) -> Command {
     let id = LeaseId::new(id).expect("not 0");
     EtcdCommand::Grant { id, ttl: TtlSeconds::MIN, owner: String::new(), leases_max: 10 }.into()
 }
 
 #[test]
-fn revision_that_does_not_fit_into_a_change_changes_nothing() {
-    let mut store = Store::new();
+fn version_4_rejects_a_revision_whose_previous_values_do_not_fit_into_a_change() {
+    let mut store = Store { rules: EntryRules::Etcd, ..Store::new() };
     let value = Bytes::from(vec![7; 1 << 20]);
     store.apply((0..25).map(|number| put(&format!("k{number}"), value.clone(), 0)));
 
-    let delete = single(EtcdOperation::Delete { span: all(), returns_previous: false });
     let entries =
         (0..25).map(|number| (key(&format!("k{number}")), Value::Raw(Bytes::new()))).collect();
-    for command in [delete, Change::PutMany { entries, ttl: None }.into()] {
+    for command in [delete_all(), Change::PutMany { entries, ttl: None }.into()] {
         assert_eq!(store.apply([command]), [Outcome::TooLarge]);
         assert_eq!(store.limit, Some(EntryLimit::Revision));
         assert_eq!(store.bounds().revision(), 26);
@@ -253,7 +271,8 @@ fn native_writes_get_revisions_unless_etcd_cannot_express_them() {
 #[test]
 fn restore_keeps_metadata_and_compacts_earlier_revisions() {
     let mut store = Store::new();
-    store.apply([put("old", "", 0)]);
+    store.apply([put("a", "", 0), put("b", "", 0), delete_all(), put("old", "", 0)]);
+    assert_eq!(store.detached_rows(), 2);
 
     let record = |mod_revision| Record {
         key: key("k"),
@@ -269,7 +288,7 @@ fn restore_keeps_metadata_and_compacts_earlier_revisions() {
     for step in [Split::Receive { attempt: 1 }, rows(0, record(20)), rows(1, record(30)), serve] {
         assert_eq!(store.apply([Change::Split(step).into()]), [Outcome::Split { done: true }]);
     }
-    assert_eq!(store.index_rows(), 1);
+    assert_eq!((store.index_rows(), store.detached_rows()), (1, 0));
 
     store.apply([put("k", "new", 0)]);
     assert_eq!(store.records(Some(49)), Err(EtcdError::Compacted));
@@ -283,7 +302,8 @@ fn restore_keeps_metadata_and_compacts_earlier_revisions() {
 #[test]
 fn shard_with_data_never_enters_the_mode() {
     let engine = MemoryEnvironment::new().open("shard").expect("opens");
-    let mut store = Store { engine, now: Timestamp::from_millis(1), limit: None };
+    let mut store =
+        Store { engine, now: Timestamp::from_millis(1), rules: EntryRules::Etcd5, limit: None };
     let native = Command::from(Change::Put {
         key: key("k"),
         value: Value::Raw(Bytes::new()),

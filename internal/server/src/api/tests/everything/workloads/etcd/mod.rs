@@ -3,7 +3,7 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `writes`, `reads`, `watches`, `leases`, `locks` | the clients |
+//! | `writes`, `reads`, `watches`, `leases`, `locks`, `key_history` | the clients |
 //! | `requests` | sends requests through the etcd API |
 //! | `history` | every revision, copied from the change logs |
 //! | `journal`, `model` | compares the responses with a model, and attributes each revision |
@@ -11,8 +11,10 @@
 
 mod history;
 mod journal;
+mod key_history;
 mod leases;
 mod locks;
+mod migration;
 mod model;
 mod reads;
 mod requests;
@@ -43,6 +45,7 @@ pub(in crate::api::tests::everything) fn all() -> Vec<Box<dyn Workload>> {
         Box::new(leases::Leases(Rc::clone(&shared))),
         Box::new(locks::Locks::new(Rc::clone(&shared))),
         Box::new(reads::Reads::new(Rc::clone(&shared))),
+        Box::new(key_history::KeyHistories::new(Rc::clone(&shared))),
         Box::new(watches::Watches::new(Rc::clone(&shared))),
         Box::new(restore::Restore::new(shared)),
     ]

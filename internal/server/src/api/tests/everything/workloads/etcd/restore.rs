@@ -3,11 +3,13 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::super::deployment::Deployment;
 use super::super::backups::create;
 use super::history::index;
+use super::migration::migrate;
 use super::model::State;
 use super::requests::{Failure, all_keys, call, range, revision};
 use super::{Check, Client, Profile, Shared, Step, Workload};
@@ -50,14 +52,13 @@ impl Workload for Restore {
             let saved = self.find_state(&backup, floor)?;
             world.phase.set("restore");
 
-            let original = &client.deployment.cluster.shape;
-            let shape = Shape { founders: world.pick(&[1, 3]), spares: 0, ..original.clone() };
-            let history = ChangeLogLimits { time: Duration::from_hours(1), bytes: 1 << 20 };
-            let deployment = Deployment::new(shape, history, world.random(0..u64::MAX));
-            deployment.cluster.start_all().await.expect("empty disks that work");
+            let deployment = new_cluster(client, 1 << 20).await;
+            let checked = self.restore(&Client::new(world, &deployment, 0), &backup, &saved).await;
+            deployment.end().await;
+            checked?;
 
-            let client = Client::new(world, &deployment, 0);
-            let checked = self.restore(&client, &backup, &saved).await;
+            let deployment = new_cluster(client, 1 << 30).await;
+            let checked = migrate(&Client::new(world, &deployment, 0), &self.shared.history).await;
             deployment.end().await;
             checked
         })
@@ -111,8 +112,19 @@ impl Restore {
     }
 }
 
+async fn new_cluster(client: &Client<'_>, history_bytes: u64) -> Arc<Deployment> {
+    let world = client.world;
+    let original = &client.deployment.cluster.shape;
+    let shape = Shape { founders: world.pick(&[1, 3]), spares: 0, ..original.clone() };
+    let history = ChangeLogLimits { time: Duration::from_hours(1), bytes: history_bytes };
+
+    let deployment = Deployment::new(shape, history, world.random(0..u64::MAX));
+    deployment.cluster.start_all().await.expect("empty disks that work");
+    deployment
+}
+
 /// Reads all keys at `revision`, with retries. Returns `None` if the revision is compacted.
-async fn read_all(client: &Client<'_>, revision: i64) -> Check<Option<RangeResponse>> {
+pub(super) async fn read_all(client: &Client<'_>, revision: i64) -> Check<Option<RangeResponse>> {
     let request = RangeRequest { revision, ..range(all_keys()) };
 
     let attempt =
