@@ -2,7 +2,7 @@
 
 #[doc(hidden)]
 pub use kvstore_internal_core::command::{
-    Backfill, EntryRules, IndexCommand, MIGRATED_OWNER, Update, put_votes, read_votes,
+    Backfill, IndexCommand, MIGRATED_OWNER, Update, put_votes, read_votes,
 };
 pub use kvstore_internal_core::command::{
     ChangeLogUpdate, Commit, CommitDecision, Condition, CopiedRow, DecodeError, FoundValue,
@@ -11,6 +11,8 @@ pub use kvstore_internal_core::command::{
     PreparedResult, Proposal, Split, TtlSeconds, Txn, TxnId, TxnOutcome, TxnStep, TxnStepResult,
     lease_hash, new_lease_id, put_lease_ids, read_lease_ids,
 };
+#[doc(hidden)]
+pub use kvstore_internal_core::compat::commands::EntryRules;
 pub use kvstore_internal_core::compat::commands::{
     Change, Command, LeaseCommand, LeaseOutcome, Outcome, decode_outcomes, encode_outcomes,
 };

@@ -4,7 +4,7 @@
 //!
 //! | bytes | what |
 //! |---|---|
-//! | 0 | version: `1`; `2` if its transactions follow the rules of cluster version 4; `3` in etcd mode |
+//! | 0 | version: `1`; `2` if its transactions follow the rules of cluster version 4; `3` in etcd mode; `4` in etcd mode from cluster version 5 |
 //! | 1..9 | stamp: the leader's time when it proposed, in milliseconds since 1970 |
 //! | varint | number of commands, at least 1 |
 //! | rest | the commands, one after the other |
@@ -63,6 +63,7 @@ use crate::util::time::Timestamp;
 const VERSION: u8 = 1;
 const VERSION_WITH_RULES_4: u8 = 2;
 const VERSION_IN_ETCD_MODE: u8 = 3;
+const VERSION_IN_ETCD_MODE_5: u8 = 4;
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -118,7 +119,7 @@ pub struct DecodeError(pub(crate) usize);
 
 /// The cluster version whose rules apply to the transactions and two-phase commit steps of a log
 /// entry. The entry records this, because replicas learn the cluster version at different times.
-/// The results of other commands must not depend on it.
+/// Outside etcd mode, the results of other commands must not depend on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EntryRules {
     /// Only updates, field conditions and lease conditions count against the work budget.
@@ -129,6 +130,26 @@ pub enum EntryRules {
     /// As `Version4`, and the entry puts a shard that has never been written into etcd mode. No
     /// write can therefore precede the mode.
     Etcd,
+    /// As `Etcd`, from cluster version 5. Ranges skip deleted keys, and a large change stores its
+    /// previous values in separate rows.
+    Etcd5,
+}
+
+impl EntryRules {
+    /// Returns the rules with which the commands of `proposal` must be applied.
+    pub fn of(proposal: &Proposal) -> Self {
+        match proposal.0.first() {
+            Some(&VERSION_IN_ETCD_MODE_5) => Self::Etcd5,
+            Some(&VERSION_IN_ETCD_MODE) => Self::Etcd,
+            Some(&VERSION_WITH_RULES_4) => Self::Version4,
+            _ => Self::Version3,
+        }
+    }
+
+    /// True if these are rules of etcd mode.
+    pub const fn is_etcd(self) -> bool {
+        matches!(self, Self::Etcd | Self::Etcd5)
+    }
 }
 
 /// The encoded commands of one log entry. Cheap to clone. Not validated until it is decoded.
@@ -136,16 +157,6 @@ pub enum EntryRules {
 pub struct Proposal(Bytes);
 
 impl Proposal {
-    /// Returns the rules with which the commands must be applied.
-    #[doc(hidden)]
-    pub fn rules(&self) -> EntryRules {
-        match self.0.first() {
-            Some(&VERSION_IN_ETCD_MODE) => EntryRules::Etcd,
-            Some(&VERSION_WITH_RULES_4) => EntryRules::Version4,
-            _ => EntryRules::Version3,
-        }
-    }
-
     /// Wraps the bytes of a proposal that was encoded elsewhere.
     pub const fn from_bytes(bytes: Bytes) -> Self {
         Self(bytes)
@@ -158,7 +169,7 @@ impl Proposal {
 
     fn read(&self) -> Option<(Timestamp, Vec<Command>)> {
         let mut cursor = Cursor::new(&self.0);
-        if !matches!(cursor.u8()?, VERSION | VERSION_WITH_RULES_4 | VERSION_IN_ETCD_MODE) {
+        if !matches!(cursor.u8()?, VERSION..=VERSION_IN_ETCD_MODE_5) {
             return None;
         }
         let stamp = Timestamp::from_millis(cursor.u64()?);
@@ -280,6 +291,7 @@ pub fn encode_proposal_with<'a>(
     let count = commands.clone().count();
     let mut buffer = Vec::with_capacity(16 + size);
     buffer.push(match rules {
+        EntryRules::Etcd5 => VERSION_IN_ETCD_MODE_5,
         EntryRules::Etcd => VERSION_IN_ETCD_MODE,
         _ if is_marked => VERSION_WITH_RULES_4,
         _ => VERSION,

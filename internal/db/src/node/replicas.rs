@@ -144,6 +144,7 @@ impl Node {
             let log_term = log.last_log_id().map_or(0, |last| last.leader_id.term);
             blocking(|| self.restore_clock(&state, log_term));
             state.set_version_4_rules(self.has_version_4_rules());
+            state.set_version_5_rules(self.has_version_5_rules());
             if self.has_entered_etcd_mode() {
                 state.require_etcd_mode();
             }
@@ -213,6 +214,7 @@ impl Node {
             route.set_names_limits(state.has_capability(Capability::NamedLimits));
             if let Some(replica) = self.replica(id) {
                 replica.state().set_version_4_rules(self.has_version_4_rules());
+                replica.state().set_version_5_rules(self.has_version_5_rules());
             }
 
             let held = self.table.lock().replica(id);

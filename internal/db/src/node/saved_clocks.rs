@@ -82,6 +82,9 @@ struct ClockFile {
     /// write intents that expired during the downtime.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_version_4_rules: bool,
+    /// Likewise for the entry rules of cluster version 5, which exist only in etcd mode.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_version_5_rules: bool,
     /// The wall clock's time when `shards` were read.
     wall: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -205,6 +208,7 @@ impl ClockFile {
         };
         self.peers_can_sync == saved.peers_can_sync
             && self.has_version_4_rules == saved.has_version_4_rules
+            && self.has_version_5_rules == saved.has_version_5_rules
             && self.setback().is_lower_bound == saved.setback().is_lower_bound
             && self.setback().duration().abs_diff(saved.setback().duration()) <= tolerance
             && self.shards.keys().eq(saved.shards.keys())
@@ -244,6 +248,12 @@ impl Node {
     pub(super) fn has_version_4_rules(&self) -> bool {
         self.has_capability(Capability::MeteredConditions)
             || self.saved_clocks.lock().file.has_version_4_rules
+    }
+
+    /// As [`Self::has_version_4_rules`], for cluster version 5.
+    pub(super) fn has_version_5_rules(&self) -> bool {
+        (self.has_entered_etcd_mode() && self.has_capability(Capability::LargeRevisions))
+            || self.saved_clocks.lock().file.has_version_5_rules
     }
 
     /// Keeps the file current until the node stops.
@@ -300,6 +310,7 @@ pub impl Node {
             cluster: self.settings.cluster,
             peers_can_sync,
             has_version_4_rules: self.has_version_4_rules(),
+            has_version_5_rules: self.has_version_5_rules(),
             wall: wall.as_millis(),
             setback: Some(self.saved_clocks.lock().tracker.measure(at, wall)),
             shards,

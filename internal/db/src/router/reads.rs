@@ -341,6 +341,16 @@ impl Router {
                     .map(|(id, handle)| self.shard_of_id(*id)?.read_etcd(handle, read));
                 outcomes.collect::<Result<_>>().map(ReadResult::Etcd)
             }
+            ReadRequest::KeyHistory(query) => {
+                let outcomes = handles
+                    .iter()
+                    .map(|(id, handle)| self.shard_of_id(*id)?.read_key_history(handle, query));
+                outcomes.collect::<Result<_>>().map(ReadResult::Etcd)
+            }
+            ReadRequest::DetachedValues { revision, keys } => {
+                let outcomes = handles.iter().map(|(_, it)| it.detached_values(*revision, keys));
+                outcomes.collect::<Result<_>>().map(ReadResult::Etcd)
+            }
             ReadRequest::Indexes => {
                 let catalogs = handles.iter().map(|(_, it)| it.indexes().unwrap_or_default());
                 Ok(ReadResult::Indexes(catalogs.map(Arc::unwrap_or_clone).collect()))
@@ -474,7 +484,11 @@ impl ReadRequest {
             Self::Leases(LeaseQuery::Find(ids) | LeaseQuery::Unreleased(ids)) => {
                 ids.len() <= SHORT_MAX
             }
-            Self::Figures | Self::Counts | Self::Leases(_) => false,
+            Self::Figures
+            | Self::Counts
+            | Self::Leases(_)
+            | Self::KeyHistory(_)
+            | Self::DetachedValues { .. } => false,
             Self::Etcd(read) => !read.may_scan(),
             // A watcher that is catching up reads old changes, which may be on disk.
             Self::Changes { from: Some(from), .. } => {
@@ -497,7 +511,9 @@ impl ReadRequest {
             Self::Counts => ReadResult::Counts(Vec::new()),
             Self::Changes { .. } => ReadResult::Changes(Vec::new()),
             Self::Leases(_) => ReadResult::Leases(LeaseReport::default()),
-            Self::Etcd(_) => ReadResult::Etcd(Vec::new()),
+            Self::Etcd(_) | Self::DetachedValues { .. } | Self::KeyHistory(_) => {
+                ReadResult::Etcd(Vec::new())
+            }
             Self::Indexes => ReadResult::Indexes(Vec::new()),
             Self::Decisions(_) => ReadResult::Decisions(Vec::new()),
             Self::Snapshot { .. } => ReadResult::Taken(Vec::new()),

@@ -16,6 +16,8 @@
 //! | changes | first sequence number (varint, 0: only return the next sequence number), maximum bytes (varint) |
 //! | decisions | number of transactions (varint), each an id (16) |
 //! | etcd mode (kind `10`) | see `command/etcd/encoding.rs` |
+//! | key history (kind `20`) | see `state_machine/etcd/key_history.rs` |
+//! | detached values (kind `21`) | revision, number of keys (varints), each a slice |
 //! | snapshot step | see `snapshots.rs` |
 //!
 //! # Response
@@ -69,6 +71,7 @@ use crate::error::{Error, Reason, Result};
 use crate::raft::ask::AskKind;
 use crate::shard::{Freshness, ReadDocument};
 use crate::state_machine::Changes;
+use crate::state_machine::etcd::KeyHistoryQuery;
 use crate::state_machine::indexes::ShardCatalog;
 use crate::types::{LeaseId, ShardId, Value, Version};
 use crate::util::coding::{Cursor, put_slice, put_varint};
@@ -87,6 +90,8 @@ const LEASES: u8 = 8;
 const EXPORTED: u8 = 9;
 const ETCD: u8 = 10;
 const INDEXES: u8 = 11;
+const DETACHED_VALUES: u8 = 21;
+const KEY_HISTORY: u8 = 20;
 
 /// Flag in the kind byte of a response that lists locks.
 const WITH_LOCKS: u8 = 0x80;
@@ -114,6 +119,8 @@ impl RemoteRead<&ReadRequest> {
             ReadRequest::Decisions(_) => DECISIONS,
             ReadRequest::Leases(_) => LEASES,
             ReadRequest::Etcd(_) => ETCD,
+            ReadRequest::DetachedValues { .. } => DETACHED_VALUES,
+            ReadRequest::KeyHistory(_) => KEY_HISTORY,
             ReadRequest::Indexes => INDEXES,
             ReadRequest::Snapshot { .. } => SNAPSHOT,
         };
@@ -159,6 +166,18 @@ impl RemoteRead<&ReadRequest> {
             ReadRequest::Etcd(read) => {
                 put_shards(&mut buffer, &self.shards);
                 read.put(&mut buffer);
+            }
+            ReadRequest::KeyHistory(query) => {
+                put_shards(&mut buffer, &self.shards);
+                query.put(&mut buffer);
+            }
+            ReadRequest::DetachedValues { revision, keys } => {
+                put_shards(&mut buffer, &self.shards);
+                put_varint(&mut buffer, *revision);
+                put_count(&mut buffer, keys.len());
+                for key in keys {
+                    put_slice(&mut buffer, key.as_bytes());
+                }
             }
             ReadRequest::Decisions(ids) => {
                 put_shards(&mut buffer, &self.shards);
@@ -220,6 +239,16 @@ impl RemoteRead<ReadRequest> {
             ETCD => {
                 let shards = read_shards(&mut cursor)?;
                 (ReadRequest::Etcd(EtcdRead::read(&mut cursor)?), shards)
+            }
+            KEY_HISTORY => {
+                let shards = read_shards(&mut cursor)?;
+                (ReadRequest::KeyHistory(KeyHistoryQuery::read(&mut cursor)?), shards)
+            }
+            DETACHED_VALUES => {
+                let shards = read_shards(&mut cursor)?;
+                let revision = cursor.varint()?;
+                let keys = read_many(&mut cursor, read_key)?;
+                (ReadRequest::DetachedValues { revision, keys }, shards)
             }
             DECISIONS => {
                 let shards = read_shards(&mut cursor)?;

@@ -146,6 +146,7 @@ fn size_bytes(request: &ReadRequest, shards: usize) -> usize {
         },
         ReadRequest::Etcd(read) if read.may_scan() => etcd::PAGE_BYTES,
         ReadRequest::Etcd(_) => DOCUMENT_BYTES,
+        ReadRequest::KeyHistory(_) | ReadRequest::DetachedValues { .. } => etcd::PAGE_BYTES,
         ReadRequest::Decisions(ids) => ids.len().saturating_mul(DECISION_BYTES),
         // Reserve nothing, because a long poll for changes would hold its share of the budget while
         // it waits, and block other requests.

@@ -18,6 +18,7 @@ use crate::error::{Error, Reason, Result};
 use crate::shard::export::{ExportPage, ExportRequest};
 use crate::shard::leases::{LeaseQuery, LeaseReport};
 use crate::shard::{ReadDocument, ViewInfo};
+use crate::state_machine::etcd::KeyHistoryQuery;
 use crate::state_machine::indexes::ShardCatalog;
 use crate::types::{Key, ShardId};
 
@@ -108,6 +109,14 @@ impl Read<LeaseReport> {
 impl Read<Vec<EtcdOutcome>> {
     pub(super) fn etcd(read: EtcdRead) -> Self {
         read!(ReadRequest::Etcd(read) => Etcd)
+    }
+
+    pub(super) fn detached_values(revision: u64, keys: Vec<Key>) -> Self {
+        read!(ReadRequest::DetachedValues { revision, keys } => Etcd)
+    }
+
+    pub(super) fn key_history(query: KeyHistoryQuery) -> Self {
+        read!(ReadRequest::KeyHistory(query) => Etcd)
     }
 }
 

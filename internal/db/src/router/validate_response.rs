@@ -35,8 +35,7 @@ pub(super) fn validate_response(
     shards: &[ShardId],
     slices: ShardMap,
 ) -> Result<ReadResponse, &'static str> {
-    let mut served = BTreeSet::<ShardId>::new();
-    served.extend(shards);
+    let mut served: BTreeSet<_> = shards.iter().copied().collect();
     for missing in &answer.missing {
         if !served.remove(&missing.shard) {
             return Err(
@@ -129,7 +128,10 @@ pub(super) fn validate_response(
         ) if taken.is_empty() => {}
         (ReadResult::Exported(pages), ReadRequest::Snapshot { step: Step::Export(_), .. })
             if pages.len() == served.len() => {}
-        (ReadResult::Etcd(outcomes), ReadRequest::Etcd(_)) if outcomes.len() == served.len() => {}
+        (
+            ReadResult::Etcd(outcomes),
+            ReadRequest::Etcd(_) | ReadRequest::DetachedValues { .. } | ReadRequest::KeyHistory(_),
+        ) if outcomes.len() == served.len() => {}
         (ReadResult::Indexes(all), ReadRequest::Indexes) if all.len() == served.len() => {}
         _ => return Err("the result type or count does not match the request"),
     }

@@ -42,7 +42,7 @@ use crate::prelude::*;
 use crate::raft::state::count::{DocumentCount, ScanPacer};
 use crate::raft::state::views::View;
 use crate::raft::{self, Replica};
-use crate::state_machine::etcd::read_etcd;
+use crate::state_machine::etcd::{KeyHistoryQuery, read_detached, read_etcd};
 use crate::state_machine::indexes::ShardCatalog;
 use crate::state_machine::locks::ResolvedIntent;
 use crate::state_machine::record::{self, StoredDocument};
@@ -160,6 +160,12 @@ impl ReadHandle {
     /// CORRUPTION or INTERNAL if the engine cannot read the changes.
     pub fn changes(&self, from: u64, bytes_max: usize) -> Result<Option<Changes>> {
         self.0.state().with_engine(|engine| read_changes(engine, from, bytes_max))
+    }
+
+    /// Reads the previous values that the change `revision` stores separately for `keys`.
+    pub(crate) fn detached_values(&self, revision: u64, keys: &[Key]) -> Result<EtcdOutcome> {
+        let view = self.0.state().with_engine(StorageEngine::view)?;
+        read_detached(&*view, revision, keys)
     }
 }
 
@@ -326,6 +332,18 @@ impl Shard {
 
         let view = handle.0.state().with_engine(StorageEngine::view)?;
         read_etcd(&*view, read).inspect(|_| self.count_read())
+    }
+
+    /// Like [`Self::read_etcd`], for a key's history.
+    pub(crate) fn read_key_history(
+        &self,
+        handle: &ReadHandle,
+        query: &KeyHistoryQuery,
+    ) -> Result<EtcdOutcome> {
+        handle.check_open(Freshness::Linearizable)?;
+
+        let view = handle.0.state().with_engine(StorageEngine::view)?;
+        query.run(&*view).inspect(|_| self.count_read())
     }
 
     /// Returns a reader of the shard's current state. Keep scans short, because each scan delays

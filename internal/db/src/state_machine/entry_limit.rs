@@ -57,7 +57,7 @@ impl EntryLimit {
             Self::Processing => (
                 "bytes of documents updated or tested in one shard",
                 ENTRY_WORK_BYTES_MAX,
-                "use fewer operations and conditions per request, because each counts the full size of its documents",
+                "use fewer keys, operations and conditions per request, because each counts the full size of its documents",
             ),
             Self::Reads => (
                 "bytes of documents read in one shard",
@@ -70,7 +70,7 @@ impl EntryLimit {
                 "write fewer documents per request or drop an index, because a document counts once for each indexed field",
             ),
             Self::Revision => (
-                "bytes of new and previous values in one revision",
+                "bytes of events in one revision",
                 ROW_BYTES_MAX,
                 "write or delete fewer keys per request",
             ),

@@ -14,6 +14,7 @@
 //! | `5` leased put of JSON text, `6` of raw bytes | key (slice), version, lease (varints), value (slice) |
 //! | `7` touched, which only continuous backup reads | key (slice), version (varint) |
 //! | `8` written, `9` expired, both in etcd mode | key (slice), revision (varint), the new and the previous document row (slices, empty if there is none) |
+//! | `10`, `11` | as `8` and `9` with only the header of the previous row, then the size of its value (varint); see `etcd/detached.rs` |
 //!
 //! A row without events makes watchers reread the shard's state, for example because the change was
 //! too large to record. Fixed-width numbers are little-endian. Tags are never renumbered.
@@ -35,6 +36,8 @@ const LEASED_RAW: u8 = 6;
 const TOUCHED: u8 = 7;
 const REVISED: u8 = 8;
 const REVISED_BY_EXPIRY: u8 = 9;
+const DETACHED: u8 = 10;
+const DETACHED_BY_EXPIRY: u8 = 11;
 
 /// Size in bytes of the header that precedes the events in a change log row.
 pub(super) const HEADER_BYTES: usize = 16;
@@ -83,6 +86,9 @@ pub struct EtcdEvent {
     pub current: Option<Record>,
     /// The replaced record, or `None` if the key was created.
     pub previous: Option<Record>,
+    /// The size of the previous value if it is stored outside the change. The value in `previous` is
+    /// then empty.
+    pub detached_bytes: Option<usize>,
 }
 
 /// The fixed-size header of a change log row.
@@ -180,6 +186,45 @@ pub(super) fn put_revised(
     }
 }
 
+/// Removes the previous values from the events that [`put_revised`] has appended at offset `from`
+/// and later, and passes each key and its previous row to `store`. A value that the same revision
+/// has written stays in its event, so `store` receives each key at most once.
+pub(super) fn detach_previous(
+    events: &mut Vec<u8>,
+    from: usize,
+    mut store: impl FnMut(&[u8], &[u8]),
+) -> Option<()> {
+    let inline = events[from..].to_vec();
+    events.truncate(from);
+
+    let mut cursor = Cursor::new(&inline);
+    while !cursor.is_empty() {
+        let tag = cursor.u8()?;
+        let key = cursor.slice()?;
+        let revision = cursor.varint()?;
+        let current = cursor.slice()?;
+        let previous = cursor.slice()?;
+        let superseded = StoredDocument::decode(previous).filter(|it| it.version.0 != revision);
+        let detached_bytes = superseded.map(|stored| stored.content_bytes());
+
+        events.push(match (tag, detached_bytes) {
+            (REVISED, Some(_)) => DETACHED,
+            (REVISED_BY_EXPIRY, Some(_)) => DETACHED_BY_EXPIRY,
+            _ => tag,
+        });
+        put_slice(events, key);
+        put_varint(events, revision);
+        put_slice(events, current);
+        put_slice(events, &previous[..previous.len() - detached_bytes.unwrap_or(0)]);
+
+        if let Some(bytes) = detached_bytes {
+            put_varint(events, bytes as u64);
+            store(key, previous);
+        }
+    }
+    Some(())
+}
+
 /// An event that borrows from its row.
 struct EncodedEvent<'a> {
     tag: u8,
@@ -190,15 +235,28 @@ struct EncodedEvent<'a> {
     value: &'a [u8],
     /// The new and the previous document of an event in etcd mode.
     documents: [Option<StoredDocument<'a>>; 2],
+    detached_bytes: Option<usize>,
 }
 
 impl<'a> EncodedEvent<'a> {
     fn read(cursor: &mut Cursor<'a>) -> Option<Self> {
-        let tag = cursor.u8()?;
+        let (tag, is_detached) = match cursor.u8()? {
+            DETACHED => (REVISED, true),
+            DETACHED_BY_EXPIRY => (REVISED_BY_EXPIRY, true),
+            tag => (tag, false),
+        };
         let key = std::str::from_utf8(cursor.slice()?).ok()?;
         let version = Version(cursor.varint()?);
 
-        let mut event = Self { tag, key, version, lifetime: 0, value: &[], documents: [None; 2] };
+        let mut event = Self {
+            tag,
+            key,
+            version,
+            lifetime: 0,
+            value: &[],
+            documents: [None; 2],
+            detached_bytes: None,
+        };
         match tag {
             PUT_JSON | PUT_RAW | LEASED_JSON | LEASED_RAW => {
                 event.lifetime = cursor.varint()?;
@@ -213,6 +271,10 @@ impl<'a> EncodedEvent<'a> {
                 }
             }
             _ => return None,
+        }
+
+        if is_detached {
+            event.detached_bytes = Some(u32::try_from(cursor.varint()?).ok()? as usize);
         }
         Some(event)
     }
@@ -241,7 +303,7 @@ pub fn decode_events(row: &Bytes) -> Option<Vec<Event>> {
     let mut events = Vec::new();
 
     while !cursor.is_empty() {
-        let EncodedEvent { tag, key, mut version, lifetime, value, documents } =
+        let EncodedEvent { tag, key, mut version, lifetime, value, documents, .. } =
             EncodedEvent::read(&mut cursor)?;
         let value = || match tag {
             PUT_JSON | LEASED_JSON => Value::Json(row.slice_ref(value)),
@@ -293,7 +355,7 @@ pub fn decode_revision(row: &Bytes) -> Option<Vec<EtcdEvent>> {
                 meta: stored.meta(),
             })
         });
-        events.push(EtcdEvent { key, current, previous });
+        events.push(EtcdEvent { key, current, previous, detached_bytes: event.detached_bytes });
     }
 
     Some(events)

@@ -12,6 +12,7 @@
 //! | cross-shard transactions | `00 64`, `00 6b`, `00 6c` | see `locks.rs` |
 //! | leases | `00 4c` to `00 50` | see `leases/rows.rs` |
 //! | revision index | `00 70` | see `etcd/index.rs` |
+//! | detached values | `00 71` | see `etcd/detached.rs` |
 //! | secondary indexes | `00 77` to `00 79` | see `indexes/rows.rs` |
 //! | applied log id, membership | `00 61`, `00 6d` | Raft state, see `raft/state/rows.rs` |
 //!
@@ -29,10 +30,10 @@ use smallvec::SmallVec;
 
 use super::fingerprint::{FINGERPRINT_BYTES, Fingerprint};
 use crate::cluster::key_hash;
-use crate::command::etcd::RecordMeta;
+use crate::command::etcd::{Record, RecordMeta};
 use crate::command::{Change, LeaseOutcome, Outcome, Txn, TxnOutcome};
 use crate::storage::RESERVED_PREFIX;
-use crate::types::{LeaseId, RequestId, Value, Version};
+use crate::types::{Key, LeaseId, RequestId, Value, Version};
 use crate::util::coding::{Cursor, put_slice};
 
 /// First byte of document rows.
@@ -189,6 +190,11 @@ impl<'a> StoredDocument<'a> {
     pub fn meta(&self) -> RecordMeta {
         let (create_revision, writes) = self.revised.unwrap_or((self.version.0, 1));
         RecordMeta { create_revision, mod_revision: self.version.0, writes, lease: self.lease }
+    }
+
+    /// Returns a copy of the document as the record of `key` in etcd mode.
+    pub(super) fn record(&self, key: &Key) -> Record {
+        Record { key: key.clone(), value: self.value(), meta: self.meta() }
     }
 
     /// Returns the document's value without a copy. The row must be a part of `buffer`.

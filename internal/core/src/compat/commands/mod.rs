@@ -11,11 +11,22 @@ use bytes::Bytes;
 use self::convert::released_command;
 pub(super) use self::convert::released_outcome;
 pub use self::convert::{released_outcomes, working_command, working_outcome};
-pub use self::types::{Change, Command, LeaseCommand, LeaseOutcome, Outcome};
-use crate::command::{self as working, DecodeError, EntryRules, Proposal};
+pub use self::types::{Change, Command, EntryRules, LeaseCommand, LeaseOutcome, Outcome};
+use crate::command::{self as working, DecodeError, Proposal};
 use crate::util::time::Timestamp;
 
 impl Proposal {
+    /// Returns the rules with which the commands must be applied. All rules of etcd mode are
+    /// reported as [`EntryRules::Etcd`].
+    #[doc(hidden)]
+    pub fn rules(&self) -> EntryRules {
+        match working::EntryRules::of(self) {
+            working::EntryRules::Version3 => EntryRules::Version3,
+            working::EntryRules::Version4 => EntryRules::Version4,
+            working::EntryRules::Etcd | working::EntryRules::Etcd5 => EntryRules::Etcd,
+        }
+    }
+
     /// Encodes `commands` with the leader's timestamp `stamp`.
     pub fn encode<'a>(
         stamp: Timestamp,
@@ -31,6 +42,11 @@ impl Proposal {
         rules: EntryRules,
         commands: impl Iterator<Item = &'a Command> + Clone,
     ) -> Self {
+        let rules = match rules {
+            EntryRules::Version3 => working::EntryRules::Version3,
+            EntryRules::Version4 => working::EntryRules::Version4,
+            EntryRules::Etcd => working::EntryRules::Etcd,
+        };
         let commands: Vec<_> = commands.cloned().map(working_command).collect();
         working::encode_proposal_with(stamp, rules, commands.iter())
     }

@@ -338,3 +338,15 @@ pub enum LeaseOutcome {
     /// The outcome of a command of etcd mode, or of a native write that the mode does not allow.
     Etcd(EtcdOutcome),
 }
+
+/// The cluster version whose rules apply to the transactions and two-phase commit steps of a log
+/// entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum EntryRules {
+    /// Only updates, field conditions and lease conditions count against the work budget.
+    Version3,
+    /// Every document that a transaction reads counts against the work budget.
+    Version4,
+    /// As `Version4`, in etcd mode.
+    Etcd,
+}

@@ -111,7 +111,10 @@ impl StagedBatch {
 impl ReplicaState {
     /// Returns the rules for the entries that this replica proposes.
     pub(crate) fn rules(&self) -> EntryRules {
-        if self.requires_etcd_mode.load(Ordering::Relaxed) {
+        let is_etcd = self.requires_etcd_mode.load(Ordering::Relaxed);
+        if is_etcd && self.has_version_5_rules.load(Ordering::Relaxed) {
+            EntryRules::Etcd5
+        } else if is_etcd {
             EntryRules::Etcd
         } else if self.has_version_4_rules.load(Ordering::Relaxed) {
             EntryRules::Version4
@@ -123,6 +126,11 @@ impl ReplicaState {
     /// Sets whether every node can apply entries with [`EntryRules::Version4`].
     pub(crate) fn set_version_4_rules(&self, is_supported: bool) {
         self.has_version_4_rules.store(is_supported, Ordering::Relaxed);
+    }
+
+    /// Sets whether every node can apply entries with [`EntryRules::Etcd5`].
+    pub(crate) fn set_version_5_rules(&self, is_supported: bool) {
+        self.has_version_5_rules.store(is_supported, Ordering::Relaxed);
     }
 
     /// Makes this replica propose entries with [`EntryRules::Etcd`]. Call this before it proposes any.
@@ -183,7 +191,7 @@ impl ReplicaState {
 
                 let stamp = injected_bugs::stamp(stamp);
                 checks = check_ids(&commands);
-                rules = proposal.rules();
+                rules = EntryRules::of(proposal);
                 long_entries::apply(
                     &*generation.engine,
                     &self.head(),

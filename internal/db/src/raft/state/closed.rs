@@ -11,7 +11,7 @@ use std::ops::Range;
 use openraft::EntryPayload;
 
 use super::{engine_name, is_engine_of, rows};
-use crate::command::decode_proposal;
+use crate::command::{EntryRules, decode_proposal};
 use crate::error::{Error, Reason, Result};
 use crate::raft::log::{ClosedGroup, ClosedLog};
 use crate::raft::types::{Entry, GroupId, ReplicaId, StoredMembership};
@@ -151,7 +151,8 @@ pub(super) fn batch_of(id: GroupId, engine: &dyn Reader, entry: &Entry) -> Resul
             let malformed = |error| damaged(id, &format!("log entry {}: {error}", entry.log_id));
             let (stamp, commands) = decode_proposal(proposal).map_err(malformed)?;
             let head = ShardHeader::read(engine)?;
-            batch = apply_entry(engine, &head, stamp, proposal.rules(), commands.iter())?.batch;
+            batch =
+                apply_entry(engine, &head, stamp, EntryRules::of(proposal), commands.iter())?.batch;
         }
         EntryPayload::Membership(members) => {
             let membership = StoredMembership::new(Some(entry.log_id), members.clone());

@@ -60,7 +60,7 @@ fn looks_short<'c>(
         bytes += head.indexes().map_or(0, |catalog| indexes::cost::estimate(command, catalog));
         let may_scan = match &command.change {
             Change::Etcd(etcd) => matches!(&**etcd, EtcdCommand::Txn { txn, .. } if txn.may_scan()),
-            Change::History(_) => rules == EntryRules::Etcd,
+            Change::History(_) => rules.is_etcd(),
             _ => false,
         };
         bytes <= INLINE_BYTES_MAX && !may_scan && !command.txn().is_some_and(Txn::needs_version_3)

@@ -77,7 +77,7 @@ pub use self::hash::state_hash;
 use self::lock_flag::LockFlag;
 pub use self::snapshot::{ReceivedSnapshot, SnapshotBuilder, SnapshotData};
 pub use self::stored_replicas::{StoredReplica, StoredReplicas};
-pub use self::version_floor::version_floor;
+pub use self::version_floor::{revision_floor, version_floor};
 use self::views::Views;
 use super::blocking::blocking;
 use super::clock::GroupClock;
@@ -126,6 +126,8 @@ pub struct ReplicaState {
     locked: LockFlag,
     /// True if new entries may use the rules of cluster version 4.
     has_version_4_rules: AtomicBool,
+    /// True if new entries may use the rules of cluster version 5.
+    has_version_5_rules: AtomicBool,
     /// True if the shard belongs to a cluster in etcd mode.
     requires_etcd_mode: AtomicBool,
     /// True if the last snapshot failed for lack of disk space.
@@ -185,6 +187,7 @@ impl ReplicaState {
             closed: AtomicBool::new(!head.is_open()),
             locked: LockFlag::new(head.unfinished.held > 0),
             has_version_4_rules: AtomicBool::new(false),
+            has_version_5_rules: AtomicBool::new(false),
             requires_etcd_mode: AtomicBool::new(false),
             snapshot_lacks_space: AtomicBool::new(false),
             #[cfg(any(test, feature = "simulation"))]

@@ -4,6 +4,8 @@
 //! pages, and `counts.rs` caches their counts.
 
 mod counts;
+mod hash;
+mod key_history;
 mod range;
 
 use std::collections::BTreeSet;
@@ -11,6 +13,7 @@ use std::collections::BTreeSet;
 use tokio::time::Instant;
 
 pub(super) use self::counts::CountCache;
+pub use self::hash::ReplicaHash;
 pub use self::range::RangeReader;
 use super::reads::{prepared, should_try_elsewhere};
 use super::typed_read::Read;
@@ -123,7 +126,7 @@ impl Router {
         Ok(outcome)
     }
 
-    async fn read_outcome(
+    pub(super) async fn read_outcome(
         &self,
         read: &Read<Vec<EtcdOutcome>>,
         freshness: Freshness,

@@ -14,6 +14,7 @@ use crate::shard::export::ExportPage;
 use crate::shard::leases::{LeaseQuery, LeaseReport};
 use crate::shard::{Freshness, ReadDocument, ViewInfo};
 use crate::state_machine::Changes;
+use crate::state_machine::etcd::KeyHistoryQuery;
 use crate::state_machine::indexes::ShardCatalog;
 use crate::types::{Key, ShardId, Version};
 
@@ -47,6 +48,16 @@ pub(in crate::router) enum ReadRequest {
     Leases(LeaseQuery),
     /// A read of a shard in etcd mode.
     Etcd(EtcdRead),
+    /// The previous values that a large change of etcd mode stores separately. Such changes exist
+    /// only with `Capability::LargeRevisions`.
+    DetachedValues {
+        /// The change's revision.
+        revision: u64,
+        /// The keys, of which the response may cover only the first.
+        keys: Vec<Key>,
+    },
+    /// A page of a key's history, whose result is that of a read of etcd mode.
+    KeyHistory(KeyHistoryQuery),
     /// The catalog of secondary indexes. Needs `Capability::Indexes`.
     Indexes,
     /// One step of the protocol that takes, reads and releases a snapshot.

@@ -203,6 +203,7 @@ proptest! {
         let query = query.selecting((millis % 2 == 0).then(selection));
         let shards: Vec<_> = shards.into_iter().map(ShardId).collect();
         let positions = vec![(shards[0], (0..keys.len()).collect())];
+        let detached = (ReadRequest::DetachedValues { revision: millis, keys: keys.clone() }, shards.clone());
         let questions = [
             (ReadRequest::Documents(KeyBatch { keys, positions, bytes_max }), shards[..1].to_vec()),
             (ReadRequest::Page { query: query.clone(), limits: PageLimits { items: limits.0, bytes: limits.1 } }, shards.clone()),
@@ -223,8 +224,10 @@ proptest! {
         let id = Uuid::from_u128(limits.1 as u128);
         let steps = steps.map(|step| (ReadRequest::Snapshot { id, step }, shards.clone()));
         let ordered = ReadRequest::Page { query: ordered_query(), limits: PageLimits { items: 1, bytes: 1 } };
-        let indexed = [ordered, ReadRequest::Indexes].map(|request| (request, shards.clone()));
-        let questions = questions.into_iter().chain(steps).chain(indexed);
+        let key = Key::new("k".to_owned()).expect("a key");
+        let history = ReadRequest::KeyHistory(KeyHistoryQuery { key, max_revision: millis, limit: 7, omits_values: true });
+        let indexed = [ordered, ReadRequest::Indexes, history].map(|request| (request, shards.clone()));
+        let questions = questions.into_iter().chain(steps).chain(indexed).chain([detached]);
         for (number, (request, shards)) in (1..).zip(questions) {
             let left = Duration::from_millis(millis);
             let bytes = RemoteRead { request: &request, shards: shards.clone(), freshness, left }.encode();

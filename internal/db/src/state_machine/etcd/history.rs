@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use super::Verdict;
 use super::index::{INDEX, INDEX_END, index_key};
+use super::{EtcdEvent, Verdict, detached};
 use crate::command::etcd::{EtcdError, EtcdResponse, Revision};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
@@ -48,6 +48,7 @@ impl CommandBatch<'_> {
         let mut number = first;
         let mut events = 0;
         let mut bytes = 0;
+        let mut has_detached = false;
         while events < TRIMMED_EVENTS_MAX
             && bytes < TRIMMED_BYTES_MAX
             && let Some(row) = rows.next()?
@@ -55,11 +56,20 @@ impl CommandBatch<'_> {
             if row.key != change_key(number) {
                 return Err(malformed(number));
             }
-            events += self.trim_index(number, row.value)?;
+
+            let change = decode_revision(&bytes::Bytes::copy_from_slice(row.value))
+                .ok_or_else(|| malformed(number))?;
+            self.trim_index(number, &change);
+
+            has_detached |= change.iter().any(|event| event.detached_bytes.is_some());
+            events += change.len();
             bytes += row.value.len();
             number += 1;
         }
 
+        if has_detached {
+            detached::delete(&mut self.batch, first..number);
+        }
         if number > first {
             self.batch.delete_range(&change_key(first), &change_key(number));
             self.bounds().trim_to(number);
@@ -71,6 +81,7 @@ impl CommandBatch<'_> {
     pub(in crate::state_machine) fn forget_history(&mut self) {
         self.batch.delete_range(&INDEX, &INDEX_END);
         self.batch.delete_range(&change_key(0), &CHANGES_END);
+        detached::delete(&mut self.batch, 0..Revision::MAX);
 
         let bounds = self.bounds();
         bounds.first = bounds.next;
@@ -104,14 +115,10 @@ impl CommandBatch<'_> {
     }
 
     /// Removes the index entries that the change `number` has superseded, and those of its deletes.
-    /// Returns the number of its events.
-    fn trim_index(&mut self, number: Revision, row: &[u8]) -> Result<usize> {
-        let events = decode_revision(&bytes::Bytes::copy_from_slice(row))
-            .ok_or_else(|| malformed(number))?;
-
+    fn trim_index(&mut self, number: Revision, events: &[EtcdEvent]) {
         // A change may write a key twice, and its one index entry describes the last write.
         let mut is_deleted = BTreeMap::new();
-        for event in &events {
+        for event in events {
             let superseded = event.previous.as_ref().map(|previous| previous.meta.mod_revision);
             if let Some(revision) = superseded.filter(|revision| *revision != number) {
                 self.batch.delete(&[&index_key(event.key.as_bytes(), revision)]);
@@ -125,7 +132,6 @@ impl CommandBatch<'_> {
         for (key, _) in is_deleted.into_iter().filter(|(_, is_deleted)| *is_deleted) {
             self.batch.delete(&[&index_key(key.as_bytes(), number)]);
         }
-        Ok(events.len())
     }
 
     fn bounds(&mut self) -> &mut ChangeLogBounds {

@@ -39,7 +39,7 @@ fn bound(key: &[u8]) -> RowKey {
 }
 
 /// Splits the key of an entry into the shifted document key and the revision.
-fn parse(row: &[u8]) -> Result<(&[u8], Revision)> {
+pub(super) fn parse(row: &[u8]) -> Result<(&[u8], Revision)> {
     let parts = row.strip_prefix(&INDEX).and_then(<[u8]>::split_last_chunk::<REVISION_BYTES>);
     match parts {
         Some(([key @ .., 0], revision)) => Ok((key, !Revision::from_be_bytes(*revision))),
@@ -125,6 +125,14 @@ impl<'a> IndexScan<'a> {
         }
     }
 
+    /// Makes [`Self::next`] continue at `key`, which must follow the current key.
+    pub(super) fn seek(&mut self, key: &[u8]) -> Result<()> {
+        debug_assert!(key > &self.key[..], "a scan only moves forward");
+        self.rows =
+            self.engine.scan(KeyRange::new(&bound(key), Some(&self.end)), Direction::Forward)?;
+        Ok(())
+    }
+
     /// Returns the current key.
     pub(super) fn key(&self) -> &[u8] {
         &self.key
@@ -146,7 +154,7 @@ impl<'a> IndexScan<'a> {
     }
 }
 
-fn meta_of(header: &[u8]) -> Result<Option<RecordMeta>> {
+pub(super) fn meta_of(header: &[u8]) -> Result<Option<RecordMeta>> {
     if header.is_empty() {
         return Ok(None);
     }

@@ -1,28 +1,28 @@
 //! Reads the keys of a shard in etcd mode at any retained revision.
 //!
 //! A key's metadata at a revision is its last index entry up to that revision. Its value is the
-//! document if there is no later entry, and otherwise the previous row in the next write's event.
+//! document if there is no later entry, and otherwise the row that the next write has replaced.
 //! While an entry is applied, two layers shadow the engine: the writes of the entry's earlier
 //! commands, and those of the current transaction.
 //!
 //! All reads are charged to a [`WorkBudget`]. The charges depend only on the rows, so every replica
 //! stops at the same key.
 
-use std::cell::RefCell;
-use std::collections::{BTreeMap, HashMap};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::index::{IndexEntry, IndexScan, next_write};
+use super::scan::{KeyScan, ScanMode};
+use super::superseded::SupersededRecords;
+use crate::command::EntryRules;
 use crate::command::etcd::{
     EtcdError, KeySpan, RangeCollector, RangeQuery, RangeResult, Record, RecordMeta, Revision,
 };
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
-use crate::state_machine::change_log::change_key;
-use crate::state_machine::events::decode_revision;
 use crate::state_machine::record::{StoredDocument, document_key};
 use crate::state_machine::work::WorkBudget;
 use crate::state_machine::{ChangeLogBounds, malformed};
@@ -31,7 +31,7 @@ use crate::types::{Key, Value};
 
 /// The charge for examining one row of the index or of a layer. An entry can examine about half a
 /// million. Changing it needs a new cluster version.
-const ROW_COST_BYTES: usize = 64;
+pub(super) const ROW_COST_BYTES: usize = 64;
 
 /// The states that the commands of one entry have given a key, oldest first. `None` is a delete.
 type Writes = SmallVec<[(Revision, Option<Record>); 1]>;
@@ -55,6 +55,7 @@ impl RecentWrites {
 #[derive(Clone, Copy)]
 pub(super) enum LiveKey<'a> {
     Loaded(&'a Record),
+    Document { key: &'a [u8], meta: RecordMeta, value: &'a Value },
     Indexed { key: &'a [u8], meta: RecordMeta, is_superseded: bool },
 }
 
@@ -62,7 +63,7 @@ impl LiveKey<'_> {
     pub(super) const fn meta(&self) -> &RecordMeta {
         match self {
             Self::Loaded(record) => &record.meta,
-            Self::Indexed { meta, .. } => meta,
+            Self::Document { meta, .. } | Self::Indexed { meta, .. } => meta,
         }
     }
 }
@@ -75,9 +76,11 @@ pub(super) struct Keyspace<'a> {
     /// The writes of the current transaction, which only reads of the current state see.
     staged: BTreeMap<Vec<u8>, Option<Record>>,
     pub(super) work: &'a WorkBudget,
-    /// The previous records of the last change that was read, because one change may have
-    /// superseded many neighbouring keys.
-    last_change: RefCell<(Revision, HashMap<Key, Option<Record>>)>,
+    /// False while an entry with the rules of cluster version 4 is applied.
+    pub(super) has_version_5_rules: bool,
+    superseded: RefCell<SupersededRecords>,
+    /// True if the value of the document that a scan is visiting was loaded.
+    was_value_used: Cell<bool>,
 }
 
 impl<'a> Keyspace<'a> {
@@ -93,8 +96,16 @@ impl<'a> Keyspace<'a> {
             recent,
             staged: BTreeMap::new(),
             work,
-            last_change: RefCell::default(),
+            has_version_5_rules: true,
+            superseded: RefCell::default(),
+            was_value_used: Cell::new(false),
         }
+    }
+
+    /// Charges work as a log entry with `rules` must. A read uses the newest rules.
+    pub(super) fn with_rules(mut self, rules: EntryRules) -> Self {
+        self.has_version_5_rules = rules >= EntryRules::Etcd5;
+        self
     }
 
     /// Returns the revision of the current state, including staged writes.
@@ -200,6 +211,11 @@ impl<'a> Keyspace<'a> {
         let (key, meta, is_superseded) = match live {
             LiveKey::Loaded(record) if reads_value => return Ok(record.clone()),
             LiveKey::Loaded(record) => return Ok(without_value(record.key.clone(), record.meta)),
+            LiveKey::Document { key, meta, value } if reads_value => {
+                self.was_value_used.set(true);
+                return Ok(Record { key: key_of(key)?, value: value.clone(), meta });
+            }
+            LiveKey::Document { key, meta, .. } => return Ok(without_value(key_of(key)?, meta)),
             LiveKey::Indexed { key, meta, is_superseded } => (key_of(key)?, meta, is_superseded),
         };
         if !reads_value {
@@ -207,7 +223,14 @@ impl<'a> Keyspace<'a> {
         }
 
         let record = if is_superseded {
-            self.superseded(&key, meta.mod_revision)?
+            let mut records = self.superseded.borrow_mut();
+            records.get(
+                self.engine,
+                self.work,
+                &key,
+                meta.mod_revision,
+                self.has_version_5_rules,
+            )?
         } else {
             self.document(&key)?
         };
@@ -220,7 +243,7 @@ impl<'a> Keyspace<'a> {
         })
     }
 
-    /// Merges the index with the layers above the engine.
+    /// Merges the keys of the engine with the layers above it.
     fn scan_range(
         &self,
         keys: KeyRange<'_>,
@@ -232,29 +255,29 @@ impl<'a> Keyspace<'a> {
         }
 
         let mut layered = self.layered(keys, revision).into_iter().peekable();
-        let mut index = IndexScan::new(self.engine, keys, revision.unwrap_or(Revision::MAX))?;
-        let mut indexed = index.next()?;
+        let mut scan = KeyScan::new(self.engine, self.work, keys, self.scan_mode(revision))?;
         loop {
-            let indexed_key = indexed.map(|_| index.key());
-            let shadow =
-                layered.next_if(|(key, _)| indexed_key.is_none_or(|indexed| *key <= indexed));
-            let (key, live) = match (shadow, indexed) {
-                (Some((key, record)), _) => (key, record.map(LiveKey::Loaded)),
-                (None, Some(IndexEntry { meta, is_superseded })) => {
-                    let key = index.key();
-                    (key, meta.map(|meta| LiveKey::Indexed { key, meta, is_superseded }))
-                }
-                (None, None) => return Ok(None),
-            };
+            let stored = scan.current();
+            let shadow = layered.next_if(|(key, _)| stored.is_none_or(|(next, _)| *key <= next));
+            let shadow = shadow.map(|(key, record)| (key, record.map(LiveKey::Loaded)));
+            let Some((key, live)) = shadow.or(stored) else { return Ok(None) };
 
             if self.work.is_spent() || !live.map_or(Ok(true), &mut *visit)? {
                 return key_of(key).map(Some);
             }
 
-            if indexed_key == Some(key) {
-                indexed = index.next()?;
-                self.work.charge(index.take_rows_read() * ROW_COST_BYTES);
+            if shadow.is_none() || stored.is_some_and(|(next, _)| next == key) {
+                scan.advance(self.was_value_used.take())?;
             }
+        }
+    }
+
+    fn scan_mode(&self, revision: Option<Revision>) -> ScanMode {
+        let revision = revision.unwrap_or(Revision::MAX);
+        match self.bounds.revision().saturating_sub(revision) {
+            _ if !self.has_version_5_rules => ScanMode::Exhaustive(revision),
+            0 => ScanMode::Current,
+            later_changes => ScanMode::Historical { revision, later_changes },
         }
     }
 
@@ -291,41 +314,9 @@ impl<'a> Keyspace<'a> {
         self.engine.get_with(&document_key(key.as_bytes()), &mut |row| {
             self.work.charge_read(row.value.len());
             let stored = StoredDocument::decode(row.value).ok_or_else(|| malformed(key));
-            found = stored.map(|stored| {
-                Some(Record { key: key.clone(), value: stored.value(), meta: stored.meta() })
-            });
+            found = stored.map(|stored| Some(stored.record(key)));
         })?;
         found
-    }
-
-    /// Returns the record that `key` got at `revision`, from the change that has superseded it.
-    fn superseded(&self, key: &Key, revision: Revision) -> Result<Option<Record>> {
-        let Some(number) = next_write(self.engine, key.as_bytes(), revision)? else {
-            return Ok(None);
-        };
-
-        let (cached, previous) = &mut *self.last_change.borrow_mut();
-        if *cached != number {
-            let Some(row) = self.engine.get(&change_key(number))? else { return Ok(None) };
-            self.work.charge_read(row.value.len());
-
-            // If the change has written a key twice, the first event has the superseded record.
-            let events = decode_revision(&row.value).ok_or_else(|| malformed(key))?;
-            self.work.charge(events.len() * ROW_COST_BYTES);
-            *previous = events.into_iter().rev().map(|event| (event.key, event.previous)).collect();
-            *cached = number;
-        }
-
-        // Copy the value, so that a small record does not keep a large change row in memory.
-        let detach = |record: &Record| Record { value: copy_of(&record.value), ..record.clone() };
-        Ok(previous.get(key).and_then(Option::as_ref).map(detach))
-    }
-}
-
-fn copy_of(value: &Value) -> Value {
-    match value {
-        Value::Json(bytes) => Value::Json(Bytes::copy_from_slice(bytes)),
-        Value::Raw(bytes) => Value::Raw(Bytes::copy_from_slice(bytes)),
     }
 }
 

@@ -6,7 +6,7 @@
 //! those writes only if both passes succeed.
 
 use super::Verdict;
-use super::keyspace::Keyspace;
+use super::keyspace::{Keyspace, LiveKey};
 use crate::command::etcd::{
     Comparison, EtcdError, EtcdOperation, EtcdOperationResult, EtcdPut, EtcdTxn, KeySpan, PutLease,
     RangeQuery, RangeResult, Record, RecordMeta, TxnResult,
@@ -181,6 +181,11 @@ impl<'a> Evaluation<'a> {
         span: &KeySpan,
         returns_previous: bool,
     ) -> Result<EtcdOperationResult, Abort> {
+        if span.is_range() && !returns_previous && self.keyspace.has_version_5_rules {
+            let deleted = self.delete_range(span)?;
+            return Ok(EtcdOperationResult::Delete { deleted, previous: Vec::new() });
+        }
+
         let query = RangeQuery { keys_only: !returns_previous, ..RangeQuery::new(span.clone()) };
         let RangeResult { mut records, count, .. } = self.range(&query)?;
 
@@ -189,6 +194,26 @@ impl<'a> Evaluation<'a> {
         }
         records.retain(|_| returns_previous);
         Ok(EtcdOperationResult::Delete { deleted: count, previous: records })
+    }
+
+    /// Stages a delete for each key of `span`, and returns their number.
+    fn delete_range(&mut self, span: &KeySpan) -> Result<u64, Abort> {
+        let mut keys = Vec::new();
+        let stopped_at = self.keyspace.scan(span, None, |live| {
+            // Loading a scanned value keeps the scan on the documents, which have no history, and
+            // which the delete must read anyway.
+            let record = self.keyspace.load(live, matches!(live, LiveKey::Document { .. }))?;
+            self.keyspace.work.charge(record.size_bytes() - record.value.bytes().len());
+            keys.push(record.key);
+            Ok(true)
+        })?;
+        self.require_complete(stopped_at)?;
+
+        let deleted = keys.len() as u64;
+        for key in keys {
+            self.stage(key, None);
+        }
+        Ok(deleted)
     }
 
     fn stage(&mut self, key: Key, record: Option<Record>) {

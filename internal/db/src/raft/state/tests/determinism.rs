@@ -75,7 +75,8 @@ impl Log {
             let stamp =
                 if generator.random.random_ratio(1, 20) { NOON } else { generator.now.as_millis() };
             let rules = [EntryRules::Version3, EntryRules::Version4][index % 2];
-            let rules = if workload.is_etcd { EntryRules::Etcd } else { rules };
+            let etcd_rules = if index % 3 == 0 { EntryRules::Etcd } else { EntryRules::Etcd5 };
+            let rules = if workload.is_etcd { etcd_rules } else { rules };
             let proposal =
                 encode_proposal_with(Timestamp::from_millis(stamp), rules, commands.iter());
             let entry = entry(index, EntryPayload::Normal(proposal));
@@ -163,7 +164,7 @@ impl Log {
         let state = open(&environment, &LogStub::new());
         let decode = |entry: &Entry| {
             let EntryPayload::Normal(proposal) = &entry.payload else { panic!("no commands") };
-            set_rules(&state, proposal.rules());
+            set_rules(&state, EntryRules::of(proposal));
             decode_proposal(proposal).expect("a valid proposal")
         };
         let (mut ahead, mut count) = (None, 0);
@@ -196,7 +197,7 @@ impl Log {
         for (index, entry) in self.entries.iter().enumerate() {
             let EntryPayload::Normal(proposal) = &entry.payload else { unreachable!() };
             let (stamp, mut commands) = decode_proposal(proposal).expect("decodes");
-            set_rules(&standalone, proposal.rules());
+            set_rules(&standalone, EntryRules::of(proposal));
             let refuse = |_, error| panic!("entry {index}: {error}");
             let (mut trial, outcomes) =
                 standalone.stage_commands(stamp, &mut commands, std::slice::from_ref, refuse);
@@ -217,7 +218,8 @@ impl Log {
 
 fn set_rules(state: &ReplicaState, rules: EntryRules) {
     state.set_version_4_rules(rules >= EntryRules::Version4);
-    if rules == EntryRules::Etcd {
+    state.set_version_5_rules(rules >= EntryRules::Etcd5);
+    if rules.is_etcd() {
         state.require_etcd_mode();
     }
 }

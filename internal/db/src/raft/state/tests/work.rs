@@ -205,7 +205,7 @@ fn only_entries_with_transactions_use_the_second_format() {
         let proposal = Proposal::from_bytes(fixture.into());
         assert_eq!(encode_proposal_with(stamp, rules, txn.iter()).bytes(), proposal.bytes());
         assert_eq!(
-            (proposal.rules(), decode_proposal(&proposal)),
+            (EntryRules::of(&proposal), decode_proposal(&proposal)),
             (rules, Ok((stamp, txn.to_vec())))
         );
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use super::super::MESSAGE_BYTES;
 use super::super::feed::ChangeList;
 use super::super::filter::Filter;
 use crate::command::etcd::Revision;
@@ -27,14 +28,24 @@ pub(super) struct Chunk {
 pub struct EventBatch {
     chunk: Arc<Chunk>,
     events: SmallVec<[EventIndex; 2]>,
+    /// Copies of all `events` with their detached values, if those were loaded.
+    pub(super) loaded: Vec<EtcdEvent>,
 }
 
 impl Chunk {
     /// Takes `changes`, which start at revision `from`, up to the first one that has lost its events.
+    /// Detached values also end the chunk, because they count toward the size of a response.
     pub(super) fn new(from: Revision, mut changes: ChangeList) -> Self {
-        let intact =
-            changes.iter().take_while(|it| !it.is_reset && it.etcd.get().is_some()).count();
-        changes.truncate(intact);
+        let intact = changes.iter().map_while(|it| it.etcd.get().filter(|_| !it.is_reset));
+        let mut bytes = 0;
+        let fitting = intact.take_while(|events| {
+            let fits = bytes < MESSAGE_BYTES;
+            bytes += events.iter().filter_map(|event| event.detached_bytes).sum::<usize>();
+            fits
+        });
+
+        let count = fitting.count();
+        changes.truncate(count);
         Self { from, changes, by_key: None }
     }
 
@@ -80,7 +91,11 @@ impl Chunk {
         }
 
         events.retain(|index| is_wanted(self.event(*index)));
-        (!events.is_empty()).then(|| EventBatch { chunk: Arc::clone(self), events })
+        (!events.is_empty()).then(|| EventBatch {
+            chunk: Arc::clone(self),
+            events,
+            loaded: Vec::new(),
+        })
     }
 
     fn events_from(&self, first: usize) -> impl Iterator<Item = EventIndex> {
@@ -102,6 +117,19 @@ impl EventBatch {
     pub fn iter(
         &self,
     ) -> impl DoubleEndedIterator<Item = (Revision, &EtcdEvent)> + ExactSizeIterator {
-        self.events.iter().map(|index| (self.chunk.from + index.0 as u64, self.chunk.event(*index)))
+        self.events.iter().enumerate().map(|(position, index)| {
+            let event = self.loaded.get(position).unwrap_or_else(|| self.chunk.event(*index));
+            (self.chunk.from + index.0 as u64, event)
+        })
+    }
+
+    /// Returns the size of the previous values that the events lack.
+    pub(super) fn detached_bytes(&self) -> usize {
+        self.iter().filter_map(|(_, event)| event.detached_bytes).sum()
+    }
+
+    /// Returns the size of the changes that the batch keeps in memory.
+    pub(super) fn chunk_bytes(&self) -> usize {
+        self.chunk.size_bytes()
     }
 }

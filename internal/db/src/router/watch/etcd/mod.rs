@@ -10,6 +10,7 @@
 //! only after the client has taken the updates of the previous one.
 
 mod chunk;
+mod previous;
 mod progress;
 pub(crate) mod reads;
 
@@ -27,6 +28,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::chunk::Chunk;
 pub use self::chunk::EventBatch;
+use self::previous::PreviousLoad;
 use self::reads::OldChanges;
 pub use self::reads::is_transient;
 use super::feed::{ChangeList, Feed};
@@ -49,12 +51,15 @@ pub type WatchId = i64;
 
 /// What a watch delivers.
 #[derive(Debug, Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "the options are independent")]
 pub struct WatchOptions {
     pub span: KeySpan,
     /// The first revision to deliver, or `None` to start after the current revision.
     pub start: Option<Revision>,
     pub has_puts: bool,
     pub has_deletes: bool,
+    /// False if the previous records of events may lack their values.
+    pub has_previous: bool,
     /// True if [`WatchSet::report_quiet_watches`] applies to the watch.
     pub reports_progress: bool,
 }
@@ -81,6 +86,9 @@ pub struct WatchSet {
     unread: BTreeSet<(Revision, WatchId)>,
     notified: Arc<NotifiedWatches>,
     round: Option<Round>,
+    load: Option<PreviousLoad>,
+    /// Counts the loaded values of the last update until the client is ready for the next update.
+    loaded_charge: Option<Charge>,
     /// Updates without events, at most one per watch. They precede the next round.
     notices: VecDeque<WatchSetUpdate>,
     /// A read of the change log, with the revision at which it starts.
@@ -118,7 +126,7 @@ struct Round {
     /// True if the chunk ended where the feed did, so that the index reports all later changes.
     is_last: bool,
     /// Counts the chunk against the client's memory budget, because a stalled client keeps it alive.
-    _charge: Option<Charge>,
+    charge: Option<Charge>,
 }
 
 /// The watches that have an uncollected notification in the watcher index.
@@ -143,7 +151,14 @@ impl Wake for WatchWaker {
 impl WatchOptions {
     /// Returns the options of a watch that delivers all events of `span`.
     pub const fn new(span: KeySpan, start: Option<Revision>) -> Self {
-        Self { span, start, has_puts: true, has_deletes: true, reports_progress: false }
+        Self {
+            span,
+            start,
+            has_puts: true,
+            has_deletes: true,
+            has_previous: false,
+            reports_progress: false,
+        }
     }
 }
 
@@ -158,6 +173,8 @@ impl WatchSet {
             unread: BTreeSet::new(),
             notified: Arc::default(),
             round: None,
+            load: None,
+            loaded_charge: None,
             notices: VecDeque::new(),
             catch_up: None,
             memory: None,
@@ -200,6 +217,9 @@ impl WatchSet {
     /// Removes a watch, if it exists. No further update refers to it.
     pub fn remove(&mut self, id: WatchId) {
         self.notices.retain(|notice| notice.id() != Some(id));
+        if self.load.as_ref().is_some_and(|load| load.id == id) {
+            self.end_load();
+        }
         let Some(watch) = self.watches.remove(&id) else { return };
 
         self.unread.remove(&(watch.next, id));
@@ -221,8 +241,13 @@ impl WatchSet {
 
     /// Returns the next update. An outage only delays it, so any error should end the stream.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchSetUpdate>> {
+        self.loaded_charge = None;
+
         for _ in 0..EMPTY_ROUNDS_MAX {
-            if let Some(update) = self.notices.pop_front().or_else(|| self.continue_round()) {
+            if let Some(update) = self.notices.pop_front() {
+                return Poll::Ready(Ok(update));
+            }
+            if let Some(update) = ready!(self.poll_round(context))? {
                 return Poll::Ready(Ok(update));
             }
 
@@ -383,7 +408,7 @@ impl WatchSet {
         self.round = Some(Round {
             watches,
             is_last: chunk.end() >= self.feed.next(),
-            _charge: self.router.account.as_ref().map(|account| account.force(chunk.size_bytes())),
+            charge: self.router.account.as_ref().map(|account| account.force(chunk.size_bytes())),
             chunk: Arc::new(chunk),
         });
     }

@@ -14,7 +14,7 @@ use crate::prelude::*;
 use crate::router::{EtcdFailure, EtcdResult, Freshness, RevisionBounds, Router};
 
 /// The pause before a failed catch-up read is retried.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a watch waits for a quorum before it uses a stale revision. This covers an election.
 const QUORUM_WITHIN: Duration = Duration::from_secs(3);
@@ -56,7 +56,7 @@ impl Router {
         Ok(OldChanges::Unavailable)
     }
 
-    async fn trimmed_before(&self, missing: Revision) -> Result<OldChanges> {
+    pub(super) async fn trimmed_before(&self, missing: Revision) -> Result<OldChanges> {
         match self.etcd_revisions(Freshness::Stale, Instant::now() + READ_WITHIN).await {
             Ok(bounds) => {
                 Ok(OldChanges::TrimmedBefore(bounds.compacted.unwrap_or(0).max(missing + 1)))

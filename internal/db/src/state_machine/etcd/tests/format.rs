@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::*;
 use crate::command::encode_proposal_with;
 
-const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures/etcd-mode-1.txt");
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures");
 
 /// Returns a command of each kind, including a key that is not ASCII and a key that is overwritten.
 fn commands() -> Vec<Command> {
@@ -38,13 +38,40 @@ fn commands() -> Vec<Command> {
 }
 
 /// A difference makes stored data unreadable or lets replicas diverge, so it needs a new cluster
-/// version and a second fixture.
+/// version and another fixture.
 #[test]
 fn log_entries_and_rows_match_the_fixture() {
-    let mut store = Store::new();
+    check_fixture("etcd-mode-1.txt", EntryRules::Etcd, commands());
+}
+
+#[test]
+fn detached_values_match_the_fixture() {
+    let expire = LeaseCommand::Expire {
+        ids: vec![LeaseId::MIN],
+        at: Timestamp::from_millis(1_005_000),
+        serving_ms: 5_000,
+    };
+    let commands = vec![
+        put("a", "short key", 0),
+        put(&"b".repeat(32), "hashed key", 0),
+        delete_all(),
+        grant(1),
+        put("c", "expires", 1),
+        put("d", "", 1),
+        Change::Lease(expire).into(),
+    ];
+    check_fixture("etcd-mode-2.txt", EntryRules::Etcd5, commands);
+}
+
+fn check_fixture(name: &str, rules: EntryRules, commands: Vec<Command>) {
+    let mut store = Store { rules, ..Store::new() };
     let mut actual = String::new();
-    for command in commands() {
-        let entry = encode_proposal_with(store.now, EntryRules::Etcd, [&command].into_iter());
+    for command in commands {
+        if let Change::Lease(LeaseCommand::Expire { at, .. }) = command.change {
+            store.now = at;
+        }
+
+        let entry = encode_proposal_with(store.now, rules, [&command].into_iter());
         writeln!(actual, "entry {}", entry.bytes().escape_ascii()).expect("writes");
         store.apply([command]);
     }
@@ -55,6 +82,7 @@ fn log_entries_and_rows_match_the_fixture() {
         writeln!(actual, "row {key} = \"{value}\"").expect("writes");
     }
 
-    let expected = std::fs::read_to_string(FIXTURE).expect("the fixture exists");
-    assert!(actual == expected, "the format differs from {FIXTURE}:\n{actual}");
+    let expected =
+        std::fs::read_to_string(format!("{FIXTURES}/{name}")).expect("the fixture exists");
+    assert!(actual == expected, "the format differs from {name}:\n{actual}");
 }

@@ -172,9 +172,19 @@ fn check_events(store: &Store, model: &Model) {
     let states = &model.states[usize::try_from(first - 2).expect("few revisions")..];
     assert_eq!(changes.rows.len() + 1, states.len());
 
-    for (row, pair) in changes.rows.iter().zip(states.windows(2)) {
+    let mut detached_rows = 0;
+    for ((row, pair), revision) in changes.rows.iter().zip(states.windows(2)).zip(first..) {
         let mut state = pair[0].clone();
-        for EtcdEvent { key, current, previous } in decode_revision(row).expect("decodes") {
+        for event in decode_revision(row).expect("decodes") {
+            let EtcdEvent { key, current, mut previous, detached_bytes } = event;
+            if let Some(bytes) = detached_bytes {
+                let record = detached::get(&*store.engine, revision, &key).expect("reads");
+                let value = record.expect("is retained").value;
+                assert_eq!(value.bytes().len(), bytes);
+                previous.as_mut().expect("has the metadata").value = value;
+                detached_rows += 1;
+            }
+
             let replaced = match current {
                 Some(current) => state.insert(key, current),
                 None => state.remove(&key),
@@ -183,6 +193,7 @@ fn check_events(store: &Store, model: &Model) {
         }
         assert_eq!(state, pair[1]);
     }
+    assert_eq!(store.detached_rows(), detached_rows, "values are trimmed with their changes");
 }
 
 fn run(seed: u64) {
@@ -191,6 +202,9 @@ fn run(seed: u64) {
     let mut model = Model { states: vec![State::new()], compacted: None, leases: BTreeSet::new() };
 
     for _ in 0..150 {
+        // A new leader may not have learned of cluster version 5 yet.
+        store.rules = if random.random_ratio(1, 3) { EntryRules::Etcd } else { EntryRules::Etcd5 };
+
         let mut generator = EtcdGenerator { random: &mut random, revision: model.revision() };
         let commands: Vec<_> =
             (0..generator.random.random_range(1..6)).map(|_| generator.command()).collect();
@@ -220,6 +234,7 @@ fn run(seed: u64) {
     }
 
     raise_revision(&*store.engine, 1_000_000).expect("writes");
+    assert_eq!(store.detached_rows(), 0);
     assert_eq!(
         store.index_rows(),
         model.current().len(),

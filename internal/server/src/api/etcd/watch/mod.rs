@@ -25,9 +25,10 @@ use super::errors::{etcd_status, is_no_leader, to_status};
 use super::{EtcdService, Reply};
 use crate::access::{Caller, Permission, allow};
 use crate::api::call::Call;
-use crate::api::grpc::STREAM_BUFFER_BYTES;
+use crate::api::etcd::paths::KEPT_BUFFER_BYTES;
 use crate::api::grpc::buffers::{ResponseStream, streaming};
 use crate::api::kv::watch::{PERMISSION_RECHECK_INTERVAL, WatchPermit};
+use crate::api::memory::CallMemory;
 use crate::api::middleware::audit::AuditedCall;
 use crate::command::etcd::{KeySpan, Revision};
 use crate::config::EtcdSettings;
@@ -46,11 +47,17 @@ const NO_WATCH: WatchId = -1;
 /// Maximum number of pipelined requests that share one read of the store's revision.
 const REQUESTS_MAX: usize = 128;
 
+/// The number of responses for which an idle stream keeps space.
+const READY_KEPT: usize = 4;
+
 /// A busy stream checks for requests, timers and interruptions after this many updates.
 const UPDATES_PER_TURN: usize = 16;
 
 /// Memory that a watch uses in addition to the copies of its bounds.
 const WATCH_BYTES: usize = 768;
+
+/// Memory that a request and its response use in addition to the encoded request.
+const REQUEST_BYTES: usize = 384;
 
 /// The requests that have arrived together, with the revisions that were read for them.
 type RequestBatch = (Vec<RequestUnion>, RevisionBounds);
@@ -63,6 +70,8 @@ struct WatchStream {
     requests: Fuse<ReadyChunks<BoxStream<'static, Result<WatchRequest, Status>>>>,
     /// Requests that wait for the store's revision. Events are delivered in the meantime.
     waiting: Option<BoxFuture<'static, Result<RequestBatch, Status>>>,
+    /// Charged for the current batch of requests.
+    batch_memory: CallMemory,
     interruption: BoxFuture<'static, Status>,
     requires_leader: bool,
     /// Created with the first watch.
@@ -110,6 +119,7 @@ impl Watch for EtcdService {
         let state = Box::new(WatchStream {
             service: self.clone(),
             recheck: call.caller.name().map(|_| ticker(PERMISSION_RECHECK_INTERVAL)),
+            batch_memory: call.memory.sibling(0).map_err(to_status)?,
             call,
             origin,
             router,
@@ -130,7 +140,7 @@ impl Watch for EtcdService {
                 Err(status) => Err(resumable(status, state.requires_leader)),
             }
         });
-        Ok(streaming(self.api.counted("grpc", responses), STREAM_BUFFER_BYTES))
+        Ok(streaming(self.api.counted("grpc", responses), KEPT_BUFFER_BYTES))
     }
 }
 
@@ -140,6 +150,7 @@ impl WatchStream {
             if let Some(response) = self.ready.pop_front() {
                 return Ok(response);
             }
+            self.ready.shrink_to(READY_KEPT);
 
             let input = poll_fn(|context| self.poll_input(context)).await?;
             self.reauthorize()?;
@@ -195,13 +206,18 @@ impl WatchStream {
         let waiting = match &mut self.waiting {
             Some(waiting) => waiting,
             none => {
+                self.batch_memory.release_request();
                 let Some(received) = ready!(self.requests.poll_next_unpin(context)) else {
                     return Poll::Pending;
                 };
                 // Like etcd, ignore kinds of requests that later versions may add.
                 let known =
                     received.into_iter().filter_map(|it| it.map(|it| it.request_union).transpose());
-                let requests = known.collect::<Result<_, _>>()?;
+                let mut requests = known.collect::<Result<Vec<_>, _>>()?;
+                requests.shrink_to_fit();
+
+                let bytes = requests.iter().map(|it| REQUEST_BYTES + it.encoded_len()).sum();
+                self.batch_memory.charge_batch(bytes).map_err(to_status)?;
                 none.insert(
                     with_bounds(self.service.clone(), self.router.clone(), requests).boxed(),
                 )
@@ -281,6 +297,7 @@ impl WatchStream {
             start: Some(start).filter(|start| *start > 0),
             has_puts: !request.filters.contains(&FilterType::Noput.into()),
             has_deletes: !request.filters.contains(&FilterType::Nodelete.into()),
+            has_previous: request.prev_kv,
             reports_progress: request.progress_notify,
         };
         self.set
@@ -395,7 +412,7 @@ impl WatchStream {
 
     /// Checks that the caller may watch `span`, and otherwise returns the reason for the response.
     fn authorize(&self, span: &KeySpan) -> Result<(), String> {
-        allow(&self.call.caller, readable(span)).map(drop).map_err(|error| {
+        allow(&self.call.caller, readable(&self.call.caller, span)).map(drop).map_err(|error| {
             self.service.audit_denial(&self.call.caller, &self.origin, &error);
             cancel_reason(error)
         })

@@ -113,6 +113,7 @@ const RARE_ETCD_EVENTS: &[&str] = &[
     "etcd: expiry",
     "etcd: contended lock",
     "etcd: trimmed",
+    "etcd: detached values",
 ];
 const SEEDS_FOR_RARE_EVENTS: usize = 20;
 

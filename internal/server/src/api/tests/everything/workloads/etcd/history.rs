@@ -4,12 +4,12 @@ use std::cell::{Cell, RefCell};
 
 use super::model::{State, deletion};
 use super::{Check, Client, World};
-use crate::command::etcd::{Record, etcd_key};
+use crate::command::etcd::{EtcdResponse, Record, Revision, etcd_key};
 use crate::prelude::*;
 use crate::proto::etcd::mvccpb::event::EventType;
 use crate::proto::etcd::mvccpb::{Event, KeyValue};
 use crate::raft::Replica;
-use crate::state_machine::etcd::{EtcdEvent, decode_revision};
+use crate::state_machine::etcd::{EtcdEvent, decode_revision, read_detached};
 use crate::state_machine::read_changes;
 
 /// Every revision of a run. All lists are indexed by revision.
@@ -86,7 +86,15 @@ impl History {
             // The replica has trimmed the revision, or its disk has failed.
             let Ok(Some(changes)) = read else { return };
 
-            let events = decode_revision(&changes.rows[0]).expect("a change row of etcd mode");
+            let mut events = decode_revision(&changes.rows[0]).expect("a change row of etcd mode");
+            for event in events.iter_mut().filter(|event| event.detached_bytes.is_some()) {
+                let Some(record) = detached(replica, revision.cast_unsigned(), event) else {
+                    return;
+                };
+                event.previous = Some(record);
+                world.count("etcd: detached values");
+            }
+
             self.append(events.into_iter().map(|event| convert(event, revision)).collect(), now_ms);
             if bounds.first > 2 {
                 world.count("etcd: trimmed");
@@ -107,6 +115,16 @@ impl History {
         self.states.borrow_mut().push(state);
         self.events.borrow_mut().push(events);
         self.found_ms.borrow_mut().push(now_ms);
+    }
+}
+
+/// Reads the detached previous record of `event`, unless the replica's disk has failed.
+fn detached(replica: &Replica, revision: Revision, event: &EtcdEvent) -> Option<Record> {
+    let keys = std::slice::from_ref(&event.key);
+    let outcome = replica.state().with_engine(|engine| read_detached(engine, revision, keys));
+    match outcome.ok()?.result {
+        Ok(EtcdResponse::Page { mut result, .. }) => result.records.pop(),
+        other => panic!("revision {revision} is retained, but its values are not: {other:?}"),
     }
 }
 
