@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::CLUSTER;
 use super::handlers::Handler;
+use super::{CLUSTER, etcd_events};
 use crate::access::{Permission, allow};
 use crate::api::Api;
 use crate::error::{Error, Reason, Result};
@@ -47,10 +47,11 @@ impl Handler<'_> {
             list.warnings.push(warning.to_owned());
         }
 
+        let is_etcd = self.admin.api.is_etcd_mode();
         let mut response = ListEventsResponse::default();
         response.truncated = list.events.len() > limit;
         response.events =
-            list.events.into_iter().take(limit).map(|it| encode(it, is_admin)).collect();
+            list.events.into_iter().take(limit).map(|it| encode(it, is_admin, is_etcd)).collect();
         response.warning = list.warnings.join("; ");
         Ok(response)
     }
@@ -128,9 +129,13 @@ fn full_text(event: &Event) -> String {
     format!("{}: {}", event.text, event.describe_restricted())
 }
 
-fn encode(event: Event, is_admin: bool) -> ClusterEvent {
+fn encode(mut event: Event, is_admin: bool, is_etcd: bool) -> ClusterEvent {
     let mut message = ClusterEvent::default();
-    message.text = if is_admin { full_text(&event) } else { event.text };
+    message.text = match (is_admin, is_etcd) {
+        (true, true) => etcd_events::describe(&mut event),
+        (true, false) => full_text(&event),
+        (false, _) => event.text,
+    };
     message.time_ms = event.time_ms;
     event.kind.name().clone_into(&mut message.kind);
     message.node = event.node;
@@ -154,11 +159,11 @@ mod tests {
             .with("deleted", 2)
             .with_restricted("prefix", "secret/");
 
-        let full = encode(event.clone(), true);
+        let full = encode(event.clone(), true, false);
         assert_eq!(full.text, r#"deleted 2 keys: prefix "secret/""#);
         assert_eq!((full.user.as_str(), full.details["prefix"].as_str()), ("ada", "secret/"));
 
-        let redacted = format!("{:?}", encode(event, false));
+        let redacted = format!("{:?}", encode(event, false, true));
         assert!(redacted.contains("deleted 2 keys"), "{redacted}");
         assert!(!redacted.contains("ada") && !redacted.contains("secret"), "{redacted}");
     }

@@ -8,6 +8,7 @@ use crate::access::Caller;
 use crate::access::Permission::Admin;
 use crate::api::call;
 use crate::api::kv::validate;
+use crate::api::memory::CallMemory;
 use crate::api::middleware::admin_call::describe_change;
 use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
@@ -31,6 +32,7 @@ pub(super) struct Handler<'a> {
     pub(super) admin: &'a AdminApi,
     pub(super) caller: Caller,
     pub(super) headers: HeaderMap,
+    pub(super) memory: CallMemory,
 }
 
 impl<'a> Handler<'a> {
@@ -38,7 +40,8 @@ impl<'a> Handler<'a> {
     pub(super) fn split<T>(admin: &'a AdminApi, request: Request<T>) -> (Self, T) {
         let (metadata, extensions, message) = request.into_parts();
         let caller = call::caller(&extensions);
-        (Self { admin, caller, headers: metadata.into_headers() }, message)
+        let memory = CallMemory::of(&extensions);
+        (Self { admin, caller, headers: metadata.into_headers(), memory }, message)
     }
 
     pub(super) async fn add_node(&self, request: AddNodeRequest) -> Result<AddNodeResponse> {
