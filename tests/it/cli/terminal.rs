@@ -183,3 +183,16 @@ async fn node_outlives_its_terminal() {
     kill_process(node.0, Signal::TERM).expect("the node runs");
     wait_for(&log, "stopped");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn native_command_warns_of_a_utf8_key_only_in_etcd_mode() {
+    let etcd_mode = ["kvstore.etcd.enabled=true", "kvstore.etcd.port=0"];
+    for settings in [&etcd_mode[..], &[]] {
+        let node = TestNode::with(settings).await;
+        let to_node = |script: &mut Command| _ = script.env("KVSTORE_ENDPOINTS", node.grpc_url());
+
+        let (code, shown) = said(on_terminal("get größe", to_node), "");
+        assert_eq!(code, Some(3), "{shown}");
+        assert_eq!(shown.contains("`kvstore etcd get`"), !settings.is_empty(), "{shown}");
+    }
+}

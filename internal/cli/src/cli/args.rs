@@ -7,6 +7,7 @@ use clap::ValueEnum;
 use clap::builder::ArgPredicate;
 
 use super::error::Result;
+use super::notation::etcd_lease_id;
 use crate::api::timestamp_hint;
 use crate::config::{self, NodeSettings, Sources};
 use crate::net::tls::CallerSecurity;
@@ -226,8 +227,12 @@ pub(super) fn seconds(text: &str) -> Result<u32, String> {
     if text == "0" { Ok(0) } else { ttl(text).map_err(|refused| format!("{refused}; or 0")) }
 }
 
-/// Parses a lease id.
+/// Parses a decimal lease id, or one of etcdctl's 16-digit ids that cannot be mistaken for decimal.
 pub(super) fn lease_id(text: &str) -> Result<u64, String> {
+    if text.len() == 16 && text.contains(|digit: char| digit.is_ascii_alphabetic()) {
+        return etcd_lease_id(text);
+    }
+
     let id = text.parse::<i64>().ok().filter(|id| *id > 0).map(i64::cast_unsigned);
     id.ok_or_else(|| {
         format!("expected a lease id from 1 to {}, as `kvstore lease grant` prints it", i64::MAX)

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::args::{Connection, OutputArgs};
 use super::error::{Error, Result};
+use super::notation::Notation;
 use super::output::{Output, count, is_confirmed};
 use crate::net::Client;
 use crate::proto::v1::{DeleteRangeRequest, DeleteRequest, ScanRequest};
@@ -58,7 +59,7 @@ pub(super) struct Delete {
     #[command(flatten)]
     form: OutputArgs,
     #[command(flatten)]
-    connection: Connection,
+    pub(super) connection: Connection,
 }
 
 /// How many keys were deleted, and how many did not exist.
@@ -72,7 +73,7 @@ impl Delete {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let client = self.connection.client();
         let deleted = match self.keys.len() {
-            0 => self.range(&client).await?,
+            0 => self.range(&client, output.notation).await?,
             1 => return self.one(&client, output).await,
             _ if self.if_version.is_some() || self.request_id.is_some() => {
                 let message = "--if-version and --request-id can only be used for one key";
@@ -96,7 +97,7 @@ impl Delete {
         form.done(output, said, &json!({ "deleted": deleted }))
     }
 
-    async fn range(&self, client: &Client) -> Result<DeleteCounts> {
+    async fn range(&self, client: &Client, notation: Notation) -> Result<DeleteCounts> {
         let range = DeleteRangeRequest {
             start_key: self.start.clone().unwrap_or_default(),
             end_key: self.end.clone().unwrap_or_default(),
@@ -104,7 +105,7 @@ impl Delete {
             all: self.all,
         };
         if !self.yes {
-            confirm(client, &range).await?;
+            confirm(client, &range, notation).await?;
         }
         Ok(DeleteCounts { there: client.delete_range(range).await?, missing: 0 })
     }
@@ -135,7 +136,7 @@ async fn delete_each(client: &Client, keys: &[String]) -> Result<DeleteCounts> {
 }
 
 /// Asks for confirmation on the terminal before deleting a range.
-async fn confirm(client: &Client, range: &DeleteRangeRequest) -> Result<()> {
+async fn confirm(client: &Client, range: &DeleteRangeRequest, notation: Notation) -> Result<()> {
     if !io::stdin().is_terminal() {
         let message = "deleting a range needs confirmation, but there is no terminal: add --yes";
         return Err(Error::Usage(message.to_owned()));
@@ -143,7 +144,7 @@ async fn confirm(client: &Client, range: &DeleteRangeRequest) -> Result<()> {
     let DeleteRangeRequest { start_key, end_key, prefix, .. } = range.clone();
     let which = match &prefix {
         Some(prefix) if start_key.is_empty() && end_key.is_empty() => {
-            format!(" that begin with {prefix:?}")
+            format!(" that begin with {}", notation.quoted_key(prefix))
         }
         _ => String::new(),
     };

@@ -1,4 +1,4 @@
-//! Helpers for printing a JSON document on one line of a listing. All functions require valid JSON.
+//! Helpers for printing a JSON document in a listing or a diff. All functions require valid JSON.
 
 use std::borrow::Cow;
 
@@ -31,6 +31,37 @@ pub(super) fn compact(text: &str) -> Cow<'_, str> {
         keep
     });
     Cow::Owned(kept.collect())
+}
+
+/// Puts each member and element of `text` on its own line. Unlike a parser, this keeps the digits,
+/// escapes and order.
+pub(super) fn indent(text: &str) -> String {
+    /// Deeper levels are not indented further, which bounds the size of the result.
+    const LEVELS_MAX: usize = 16;
+
+    let mut indented = String::with_capacity(text.len());
+    let mut depth = 0;
+    let mut in_string = false;
+    let mut escaped = false;
+    for character in compact(text).chars() {
+        if !in_string {
+            let has_opened = indented.ends_with(['{', '[']);
+            let closes = matches!(character, '}' | ']');
+            depth = depth + usize::from(has_opened) - usize::from(closes);
+
+            if has_opened != closes || indented.ends_with(',') {
+                indented.push('\n');
+                indented.extend(std::iter::repeat_n("  ", depth.min(LEVELS_MAX)));
+            } else if indented.ends_with(':') {
+                indented.push(' ');
+            }
+        }
+
+        indented.push(character);
+        in_string ^= character == '"' && !escaped;
+        escaped = character == '\\' && !escaped;
+    }
+    indented
 }
 
 /// Returns true if common JSON parsers can read `text`. They fail on unpaired surrogates and on

@@ -22,7 +22,8 @@ const HELP: &str = "Examples:
   kvstore events --kind range_delete --since 1h
 
 Events are listed newest first, with times in UTC. The time of a range delete is just before its
-first key was deleted, so `kvstore backup restore --at TIME` brings the keys back.
+first key was deleted, so `kvstore backup restore --at TIME` brings the keys back. In etcd mode,
+pass the listed prefix to that command as --etcd-prefix.
 Only admins see users and keys.";
 
 /// The highest limit that a node accepts.

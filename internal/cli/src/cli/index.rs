@@ -52,6 +52,14 @@ pub(super) enum Command {
 }
 
 impl Command {
+    pub(super) const fn connection(&self) -> &Connection {
+        match self {
+            Self::Create(Create { connection, .. })
+            | Self::List { connection, .. }
+            | Self::Drop { connection, .. } => connection,
+        }
+    }
+
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         match self {
             Self::Create(create) => create.run(output).await,
@@ -164,7 +172,8 @@ async fn list(client: &Client, form: &OutputArgs, output: &mut Output) -> Result
                 format!("{} by {}", count(segments.into(), "segment", "segments"), index.delimiter)
             }
         };
-        let (prefix, fields) = (visible(prefix, false), visible(&fields, false));
+        let prefix = output.notation.key(prefix);
+        let fields = visible(&fields, false);
         rows.push(row([&index.name, &prefix, &fields, &partition, &state(index)]));
     }
     output.table(&rows)

@@ -11,8 +11,11 @@ use serde_json::json;
 use super::args::{Connection, ConsistencyArgs, OutputArgs, lease_id, ttl};
 use super::error::{Error, Result};
 use super::filter::field;
+use super::notation::Notation;
 use super::output::{Content, Item, Output};
+use crate::api::etcd_value;
 use crate::proto::v1::{GetRequest, PutRequest, put_request};
+use crate::types::Value;
 use crate::util::text;
 
 /// Maximum size of a value read from a file or pipe. No node can be configured to accept more.
@@ -55,7 +58,7 @@ pub(super) struct Put {
     #[command(flatten)]
     form: OutputArgs,
     #[command(flatten)]
-    connection: Connection,
+    pub(super) connection: Connection,
 }
 
 impl Put {
@@ -63,6 +66,13 @@ impl Put {
         let bytes = value(self.value)?;
         let content = if self.raw {
             put_request::Content::Raw(bytes.into())
+        } else if output.notation == Notation::Etcd {
+            match etcd_value(bytes.into()) {
+                Value::Json(json) => put_request::Content::Value(
+                    String::from_utf8(json.into()).expect("JSON is valid UTF-8"),
+                ),
+                Value::Raw(bytes) => put_request::Content::Raw(bytes),
+            }
         } else {
             let no_text = |(at, wrong)| {
                 let place = format!("INVALID_JSON: the value is not valid text at byte {at}");
@@ -140,7 +150,7 @@ pub(super) struct Get {
     #[command(flatten)]
     form: OutputArgs,
     #[command(flatten)]
-    connection: Connection,
+    pub(super) connection: Connection,
 }
 
 impl Get {
@@ -148,7 +158,12 @@ impl Get {
         let consistency = self.reading.consistency();
         let request = GetRequest { key: self.key.clone(), consistency, pointer: self.pointer };
         let found = self.connection.client().get(request).await?;
-        let Some(found) = found else { return Err(Error::KeyNotFound(self.key)) };
+        let Some(found) = found else {
+            return Err(Error::KeyNotFound(match output.notation {
+                Notation::Native => self.key,
+                Notation::Etcd => Notation::Etcd.key(&self.key).into_owned(),
+            }));
+        };
         let item = Item::from(found);
         if self.form.is_json() {
             return output.line(&item.to_json());

@@ -85,12 +85,24 @@ pub(super) enum Command {
 }
 
 impl Command {
+    pub(super) const fn connection(&self) -> &Connection {
+        match self {
+            Self::Grant { connection, .. }
+            | Self::Renew { connection, .. }
+            | Self::KeepAlive { connection, .. }
+            | Self::Revoke { connection, .. }
+            | Self::Show { connection, .. }
+            | Self::List { connection, .. } => connection,
+        }
+    }
+
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         match self {
             Self::Grant { ttl, request_id, form, connection } => {
                 let request = GrantLeaseRequest { ttl, request_id };
-                let id = connection.client().grant_lease(request).await?.id.to_string();
-                form.done(output, &id, &json!({ "id": id }))
+                let id = connection.client().grant_lease(request).await?.id;
+                let text = output.notation.lease(id);
+                form.done(output, &text, &json!({ "id": id.to_string() }))
             }
             Self::Renew { ids, form, connection } => {
                 renew(&connection.client(), ids, &form, output).await
@@ -153,6 +165,8 @@ async fn renew(
     if ended.is_empty() {
         return Ok(());
     }
+
+    let ended: Vec<_> = response.ended.iter().map(|id| output.notation.lease(*id)).collect();
     let message =
         format!("LEASE_NOT_FOUND: these leases have ended or never existed: {}", ended.join(", "));
     Err(Error::Failed(message).with_code(Error::NOT_FOUND))
@@ -172,7 +186,7 @@ async fn show(client: &Client, id: u64, form: &OutputArgs, output: &mut Output) 
         output.line(&format!("owner  {}", visible(&lease.owner, false)))?;
     }
     for key in &found.keys {
-        output.line(&format!("key    {}", visible(key, false)))?;
+        output.line(&format!("key    {}", output.notation.key(key)))?;
     }
     if found.more_keys {
         output.finish()?;
@@ -198,10 +212,9 @@ async fn list(client: &Client, form: &OutputArgs, output: &mut Output) -> Result
                 output.json(&to_json(lease))?;
             } else {
                 let (ttl, granted) = (format!("{}s", lease.ttl), format!("{}s", lease.granted_ttl));
-                output.line(
-                    row([&lease.id.to_string(), &ttl, &granted, &visible(&lease.owner, false)])
-                        .trim_end(),
-                )?;
+                let id = output.notation.lease(lease.id);
+                output
+                    .line(row([&id, &ttl, &granted, &visible(&lease.owner, false)]).trim_end())?;
             }
         }
 

@@ -28,12 +28,14 @@ mod events;
 mod filter;
 mod findings;
 mod help;
+mod history;
 mod index;
 mod kv;
 mod lease;
 mod links;
 mod lock;
 mod man;
+mod notation;
 mod output;
 mod pending_split;
 mod query;
@@ -56,6 +58,7 @@ use std::sync::LazyLock;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use clap_complete::Shell;
+use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 
 use self::args::ConfigArgs;
@@ -66,6 +69,7 @@ use self::error::{Error, Result};
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub use self::filter::fuzzing::field_syntax as fuzz_field_syntax;
+use self::notation::NativeKeyWarning;
 use self::output::{Output, print_message};
 use crate::{bench, build_stamp};
 
@@ -92,6 +96,8 @@ struct Cli {
     serve: ConfigArgs,
     #[command(subcommand)]
     command: Option<Command>,
+    #[arg(skip)]
+    warning: Option<NativeKeyWarning>,
 }
 
 #[derive(Subcommand)]
@@ -187,7 +193,7 @@ enum Command {
     /// Create, verify and restore backups
     #[command(subcommand)]
     Backup(backup::Command),
-    /// Migrate from etcd
+    /// Use keys as etcdctl does, and migrate from etcd
     #[command(subcommand)]
     Etcd(etcd::Command),
     /// Create and inspect TLS certificates
@@ -231,7 +237,12 @@ pub fn run() -> ExitCode {
 
     let mut output = Output::stdout();
     let done = usage.and_then(|()| match line.command {
-        Some(command) => execute(command, &mut output),
+        Some(command) => {
+            if let Some(warning) = line.warning {
+                block_on(warning.print().map(Ok))?;
+            }
+            execute(command, &mut output)
+        }
         None => serve::serve_by_default(line.serve),
     });
 
@@ -256,6 +267,7 @@ fn parse() -> Result<(Cli, Result<()>), clap::Error> {
         command.try_get_matches_from_mut(words).map_err(|error| syntax::with_tip(error, &name))?;
     let usage = usage::check(&command, &matches);
     let mut line = Cli::from_arg_matches(&matches)?;
+    line.warning = NativeKeyWarning::of(&matches);
     if let (Some(Command::Lock(lock)), Some((_, matches))) =
         (&mut line.command, matches.subcommand())
     {

@@ -17,6 +17,7 @@ use serde_json::Value;
 
 use super::document::{compact, fits_on_one_line, is_widely_readable};
 use super::error::{Error, Result};
+use super::notation::Notation;
 
 /// Size of the output buffer.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -27,12 +28,13 @@ pub(super) struct Output {
     writer: BufWriter<Stdout>,
     /// Whether control characters are escaped, because the output is a terminal.
     escapes: bool,
+    pub(super) notation: Notation,
 }
 
 impl Output {
     pub(super) fn stdout() -> Self {
         let writer = BufWriter::with_capacity(BUFFER_BYTES, io::stdout());
-        Self { writer, escapes: Self::is_terminal() }
+        Self { writer, escapes: Self::is_terminal(), notation: Notation::Native }
     }
 
     /// True if standard output is a terminal.
@@ -208,9 +210,13 @@ impl Item {
 
     /// Formats the key and value for display, separated by a tab.
     pub(super) fn to_text(&self) -> String {
-        let key = visible(&self.key, false);
+        Notation::Native.item(self)
+    }
+
+    /// Like [`Self::to_text`], with a key that is already formatted.
+    pub(super) fn to_text_with(&self, key: &str) -> String {
         match &self.content {
-            None => key.into_owned(),
+            None => key.to_owned(),
             Some(Content::Json(text)) => format!("{key}\t{}", visible(text, true)),
             Some(Content::Raw(bytes)) => format!("{key}\traw:{}", BASE64.encode(bytes)),
         }

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use super::args::{Connection, ConsistencyArgs, OutputArgs, OutputFormat};
 use super::error::{Error, Result};
 use super::filter::{DocumentTest, ProjectionArgs, document_test, field, warn_of_other_types};
-use super::output::{Content, Item, Output, print_message, visible};
+use super::notation::Notation;
+use super::output::{Content, Item, Output, print_message};
 use super::query::Pages;
 use crate::net::Client;
 use crate::proto::v1::{
@@ -155,7 +156,7 @@ pub(super) struct Range {
     #[command(flatten)]
     form: OutputArgs,
     #[command(flatten)]
-    connection: Connection,
+    pub(super) connection: Connection,
 }
 
 impl Range {
@@ -222,7 +223,7 @@ fn print_page(
         return output.line(&format!("{{\"items\":[{items}]{prefixes},\"nextPageToken\":{next}}}"));
     }
 
-    for line in page_lines(items, page.prefixes, request.reverse, false) {
+    for line in page_lines(items, page.prefixes, request.reverse, false, output.notation) {
         output.line(&line)?;
     }
     output.finish()?;
@@ -239,14 +240,16 @@ fn page_lines(
     folders: Vec<String>,
     reverse: bool,
     is_json: bool,
+    notation: Notation,
 ) -> Vec<String> {
     let has_folders = !folders.is_empty();
-    let items = items.map(|item| (if is_json { item.to_json() } else { item.to_text() }, item.key));
+    let items =
+        items.map(|item| (if is_json { item.to_json() } else { notation.item(&item) }, item.key));
     let folders = folders.into_iter().map(|key| {
         let line = if is_json {
             json!({ "prefix": key }).to_string()
         } else {
-            visible(&key, false).into_owned()
+            notation.key(&key).into_owned()
         };
         (line, key)
     });
@@ -284,7 +287,7 @@ pub(super) struct Scan {
     #[command(flatten)]
     form: OutputArgs,
     #[command(flatten)]
-    connection: Connection,
+    pub(super) connection: Connection,
 }
 
 impl Scan {
@@ -371,7 +374,7 @@ impl Scan {
 
     fn print(&self, item: &Item, output: &mut Output) -> Result<()> {
         let is_text = self.form.form == Some(OutputFormat::Text);
-        output.line(&if is_text { item.to_text() } else { item.to_json() })
+        output.line(&if is_text { output.notation.item(item) } else { item.to_json() })
     }
 }
 
@@ -386,7 +389,7 @@ pub(super) struct Ls {
     #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     delimiter: Option<String>,
     #[command(flatten)]
-    scan: Scan,
+    pub(super) scan: Scan,
 }
 
 impl Ls {
@@ -413,7 +416,9 @@ impl Ls {
         loop {
             let page = client.range(request.clone()).await?;
             let items = page.items.into_iter().map(Item::from);
-            for line in page_lines(items, page.prefixes, request.reverse, scan.form.is_json()) {
+            let is_json = scan.form.is_json();
+            for line in page_lines(items, page.prefixes, request.reverse, is_json, output.notation)
+            {
                 output.line(&line)?;
                 printed += 1;
                 if scan.limit == Some(printed) {
@@ -444,7 +449,7 @@ pub(super) struct Count {
     #[command(flatten)]
     form: OutputArgs,
     #[command(flatten)]
-    connection: Connection,
+    pub(super) connection: Connection,
 }
 
 impl Count {

@@ -87,7 +87,7 @@ pub(super) struct Patch {
     #[command(flatten)]
     form: OutputArgs,
     #[command(flatten)]
-    connection: Connection,
+    pub(super) connection: Connection,
 }
 
 impl Patch {

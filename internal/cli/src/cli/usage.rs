@@ -48,8 +48,8 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<()> {
     }
 
     match path.as_slice() {
-        ["delete"] => delete(&line)?,
-        ["ls"] => line.reject(&["fields"], "ls prints only keys; use scan")?,
+        ["delete"] | ["etcd", "delete"] => delete(&line)?,
+        ["ls"] | ["etcd", "ls"] => line.reject(&["fields"], "ls prints only keys; use scan")?,
         ["txn"] => txn(&line)?,
         ["batch"] if line.has("dry-run") => {
             line.reject(&["endpoint", "security", "timeout"], "--dry-run contacts no node")?;
@@ -123,10 +123,12 @@ fn restore(line: &Invocation<'_>) -> Result<()> {
         )?;
         let why = "a single-node copy is unencrypted, and is restored into the data directory of \
                    a stopped node (--data-dir)";
-        return line.reject(&["endpoint", "security", "timeout", "key-file", "all"], why);
+        return line
+            .reject(&["endpoint", "security", "timeout", "key-file", "all", "etcd-prefix"], why);
     }
     let why = "a cluster backup is restored into a running cluster; select it with --endpoint";
     line.reject(&NODE_OPTIONS, why)?;
+    line.reject_empty("etcd-prefix", "to restore every key, use --all")?;
     if line.has("give-up") {
         line.reject(&["to", "existing"], "--give-up restores no keys")?;
     }

@@ -3,6 +3,7 @@
 use super::args::{Connection, OutputArgs, OutputFormat};
 use super::error::Result;
 use super::filter::{FilterArgs, ProjectionArgs};
+use super::notation::Notation;
 use super::output::{Item, Output, print_message};
 use crate::proto::v1::{EventKind, WatchRequest, WatchResponse};
 
@@ -49,13 +50,14 @@ pub(super) struct Watch {
     #[command(flatten)]
     form: OutputArgs,
     #[command(flatten)]
-    connection: Connection,
+    pub(super) connection: Connection,
 }
 
 impl Watch {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
-        let text = self.form.form == Some(OutputFormat::Text);
-        if let Some(hint) = self.keys.iter().find_map(|key| prefix_hint(key)) {
+        let notation = output.notation;
+        let text = self.form.form.map_or(notation == Notation::Etcd, |it| it == OutputFormat::Text);
+        if let Some(hint) = self.keys.iter().find_map(|key| prefix_hint(&notation.key(key))) {
             print_message(&hint);
         }
 
@@ -75,7 +77,7 @@ impl Watch {
         let client = self.connection.client();
         let mut watch = client.watch(request);
         loop {
-            for line in lines(watch.next().await?, text) {
+            for line in lines(watch.next().await?, text, notation) {
                 output.line(&line)?;
             }
             output.finish()?;
@@ -93,7 +95,7 @@ fn prefix_hint(key: &str) -> Option<String> {
 }
 
 /// Formats a response as lines. In JSON output, the last line carries the resume token.
-fn lines(message: WatchResponse, text: bool) -> Vec<String> {
+fn lines(message: WatchResponse, text: bool, notation: Notation) -> Vec<String> {
     let WatchResponse { reset, events, token } = message;
     let mut lines = Vec::new();
     if reset {
@@ -109,7 +111,7 @@ fn lines(message: WatchResponse, text: bool) -> Vec<String> {
         };
         let Some(item) = event.item.map(Item::from) else { continue };
         lines.push(if text {
-            format!("{kind}\t{}", item.to_text())
+            format!("{kind}\t{}", notation.item(&item))
         } else {
             format!("{{\"kind\":\"{kind}\",{}", &item.to_json()[1..])
         });
@@ -154,10 +156,13 @@ mod tests {
             r#"{"kind":"put","key":"a","value":{},"version":7}"#,
             r#"{"kind":"expired","key":"a","version":7,"token":"x"}"#,
         ];
-        assert_eq!(lines(message.clone(), false), expected);
-        assert_eq!(lines(message, true), ["reset", "put\ta\t{}", "expired\ta"]);
+        assert_eq!(lines(message.clone(), false, Notation::Native), expected);
+        assert_eq!(lines(message, true, Notation::Native), ["reset", "put\ta\t{}", "expired\ta"]);
         let quiet = WatchResponse { token: "y".to_owned(), ..WatchResponse::default() };
-        assert_eq!(lines(quiet.clone(), false), [r#"{"kind":"token","token":"y"}"#]);
-        assert!(lines(quiet, true).is_empty());
+        assert_eq!(
+            lines(quiet.clone(), false, Notation::Native),
+            [r#"{"kind":"token","token":"y"}"#]
+        );
+        assert!(lines(quiet, true, Notation::Native).is_empty());
     }
 }

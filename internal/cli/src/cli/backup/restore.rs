@@ -20,7 +20,9 @@ use crate::backup::{
 use crate::cli::args::{ConfigArgs, Connection, OutputArgs};
 use crate::cli::block_on;
 use crate::cli::error::{Error, Result};
-use crate::cli::output::{Output, count, is_confirmed, print_message, quoted};
+use crate::cli::notation::{Notation, etcd_key};
+use crate::cli::output::{Output, count, is_confirmed, print_message};
+use crate::command::etcd::notation;
 use crate::net::Client;
 use crate::server;
 
@@ -63,6 +65,9 @@ pub(in crate::cli) struct Restore {
     /// Restore only keys with this prefix; the cluster does not have to be empty
     #[arg(long, value_name = "TEXT", group = "part")]
     prefix: Option<String>,
+    /// Like --prefix, for etcd mode: the prefix and --to are UTF-8, where \xNN stands for any byte
+    #[arg(long, value_name = "TEXT", group = "part", value_parser = etcd_key())]
+    etcd_prefix: Option<String>,
     /// Like --prefix, but restore every key in the backup
     #[arg(long, group = "part")]
     all: bool,
@@ -126,7 +131,13 @@ impl From<ConflictPolicyArg> for ConflictPolicy {
 }
 
 impl Restore {
-    pub(super) fn run(self, output: &mut Output) -> Result<()> {
+    pub(super) fn run(mut self, output: &mut Output) -> Result<()> {
+        if self.etcd_prefix.is_some() {
+            self.prefix.clone_from(&self.etcd_prefix);
+            self.to = self.to.map(|to| notation::parse(to.as_bytes()));
+            output.notation = Notation::Etcd;
+        }
+
         let is_exact = self.existing == ConflictPolicyArg::Exact;
         let usage = |message: &str| Err(Error::Usage(message.to_owned()));
         if self.yes && !is_exact {
@@ -285,7 +296,7 @@ impl Restore {
         let verb = if self.dry_run { "would restore" } else { "restored" };
         self.form.done(output, &format!("{name}: {verb} {}", parts.join(", ")), &object)?;
         output.finish()?;
-        self.warn(source.kind(), &report, prefix.as_deref());
+        self.warn(source.kind(), &report, prefix.as_deref(), output.notation);
         Ok(())
     }
 
@@ -342,7 +353,7 @@ impl Restore {
             count(plan.created.count, "key", "keys"),
             plan.overwritten.count,
             plan.deleted.count,
-            quoted(&restore.part.to),
+            output.notation.quoted_key(&restore.part.to),
             restore.backup.name
         );
         let has_changes = plan.report.keys + plan.report.deleted > 0;
@@ -370,7 +381,7 @@ impl Restore {
 
             output.line(&format!("would {action} {}:", count(keys.count, "key", "keys")))?;
             for key in &keys.examples {
-                output.line(&format!("  {}", quoted(key)))?;
+                output.line(&format!("  {}", output.notation.quoted_key(key)))?;
             }
             let more = keys.count - keys.examples.len() as u64;
             if more > 0 {
@@ -381,14 +392,18 @@ impl Restore {
     }
 
     /// Warns about a result that the user may not expect.
-    fn warn(&self, source: &str, report: &RestoreReport, prefix: Option<&str>) {
+    fn warn(&self, source: &str, report: &RestoreReport, prefix: Option<&str>, notation: Notation) {
         if report.keys + report.kept + report.unchanged + report.leased + report.elapsed == 0 {
             let under = prefix.filter(|prefix| !prefix.is_empty());
-            let under =
-                under.map(|prefix| format!(" under {}", quoted(prefix))).unwrap_or_default();
+            let under = under
+                .map(|prefix| format!(" under {}", notation.quoted_key(prefix)))
+                .unwrap_or_default();
             print_message(&format!(
                 "warning: the {source} has no keys{under}; if they were deleted before it was made, choose an earlier one with --name or --at (see `kvstore events` and `kvstore backup list`)"
             ));
+            if notation == Notation::Native && !under.is_ascii() {
+                print_message("in etcd mode, pass a UTF-8 prefix as --etcd-prefix");
+            }
         } else if report.keys + report.deleted + report.unchanged == 0 {
             print_message(&format!(
                 "warning: no key is restored, because every selected key of the {source} exists, is leased or has expired"

@@ -1,12 +1,15 @@
-//! The fuzz target for field tests and field lists.
+//! The fuzz target for field tests, field lists and the notation of etcd keys.
 
 use serde::de::IgnoredAny;
 
 use super::{DocumentTest, Test, comparison_test, document_test, field, field_list, field_test};
+use crate::cli::notation::check_round_trip;
 use crate::proto::v1::membership_test::Test as Membership;
 
 /// No input may cause a panic, or produce an invalid pointer or operand.
 pub fn field_syntax(data: &[u8]) {
+    check_round_trip(data);
+
     let text = String::from_utf8_lossy(data);
     let mut pointers = field_list(&text).unwrap_or_default();
     pointers.extend(field(&text));
