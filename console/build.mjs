@@ -33,6 +33,20 @@ const lazyEditor = {
   },
 };
 
+/** Embeds protobuf descriptors as bytes, because their names compress poorly in base64. */
+const plainDescriptors = {
+  name: "plain-descriptors",
+  setup({ onLoad }) {
+    onLoad({ filter: /_pb\.ts$/ }, async ({ path }) => ({
+      loader: "ts",
+      contents: (await readFile(path, "utf8")).replace(
+        /(?<=fileDesc\()"([^"]+)"/,
+        (_, base64) => `/*@__PURE__*/ btoa(${JSON.stringify(atob(base64))})`,
+      ),
+    }));
+  },
+};
+
 /** Returns the licences of the packages that the bundled files belong to. */
 async function licences(files) {
   const inPackage = /node_modules\/((?:@[^/]+\/)?[^/]+)\//;
@@ -76,7 +90,7 @@ const { metafile, outputFiles } = await build({
   metafile: true,
   logLevel: "warning",
   external: ["icon.svg"],
-  plugins: [lazyEditor, oneOfEach],
+  plugins: [lazyEditor, oneOfEach, plainDescriptors],
 });
 await mkdir(OUT, { recursive: true });
 for (const { path, contents } of outputFiles) {

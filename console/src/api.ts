@@ -6,7 +6,11 @@ import { createGrpcWebTransport } from "@connectrpc/connect-web";
 import { KvService, QueryService } from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { Client, KvError } from "../../clients/typescript/src/browser.js";
 import { failureOf } from "../../clients/typescript/src/errors.js";
-import { AdminService, MaintenanceService } from "../gen/kvstore/admin/v1/admin_pb.js";
+import {
+  AdminService,
+  EtcdAdminService,
+  MaintenanceService,
+} from "../gen/kvstore/admin/v1/admin_pb.js";
 import { sendToken } from "./credential.js";
 
 export type { Entry, Stats } from "../../clients/typescript/src/browser.js";
@@ -25,6 +29,9 @@ export const admin = createClient(AdminService, transport);
 
 /** The client for node health, cordons, events and continuous backup. It does not retry. */
 export const maintenance = createClient(MaintenanceService, transport);
+
+/** The client for the mode, the revisions and key histories. It does not retry. */
+export const etcdAdmin = createClient(EtcdAdminService, transport);
 
 /** The generated stubs behind `kv`, for single pages and streams. They do not retry. */
 export const kvService = createClient(KvService, transport);

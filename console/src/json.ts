@@ -12,7 +12,7 @@ export interface Token {
   readonly text: string;
 }
 
-const TOKEN = /("[^"\\]*(?:\\.[^"\\]*)*")(\s*:)?|(-?\d[\d.eE+-]*)|([a-z]+)|([{}[\],:])|(\s+)|./gsy;
+const TOKEN = /("[^"\\]*(?:\\.[^"\\]*)*")(\s*:)?|(-?\d[\d.eE+-]*)|([a-z]+)|([{}[\],:])|(\s+)|./gsuy;
 /** Deeper levels are not indented further, which bounds the length of the result. */
 const INDENTED_MAX = 40;
 

@@ -1,5 +1,7 @@
 // Formats numbers, times and names for display.
 
+import { escapeUtf8, etcdMode, HIDDEN, keyText } from "./notation.js";
+
 const COUNT = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const SMALL = new Intl.NumberFormat("en", { maximumSignificantDigits: 2 });
 
@@ -79,9 +81,6 @@ export function seconds(text: string): number | undefined {
   }, 0);
 }
 
-/** Characters that are invisible or that affect how other characters are rendered. */
-const HIDDEN = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
-
 /** Spaces, except for a single one inside the text, which is the only kind that a reader can see. */
 const HIDDEN_SPACE = /(?<!\S) | (?!\S)/g;
 
@@ -97,9 +96,23 @@ export function visible(text: string): string {
   return text.replace(HIDDEN, escaped);
 }
 
-/** Like `visible`, but also escapes the blanks that would make two keys look the same. */
+/** Formats a native key. Unlike `visible`, it also escapes the blanks that would make two keys look the same. */
 export function visibleKey(key: string): string {
-  return visible(key).replace(BLANK, escaped).replace(HIDDEN_SPACE, escaped);
+  return visibleKeyText(keyText(key));
+}
+
+/** Like `visibleKey`, for a result of `keyText` that the caller has shortened. */
+export function visibleKeyText(text: string): string {
+  const spelled = etcdMode ? escapeUtf8 : escaped;
+  return visible(text).replace(BLANK, spelled).replace(HIDDEN_SPACE, spelled);
+}
+
+const PREVIEW_CHARACTERS = 200;
+
+/** Returns the start of a value, on one line. */
+export function preview(text: string): string {
+  const start = visible(text.slice(0, PREVIEW_CHARACTERS).replace(/[\n\r\t]\s*/g, " "));
+  return text.length > PREVIEW_CHARACTERS ? `${start}…` : start;
 }
 
 /** Quotes an argument for a shell, if it needs that. */

@@ -1,9 +1,7 @@
 // The events page, and continuous backup, which undoes a range delete.
 
 import assert from "node:assert/strict";
-import { execFile } from "node:child_process";
 import { after, test } from "node:test";
-import { promisify } from "node:util";
 
 import { create } from "@bufbuild/protobuf";
 import type { Page } from "playwright-core";
@@ -15,7 +13,7 @@ import {
 import { isDestructive } from "../src/events/destructive.js";
 import { deletedNothing, scopeOf } from "../src/events/scope.js";
 import { stub } from "./support/history.js";
-import { assertAccessible, eventually, MARKUP, PROGRAM, startCluster } from "./support/index.js";
+import { assertAccessible, eventually, MARKUP, startCluster } from "./support/index.js";
 
 const cluster = await startCluster({ auth: true, backups: true });
 after(() => cluster.stop());
@@ -25,25 +23,13 @@ const PREFIX = `-it's $HOME ${MARKUP}/`;
 
 const button = (page: Page, name: string) => page.getByRole("button", { name });
 
-/** Runs a command from the page in a shell, which tests its quoting. */
-function shell(command: string) {
-  return promisify(execFile)(
-    "bash",
-    ["--norc", "-c", `kvstore() { "$0" "$@"; }; ${command}`, PROGRAM],
-    {
-      cwd: cluster.directory,
-      env: cluster.env,
-    },
-  );
-}
-
 test("the commands on the pages enable continuous backup and undo a range delete", () =>
   cluster.visit("#/backups", async (page) => {
     await cluster.kv.put(`${PREFIX}1`, "Ada");
     await button(page, "Enable continuous backup").click();
     await page.getByLabel("Interval").fill("1s");
     await page.getByLabel("Retention").fill("1h");
-    await shell(await page.getByText("--continuous 1h").innerText());
+    await cluster.shell(await page.getByText("--continuous 1h").innerText());
     await button(page, "Cancel").click();
     await eventually(
       async () => (await cluster.maintenance.getContinuousBackup({})).windows.length > 0,
@@ -61,13 +47,13 @@ test("the commands on the pages enable continuous backup and undo a range delete
       .getByRole("row", { name: "grace" })
       .getByText(new Date(Number(timeMs)).toISOString())
       .waitFor();
-    await shell(await page.getByText("kvstore events --kind").innerText());
+    await cluster.shell(await page.getByText("kvstore events --kind").innerText());
     await button(page, "Undo").click();
     const command = await page.getByText("kvstore backup restore").innerText();
     await assertAccessible(page);
-    await shell(command);
+    await cluster.shell(command);
     assert.equal(await cluster.kv.get(`${PREFIX}1`), undefined);
-    await shell(command.replace("--dry-run", ""));
+    await cluster.shell(command.replace("--dry-run", ""));
     assert.equal((await cluster.kv.get(`${PREFIX}1`))?.text, '"Ada"');
 
     await page.getByRole("link", { name: "Open Backups" }).click();
@@ -81,7 +67,7 @@ test("the commands on the pages enable continuous backup and undo a range delete
     await cluster.cli("backup", "schedule", "--every", "1d");
     await page.reload();
     await button(page, "Enable continuous backup").click();
-    await shell(await page.getByText("schedule --continuous 7d").innerText());
+    await cluster.shell(await page.getByText("schedule --continuous 7d").innerText());
     assert.equal((await cluster.admin.listBackups({})).schedule?.everySeconds, 86_400);
   }));
 

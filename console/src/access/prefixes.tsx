@@ -3,8 +3,9 @@
 import { Plus, X } from "lucide";
 import { useLayoutEffect, useRef } from "preact/hooks";
 
+import { keyText } from "../notation.js";
 import { listed, visible } from "../text.js";
-import { Badge, Button } from "../ui/index.js";
+import { Badge, Button, useKeyInput } from "../ui/index.js";
 import { ADMIN, type PrefixForm, type RoleFields } from "./model.js";
 import { VERBATIM } from "./parts.js";
 
@@ -12,7 +13,8 @@ const SHOWN_MAX = 6;
 
 /** Quotes a prefix that contains white space, which is otherwise easy to miss. */
 function displayed(prefix: string): string {
-  return /[\s"]/.test(prefix) ? `"${visible(prefix)}"` : visible(prefix);
+  const text = keyText(prefix);
+  return /[\s"]/.test(text) ? `"${visible(text)}"` : visible(text);
 }
 
 /** Describes a role in one line: "read orders/, view metrics". */
@@ -43,10 +45,24 @@ export function Prefixes({ prefixes }: { prefixes: readonly string[] }) {
 
 /** Returns a warning for a prefix that probably does not match what its author expects. */
 function caution(prefix: string): string {
-  if (prefix !== prefix.trim() || prefix !== visible(prefix)) {
+  const text = keyText(prefix);
+  if (text !== text.trim() || text !== visible(text)) {
     return `Spaces and invisible characters count: ${displayed(prefix)}`;
   }
   return prefix.includes("*") ? "* is not a wildcard. It matches only a literal *." : "";
+}
+
+function PrefixInput(props: { label: string; prefix: string; onChange(prefix: string): void }) {
+  const input = useKeyInput(props.prefix, props.onChange);
+  return (
+    <input
+      class="grow mono"
+      aria-label={props.label}
+      placeholder="Key prefix, such as orders/"
+      {...VERBATIM}
+      {...input}
+    />
+  );
 }
 
 interface EditorProps {
@@ -77,15 +93,10 @@ export function PrefixEditor({ verb, form: { all, rows }, onChange }: EditorProp
         rows.map((row, index) => (
           <div key={index}>
             <div class="row">
-              <input
-                class="grow mono"
-                aria-label={`${verb} prefix ${index + 1}`}
-                placeholder="Key prefix, such as orders/"
-                {...VERBATIM}
-                value={row}
-                onInput={({ currentTarget }) =>
-                  setRows(rows.map((old, at) => (at === index ? currentTarget.value : old)))
-                }
+              <PrefixInput
+                label={`${verb} prefix ${index + 1}`}
+                prefix={row}
+                onChange={(prefix) => setRows(rows.map((old, at) => (at === index ? prefix : old)))}
               />
               <Button
                 variant="ghost"

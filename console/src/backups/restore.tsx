@@ -3,6 +3,7 @@
 import { useState } from "preact/hooks";
 
 import type { ListBackupsResponse } from "../../gen/kvstore/admin/v1/admin_pb.js";
+import { prefixOption } from "../events/scope.js";
 import { quoted } from "../text.js";
 import { Button, Dialog, Field, Notice, Tabs } from "../ui/index.js";
 import { Snippet } from "./snippet.js";
@@ -51,7 +52,7 @@ export function RestoreDialog({ list, name, latest, onClose }: RestoreProps) {
   const [scope, setScope] = useState("cluster");
   const [prefix, setPrefix] = useState("");
   const [newest, setNewest] = useState(latest);
-  const options = scope === "cluster" ? WHOLE_CLUSTER : [`--prefix=${quoted(prefix || "PREFIX")}`];
+  const options = scope === "cluster" ? WHOLE_CLUSTER : [prefixOption(prefix || "PREFIX")];
   const command = restoreCommand(list, newest ? "--newest" : `--name=${quoted(name)}`, ...options);
   return (
     <Dialog

@@ -2,6 +2,7 @@
 
 import { useState } from "preact/hooks";
 
+import { nativeKey } from "../notation.js";
 import { visibleKey } from "../text.js";
 import { Button, Dialog, Field, Notice } from "../ui/index.js";
 import { DELIMITERS, suggestDelimiter } from "./keys.js";
@@ -39,7 +40,7 @@ export function DelimiterChoice(props: ControlProps) {
           title="Custom delimiter"
           onClose={() => setCustom(undefined)}
           onSubmit={() => {
-            choose(props, custom);
+            choose(props, nativeKey(custom));
             setCustom(undefined);
           }}
           actions={

@@ -2,13 +2,13 @@
 
 import { Lock, Plus } from "lucide";
 import { useLayoutEffect, useMemo } from "preact/hooks";
-
 import { kvService } from "../api.js";
 import { INDEXES_VERSION } from "../indexes/definition.js";
 import { IndexNeeded, needsIndex } from "../indexes/needed.js";
 import { usePolled } from "../load.js";
+import { keyCommand, keyText } from "../notation.js";
 import { address, go } from "../route.js";
-import { quoted, visibleKey } from "../text.js";
+import { quoted, visibleKeyText } from "../text.js";
 import { PrefixActions } from "../transfer/actions.js";
 import {
   Button,
@@ -215,7 +215,7 @@ function sortProblem(indexes: boolean, sortable: boolean): string {
 
 /** Keeps the end of a long prefix. */
 function abbreviated(prefix: string): string {
-  return visibleKey(prefix.replace(/^.+(.{32})$/su, "…$1"));
+  return visibleKeyText(keyText(prefix).replace(/^.+(.{32})$/su, "…$1"));
 }
 
 function titleOf({ prefix, delimiter }: Params): string {
@@ -238,9 +238,9 @@ function commandOf({ prefix, delimiter }: Query, { where, sort, descending }: Pa
   const option = (name: string, value: string): string =>
     value && ` --${name}${value.startsWith("-") ? "=" : " "}${quoted(value)}`;
   return [
-    `${delimiter ? "range" : "scan"} --limit ${PAGE_ROWS}`,
-    option("prefix", prefix),
-    option("delimiter", delimiter),
+    keyCommand(`${delimiter ? "range" : "scan"} --limit ${PAGE_ROWS}`),
+    option("prefix", keyText(prefix)),
+    option("delimiter", keyText(delimiter)),
     ...where.map((test) => option("where", test)),
     option("order-by", sort),
     descending ? " --reverse" : "",

@@ -3,27 +3,32 @@
 import { Search } from "lucide";
 import { useLayoutEffect, useState } from "preact/hooks";
 
+import { keyText, nativeKey } from "../notation.js";
 import { visibleKey } from "../text.js";
 import { Button } from "../ui/index.js";
 import { type ControlProps, FIRST_PAGE } from "./params.js";
 
 export function KeySearch({ params, change }: ControlProps) {
   const { prefix, search, contains } = params;
-  const [text, setText] = useState(search);
-  useLayoutEffect(() => setText(search), [prefix, search]);
+  const [text, setText] = useState(keyText(search));
+  useLayoutEffect(() => setText(keyText(search)), [prefix, search]);
   return (
     <form
       class="browse-search"
       onSubmit={(event) => {
         event.preventDefault();
-        change({ ...FIRST_PAGE, search: text });
+        change({ ...FIRST_PAGE, search: nativeKey(text) });
       }}
     >
       <select
         aria-label="Search mode"
         value={contains ? "contains" : "starts"}
         onChange={({ currentTarget }) =>
-          change({ ...FIRST_PAGE, search: text, contains: currentTarget.value === "contains" })
+          change({
+            ...FIRST_PAGE,
+            search: nativeKey(text),
+            contains: currentTarget.value === "contains",
+          })
         }
       >
         <option value="starts">Key starts with</option>

@@ -2,10 +2,10 @@
 
 import { ArrowDown, ArrowUp, ChevronsUpDown } from "lucide";
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
-
 import type { Item } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
+import { etcdMode, leaseText, plainText } from "../notation.js";
 import { address } from "../route.js";
-import { bytes, shortSpan, visible, visibleKey } from "../text.js";
+import { bytes, preview, shortSpan, visible, visibleKey } from "../text.js";
 import { Badge, type Head, Icon, Table } from "../ui/index.js";
 import { extract, formatPath, parsePath } from "./fields.js";
 import { parseTest } from "./filter.js";
@@ -75,8 +75,8 @@ export function DocumentTable(props: TableProps) {
         ...fields,
         params.columns.length === 0 && "Preview",
         { label: "Size", numeric: true },
-        { label: "Version", numeric: true },
-        { label: "TTL", numeric: true },
+        { label: etcdMode ? "Revision" : "Version", numeric: true },
+        { label: etcdMode ? "Lease" : "TTL", numeric: true },
       ]}
     >
       {items.map((item) => (
@@ -153,6 +153,7 @@ function Cells({ item, params }: { item: Item; params: Params }) {
   const { content, version, ttl, lease } = item;
   const text = content.case === "value" ? content.value : "";
   const raw = content.case === "raw" ? content.value : undefined;
+  const plain = plainText(raw);
   const hex = Array.from(raw?.subarray(0, RAW_PREVIEW_BYTES) ?? [], (byte) =>
     byte.toString(16).padStart(2, "0"),
   );
@@ -169,7 +170,11 @@ function Cells({ item, params }: { item: Item; params: Params }) {
       })}
       {params.columns.length === 0 && (
         <td class="browse-value browse-preview truncate">
-          {raw ? (
+          {plain !== undefined ? (
+            <>
+              <Badge>text</Badge> {preview(plain)}
+            </>
+          ) : raw ? (
             <>
               <Badge>raw</Badge> {hex.join(" ")}
               {raw.length > hex.length && " …"}
@@ -183,7 +188,7 @@ function Cells({ item, params }: { item: Item; params: Params }) {
       <td class="num">{String(version)}</td>
       <td class="num">
         {lease !== undefined ? (
-          <Badge tone="info" title={`Expires with lease ${lease}`}>
+          <Badge tone="info" title={`Expires with lease ${leaseText(lease)}`}>
             lease
           </Badge>
         ) : ttl !== undefined ? (

@@ -1,11 +1,11 @@
 // The actions on a stored document.
 
 import { Copy, CopyPlus, Download, Pencil, Trash2 } from "lucide";
-import { useEffect, useRef, useState } from "preact/hooks";
-
+import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { type Entry, errorOf, KvError, kv } from "../api.js";
 import { listAddress } from "../browse/breadcrumbs.js";
 import { download } from "../download.js";
+import { etcdMode, keyText, plainText } from "../notation.js";
 import { address, go } from "../route.js";
 import type { Session } from "../session.js";
 import { visibleKey } from "../text.js";
@@ -16,11 +16,12 @@ import { newRequestId } from "./write.js";
 
 function saveAsFile({ key, text, raw }: Entry): void {
   const name =
-    key
+    keyText(key)
       .slice(-60)
       .match(/[\p{L}\p{N}]+/gu)
       ?.join("-") ?? "document";
-  download(new Blob([raw?.slice() ?? text ?? ""]), `${name}.${raw ? "bin" : "json"}`);
+  const extension = !raw ? "json" : plainText(raw) === undefined ? "bin" : "txt";
+  download(new Blob([raw?.slice() ?? text ?? ""]), `${name}.${extension}`);
 }
 
 interface ActionsProps {
@@ -31,18 +32,21 @@ interface ActionsProps {
 }
 
 export function Actions({ entry, session, onEdit, onDelete }: ActionsProps) {
-  const { key, text = "", raw } = entry;
+  const { key, raw, lease } = entry;
+  const text = useMemo(() => entry.text ?? plainText(raw), [entry.text, raw]);
+  const binary = text === undefined && raw;
+  const editable = !binary || !etcdMode || lease !== undefined;
   const writable = session.canWrite(key);
   const copyKey = writable ? `${key}-copy` : session.write[0];
   return (
     <>
-      {writable && (
+      {writable && editable && (
         <Button variant="primary" icon={Pencil} onClick={onEdit}>
-          {raw ? "Change expiry" : "Edit"}
+          {binary ? "Change expiry" : "Edit"}
         </Button>
       )}
-      <Button icon={Copy} onClick={() => copyText(raw ? hex(raw) : text)}>
-        {raw ? "Copy as hex" : "Copy"}
+      <Button icon={Copy} onClick={() => copyText(binary ? hex(binary) : (text ?? ""))}>
+        {binary ? "Copy as hex" : "Copy"}
       </Button>
       <Button icon={Download} onClick={() => saveAsFile(entry)}>
         Download

@@ -1,4 +1,4 @@
-// The editor with its toolbar, and the read-only view of a JSON document.
+// The editor with its toolbar, and the read-only view of a value.
 
 import { ChevronsDownUp, ChevronsUpDown, Search } from "lucide";
 import type { ComponentChildren } from "preact";
@@ -6,8 +6,9 @@ import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 
 import { Button, Tabs } from "../ui/index.js";
 import type { Editor } from "./codemirror/index.js";
-import { formatted } from "./layout.js";
-import type { Library } from "./library.js";
+import { HexView } from "./hex.js";
+import { type Content, formatted, textOf } from "./layout.js";
+import { type Library, WithLibrary } from "./library.js";
 
 interface CodeProps {
   readonly library: Library;
@@ -15,6 +16,8 @@ interface CodeProps {
   readonly editor: { current: Editor | null };
   readonly initial: string;
   readonly label: string;
+  /** True for text that need not be JSON. */
+  readonly plain: boolean;
   readonly readOnly: boolean;
   readonly onChange?: () => void;
   readonly tools: ComponentChildren;
@@ -26,6 +29,7 @@ export function Code({
   editor,
   initial,
   label,
+  plain,
   readOnly,
   onChange,
   tools,
@@ -35,10 +39,11 @@ export function Code({
   const listener = useRef(onChange);
   listener.current = onChange;
   useLayoutEffect(() => {
-    const options = { text: initial, label, onChange: () => listener.current?.() };
+    const options = { text: initial, onChange: () => listener.current?.() };
     editor.current = host.current && new library.Editor(host.current, options);
     return () => editor.current?.destroy();
   }, []);
+  useLayoutEffect(() => editor.current?.setSyntax(plain, label), [plain, label]);
   useLayoutEffect(() => editor.current?.setReadOnly(readOnly), [readOnly]);
   return (
     <div class="card document-code">
@@ -48,22 +53,26 @@ export function Code({
           <Button small variant="ghost" icon={Search} onClick={() => editor.current?.search()}>
             Find
           </Button>
-          <Button
-            small
-            variant="ghost"
-            icon={ChevronsDownUp}
-            onClick={() => editor.current?.fold()}
-          >
-            Fold all
-          </Button>
-          <Button
-            small
-            variant="ghost"
-            icon={ChevronsUpDown}
-            onClick={() => editor.current?.unfold()}
-          >
-            Unfold all
-          </Button>
+          {!plain && (
+            <>
+              <Button
+                small
+                variant="ghost"
+                icon={ChevronsDownUp}
+                onClick={() => editor.current?.fold()}
+              >
+                Fold all
+              </Button>
+              <Button
+                small
+                variant="ghost"
+                icon={ChevronsUpDown}
+                onClick={() => editor.current?.unfold()}
+              >
+                Unfold all
+              </Button>
+            </>
+          )}
         </div>
       </div>
       <div ref={host} class="document-host" />
@@ -77,23 +86,38 @@ const VIEWS = [
   { id: "stored", label: "As stored" },
 ];
 
-export function JsonView({ library, text }: { library: Library; text: string }) {
+export function ValueView({ content, label }: { content: Content; label: string }) {
+  const text = useMemo(() => textOf(content), [content]);
+  const plain = typeof content !== "string";
+  return plain && text === undefined ? (
+    <HexView data={content} />
+  ) : (
+    <WithLibrary>
+      {(library) => <TextView library={library} text={text ?? ""} plain={plain} label={label} />}
+    </WithLibrary>
+  );
+}
+
+type TextViewProps = Pick<CodeProps, "library" | "label" | "plain"> & { readonly text: string };
+
+function TextView({ library, text, plain, label }: TextViewProps) {
   const editor = useRef<Editor>(null);
   const [view, setView] = useState("formatted");
-  const pretty = useMemo(() => formatted(text), [text]);
+  const pretty = useMemo(() => !plain && formatted(text), [text, plain]);
   const shown = (view === "formatted" && pretty) || text;
   useLayoutEffect(() => editor.current?.replace(shown), [shown]);
   const tools = pretty ? (
     <Tabs label="Layout" tabs={VIEWS} current={view} onSelect={setView} />
   ) : (
-    <small>Shown as stored, because it is too large to format</small>
+    <small>{plain ? "Plain text" : "Shown as stored, because it is too large to format"}</small>
   );
   return (
     <Code
       library={library}
       editor={editor}
       initial={shown}
-      label="Document"
+      label={label}
+      plain={plain}
       readOnly
       tools={tools}
     />

@@ -9,7 +9,7 @@ import { Button, CopyButton } from "../ui/index.js";
 import { Diff } from "./diff.js";
 import type { Draft } from "./draft.js";
 import { describeExpiry } from "./expiry.js";
-import { contentOf, formatted } from "./layout.js";
+import { contentOf, formatted, isSame, textOf } from "./layout.js";
 import type { Library } from "./library.js";
 import type { Base } from "./write.js";
 
@@ -37,17 +37,22 @@ export function Conflict(props: ConflictProps) {
   const heading = useRef<HTMLHeadingElement>(null);
   useLayoutEffect(() => heading.current?.focus(), []);
   const [overlaps, setOverlaps] = useState(false);
-  const identical = useMemo(() => entry?.text === draft.content, []);
+  const identical = useMemo(() => entry && isSame(contentOf(entry), draft.content), []);
+  const [baseText, theirText] = useMemo(
+    () => [ancestor, entry].map((side) => side && textOf(contentOf(side))),
+    [],
+  );
+  const mergeable = draft.plain ? baseText !== undefined : ancestor?.text && entry?.text;
   const merge = (): void => {
     const content = draft.validate();
-    if (typeof content !== "string") {
+    if (content === undefined) {
       return;
     }
-    const [base, ours, theirs] = [ancestor?.text, content, entry?.text].map((text) =>
-      formatted(text ?? ""),
+    const [base, ours, theirs] = [baseText, textOf(content), theirText].map((text) =>
+      draft.plain ? text : formatted(text ?? ""),
     );
     const merged = base && ours && theirs && library.merge(base, ours, theirs);
-    if (merged && !syntaxError(merged)) {
+    if (merged && (draft.plain || !syntaxError(merged))) {
       draft.editor.current?.replace(merged);
       onMerged();
     } else {
@@ -84,14 +89,14 @@ export function Conflict(props: ConflictProps) {
           after={contentOf(entry)}
         />
       )}
-      {entry?.text && !identical && (
+      {theirText && !identical && (
         <div class="row">
-          {ancestor?.text && (
+          {mergeable && (
             <Button variant="primary" icon={GitMerge} onClick={merge}>
               Merge into your text
             </Button>
           )}
-          <CopyButton text={entry.text}>Copy their text</CopyButton>
+          <CopyButton text={theirText}>Copy their text</CopyButton>
           {overlaps && (
             <p class="bad" role="alert">
               These changes overlap with yours. Combine them in the editor below.

@@ -1,11 +1,11 @@
-// Shows the difference between two documents. Both are indented first, so white space is ignored.
+// Shows the difference between two values. JSON is indented first, so its white space is ignored.
 
 import { useMemo } from "preact/hooks";
-
 import { changes, compacted } from "../json.js";
+import { plainText } from "../notation.js";
 import { bytes, several, visible } from "../text.js";
 import type { DiffRow } from "./codemirror/index.js";
-import { type Content, formatted } from "./layout.js";
+import { type Content, formatted, isSame } from "./layout.js";
 import type { Library } from "./library.js";
 
 const LINE_CHARS_MAX = 600;
@@ -23,8 +23,8 @@ function compare({ library, before, after }: DiffProps): DiffRow[] {
   const textOf = (content: Content, raw: string): string =>
     typeof content === "string"
       ? (formatted(content) ?? compacted(content))
-      : `(${raw}, ${bytes(content.length)})`;
-  return before === after
+      : (plainText(content) ?? `(${raw}, ${bytes(content.length)})`);
+  return isSame(before, after)
     ? []
     : library.diffLines(textOf(before, "old raw value"), textOf(after, "new raw value"));
 }
@@ -38,7 +38,11 @@ export function Diff(props: DiffProps) {
   if (rows.length === 0) {
     return (
       <p class="muted">
-        {before === after ? "The value is the same." : "Only white space differs."}
+        {isSame(before, after)
+          ? "The value is the same."
+          : before.length + after.length === 0
+            ? "The value is empty."
+            : "Only white space differs."}
       </p>
     );
   }
@@ -65,6 +69,10 @@ function excerpt(text: string, other = ""): string {
   return (start > 0 ? "…" : "") + text.slice(start, start + LINE_CHARS_MAX) + note;
 }
 
+function visibleLine(text: string): string {
+  return text.split("\t").map(visible).join("\t");
+}
+
 function Row({ row }: { row: DiffRow }) {
   if ("lines" in row) {
     return (
@@ -76,7 +84,7 @@ function Row({ row }: { row: DiffRow }) {
     );
   }
   const { kind, line, text, counterpart } = row;
-  const shown = visible(excerpt(text, counterpart));
+  const shown = visibleLine(excerpt(text, counterpart));
   return (
     <div class={`diff-${kind}`}>
       <span class="muted" aria-hidden="true">
@@ -86,7 +94,7 @@ function Row({ row }: { row: DiffRow }) {
       <code>
         {counterpart === undefined
           ? shown
-          : changes(shown, visible(excerpt(counterpart, text))).map((part) =>
+          : changes(shown, visibleLine(excerpt(counterpart, text))).map((part) =>
               part.changed ? <mark>{part.text}</mark> : part.text,
             )}
       </code>

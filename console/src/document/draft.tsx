@@ -2,25 +2,35 @@
 
 import { CircleAlert, CircleCheck, ListIndentIncrease, Shrink } from "lucide";
 import { useEffect, useRef, useState } from "preact/hooks";
-
 import { compacted, type JsonError, syntaxError } from "../json.js";
+import { etcdMode } from "../notation.js";
 import { bytes } from "../text.js";
 import { Button, Icon, Notice, toast } from "../ui/index.js";
 import { Code } from "./code.js";
 import type { Editor } from "./codemirror/index.js";
 import { HexView } from "./hex.js";
-import { type Content, formatted, layoutOf, sizeOf } from "./layout.js";
+import {
+  type Content,
+  etcdContent,
+  formatted,
+  isSame,
+  layoutOf,
+  sizeOf,
+  textOf,
+} from "./layout.js";
 import type { Library } from "./library.js";
 
 const CHECK_DELAY_MS = 250;
 /** Only administrators can read the actual limit, so exceeding the default is only a warning. */
-const DEFAULT_SIZE_LIMIT = 1 << 20;
+const defaultLimitMib = (): number => (etcdMode ? 1.5 : 1);
 
 export type Draft = ReturnType<typeof useDraft>;
 
 export function useDraft(initial: Content) {
   const editor = useRef<Editor>(null);
-  const [layout] = useState(() => layoutOf(typeof initial === "string" ? initial : ""));
+  const [layout] = useState(() => layoutOf(initial));
+  const [binary] = useState(() => textOf(initial) === undefined);
+  const [plain, setPlain] = useState(typeof initial !== "string" || (!!etcdMode && initial === ""));
   const [oneLine, setOneLine] = useState(layout.expanded);
   const [revision, setRevision] = useState(0);
   const [checked, setChecked] = useState(() => ({
@@ -29,13 +39,20 @@ export function useDraft(initial: Content) {
     size: sizeOf(initial),
     error: undefined as JsonError | undefined,
   }));
+  /** An unchanged value keeps its identity, by which a repeated save is recognized. */
+  const plainContent = (text: string): Content => {
+    const data = new TextEncoder().encode(text);
+    const content = etcdMode && !isSame(data, initial) ? etcdContent(data) : data;
+    return [initial, checked.content].find((known) => isSame(known, content)) ?? content;
+  };
   const check = (): typeof checked => {
     if (!editor.current) {
       return checked;
     }
     const { text } = editor.current;
-    const error = syntaxError(text);
-    const content = error || (layout.expanded && !oneLine) ? text : layout.restore(text);
+    const error = plain ? undefined : syntaxError(text);
+    const stored = error || (layout.expanded && (plain || !oneLine)) ? text : layout.restore(text);
+    const content = plain ? plainContent(stored) : stored;
     const result = { revision, content, error, size: error ? checked.size : sizeOf(content) };
     editor.current.mark(error);
     setChecked(result);
@@ -50,9 +67,19 @@ export function useDraft(initial: Content) {
     ...checked,
     editor,
     layout,
+    binary,
+    plain,
     oneLine,
     onChange,
     dirty: checked.revision !== revision || checked.content !== initial,
+    /** Plain text is stored as it is shown, so the indentation for editing is removed first. */
+    setPlain(value: boolean): void {
+      if (value && layout.expanded) {
+        editor.current?.replace(textOf(check().content) ?? editor.current.text);
+      }
+      setPlain(value);
+      onChange();
+    },
     setOneLine(value: boolean): void {
       setOneLine(value);
       onChange();
@@ -77,8 +104,8 @@ export function DraftEditor({
   draft: Draft;
   readOnly: boolean;
 }) {
-  const { editor, layout, content, error, size } = draft;
-  if (typeof content !== "string") {
+  const { editor, layout, content, error, size, plain } = draft;
+  if (draft.binary && typeof content !== "string") {
     return <HexView data={content} />;
   }
   const reformat = (change: (text: string) => string | undefined): void => {
@@ -92,7 +119,7 @@ export function DraftEditor({
       editor.current.replace(text);
     }
   };
-  const tools = (
+  const jsonTools = (
     <>
       <Button small icon={ListIndentIncrease} onClick={() => reformat(formatted)}>
         Format
@@ -115,13 +142,32 @@ export function DraftEditor({
       )}
     </>
   );
+  const tools = (
+    <>
+      {etcdMode ? (
+        <label class="check">
+          <input
+            type="checkbox"
+            checked={plain}
+            disabled={readOnly}
+            onChange={() => draft.setPlain(!plain)}
+          />
+          Plain text
+        </label>
+      ) : (
+        plain && <small>Plain text</small>
+      )}
+      {!plain && jsonTools}
+    </>
+  );
   return (
     <>
       <Code
         library={library}
         editor={editor}
         initial={layout.text}
-        label="Document, as JSON"
+        label={plain ? "Value, as text" : "Document, as JSON"}
+        plain={plain}
         readOnly={readOnly}
         onChange={draft.onChange}
         tools={tools}
@@ -134,6 +180,7 @@ export function DraftEditor({
                 Line {error.line}, column {error.column}: {error.message}
               </button>
             ) : (
+              typeof content === "string" &&
               content && (
                 <span class="good">
                   <Icon icon={CircleCheck} size={14} />
@@ -151,11 +198,12 @@ export function DraftEditor({
 }
 
 export function SizeWarning({ size }: { size: number }) {
-  return size <= DEFAULT_SIZE_LIMIT ? null : (
+  const excess = size - defaultLimitMib() * 2 ** 20;
+  return excess <= 0 ? null : (
     <Notice tone="warn">
       <p role="alert">
         <strong>
-          This is {bytes(size - DEFAULT_SIZE_LIMIT)} over the default size limit of 1 MiB.
+          This is {bytes(excess)} over the default size limit of {defaultLimitMib()} MiB.
         </strong>{" "}
         Compact or shorten it, unless <code>kvstore.limits.value-size</code> has been raised.
       </p>

@@ -1,6 +1,7 @@
 // Shows and edits a key's TTL or lease.
 
 import type { Entry } from "../api.js";
+import { etcdMode, leaseText } from "../notation.js";
 import { seconds, shortSpan, span } from "../text.js";
 import { Field, Notice } from "../ui/index.js";
 import type { Base, Write } from "./write.js";
@@ -20,7 +21,8 @@ function expires(entry: Entry | undefined): boolean {
 
 /** Returns the input for a copy of `entry`. A lease is not copied, so the user has to choose. */
 export function inheritedExpiry(entry: Entry | undefined): ExpiryInput {
-  return expires(entry) ? { mode: "after", duration: shortSpan(entry?.ttl ?? 0) } : KEEP;
+  const mode = etcdMode ? "never" : "after";
+  return expires(entry) ? { mode, duration: shortSpan(entry?.ttl ?? 0) } : KEEP;
 }
 
 /** Returns `undefined` if the duration is invalid. */
@@ -40,7 +42,7 @@ export function describeExpiry({
   lease?: bigint | undefined;
 }): string {
   if (lease !== undefined) {
-    return `Expires with lease ${lease}`;
+    return `Expires with lease ${leaseText(lease)}`;
   }
   return ttl === undefined ? "Does not expire" : `Expires in ${span(ttl)}`;
 }
@@ -60,6 +62,14 @@ export function ExpiryFields({
 }: FieldsProps) {
   const keepable = entry ? expires(entry) : version > 0n;
   const invalid = showError && parseExpiry(value) === undefined;
+  // etcd mode has no TTLs, so the only choice is whether to keep a lease.
+  if (etcdMode && !keepable) {
+    return (
+      <p class="warn">
+        {value.mode === "never" && "This key will have no lease, and will not expire."}
+      </p>
+    );
+  }
   return (
     <div class="row document-expiry">
       <Field label="Expiry">
@@ -75,7 +85,7 @@ export function ExpiryFields({
             </option>
           )}
           <option value="never">Never</option>
-          <option value="after">Set a TTL</option>
+          {!etcdMode && <option value="after">Set a TTL</option>}
         </select>
       </Field>
       {value.mode === "after" && (

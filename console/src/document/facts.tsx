@@ -2,9 +2,9 @@
 
 import { Clock, HardDrive, History, Layers } from "lucide";
 import { useMemo } from "preact/hooks";
-
 import { type Entry, kvService } from "../api.js";
 import { usePolled } from "../load.js";
+import { etcdMode } from "../notation.js";
 import { address } from "../route.js";
 import type { Session } from "../session.js";
 import { shardOf } from "../shard.js";
@@ -22,7 +22,7 @@ export function Facts({ entry, session }: { entry: Entry; session: Session }) {
     <ul class="row document-facts">
       <li>
         <Icon icon={History} size={14} />
-        Version {String(entry.version)}
+        {etcdMode ? "Revision" : "Version"} {String(entry.version)}
       </li>
       <li title={several(size, "byte")}>
         <Icon icon={HardDrive} size={14} />

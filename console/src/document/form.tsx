@@ -1,12 +1,12 @@
 // Edits or creates a document: validate, review, write conditionally, and resolve any conflict.
 
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-
 import { type Entry, errorOf, type KvError } from "../api.js";
+import { etcdMode } from "../notation.js";
 import { mayLeave, useNavigationGuard } from "../route.js";
 import type { Session } from "../session.js";
-import { listed, visible } from "../text.js";
-import { Button, Field, toast } from "../ui/index.js";
+import { listed, visibleKey } from "../text.js";
+import { Button, Field, toast, useKeyInput } from "../ui/index.js";
 import { Conflict } from "./conflict.js";
 import { DraftEditor, useDraft } from "./draft.js";
 import { ExpiryFields, inheritedExpiry, LeaseWarning, parseExpiry } from "./expiry.js";
@@ -34,7 +34,7 @@ function keyError(key: string, session: Session): string | undefined {
   }
   return session.canWrite(key)
     ? undefined
-    : `You may write only below ${listed(session.write.map(visible))}`;
+    : `You may write only below ${listed(session.write.map(visibleKey))}`;
 }
 
 export function DocumentForm({
@@ -59,6 +59,10 @@ export function DocumentForm({
   const [busy, setBusy] = useState(false);
   const [failure, setFailure] = useState<KvError>();
   const [writer] = useState(() => new Writer());
+  const keyInput = useKeyInput(key, (typed) => {
+    setKey(typed);
+    setBase(ancestor);
+  });
 
   const conflict = base !== ancestor;
   const exists = base.version > 0n;
@@ -70,11 +74,14 @@ export function DocumentForm({
   );
   const focus = (selector: string): void =>
     form.current?.querySelector<HTMLElement>(selector)?.focus();
-  useLayoutEffect(() => (entry?.text ? draft.editor.current?.focus() : focus("input, select")), []);
+  useLayoutEffect(
+    () => (entry && !draft.binary ? draft.editor.current?.focus() : focus("input, select")),
+    [],
+  );
 
   const save = async (write: Write): Promise<void> => {
     try {
-      toast(`Saved as version ${await writer.send(write)}`);
+      toast(`Saved as ${etcdMode ? "revision" : "version"} ${await writer.send(write)}`);
       liftGuard();
       // The save may finish after the user has left the page.
       if (form.current) {
@@ -139,7 +146,9 @@ export function DocumentForm({
           <Field
             label="Key"
             error={submitted && keyError(key, session)}
-            hint={key !== key.trim() && "This key starts or ends with a space."}
+            hint={
+              keyInput.value !== keyInput.value.trim() && "This key starts or ends with a space."
+            }
           >
             <input
               name="key"
@@ -149,11 +158,7 @@ export function DocumentForm({
               autocapitalize="off"
               spellcheck={false}
               readOnly={busy}
-              value={key}
-              onInput={({ currentTarget }) => {
-                setKey(currentTarget.value);
-                setBase(ancestor);
-              }}
+              {...keyInput}
             />
           </Field>
         )}

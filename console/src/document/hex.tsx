@@ -32,7 +32,7 @@ export function HexView({ data }: { data: Uint8Array }) {
   return (
     <div class="card document-code">
       <div class="row document-bar">
-        <small>Raw bytes, not JSON. The console cannot edit them.</small>
+        <small>Raw bytes, not text. The console cannot edit them.</small>
         {pages > 1 && (
           <div class="row">
             <small>
@@ -57,7 +57,7 @@ export function HexView({ data }: { data: Uint8Array }) {
       </div>
       {/* biome-ignore lint/a11y: a box that scrolls needs the focus, and a name for it. */}
       <pre key={page} class="document-hex" tabIndex={0} role="group" aria-label="Raw bytes">
-        {dump(data, (page - 1) * PAGE_BYTES) || "The value is empty."}
+        {dump(data, (page - 1) * PAGE_BYTES)}
       </pre>
     </div>
   );

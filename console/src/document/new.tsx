@@ -1,10 +1,10 @@
 // Creates a document. `key` is the initial key, and `from` is the key of a document to duplicate.
 
 import { useState } from "preact/hooks";
-
 import { kv } from "../api.js";
 import { Breadcrumbs, listAddress } from "../browse/breadcrumbs.js";
 import { useLoaded } from "../load.js";
+import { etcdMode, keyCommand } from "../notation.js";
 import { address, go } from "../route.js";
 import { visibleKey } from "../text.js";
 import { CliHint, Failure, Loading, Notice, PageHeader, type PageProps } from "../ui/index.js";
@@ -68,7 +68,7 @@ export function NewDocumentPage({ route, session }: PageProps) {
           )}
         </WithLibrary>
       )}
-      <CliHint command="put --if-version 0 KEY JSON" />
+      <CliHint command={keyCommand(`put --if-version 0 KEY ${etcdMode ? "VALUE" : "JSON"}`)} />
     </>
   );
 }

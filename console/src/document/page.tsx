@@ -2,13 +2,13 @@
 
 import { Eye, FileX, Plus, ShieldOff } from "lucide";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-
 import { type Entry, kv } from "../api.js";
 import { Breadcrumbs } from "../browse/breadcrumbs.js";
 import { usePolled } from "../load.js";
-import { address } from "../route.js";
+import { etcdMode, keyCommand, keyText } from "../notation.js";
+import { address, type Route } from "../route.js";
 import type { Session } from "../session.js";
-import { visibleKey } from "../text.js";
+import { visibleKeyText } from "../text.js";
 import {
   Badge,
   Button,
@@ -22,10 +22,11 @@ import {
   type PageProps,
 } from "../ui/index.js";
 import { Actions, DeleteDialog } from "./actions.js";
-import { JsonView } from "./code.js";
+import { ValueView } from "./code.js";
 import { Facts } from "./facts.js";
 import { DocumentForm } from "./form.js";
-import { HexView } from "./hex.js";
+import { KeyHistory } from "./history.js";
+import { contentOf } from "./layout.js";
 import { WithLibrary } from "./library.js";
 import "./document.css";
 
@@ -33,17 +34,17 @@ const POLL_INTERVAL_MS = 3_000;
 const TITLE_CHARS_MAX = 120;
 
 function titleOf(key: string): string {
-  const chars = [...key];
+  const chars = [...keyText(key)];
   if (chars.length > TITLE_CHARS_MAX) {
     chars.splice(TITLE_CHARS_MAX / 2, chars.length - TITLE_CHARS_MAX, "…");
   }
-  return visibleKey(chars.join(""));
+  return visibleKeyText(chars.join(""));
 }
 
 export function DocumentPage({ route, session }: PageProps) {
   const key = route.field("key");
   if (key !== "" && session.canRead(key)) {
-    return <StoredDocument key={key} name={key} session={session} />;
+    return <StoredDocument key={key} name={key} route={route} session={session} />;
   }
   const actions = (
     <>
@@ -82,7 +83,15 @@ async function refresh(
   return kv.get(key, { signal });
 }
 
-function StoredDocument({ name, session }: { name: string; session: Session }) {
+function StoredDocument({
+  name,
+  route,
+  session,
+}: {
+  name: string;
+  route: Route;
+  session: Session;
+}) {
   // An edit or a delete holds the entry that the user saw, while polling continues.
   const [editing, setEditing] = useState<Entry>();
   const [deleting, setDeleting] = useState<Entry>();
@@ -123,7 +132,7 @@ function StoredDocument({ name, session }: { name: string; session: Session }) {
           )
         }
       >
-        <CopyButton text={name} label="Copy the key" />
+        <CopyButton text={keyText(name)} label="Copy the key" />
         {!writable && <Badge icon={Eye}>Read-only</Badge>}
         {editing && <Badge tone="info">Editing</Badge>}
       </PageHeader>
@@ -142,12 +151,8 @@ function StoredDocument({ name, session }: { name: string; session: Session }) {
             />
           )}
         </WithLibrary>
-      ) : entry?.raw ? (
-        <HexView data={entry.raw} />
       ) : entry ? (
-        <WithLibrary>
-          {(library) => <JsonView library={library} text={entry.text ?? ""} />}
-        </WithLibrary>
+        <ValueView content={contentOf(entry)} label="Document" />
       ) : value ? (
         <Card>
           <Empty
@@ -167,6 +172,7 @@ function StoredDocument({ name, session }: { name: string; session: Session }) {
       ) : (
         !failure && <Loading />
       )}
+      {etcdMode && !editing && <KeyHistory name={name} route={route} />}
       {deleting && (
         <DeleteDialog
           entry={deleting}
@@ -176,7 +182,7 @@ function StoredDocument({ name, session }: { name: string; session: Session }) {
           }}
         />
       )}
-      {!editing && <CliHint command="get" argument={name} />}
+      {!editing && <CliHint command={keyCommand("get")} argument={keyText(name)} />}
     </>
   );
 }

@@ -1,6 +1,7 @@
 // Conditional writes. A write succeeds only if the key still has the version that the user saw.
 
 import { type Entry, errorOf, type KvError, kv, kvService } from "../api.js";
+import { etcdMode } from "../notation.js";
 import { hex } from "./hex.js";
 import { type Content, contentOf } from "./layout.js";
 
@@ -57,7 +58,8 @@ async function prepare({ key, base, content, expiry }: Write): Promise<() => Pro
   const { clusterVersion } = await kvService.getRing({}, { timeoutMs: RING_TIMEOUT_MS });
   const upgraded = clusterVersion >= KEEP_TTL_VERSION;
   if (expiry !== "keep") {
-    return upgraded && content === contentOf(base.entry)
+    // etcd mode has no Touch.
+    return upgraded && !etcdMode && content === contentOf(base.entry)
       ? () => kv.touch(key, ttl ?? null, conditions)
       : put({ ttl });
   }

@@ -1,5 +1,7 @@
 // Translates the bounds of a range delete into an option of `kvstore backup restore`.
 
+import { prefixEnd } from "../browse/keys.js";
+import { etcdMode, keyText } from "../notation.js";
 import { quoted, visible } from "../text.js";
 
 /** The option that selects exactly the deleted range, or the reason why there is none. */
@@ -15,8 +17,18 @@ export function deletedNothing({ deleted, outcome }: Details): boolean {
   return deleted === "0" && (outcome === "complete" || outcome === "failed");
 }
 
+/** Returns the option for a prefix as a person types it. */
+export function prefixOption(text: string): string {
+  return `${etcdMode ? "--etcd-prefix" : "--prefix"}=${quoted(text)}`;
+}
+
 export function scopeOf({ prefix, start, end, all }: Details): Scope {
-  if (start || end) {
+  // In etcd mode, the node adds the prefix or `all` that is equivalent to the bounds.
+  const isRedundant =
+    etcdMode &&
+    (all === "true" ||
+      (prefix && start === prefix && (end ?? "") === prefixEnd(prefix.replace(/\xff+$/, ""))));
+  if ((start || end) && !isRedundant) {
     return {
       obstacle:
         "This delete had a start or end key, but a restore selects keys only by prefix. Restore a prefix that covers the range to another prefix with --to, and copy the keys that you need.",
@@ -33,11 +45,12 @@ export function scopeOf({ prefix, start, end, all }: Details): Scope {
         "The event has only the start of this long prefix. Pass the whole prefix to kvstore backup restore --at.",
     };
   }
-  if (visible(prefix) !== prefix) {
+  const text = keyText(prefix);
+  if (visible(text) !== text) {
     return {
       obstacle:
         "The prefix contains invisible characters, which are not safe to paste into a terminal. Pass it to kvstore backup restore --at from a script.",
     };
   }
-  return { option: `--prefix=${quoted(prefix)}` };
+  return { option: prefixOption(text) };
 }

@@ -1,6 +1,7 @@
 // Index definitions: their form, their validation and their CLI command.
 
 import { formatPath, parsePath, parsePaths, pointerOf } from "../browse/fields.js";
+import { keyCommand, keyText, nativeKey } from "../notation.js";
 import { quoted } from "../text.js";
 
 /** The cluster version that adds indexes, ordering and membership tests. */
@@ -56,15 +57,18 @@ export function validate(draft: Draft): { definition: Definition; problems: Prob
     problems.delimiter = "Enter one ASCII punctuation character.";
   }
 
-  return { definition: { name, prefix: draft.prefix, fields, segments, delimiter }, problems };
+  return {
+    definition: { name, prefix: nativeKey(draft.prefix), fields, segments, delimiter },
+    problems,
+  };
 }
 
 /** Returns the CLI's arguments for a definition. The `=` form allows values that start with a dash. */
 export function createCommand({ name, prefix, fields, segments, delimiter }: Definition): string {
   const partition = [`--segments=${segments}`, `--delimiter=${quoted(delimiter)}`];
   return [
-    `index create ${quoted(name)}`,
-    `--prefix=${quoted(prefix)}`,
+    keyCommand(`index create ${quoted(name)}`),
+    `--prefix=${quoted(keyText(prefix))}`,
     `--fields=${quoted(fields.map(fieldName).join(","))}`,
     ...(segments > 0 ? partition : []),
   ].join(" ");

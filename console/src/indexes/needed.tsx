@@ -7,9 +7,10 @@ import { type KvError, queryService } from "../api.js";
 import { Snippet } from "../backups/snippet.js";
 import { sleep, TIMEOUT_MS } from "../browse/source.js";
 import { useAction, usePolled } from "../load.js";
+import { etcdMode } from "../notation.js";
 import { visible } from "../text.js";
 import { Button, Failure, Notice } from "../ui/index.js";
-import { type Definition, parseCommand } from "./definition.js";
+import { createCommand, type Definition, parseCommand } from "./definition.js";
 import { BUILD_POLL_MS, BuildProgress } from "./progress.js";
 
 /** Limits the rate of queries if a replica still lacks an index that its leader reports as ready. */
@@ -32,7 +33,8 @@ export function IndexNeeded({ error, field, admin, retry }: NeededProps) {
   const { command = "", index } = error.metadata;
   const [created, setCreated] = useState("");
   const building = index || created;
-  const definition = admin ? parseCommand(command) : undefined;
+  const suggested = parseCommand(command);
+  const definition = admin ? suggested : undefined;
   const done = (): void => {
     setCreated("");
     retry();
@@ -53,7 +55,10 @@ export function IndexNeeded({ error, field, admin, retry }: NeededProps) {
         {building ? (
           <Build name={building} onDone={done} />
         ) : (
-          <Snippet text={command} label="Copy the command that creates the index" />
+          <Snippet
+            text={etcdMode && suggested ? `kvstore ${createCommand(suggested)}` : command}
+            label="Copy the command that creates the index"
+          />
         )}
         {!building && definition && <Create definition={definition} onCreated={setCreated} />}
       </div>

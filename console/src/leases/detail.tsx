@@ -2,8 +2,8 @@
 
 import { ArrowLeft, TimerOff } from "lucide";
 import { useState } from "preact/hooks";
-
 import { usePolled } from "../load.js";
+import { leaseCommand, leaseText } from "../notation.js";
 import { address } from "../route.js";
 import type { Session } from "../session.js";
 import { count, span } from "../text.js";
@@ -43,7 +43,7 @@ export function LeaseDetail({ id, session }: { id: bigint; session: Session }) {
   return (
     <>
       <PageHeader
-        title={`Lease ${id}`}
+        title={`Lease ${leaseText(id)}`}
         actions={
           <>
             <Button icon={ArrowLeft} href={address("leases")}>
@@ -109,7 +109,7 @@ export function LeaseDetail({ id, session }: { id: bigint; session: Session }) {
               </Table>
             </Card>
           )}
-          <CliHint command={`lease show ${id}`} />
+          <CliHint command={leaseCommand("show", id)} />
         </>
       )}
       {revoking && (

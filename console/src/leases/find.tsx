@@ -2,21 +2,21 @@
 
 import { Search } from "lucide";
 import { useState } from "preact/hooks";
-
 import { kv } from "../api.js";
 import { useAction } from "../load.js";
+import { nativeKey, parseLease } from "../notation.js";
 import { address, go } from "../route.js";
 import type { Session } from "../session.js";
 import { Button, Failure } from "../ui/index.js";
-import { parseId } from "./read.js";
 
 export function FindLease({ session }: { session: Session }) {
   const [text, setText] = useState("");
   const [miss, setMiss] = useState("");
   const { run, busy, failure } = useAction(async () => {
-    const readable = session.canRead(text);
-    const entry = readable ? await kv.get(text) : undefined;
-    const id = entry?.lease ?? parseId(text.trim());
+    const key = nativeKey(text);
+    const readable = session.canRead(key);
+    const entry = readable ? await kv.get(key) : undefined;
+    const id = entry?.lease ?? parseLease(text.trim());
     if (id !== undefined) {
       go(address("leases", { id: String(id) }));
     } else if (readable) {

@@ -2,8 +2,8 @@
 
 import { Timer } from "lucide";
 import { useState } from "preact/hooks";
-
 import { usePolled } from "../load.js";
+import { keyCommand, leaseText, parseLease } from "../notation.js";
 import { address } from "../route.js";
 import type { Session } from "../session.js";
 import { count } from "../text.js";
@@ -23,7 +23,7 @@ import { Pager } from "../ui/pager.js";
 import { Countdown, HOLDER_HEADS, HolderCells, KeyLink, LOCK_NOTE } from "./cells.js";
 import { LeaseDetail } from "./detail.js";
 import { FindLease } from "./find.js";
-import { parseId, readPage, readRow } from "./read.js";
+import { readPage, readRow } from "./read.js";
 import { RevokeDialog } from "./revoke.js";
 import "./leases.css";
 
@@ -31,7 +31,7 @@ const LIST_POLL_MS = 2_000;
 const KEYS_POLL_MS = 15_000;
 
 export function LeasesPage(props: PageProps) {
-  const id = parseId(props.route.field("id"));
+  const id = parseLease(props.route.field("id"), false);
   return id ? (
     <LeaseDetail key={String(id)} id={id} session={props.session} />
   ) : (
@@ -98,7 +98,7 @@ function LeaseList({ route, session }: PageProps) {
                 <tr key={String(lease.id)}>
                   <td>
                     <a class="mono" href={address("leases", { id: String(lease.id) })}>
-                      {String(lease.id)}
+                      {leaseText(lease.id)}
                     </a>
                     <div class="muted small truncate lease-owner">{lease.owner}</div>
                   </td>
@@ -110,7 +110,7 @@ function LeaseList({ route, session }: PageProps) {
                     <td class="num">
                       <Button
                         small
-                        label={`Revoke lease ${lease.id}`}
+                        label={`Revoke lease ${leaseText(lease.id)}`}
                         onClick={() => setRevoking(lease.id)}
                       >
                         Revoke
@@ -125,7 +125,7 @@ function LeaseList({ route, session }: PageProps) {
         </>
       )}
       <Pager route={route} next={page?.nextPageToken} />
-      <CliHint command="lease list" />
+      <CliHint command={keyCommand("lease list")} />
       {revoking !== undefined && (
         <RevokeDialog
           id={revoking}

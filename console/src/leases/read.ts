@@ -1,10 +1,10 @@
 // Reads leases and their keys.
 
 import { type Entry, kv, kvService } from "../api.js";
-import { bytes, visible } from "../text.js";
+import { plainText } from "../notation.js";
+import { bytes, preview } from "../text.js";
 
 const PAGE_LEASES = 20;
-const PREVIEW_CHARACTERS = 200;
 const TIMEOUT_MS = 10_000;
 const LEASES_VERSION = 3;
 
@@ -12,11 +12,6 @@ const LEASES_VERSION = 3;
 export interface Holder {
   readonly value: string;
   readonly token: bigint;
-}
-
-/** Returns a lease id, or `undefined` if the text is not one. */
-export function parseId(text: string): bigint | undefined {
-  return /^[1-9]\d{0,18}$/.test(text) && BigInt(text) < 2n ** 63n ? BigInt(text) : undefined;
 }
 
 export async function readPage(pageToken: string, signal: AbortSignal) {
@@ -32,12 +27,8 @@ export async function readPage(pageToken: string, signal: AbortSignal) {
   }
 }
 
-function preview({ text, raw }: Entry): string {
-  if (text === undefined) {
-    return `raw, ${bytes(raw?.length ?? 0)}`;
-  }
-  const start = visible(text.slice(0, PREVIEW_CHARACTERS).replace(/[\n\r\t]\s*/g, " "));
-  return text.length > PREVIEW_CHARACTERS ? `${start}…` : start;
+function describeValue({ raw, text = plainText(raw) }: Entry): string {
+  return text === undefined ? `raw, ${bytes(raw?.length ?? 0)}` : preview(text);
 }
 
 /** Reads a lease with its keys, and the values of the first keys. Returns null if it has ended. */
@@ -53,7 +44,7 @@ export async function readLease(id: bigint, values: number, signal: AbortSignal)
     const entry = await kv.get(key, call);
     // The lock may have passed to another holder between the two reads.
     if (entry?.lease === id) {
-      holders.set(key, { value: preview(entry), token: entry.version });
+      holders.set(key, { value: describeValue(entry), token: entry.version });
     }
   }
   return { ...lease, holders, readAt };

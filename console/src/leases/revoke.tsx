@@ -2,6 +2,7 @@
 
 import { kv } from "../api.js";
 import { usePolled } from "../load.js";
+import { leaseCommand, leaseText } from "../notation.js";
 import type { Session } from "../session.js";
 import { several, visibleKey } from "../text.js";
 import { CliHint, ConfirmDialog, Failure, Loading, Notice, toast } from "../ui/index.js";
@@ -37,7 +38,7 @@ export function RevokeDialog({ id, session, onClose }: RevokeProps) {
       {lease && !failure && (
         <>
           <p>
-            This ends lease <code>{String(id)}</code>
+            This ends lease <code>{leaseText(id)}</code>
             {lease.owner && ` of ${lease.owner}`} and deletes{" "}
             <strong>
               {lease.moreKeys && "at least "}
@@ -58,7 +59,7 @@ export function RevokeDialog({ id, session, onClose }: RevokeProps) {
           </Notice>
         </>
       )}
-      <CliHint command={`lease revoke ${id}`} />
+      <CliHint command={leaseCommand("revoke", id)} />
     </ConfirmDialog>
   );
 }

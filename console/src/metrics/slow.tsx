@@ -2,10 +2,10 @@
 
 import { CircleHelp, RefreshCw, Timer } from "lucide";
 import { useState } from "preact/hooks";
-
 import type { ListClusterSlowResponse, SlowCall } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { admin } from "../api.js";
 import { useLoaded } from "../load.js";
+import { keyText, nativeKey } from "../notation.js";
 import { FAN_OUT_TIMEOUT_MS } from "../observed.js";
 import { address, type Page } from "../route.js";
 import { count, duration, timestamp, visibleKey } from "../text.js";
@@ -134,12 +134,15 @@ function KeyLink({ op, name }: { op: string; name: string }) {
   if (name === "") {
     return null;
   }
-  const start = name.replace(/…$/, "");
+  // A request on the etcd port is logged with its key as text, and any other with the native key.
+  const logged = name.replace(/…$/, "");
+  const isText = /[\u0100-\uffff]/.test(logged) || /\\x[89a-f]/.test(keyText(logged));
+  const start = isText ? nativeKey(logged) : logged;
   const [page, field]: [Page, string] =
-    RANGE_OPS.has(op) || start !== name ? ["keys", "prefix"] : ["document", "key"];
+    RANGE_OPS.has(op) || logged !== name ? ["keys", "prefix"] : ["document", "key"];
   return (
     <a class="mono" href={address(page, { [field]: start })}>
-      {visibleKey(name)}
+      {visibleKey(start + name.slice(logged.length))}
     </a>
   );
 }

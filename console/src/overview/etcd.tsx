@@ -1,7 +1,13 @@
-// Shows that the cluster is in etcd mode, and where etcd clients connect.
+// Shows that the cluster is in etcd mode, its revision, and where etcd clients connect.
 
+import { etcdAdmin } from "../api.js";
+import { describeRevisions } from "../document/history.js";
+import { usePolled } from "../load.js";
 import { Notice } from "../ui/index.js";
 import type { Cluster } from "../verdict.js";
+
+const POLL_MS = 2_000;
+const TIMEOUT_MS = 5_000;
 
 /** Renders nothing for an ordinary cluster. */
 export function EtcdMode({ cluster: { etcdUrls } }: { cluster: Cluster }) {
@@ -19,6 +25,16 @@ export function EtcdMode({ cluster: { etcdUrls } }: { cluster: Cluster }) {
           </>
         )}
       </p>
+      <Revisions />
     </Notice>
   );
+}
+
+/** Renders nothing after a failure, because the overview already explains a lost quorum. */
+function Revisions() {
+  const { value, failure } = usePolled(
+    (signal) => etcdAdmin.getKeyspace({ revisions: true }, { signal, timeoutMs: TIMEOUT_MS }),
+    POLL_MS,
+  );
+  return value && !failure ? <p aria-live="off">{describeRevisions(value)}</p> : null;
 }

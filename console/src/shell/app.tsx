@@ -1,5 +1,6 @@
 // Shows the login page until the user is known, and then the console.
 
+import { etcdMode } from "../notation.js";
 import "./shell.css";
 
 import { loginRequired, token } from "../credential.js";
@@ -16,7 +17,11 @@ export function App() {
   if (auth.session) {
     return (
       <>
-        <Frame key={auth.session.user} auth={auth} session={auth.session} />
+        <Frame
+          key={`${Boolean(etcdMode)} ${auth.session.user}`}
+          auth={auth}
+          session={auth.session}
+        />
         {rejected && <LoginDialog auth={auth} />}
       </>
     );

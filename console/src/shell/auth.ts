@@ -1,11 +1,12 @@
 // Identifies the current user, and logs in and out.
 
+import type { CallOptions } from "@connectrpc/connect";
 import { render } from "preact";
 import { useRef } from "preact/hooks";
-
-import { admin, errorOf, type KvError } from "../api.js";
+import { admin, errorOf, etcdAdmin, type KvError } from "../api.js";
 import { loginRequired, token } from "../credential.js";
 import { usePolled } from "../load.js";
+import { etcdMode, setEtcdMode } from "../notation.js";
 import { mayLeave } from "../route.js";
 import { type Session, sessionOf } from "../session.js";
 import { clearSession } from "../store.js";
@@ -38,6 +39,18 @@ export const UNCONFIRMED = sessionOf({
 /** The token that was denied the status. It is not tried again, because denials are audited. */
 let deniedStatus: string | undefined;
 
+/** The mode stays unknown until the next poll if the node is still joining, or is older. */
+async function learnMode(options: CallOptions): Promise<void> {
+  try {
+    setEtcdMode(etcdMode ?? (await etcdAdmin.getKeyspace({}, options)).etcdMode);
+  } catch (thrown) {
+    const { reason, code } = errorOf(thrown);
+    if (reason !== "NOT_SERVING" && code !== "UNIMPLEMENTED") {
+      throw thrown;
+    }
+  }
+}
+
 /** Returns the session for a token. With `fallBack`, the result may be `UNCONFIRMED`. */
 async function identify(secret: string, fallBack: boolean): Promise<Session> {
   const options = {
@@ -45,7 +58,9 @@ async function identify(secret: string, fallBack: boolean): Promise<Session> {
     headers: secret ? { authorization: `Bearer ${secret}` } : {},
   };
   try {
-    return sessionOf(await admin.whoAmI({}, options));
+    const identity = await admin.whoAmI({}, options);
+    await learnMode(options);
+    return sessionOf(identity);
   } catch (thrown) {
     if (!fallBack || secret === deniedStatus || errorOf(thrown).reason !== "NOT_SERVING") {
       throw thrown;

@@ -2,8 +2,8 @@
 
 import { Search } from "lucide";
 import { useLayoutEffect, useRef } from "preact/hooks";
-
 import { kv } from "../api.js";
+import { nativeKey } from "../notation.js";
 import { address, go } from "../route.js";
 import type { Session } from "../session.js";
 import { Icon } from "../ui/index.js";
@@ -56,9 +56,10 @@ export function Find({ session }: { session: Session }) {
           event.preventDefault();
           const form = event.currentTarget;
           const [text, from] = [field.current?.value ?? "", location.hash];
-          const to = session.canRead(text)
-            ? await destination(text)
-            : address("keys", { prefix: text });
+          const prefix = nativeKey(text);
+          const to = session.canRead(prefix)
+            ? await destination(prefix)
+            : address("keys", { prefix });
           // The user may have moved on while the node was responding.
           if (location.hash === from && field.current?.value === text) {
             form.reset();

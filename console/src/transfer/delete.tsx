@@ -2,9 +2,9 @@
 // DeleteRange is not used, because it has no filter, no progress and no count after a failure.
 
 import { useState } from "preact/hooks";
-
 import { kv } from "../api.js";
 import { useLoaded } from "../load.js";
+import { keyCommand } from "../notation.js";
 import { count, several, visibleKey } from "../text.js";
 import { CliHint, Failure, Field, Loading, Notice } from "../ui/index.js";
 import { type Job, runJob } from "./batches.js";
@@ -105,7 +105,9 @@ export function DeleteDialog({ selection, onChange, onClose }: DeleteProps) {
         </>
       )}
       {/* `kvstore delete` has no filter, so it would delete more than this dialog does. */}
-      {list && !filtered && <CliHint command={`delete ${cliOptions(selection)[0] ?? "--all"}`} />}
+      {list && !filtered && (
+        <CliHint command={keyCommand(`delete ${cliOptions(selection)[0] ?? "--all"}`)} />
+      )}
     </TaskDialog>
   );
 }

@@ -4,6 +4,7 @@ import { useState } from "preact/hooks";
 import { errorOf, kv } from "../api.js";
 import { download } from "../download.js";
 import { useLoaded } from "../load.js";
+import { keyCommand, keyText } from "../notation.js";
 import { bytes, count, several } from "../text.js";
 import { CliHint, Failure, Loading, Notice } from "../ui/index.js";
 import { BYTES_MAX, KEYS_MAX } from "./limits.js";
@@ -14,7 +15,9 @@ import { type Task, TaskDialog } from "./task.js";
 const TOO_LARGE = `The console exports at most ${count(KEYS_MAX)} keys and ${bytes(BYTES_MAX)}. Use the command below.`;
 
 function fileName({ prefix, filter }: Selection): string {
-  const words = prefix.slice(0, 60).match(/[\p{L}\p{N}]+/gu) ?? ["kvstore"];
+  const words = keyText(prefix)
+    .slice(0, 60)
+    .match(/[\p{L}\p{N}]+/gu) ?? ["kvstore"];
   return `${words.join("-")}${filter.length > 0 ? "-filtered" : ""}.ndjson`;
 }
 
@@ -35,7 +38,7 @@ export function ExportDialog({
   const tooMany = counted?.complete === false || total > KEYS_MAX;
   const name = fileName(selection);
   const words = [
-    "scan",
+    keyCommand("scan"),
     ...cliOptions(selection),
     snapshot && "--consistency=snapshot",
     `>${name}`,

@@ -2,6 +2,7 @@
 
 import { KvError } from "../../../clients/typescript/src/browser.js";
 import type { Operation } from "../../../clients/typescript/src/txn.js";
+import { etcdMode, keyText } from "../notation.js";
 import { bytes, count } from "../text.js";
 import { type Job, runJob, type TxnClient } from "./batches.js";
 import { excerpt } from "./format.js";
@@ -37,16 +38,23 @@ export function importJob(items: readonly FileEntry[], overwrite: boolean): Job<
   return { items, size, condition: overwrite ? undefined : absent, operation: put };
 }
 
+function modeProblem({ key, ttl }: FileEntry): string | undefined {
+  if (etcdMode && /[\u0100-\uffff]/.test(key)) {
+    return `${excerpt(key)} has a character above U+00FF. In etcd mode, each character of an imported key is one byte.`;
+  }
+  return etcdMode && ttl !== undefined ? "Keys cannot have a TTL in etcd mode." : undefined;
+}
+
 function keyProblem(key: string, firstLine: number | undefined, { prefix, canWrite }: Destination) {
   if (firstLine !== undefined) {
-    return `Duplicate key ${excerpt(key)}, first in line ${firstLine}.`;
+    return `Duplicate key ${excerpt(keyText(key))}, first in line ${firstLine}.`;
   }
   if (!canWrite(key)) {
-    return `Your role may not write ${excerpt(key)}.`;
+    return `Your role may not write ${excerpt(keyText(key))}.`;
   }
   return key.startsWith(prefix)
     ? undefined
-    : `${excerpt(key)} is outside the prefix ${excerpt(prefix)}.`;
+    : `${excerpt(keyText(key))} is outside the prefix ${excerpt(keyText(prefix))}.`;
 }
 
 /** Runs the checks that need no node. */
@@ -74,7 +82,7 @@ export async function checkFile(
     } else if (item.leased) {
       plan.leased++;
     } else {
-      const message = keyProblem(item.key, lines.get(item.key), destination);
+      const message = modeProblem(item) ?? keyProblem(item.key, lines.get(item.key), destination);
       if (message) {
         plan.problems.push({ line: item.line, message });
       } else {

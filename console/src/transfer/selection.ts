@@ -6,6 +6,7 @@ import { undefinedOn } from "../../../clients/typescript/src/errors.js";
 import type { MembershipTest } from "../../../clients/typescript/src/queries.js";
 import { pointerOf } from "../browse/fields.js";
 import { formatTest, isMembership, isUnary, type Test } from "../browse/filter.js";
+import { keyText } from "../notation.js";
 import { quoted } from "../text.js";
 import { formatEntry } from "./format.js";
 import { BYTES_MAX, KEYS_MAX, TIMEOUT_MS, utf8Length } from "./limits.js";
@@ -59,7 +60,7 @@ function entries(
 /** Returns the CLI options for a selection. The `=` form allows values that start with a dash. */
 export function cliOptions({ prefix, filter }: Selection): string[] {
   const tests = filter.map((test) => `--where=${quoted(formatTest(test))}`);
-  return prefix === "" ? tests : [`--prefix=${quoted(prefix)}`, ...tests];
+  return prefix === "" ? tests : [`--prefix=${quoted(keyText(prefix))}`, ...tests];
 }
 
 /** Lists the keys with their versions. The list is not `complete` if it reached a limit. */

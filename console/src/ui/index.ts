@@ -4,6 +4,7 @@ export { Button, CopyButton, copyText } from "./button.js";
 export { ConfirmDialog, Dialog } from "./dialog.js";
 export { Field, useFocus } from "./field.js";
 export { Icon, type IconNode } from "./icon.js";
+export { useKeyInput } from "./key-input.js";
 export { Menu, type MenuItem, Popover } from "./menu.js";
 export { NodeLink, NodeState } from "./node.js";
 export { Card, CliHint, Heading, PageHeader, type PageProps, useTitle } from "./page.js";

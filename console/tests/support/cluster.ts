@@ -96,6 +96,12 @@ export class Cluster {
     return (await promisify(execFile)(PROGRAM, args, options)).stdout.trim();
   }
 
+  /** Runs a command from a page in a shell, which tests its quoting. Returns its output. */
+  async shell(command: string): Promise<string> {
+    const args = ["--norc", "-c", `kvstore() { "$0" "$@"; }; ${command}`, PROGRAM];
+    return (await promisify(execFile)("bash", args, { cwd: this.directory, env: this.env })).stdout;
+  }
+
   /** Sends an HTTP request to n1 as an administrator. */
   fetch(path: string, init: RequestInit = {}): Promise<Response> {
     const headers = new Headers(init.headers);

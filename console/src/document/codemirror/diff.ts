@@ -57,7 +57,7 @@ function blocksOf(a: readonly string[], b: readonly string[]): Block[] {
 
 /** Returns a unified diff of bounded length, which is empty if the texts are equal. */
 export function diffLines(before: string, after: string): DiffRow[] {
-  const [a, b] = [before ? before.split("\n") : [], after.split("\n")];
+  const [a, b] = [before ? before.split("\n") : [], after ? after.split("\n") : []];
   const rows: DiffRow[] = [];
   const unchanged = (from: number, to: number): void => {
     const gapStart = from === 0 ? 0 : from + CONTEXT_LINES;

@@ -1,7 +1,13 @@
-// A JSON editor on CodeMirror. Tab is not bound, so it moves the focus as in any other control.
+// A JSON and text editor on CodeMirror. Tab is not bound, so that it moves the focus.
 
 import { closeBrackets, closeBracketsKeymap } from "@codemirror/autocomplete";
-import { defaultKeymap, history, historyKeymap, isolateHistory } from "@codemirror/commands";
+import {
+  defaultKeymap,
+  history,
+  historyKeymap,
+  insertNewline,
+  isolateHistory,
+} from "@codemirror/commands";
 import { json } from "@codemirror/lang-json";
 import {
   bracketMatching,
@@ -37,15 +43,15 @@ const FOLDS_MAX = 1_000;
 
 interface Options {
   readonly text: string;
-  readonly label: string;
   onChange(): void;
 }
 
 export class Editor {
   readonly #view: EditorView;
   readonly #access = new Compartment();
+  readonly #syntax = new Compartment();
 
-  constructor(host: HTMLElement, { text, label, onChange }: Options) {
+  constructor(host: HTMLElement, { text, onChange }: Options) {
     // In a shadow root, CodeMirror uses adoptedStyleSheets. Elsewhere it would add a style element,
     // which the content security policy forbids.
     const root = host.shadowRoot ?? host.attachShadow({ mode: "open" });
@@ -54,29 +60,19 @@ export class Editor {
       parent: root,
       doc: text,
       extensions: [
-        json(),
+        this.#syntax.of([]),
         theme,
         lineNumbers(),
         foldGutter({ openText: "▾", closedText: "▸" }),
         highlightSpecialChars({ addSpecialChars: BIDI_CONTROLS }),
         drawSelection(),
         history(),
-        indentOnInput(),
-        bracketMatching(),
-        closeBrackets(),
         search({ top: true, literal: true }),
-        placeholder("Type or paste JSON"),
-        keymap.of([
-          ...closeBracketsKeymap,
-          ...defaultKeymap,
-          ...searchKeymap,
-          ...historyKeymap,
-          ...foldKeymap,
-        ]),
+        keymap.of([...defaultKeymap, ...searchKeymap, ...historyKeymap, ...foldKeymap]),
         this.#access.of([]),
         EditorState.allowMultipleSelections.of(true),
         EditorView.lineWrapping,
-        EditorView.contentAttributes.of({ "aria-label": label, tabindex: "0" }),
+        EditorView.contentAttributes.of({ tabindex: "0" }),
         EditorView.updateListener.of(({ docChanged }) => docChanged && onChange()),
       ],
     });
@@ -105,6 +101,26 @@ export class Editor {
         insert: after.slice(head, after.length - tail),
       },
       annotations: isolateHistory.of("full"),
+    });
+  }
+
+  /** In plain text, the editor inserts only what is typed. */
+  setSyntax(plain: boolean, label: string): void {
+    const syntax = plain
+      ? keymap.of([{ key: "Enter", run: (view) => view.state.readOnly || insertNewline(view) }])
+      : [
+          json(),
+          indentOnInput(),
+          bracketMatching(),
+          closeBrackets(),
+          keymap.of(closeBracketsKeymap),
+        ];
+    this.#view.dispatch({
+      effects: this.#syntax.reconfigure([
+        syntax,
+        placeholder(plain ? "The value is empty" : "Type or paste JSON"),
+        EditorView.contentAttributes.of({ "aria-label": label }),
+      ]),
     });
   }
 
