@@ -78,7 +78,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(out_dir.join("forwarding.rs"), forwarding::generate(&rules))?;
 
     tonic_prost_build::configure().bytes(".").compile_fds(parse(OTLP)?)?;
-    generate_etcd(&out_dir)?;
+    generate_etcd(&record, &out_dir)?;
 
     generate_rest(&descriptors, &out_dir)?;
     for file in public.file.iter().filter(|file| PACKAGES.contains(&file.package())) {
@@ -153,17 +153,21 @@ fn generate_rest(descriptors: &[u8], out_dir: &Path) -> Result<(), Box<dyn Error
     Ok(())
 }
 
-/// Generates the messages and services of the etcd API.
-fn generate_etcd(out_dir: &Path) -> Result<(), Box<dyn Error>> {
+/// Generates the released modules of the etcd API, and the working module of `etcdserverpb`.
+fn generate_etcd(record: &Record, out_dir: &Path) -> Result<(), Box<dyn Error>> {
     let mut compiler = protox::Compiler::new([PROTO])?;
     compiler.include_imports(true).include_source_info(true).open_files(ETCD)?;
     let descriptors = compiler.encode_file_descriptor_set();
     fs::write(out_dir.join("etcd_descriptors.bin"), &descriptors)?;
     fs::write(out_dir.join("etcd_schema.rs"), etcd_schema::generate(&compiler.descriptor_pool()))?;
 
-    tonic_prost_build::configure()
-        .bytes(".")
-        .codec_path("crate::proto::codec::PublicCodec")
-        .compile_fds(compiler.file_descriptor_set())?;
-    Ok(())
+    let current = compiler.file_descriptor_set();
+    let released = record.freeze(&current);
+    let builder =
+        tonic_prost_build::configure().bytes(".").codec_path("crate::proto::codec::PublicCodec");
+    builder.clone().compile_fds(released.clone())?;
+
+    let package = Package::compare("etcdserverpb", &current, &released);
+    let released_module = "crate::compat::proto::etcd::etcdserverpb";
+    package.generate(builder, true, released_module, &out_dir.join("working"))
 }

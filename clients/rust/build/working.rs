@@ -142,9 +142,10 @@ impl<'a> Package<'a> {
 fn only_file<'a>(files: &'a FileDescriptorSet, package: &str) -> &'a FileDescriptorProto {
     let matches: Vec<_> = files.file.iter().filter(|file| file.package() == package).collect();
     let [file] = matches[..] else { panic!("{package} must consist of one file") };
+    let is_fixed = |import: &String| import.starts_with("google/") || import == "etcd/mvcc.proto";
     assert!(
-        file.dependency.iter().all(|import| import.starts_with("google/")),
-        "{package} may import only from google/, because packages are compared separately"
+        file.dependency.iter().all(is_fixed),
+        "{package} may import only files that never grow, because packages are compared separately"
     );
     file
 }

@@ -4,7 +4,7 @@
 pub use kvstore_internal_net::compat::proto::{admin, raft, rest, v1};
 pub use kvstore_internal_net::proto::{DESCRIPTORS, OPENAPI, otlp};
 #[doc(hidden)]
-pub use kvstore_internal_net::proto::{codec, etcd};
+pub use kvstore_internal_net::{compat::proto::etcd, proto::codec};
 
 /// Descriptors of the etcd API's methods and messages, generated from `proto/etcd/`.
 #[doc(hidden)]

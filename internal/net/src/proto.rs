@@ -1,8 +1,8 @@
 //! The generated protobuf API: messages, gRPC services, proto3 JSON, the REST routes, and their
 //! descriptors.
 //!
-//! [`v1`], [`admin`] and [`raft`] are the working modules, which have everything in `proto/`. They share
-//! their unchanged types with the released modules in [`crate::compat::proto`].
+//! [`v1`], [`admin`], [`raft`] and [`etcd`] are the working modules, which have everything in `proto/`.
+//! They share their unchanged types with the released modules in [`crate::compat::proto`].
 
 #[doc(hidden)]
 pub mod etcd_schema;
@@ -14,7 +14,7 @@ pub mod routes;
 #[doc(hidden)]
 pub use kvstore_client::proto::codec;
 
-pub use self::working::{admin, raft, v1};
+pub use self::working::{admin, etcd, raft, v1};
 
 #[allow(
     missing_docs,
@@ -38,6 +38,12 @@ mod working {
     pub mod raft {
         include!(concat!(env!("OUT_DIR"), "/working/kvstore.raft.v1.rs"));
     }
+    pub mod etcd {
+        pub use crate::compat::proto::etcd::{DESCRIPTORS, mvccpb, v3electionpb, v3lockpb};
+        pub mod etcdserverpb {
+            include!(concat!(env!("OUT_DIR"), "/working/etcdserverpb.rs"));
+        }
+    }
 }
 
 /// The subset of OTLP needed to export traces.
@@ -51,36 +57,6 @@ mod working {
 )]
 pub mod otlp {
     include!(concat!(env!("OUT_DIR"), "/opentelemetry.proto.collector.trace.v1.rs"));
-}
-
-/// The etcd v3 API, which a cluster in etcd mode serves. Programs should use one of etcd's clients.
-#[doc(hidden)]
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    clippy::all,
-    clippy::pedantic,
-    clippy::allow_attributes_without_reason,
-    clippy::unwrap_used,
-    reason = "generated code"
-)]
-pub mod etcd {
-    pub mod etcdserverpb {
-        include!(concat!(env!("OUT_DIR"), "/etcdserverpb.rs"));
-    }
-    pub mod mvccpb {
-        include!(concat!(env!("OUT_DIR"), "/mvccpb.rs"));
-    }
-    pub mod v3electionpb {
-        include!(concat!(env!("OUT_DIR"), "/v3electionpb.rs"));
-    }
-    pub mod v3lockpb {
-        include!(concat!(env!("OUT_DIR"), "/v3lockpb.rs"));
-    }
-
-    /// The encoded descriptors of these packages, for gRPC reflection.
-    pub const DESCRIPTORS: &[u8] =
-        include_bytes!(concat!(env!("OUT_DIR"), "/etcd_descriptors.bin"));
 }
 
 /// The encoded descriptors of all public proto files and their imports, for gRPC reflection.

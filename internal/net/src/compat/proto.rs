@@ -38,6 +38,36 @@ mod kvstore {
     }
 }
 
+/// The etcd v3 API, which a cluster in etcd mode serves. Programs should use one of etcd's clients.
+#[doc(hidden)]
+#[allow(
+    missing_docs,
+    unreachable_pub,
+    clippy::all,
+    clippy::pedantic,
+    clippy::allow_attributes_without_reason,
+    clippy::unwrap_used,
+    reason = "generated code"
+)]
+pub mod etcd {
+    pub mod etcdserverpb {
+        include!(concat!(env!("OUT_DIR"), "/etcdserverpb.rs"));
+    }
+    pub mod mvccpb {
+        include!(concat!(env!("OUT_DIR"), "/mvccpb.rs"));
+    }
+    pub mod v3electionpb {
+        include!(concat!(env!("OUT_DIR"), "/v3electionpb.rs"));
+    }
+    pub mod v3lockpb {
+        include!(concat!(env!("OUT_DIR"), "/v3lockpb.rs"));
+    }
+
+    /// The encoded descriptors of these packages, for gRPC reflection.
+    pub const DESCRIPTORS: &[u8] =
+        include_bytes!(concat!(env!("OUT_DIR"), "/etcd_descriptors.bin"));
+}
+
 /// A REST router over the annotated methods of `KvService` and `AdminService`, for programs that
 /// implement these services themselves.
 #[allow(
