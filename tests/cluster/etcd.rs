@@ -178,7 +178,25 @@ async fn five_nodes_serve_one_shard_and_never_split() {
     // An ordinary cluster with five initial members would have begun its split at once.
     let seen = cluster.seen().await.expect("a node responds");
     assert_eq!(seen.shards.len(), 1);
-    assert_eq!((seen.shards[0].replicas.len(), &seen.shards[0].change), (3, &None));
+    assert_eq!((seen.shards[0].replicas.len(), &seen.shards[0].change), (5, &None));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn new_members_vote_until_a_replication_factor_is_set() {
+    let _turn = TURN.lock().await;
+    let mut cluster = start(3).await;
+    put(&cluster.nodes[0], "key", "before").await;
+
+    cluster.join().await;
+    let names = ["n1", "n2", "n3", "n4", "n5"];
+    cluster.settles_when(&names[..4], |seen| seen.shards[0].replicas.len() == 4).await;
+
+    cluster.kvstore_until_ok(&["cluster", "settings", "--replication-factor", "4"]).await;
+    let last = cluster.join().await;
+    cluster.settles_when(&names, |seen| seen.shards[0].replicas.len() == 4).await;
+    cluster.ready().await;
+    assert_eq!(get(&cluster.nodes[last], "key").await, (b"before".into(), 1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -208,7 +226,9 @@ async fn mode_survives_a_renewal_and_a_recovery() {
     survivor.start();
     survivor.ready().await;
 
-    assert!(put(&survivor, "key", "third").await > revision + 1, "lost revisions are skipped");
+    let recovered = put(&survivor, "key", "third").await;
+    assert!(recovered > revision + 1, "lost revisions are skipped");
+    assert!(recovered < 100_000_000_000_000, "{recovered} has more than 14 digits");
     assert_eq!(get(&survivor, "key").await, (b"third".into(), 3));
 }
 

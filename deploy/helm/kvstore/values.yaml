@@ -24,7 +24,7 @@ persistence:
 
 etcd:
   # Creates the cluster in etcd mode, which also serves the etcd v3 API on port 2379. The mode cannot
-  # change after the installation.
+  # change after the installation. Every pod votes, so `minReplicas: 5` tolerates two failures.
   enabled: false
 
 tls:

@@ -14,6 +14,7 @@ use crate::cluster::Capability;
 const ENABLED: &str = "kvstore.etcd.enabled";
 const PORT: &str = "kvstore.etcd.port";
 const ADVERTISE_URL: &str = "kvstore.etcd.advertise-url";
+const METRICS_ADDRESS: &str = "kvstore.etcd.metrics-address";
 const PROGRESS_NOTIFY_INTERVAL: &str = "kvstore.etcd.progress-notify-interval";
 
 /// The default value limit, which equals etcd's default request limit.
@@ -55,6 +56,16 @@ impl NodeSettings {
     /// Returns a setting of the etcd port that was given explicitly, and so needs etcd mode.
     pub fn explicit_etcd_setting(&self) -> Option<&Setting> {
         self.listing.iter().find(|setting| needs_etcd_mode(setting))
+    }
+
+    /// True unless the user, or a program that embeds the server, has chosen a replication factor.
+    pub fn has_default_replication_factor(&self) -> bool {
+        let is_explicit = |setting: &Setting| {
+            setting.key == "kvstore.hash-ring.replication-factor"
+                && setting.origin != Origin::Default
+        };
+        let default = Self::default().base.hash_ring.replication_factor;
+        self.base.hash_ring.replication_factor == default && !self.listing.iter().any(is_explicit)
     }
 
     /// Returns this configuration for a node in etcd mode. Idempotent.
@@ -148,7 +159,7 @@ impl NodeSettings {
 
 /// True if `setting` configures the etcd port, and was given explicitly.
 pub(super) fn needs_etcd_mode(setting: &Setting) -> bool {
-    let keys = [PORT, ADVERTISE_URL, PROGRESS_NOTIFY_INTERVAL];
+    let keys = [PORT, ADVERTISE_URL, METRICS_ADDRESS, PROGRESS_NOTIFY_INTERVAL];
     keys.contains(&setting.key.as_str()) && setting.origin != Origin::Default
 }
 
@@ -223,5 +234,6 @@ mod tests {
 
         assert!(loaded(&[ON, "kvstore.etcd.progress-notify-interval=99ms"]).is_err());
         assert!(loaded(&[ON, "kvstore.etcd.advertise-url=etcd.example:2379"]).is_err());
+        assert!(loaded(&[ON, "kvstore.etcd.metrics-address=2381"]).is_err());
     }
 }

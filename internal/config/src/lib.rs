@@ -17,6 +17,7 @@
 //! This crate is internal and has no stable API. Use the `kvstore-config` crate instead.
 
 use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 mod check;
@@ -139,6 +140,8 @@ pub struct NodeSettings {
     pub base: Config,
     /// `kvstore.etcd.*`.
     pub etcd: EtcdSettings,
+    /// `kvstore.etcd.metrics-address`, if it is set.
+    pub etcd_metrics_address: Option<SocketAddr>,
     /// All values as text with their origin: the keys in the order of [`KEYS`], then loggers, then
     /// ignored keys.
     pub listing: Vec<Setting>,
@@ -154,6 +157,7 @@ impl Default for NodeSettings {
         let mut settings = Self {
             base: Config::blank(),
             etcd: EtcdSettings::blank(),
+            etcd_metrics_address: None,
             listing: listing(HashMap::new()),
             notes: Vec::new(),
             warnings: Vec::new(),

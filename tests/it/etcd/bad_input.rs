@@ -109,8 +109,7 @@ async fn unsupported_calls_name_the_equivalent_command() {
     let mut client = Grpc::new(node.channel().await);
 
     for (path, command) in [
-        ("/etcdserverpb.Maintenance/Snapshot", "kvstore backup create"),
-        ("/etcdserverpb.Maintenance/HashKV", "kvstore cluster check"),
+        ("/etcdserverpb.Maintenance/Hash", "kvstore cluster check"),
         ("/etcdserverpb.Cluster/MemberAdd", "kvstore node add"),
         ("/etcdserverpb.Auth/RoleGrantPermission", "kvstore role"),
     ] {

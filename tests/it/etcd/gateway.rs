@@ -129,7 +129,7 @@ async fn errors_have_the_statuses_of_etcd_and_change_nothing() {
         ("kv/txn", &nested(5_000), 400, 3, "etcdserver: too many operations in txn request"),
         ("kv/txn", &wide, 400, 3, "etcdserver: too many operations in txn request"),
         ("election/leader", r#"{"name":"YQ=="}"#, 500, 2, "election: no leader"),
-        ("maintenance/snapshot", "{}", 501, 12, "kvstore backup"),
+        ("maintenance/hash", "{}", 501, 12, "kvstore cluster check"),
         ("kv/nothing", "{}", 404, 5, "Not Found"),
     ] {
         let (got, error) = send(post(&node, &format!("/v3/{path}"), body.to_owned())).await;

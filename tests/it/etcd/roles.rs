@@ -27,7 +27,7 @@ use super::support::{
 use crate::support::cli::{program, run};
 
 /// Connects over TLS with the CA in `directory`, and optionally with its client certificate.
-async fn connect(node: &EtcdNode, directory: &Path, has_certificate: bool) -> Channel {
+pub(super) async fn connect(node: &EtcdNode, directory: &Path, has_certificate: bool) -> Channel {
     let certificate = |name| CertificateDer::from_pem_file(directory.join(name)).expect("PEM");
     let mut roots = RootCertStore::empty();
     roots.add(certificate("ca.crt")).expect("a CA");
@@ -51,7 +51,7 @@ async fn connect(node: &EtcdNode, directory: &Path, has_certificate: bool) -> Ch
     open_over(&endpoint, keep_alive, stream).await.expect("a channel")
 }
 
-fn with_token<T>(name: &'static str, token: &str, message: T) -> Request<T> {
+pub(super) fn with_token<T>(name: &'static str, token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(name, token.parse().expect("ASCII"));
     request

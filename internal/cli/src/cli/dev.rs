@@ -32,12 +32,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LOG_LINES_SHOWN: usize = 5;
 
 /// Settings that this command chooses for each node.
-const OWN_SETTINGS: [&str; 9] = [
+const OWN_SETTINGS: [&str; 10] = [
     "server.port",
     "kvstore.grpc.port",
     "kvstore.etcd.enabled",
     "kvstore.etcd.port",
     "kvstore.etcd.advertise-url",
+    "kvstore.etcd.metrics-address",
     "kvstore.node.id",
     "kvstore.cluster.members",
     "kvstore.cluster.join",

@@ -71,7 +71,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.hash-ring.replication-factor",
         "3",
-        "number of replicas of each shard",
+        "number of replicas of each shard; unless it is set, a new cluster in etcd mode has a replica on every member",
         Kind::Count(1, REPLICATION_FACTOR_MAX, |s, v| s.base.hash_ring.replication_factor = narrow(v)),
     ),
     key(

@@ -1,5 +1,7 @@
 //! Keys for etcd mode.
 
+use std::net::SocketAddr;
+
 use super::{DAY, is_non_empty, key, narrow};
 use crate::keys::{Key, Kind};
 use crate::value;
@@ -26,12 +28,24 @@ pub(super) const KEYS: &[Key] = &[
         }),
     ),
     key(
+        "kvstore.etcd.metrics-address",
+        "",
+        "additional address for etcd's /metrics and health endpoints, without TLS or credentials; replaces etcd's --listen-metrics-urls",
+        Kind::Text("IP:PORT, such as 127.0.0.1:2381, or nothing", is_socket_address, |s, v| {
+            s.etcd_metrics_address = v.parse().ok();
+        }),
+    ),
+    key(
         "kvstore.etcd.progress-notify-interval",
         "10m",
         "how often an idle etcd watch that asked for progress notifications receives one",
         Kind::Duration(100, DAY, |s, v| s.etcd.progress_notify_interval = v),
     ),
 ];
+
+fn is_socket_address(text: &str) -> bool {
+    text.is_empty() || text.parse::<SocketAddr>().is_ok_and(|address| address.port() != 0)
+}
 
 fn is_url(text: &str) -> bool {
     let address = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));

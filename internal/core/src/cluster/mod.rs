@@ -58,9 +58,9 @@ pub use self::state::{
     SplitPreference, SplitRequest,
 };
 pub use self::state::{
-    BackupPlan, BaseRecords, ClusterState, CompletedBackup, JoiningNode, NODES_MAX, NodeLifecycle,
-    NodeRecord, ReplicaChange, ReplicaNumber, Replicas, RetentionPolicy, Settings, Shard,
-    TransitionError, UnsplitShard, check_zone_diversity, needs_renewal,
+    BackupPlan, BaseRecords, ClusterState, CompletedBackup, EtcdMembers, JoiningNode, NODES_MAX,
+    NodeLifecycle, NodeRecord, ReplicaChange, ReplicaNumber, Replicas, RetentionPolicy, Settings,
+    Shard, TransitionError, UnsplitShard, automatic_factor, check_zone_diversity, needs_renewal,
 };
 pub use crate::compat::features::{Capability as ReleasedCapability, Feature};
 use crate::util::coding::put_slice;

@@ -53,6 +53,7 @@ mod backups;
 mod checks;
 mod continuous_backup;
 mod cordons;
+mod etcd_members;
 mod etcd_mode;
 mod indexes;
 mod meta_voters;
@@ -75,6 +76,7 @@ pub use self::checks::CheckOutcome;
 use self::checks::CheckRecord;
 #[doc(hidden)]
 pub use self::continuous_backup::ContinuousBackup;
+pub use self::etcd_members::{EtcdMembers, automatic_factor};
 use self::etcd_mode::EtcdMode;
 use self::split_cancellation::SplitCancellation;
 pub use self::split_plan::{SplitPreference, SplitRequest};
@@ -414,7 +416,7 @@ impl ClusterState {
     /// Returns the meta group's initial voters, given the initial members `founders`.
     pub fn first_meta_voters<'a>(founders: impl IntoIterator<Item = &'a NodeName>) -> Replicas {
         let names: BTreeSet<&NodeName> = founders.into_iter().collect();
-        let count = voters_of(names.len());
+        let count = voters_of(names.len(), META_VOTERS_MAX);
         (1..).zip(names.into_iter().cloned()).take(count).collect()
     }
 
@@ -487,6 +489,10 @@ impl ClusterState {
 
     /// Derives the placement from the members and settings.
     fn update_placement(&mut self) {
+        if self.has_automatic_factor() {
+            self.settings.replication_factor = automatic_factor(self.usable().count());
+        }
+
         let member = |node: &NodeRecord| Member {
             weight: if node.life == NodeLifecycle::Member { node.weight } else { Weight::NONE },
             zone: node.zone.clone(),
@@ -580,9 +586,9 @@ impl ClusterState {
     }
 }
 
-/// Returns the number of meta group voters for a cluster of `nodes` nodes. The result is odd.
-fn voters_of(nodes: usize) -> usize {
-    let most = nodes.min(META_VOTERS_MAX);
+/// Returns the largest odd number of voters for a cluster of `nodes` nodes, up to `max`.
+fn voters_of(nodes: usize, max: usize) -> usize {
+    let most = nodes.min(max);
     if most.is_multiple_of(2) { most.saturating_sub(1) } else { most }
 }
 

@@ -37,5 +37,5 @@ pub use render::{Measurements, Reading, ReadingError};
 pub use replicas::ReplicaMetrics;
 pub use slow::{SlowCall, SlowList, Subject};
 pub use stages::{EntryTimings, StageTimings, Stages};
-pub use timings::Timings;
+pub use timings::{Timings, TimingsExt};
 pub use traces::Tracer;

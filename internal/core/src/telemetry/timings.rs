@@ -95,6 +95,15 @@ impl Timings {
     }
 }
 
+/// The internal methods of [`Timings`].
+#[easy_ext::ext(TimingsExt)]
+pub impl Timings {
+    /// Returns the counts as a Prometheus histogram in seconds.
+    fn histogram(&self) -> proto::Histogram {
+        self.totals().to_proto()
+    }
+}
+
 impl Totals {
     pub(super) fn count(&self) -> u64 {
         self.buckets.iter().sum()

@@ -4,7 +4,7 @@
 //! from that cluster. The mode is therefore entered once, at any time, and never left.
 
 use super::Api;
-use crate::cluster::{Incarnation, NodeName, NodeRecord};
+use crate::cluster::{EtcdMembers as _, Incarnation, NodeName, NodeRecord};
 use crate::config::EtcdSettings;
 use crate::error::{Error, Reason, Result};
 use crate::types::RequestLimits;
@@ -25,6 +25,8 @@ pub(crate) struct EtcdMember {
     pub(crate) peer_address: String,
     /// The URL of the etcd port, or `None` until the member has published it.
     pub(crate) client_url: Option<String>,
+    /// False if the member has no replica, or its replica is still catching up.
+    pub(crate) is_voter: bool,
 }
 
 impl Api {
@@ -58,6 +60,7 @@ impl Api {
             incarnation: node.incarnation,
             peer_address: node.address.clone(),
             client_url: state.etcd_url(name).map(str::to_owned),
+            is_voter: state.is_etcd_voter(name),
         };
         Ok(state.members.iter().map(describe).collect())
     }

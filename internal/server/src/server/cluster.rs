@@ -31,7 +31,7 @@ use crate::access::Access;
 use crate::api::{Member, Observer};
 use crate::backup::{Agent, BackupServer};
 use crate::cluster::{self, BackupPlan, NodeName};
-use crate::config::{Config, Engine, SyncMode};
+use crate::config::{Config, Engine, NodeSettings, SyncMode};
 use crate::error::Reason;
 use crate::net::tls::NodeSecurity;
 use crate::node::{self, Inbound, LogLimits, Node, NodeOptions, PeerHandlers, ShardRoute};
@@ -87,6 +87,8 @@ const USERS_UNCONFIRMED: &str =
 /// A member of a cluster.
 pub(super) struct Cluster {
     config: Config,
+    /// True unless `kvstore.hash-ring.replication-factor` is set.
+    has_default_factor: bool,
     fs: Arc<dyn FileSystem>,
     /// The data directory, until `join` takes it and hands it to the membership task.
     directory: Mutex<Option<DataDirectory>>,
@@ -116,12 +118,13 @@ impl Cluster {
     /// Opens the Raft log of the member whose data directory is `directory`. Performs blocking I/O.
     /// Must be called on the runtime that will run the member's tasks.
     pub(super) fn open(
-        config: &Config,
+        settings: &NodeSettings,
         fs: Arc<dyn FileSystem>,
         directory: DataDirectory,
         environment: Arc<dyn Environment>,
         stopping: CancellationToken,
     ) -> Result<Self, Error> {
+        let config = &settings.base;
         if config.cluster.is_set() && config.storage.engine == Engine::Memory {
             let message = "kvstore.storage.engine: memory cannot persist Raft votes or acknowledged writes; in a cluster set lsm or sled";
             return Err(Error::Unsupported(message.to_owned()));
@@ -169,6 +172,7 @@ impl Cluster {
 
         Ok(Self {
             config: config.clone(),
+            has_default_factor: settings.has_default_replication_factor(),
             fs,
             directory: Mutex::new(Some(directory)),
             local,
@@ -306,7 +310,8 @@ impl Cluster {
         let directory = self.directory.lock().take().expect("a node joins once");
         let layout = initial_layout(config, &directory.identity, &*self.environment)?;
         let membership = Membership::new(config, &self.fs, grpc_port, &self.local, layout)?;
-        let (directory, formed, origin) = membership.bootstrap_or_join(directory).await?;
+        let (directory, formed, origin) =
+            membership.bootstrap_or_join(directory, self.has_default_factor).await?;
 
         let data = &config.storage.data_dir;
         let settings = self.raft_settings(formed.cluster);
@@ -618,7 +623,9 @@ fn convert_to_cluster(
     let formed = directory.identity.single_node_cluster();
     let address = config.node.address(config.grpc.port);
     let layout = initial_layout(config, &directory.identity, environment)?;
-    let state = first_state(config, &formed, &address, layout, directory.identity.is_etcd_mode);
+    // Only the replicas of this state are used, and a single node has one at any replication factor.
+    let state =
+        first_state(config, &formed, &address, layout, directory.identity.is_etcd_mode, false);
     directory.set_layout(&**fs, state.custom_layout())?;
 
     let node = NodeName(config.node.id.clone());

@@ -61,16 +61,35 @@ fn in_etcd_mode(settings: &NodeSettings) -> Result<NodeSettings, Error> {
     })
 }
 
-/// Opens the etcd port, if the node is in etcd mode.
-pub(super) async fn bind(settings: &NodeSettings) -> Result<Option<Listener>, Error> {
+/// The open ports of etcd mode.
+pub(super) struct EtcdListeners {
+    clients: Listener,
+    metrics: Option<Listener>,
+}
+
+/// Opens the etcd ports, if the node is in etcd mode.
+pub(super) async fn bind(settings: &NodeSettings) -> Result<Option<EtcdListeners>, Error> {
     if settings.etcd.enabled { open(settings).await.map(Some) } else { Ok(None) }
 }
 
-async fn open(settings: &NodeSettings) -> Result<Listener, Error> {
+async fn open(settings: &NodeSettings) -> Result<EtcdListeners, Error> {
     let address = SocketAddr::new(settings.base.server.address, settings.etcd.port);
-    Listener::bind(ports::ETCD_NAME, address).await.map_err(|error| match error {
+    let clients = listen(ports::ETCD_NAME, address, ports::ETCD_KEY).await?;
+    let metrics = match settings.etcd_metrics_address {
+        Some(address) => Some(listen(ports::METRICS_NAME, address, ports::METRICS_KEY).await?),
+        None => None,
+    };
+    Ok(EtcdListeners { clients, metrics })
+}
+
+async fn listen(
+    name: &'static str,
+    address: SocketAddr,
+    key: &'static str,
+) -> Result<Listener, Error> {
+    Listener::bind(name, address).await.map_err(|error| match error {
         Error::Listen { name, address, source } => {
-            Error::Listen { name, address, source: ports::explained(source, ports::ETCD_KEY) }
+            Error::Listen { name, address, source: ports::explained(source, key) }
         }
         other => other,
     })
@@ -105,10 +124,10 @@ impl EtcdServer {
         }
     }
 
-    /// Serves `listener`, or else waits until the node inherits etcd mode and opens the port then.
+    /// Serves `listeners`, or else waits until the node inherits etcd mode and opens the port then.
     /// The returned task ends when the port has drained at shutdown.
-    pub(super) fn start(self, listener: Option<Listener>) -> (EtcdHandle, JoinHandle<()>) {
-        let (opened, address) = watch::channel(listener.as_ref().map(|it| it.address));
+    pub(super) fn start(self, listeners: Option<EtcdListeners>) -> (EtcdHandle, JoinHandle<()>) {
+        let (opened, address) = watch::channel(listeners.as_ref().map(|it| it.clients.address));
         let (failed, failure) = mpsc::channel(1);
         let handle = EtcdHandle {
             address,
@@ -117,8 +136,8 @@ impl EtcdServer {
             scheme: if self.shared.tls.is_some() { "https" } else { "http" },
         };
 
-        let task = match listener {
-            Some(listener) => self.serve(listener),
+        let task = match listeners {
+            Some(listeners) => self.serve(listeners),
             None => tokio::spawn(async move {
                 if let Err(error) = self.serve_once_inherited(opened).await {
                     // Sending fails only if the server has stopped.
@@ -139,9 +158,9 @@ impl EtcdServer {
         }
 
         self.settings = in_etcd_mode(&self.settings)?;
-        let listener = open(&self.settings).await?;
-        let address = listener.address;
-        let serving = self.serve(listener);
+        let listeners = open(&self.settings).await?;
+        let address = listeners.clients.address;
+        let serving = self.serve(listeners);
         opened.send_replace(Some(address));
         logging::info!(etcd = %address, "serving the etcd API");
 
@@ -150,15 +169,28 @@ impl EtcdServer {
         Ok(())
     }
 
-    fn serve(self, listener: Listener) -> JoinHandle<()> {
+    fn serve(self, listeners: EtcdListeners) -> JoinHandle<()> {
         let Self { settings, api, health, traced, shared, .. } = self;
         let config = &settings.base;
         api.enter_etcd_mode(settings.etcd.clone(), limits(config));
 
-        let port = EtcdPort::new(&api, health, &shared.in_flight, &config.cors, &config.node.host);
-        let service =
-            move |arrived: &AcceptedStream| traced.layer(port.connection(arrived.on_loopback));
-        listener.serve(service, Protocol::etcd(config, api.traffic_gate()), &shared)
+        let serve = |listener: Listener, port: EtcdPort, shared: &Shared| {
+            let traced = traced.clone();
+            let service =
+                move |arrived: &AcceptedStream| traced.layer(port.connection(arrived.on_loopback));
+            listener.serve(service, Protocol::etcd(config, api.traffic_gate()), shared)
+        };
+
+        let (client_port, metrics_port) =
+            EtcdPort::pair(&api, health, &shared.in_flight, &config.cors, &config.node.host);
+        let clients = serve(listeners.clients, client_port, &shared);
+        let Some(listener) = listeners.metrics else { return clients };
+
+        let metrics = serve(listener, metrics_port, &Shared { tls: None, ..shared });
+        tokio::spawn(async move {
+            // The panic hook has already reported any panic.
+            let _ = tokio::join!(clients, metrics);
+        })
     }
 }
 

@@ -30,8 +30,8 @@ use super::bootstrap::{self, about, form, seeds};
 use super::identity::DataDirectory;
 use super::{recovered_settings, restore};
 use crate::cluster::{
-    ClusterIdentity, ClusterState, Incarnation, JoiningNode, MembershipState, NodeName, Release,
-    Settings, ShardLayout, Weight, Zone, needs_renewal,
+    ClusterIdentity, ClusterState, EtcdMembers as _, Incarnation, JoiningNode, MembershipState,
+    NodeName, Release, Settings, ShardLayout, Weight, Zone, automatic_factor, needs_renewal,
 };
 use crate::config::{Config, Renew};
 use crate::error::Reason;
@@ -101,6 +101,7 @@ impl Membership {
     pub(super) async fn bootstrap_or_join(
         &self,
         mut directory: DataDirectory,
+        has_default_factor: bool,
     ) -> Result<(DataDirectory, ClusterIdentity, Origin), Error> {
         let lost_meta = node::lost_meta(&self.fs, &self.config.storage.data_dir);
         let lost_meta = lost_meta.map_err(|error| Error::Foreign(error.to_string()))?;
@@ -111,7 +112,8 @@ impl Membership {
             (directory, formed) = form(directory, &self.fs, &self.local, rejoins).await?;
         }
         if let Some(formed) = formed {
-            let origin = self.founder(&formed, directory.identity.is_etcd_mode)?;
+            let origin =
+                self.founder(&formed, directory.identity.is_etcd_mode, has_default_factor)?;
             if let Some(origin) = origin.filter(|_| lost_meta.is_none()) {
                 return Ok((directory, formed, origin));
             }
@@ -134,6 +136,7 @@ impl Membership {
         &self,
         formed: &ClusterIdentity,
         is_etcd_mode: bool,
+        has_default_factor: bool,
     ) -> Result<Option<Origin>, Error> {
         let own = NodeName(self.config.node.id.clone());
         let founders = formed.members.keys();
@@ -153,6 +156,7 @@ impl Membership {
             &self.about.address,
             self.initial_layout,
             is_etcd_mode,
+            has_default_factor,
         );
         // With several initial members, the directory has been reinitialized since its recovery.
         if formed.members.len() == 1 {
@@ -365,6 +369,7 @@ pub(super) fn first_state(
     address: &str,
     layout: Option<ShardLayout>,
     is_etcd_mode: bool,
+    has_default_factor: bool,
 ) -> ClusterState {
     let address_of = |name: &NodeName| {
         let member = config.cluster.members.iter().find(|member| member.node == name.0);
@@ -392,6 +397,13 @@ pub(super) fn first_state(
 
     let founders = formed.members.iter().map(founder).collect();
     match layout {
+        _ if is_etcd_mode && has_default_factor => {
+            let replication_factor = automatic_factor(formed.members.len());
+            let settings = Settings { replication_factor, ..settings };
+            let mut state = ClusterState::found_etcd(founders, ring.shards, settings);
+            state.set_automatic_factor(true);
+            state
+        }
         _ if is_etcd_mode => ClusterState::found_etcd(founders, ring.shards, settings),
         Some(layout) => ClusterState::found_split(founders, ring.shards, layout, settings),
         None => ClusterState::found_whole(founders, ring.shards, settings),

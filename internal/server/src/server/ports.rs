@@ -12,6 +12,8 @@ use crate::config::NodeSettings;
 /// The etcd port's name and setting, for error messages.
 pub(super) const ETCD_NAME: &str = "etcd clients";
 pub(super) const ETCD_KEY: &str = "kvstore.etcd.port (KVSTORE_ETCD_PORT, --etcd-port)";
+pub(super) const METRICS_NAME: &str = "etcd metrics";
+pub(super) const METRICS_KEY: &str = "kvstore.etcd.metrics-address";
 
 /// Checks that the node's ports can be bound. Does not listen on them, so that no client can
 /// connect during the check.
@@ -23,8 +25,11 @@ pub(super) fn check(settings: &NodeSettings) -> Result<(), Error> {
     let etcd = &settings.etcd;
     let etcd = etcd.enabled.then_some((ETCD_NAME, etcd.port, ETCD_KEY));
 
-    for (name, port, key) in std::iter::once(http).chain(grpc).chain(etcd) {
-        let address = SocketAddr::new(config.server.address, port);
+    let with_host = |(name, port, key)| (name, SocketAddr::new(config.server.address, port), key);
+    let addresses = std::iter::once(http).chain(grpc).chain(etcd).map(with_host);
+    let metrics = settings.etcd_metrics_address.map(|address| (METRICS_NAME, address, METRICS_KEY));
+
+    for (name, address, key) in addresses.chain(metrics) {
         bind(address).map_err(|error| Error::Listen {
             name,
             address,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Error;
 use crate::backup::SavedSettings;
-use crate::cluster::{ClusterState, TransitionError};
+use crate::cluster::{ClusterState, EtcdMembers as _, TransitionError};
 use crate::util::fs::{FileSystem, read_file, replace_file};
 
 /// The JSON file in the data directory.
@@ -23,11 +23,14 @@ const FILE_BYTES_MAX: u64 = 64 << 10;
 struct RecoveredSettings {
     settings: SavedSettings,
     split_postponed_seconds: u32,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    automatic_factor: bool,
 }
 
 impl RecoveredSettings {
     fn apply_to(&self, state: &mut ClusterState) -> Result<(), TransitionError> {
         self.settings.apply_to(state)?;
+        state.set_automatic_factor(self.automatic_factor);
         if self.split_postponed_seconds > 0 && state.awaits_split() {
             state.postpone_split(self.split_postponed_seconds)?;
         }
@@ -44,6 +47,7 @@ pub(super) fn write(
     let recovered = RecoveredSettings {
         settings: SavedSettings::from(old),
         split_postponed_seconds: old.split_postponement().seconds,
+        automatic_factor: old.has_automatic_factor(),
     };
 
     let text = serde_json::to_vec(&recovered).expect("settings are serializable as JSON");

@@ -15,6 +15,9 @@ use crate::cluster::Capability;
 pub(super) struct EtcdMode {
     /// The URL of each member's etcd port, once the member has published it.
     pub(super) urls: BTreeMap<NodeName, String>,
+    /// True if the replication factor follows the number of members (`etcd_members`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) automatic_factor: bool,
 }
 
 #[doc(hidden)]

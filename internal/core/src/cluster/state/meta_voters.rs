@@ -29,7 +29,7 @@ impl ClusterState {
             self.members.iter().filter(|(_, node)| stays(node.life)).collect();
 
         let mut chosen: Vec<&NodeRecord> = Vec::new();
-        for _ in 0..voters_of(candidates.len()) {
+        for _ in 0..voters_of(candidates.len(), self.meta_voters_max()) {
             candidates.sort_by_key(|&(name, node)| {
                 let (is_new, is_down) = (!now.contains(&node.meta), !reached.contains(name));
                 let is_draining = node.life == NodeLifecycle::Draining;

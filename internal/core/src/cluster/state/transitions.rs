@@ -1,8 +1,8 @@
 //! State transitions that nodes and operators request: membership changes and settings.
 
 use super::{
-    ClusterState, JoiningNode, NODES_MAX, NodeLifecycle, NodeName, NodeRecord, Settings,
-    TransitionError, refuse,
+    ClusterState, EtcdMembers as _, JoiningNode, NODES_MAX, NodeLifecycle, NodeName, NodeRecord,
+    Settings, TransitionError, refuse,
 };
 use crate::cluster::list;
 
@@ -97,7 +97,7 @@ impl ClusterState {
         match self.node(name)?.life {
             NodeLifecycle::Draining | NodeLifecycle::Leaving | NodeLifecycle::Lost => {}
             NodeLifecycle::Member => {
-                self.check_spare(name, "drained")?;
+                self.check_spare(name, "drained", self.nodes_needed_after_removal())?;
                 self.set_life(name, NodeLifecycle::Draining);
             }
         }
@@ -116,7 +116,7 @@ impl ClusterState {
                 self.set_life(name, NodeLifecycle::Leaving);
             }
             NodeLifecycle::Member => {
-                self.check_spare(name, "removed")?;
+                self.check_spare(name, "removed", self.nodes_needed_after_removal())?;
                 self.set_life(name, NodeLifecycle::Leaving);
             }
         }
@@ -134,7 +134,7 @@ impl ClusterState {
             _ if self.is_cordoned(name) => return refuse(format!("node {name} is cordoned")),
             NodeLifecycle::Draining => self.set_life(name, NodeLifecycle::Lost),
             NodeLifecycle::Member => {
-                self.check_spare(name, "replaced")?;
+                self.check_spare(name, "replaced", self.nodes_needed_after_loss())?;
                 self.set_life(name, NodeLifecycle::Lost);
             }
         }
@@ -180,6 +180,10 @@ impl ClusterState {
                 settings.moves_max
             ));
         }
+
+        if settings.replication_factor != self.settings.replication_factor {
+            self.set_automatic_factor(false);
+        }
         self.settings = settings;
         self.update_placement();
         Ok(())
@@ -192,10 +196,14 @@ impl ClusterState {
         self.update_placement();
     }
 
-    /// Fails if removing the node `name` would leave too few nodes for the replication factor.
-    fn check_spare(&self, name: &NodeName, what: &str) -> Result<(), TransitionError> {
+    /// Fails if removing the node `name` would leave fewer than `wanted` nodes that can hold shards.
+    fn check_spare(
+        &self,
+        name: &NodeName,
+        what: &str,
+        wanted: usize,
+    ) -> Result<(), TransitionError> {
         let rest: Vec<_> = self.usable().filter(|other| *other != name).collect();
-        let wanted = self.settings.replication_factor as usize;
         if rest.len() >= wanted {
             return Ok(());
         }

@@ -39,8 +39,8 @@ pub fn check_zone_diversity(
     let holders = state.count_by_domain(state.usable().filter(is_spare));
     let rank = holders.get(&domain).map_or(1, |count| count + 1);
     let slots: usize = holders.values().map(|count| rank.min(*count)).sum();
-    let shards_need_node = state.usable().any(|other| other == name)
-        && slots < state.settings.replication_factor as usize;
+    let shards_need_node =
+        state.usable().any(|other| other == name) && slots < state.nodes_needed_after_loss();
 
     // A node without shards can still be the meta group's tiebreaker.
     let may_vote = |other: &&NodeName| {

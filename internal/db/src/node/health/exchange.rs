@@ -3,6 +3,7 @@
 //! Both ends of a link send requests, because the responses also measure the link.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -30,14 +31,18 @@ impl Node {
             let node = Arc::downgrade(self);
             let peer = peer.clone();
             spawn(async move {
-                if let Ok(reply) = call.await
+                let reply = call.await;
+                let Some(node) = node.upgrade() else { return };
+
+                if let Ok(reply) = reply
                     && let Some(Reply::Told(payload)) = Reply::decode(&reply)
-                    && let Some(node) = node.upgrade()
                 {
                     let peer_samples = node.record_report(&peer, &payload);
                     if let Some(link) = node.links.lock().meter(&peer) {
                         link.record_response(sent.elapsed(), peer_samples);
                     }
+                } else if let Some(link) = node.links.lock().meter(&peer) {
+                    link.probes.failures.fetch_add(1, Ordering::Relaxed);
                 }
             });
         }

@@ -5,11 +5,13 @@
 //! blame its links.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::probation::Probation;
+use super::probes::ProbeCounts;
 use crate::raft::health::LinkReport;
 
 /// Shorter round trips are always acceptable.
@@ -37,6 +39,7 @@ pub(super) struct LinkMeter {
     peer_samples: Option<u64>,
     outages: Probation,
     has_relapsed: bool,
+    pub(super) probes: Arc<ProbeCounts>,
 }
 
 impl LinkMeter {
@@ -83,6 +86,7 @@ impl LinkMeter {
             self.round_trips.pop_front();
         }
         self.round_trips.push_back(round_trip);
+        self.probes.round_trips.record(round_trip);
     }
 
     pub(super) fn is_down(&self) -> bool {

@@ -16,6 +16,7 @@ mod exchange;
 mod link;
 mod meters;
 mod probation;
+mod probes;
 mod throughput;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,7 @@ use tokio::time::Instant;
 pub(super) use self::connectivity::LinkMonitor;
 use self::detector::Detector;
 use self::meters::Meters;
+use self::probes::ProbeCounts;
 use super::Node;
 use crate::cluster::{Capability, ClusterState, VersionGate as _};
 use crate::injected_bugs::{self, Bug};
@@ -174,6 +176,11 @@ pub impl Node {
     /// links are only up or down below version 5.
     fn links(&self) -> BTreeMap<NodeName, LinkHealth> {
         self.links.lock().links()
+    }
+
+    /// Returns the outcomes of this node's health requests to `peer`, if it monitors that node.
+    fn probe_counts(&self, peer: &NodeName) -> Option<Arc<ProbeCounts>> {
+        self.links.lock().meter(peer).map(|link| Arc::clone(&link.probes))
     }
 }
 

@@ -41,6 +41,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinHandle;
@@ -495,6 +497,25 @@ pub impl ShardRoute {
     fn check_leader(&self) -> Result<()> {
         self.check_majority()?;
         self.target(self.active()?).map(drop)
+    }
+
+    /// Queries the other replicas for the leader, for a node that has no replica. Each is asked to
+    /// transfer the leadership to itself, which changes nothing and succeeds only on the leader.
+    async fn find_leader(&self, limit: Duration) -> Option<NodeName> {
+        let active = self.active().ok()?;
+        let mut replies = FuturesUnordered::new();
+        for node in self.others(active) {
+            let message = Request::MoveLeader(node.clone()).encode(&self.envelope(active));
+            let reply = active.settings.transport.call(&node, Lane::Control, message, limit);
+            replies.push(async move { (node, reply.await) });
+        }
+
+        while let Some((node, reply)) = replies.next().await {
+            if let Ok(Some(Reply::Transferred(true))) = reply.map(|bytes| Reply::decode(&bytes)) {
+                return Some(node);
+            }
+        }
+        None
     }
 
     /// Returns the latest term that the local replica knows, or 0 without a local replica.

@@ -34,6 +34,7 @@ impl Replica {
         let Ok(raft) = self.raft() else { return };
         let mut leads_since = None;
         let mut last_leader_term = None;
+        let mut last_led_term = None;
         let mut last_coalesced_heartbeat = None;
 
         loop {
@@ -58,6 +59,11 @@ impl Replica {
                     && last_leader_term.replace(metrics.current_term) != Some(metrics.current_term)
                 {
                     self.settings.metrics.leader_changes.inc();
+                }
+                if metrics.current_leader.is_some()
+                    && last_led_term.replace(metrics.current_term) != Some(metrics.current_term)
+                {
+                    self.leaders_seen.fetch_add(1, Ordering::Relaxed);
                 }
 
                 let is_sole_voter = metrics.membership_config.voter_ids().count() <= 1;

@@ -169,7 +169,7 @@ impl Replica {
     }
 
     /// Returns the number of voter nodes, and the voter nodes that are unreachable.
-    fn missing_voters(&self) -> (usize, Vec<NodeName>) {
+    pub(super) fn missing_voters(&self) -> (usize, Vec<NodeName>) {
         let voters = self.voter_nodes();
         let is_unreachable = |node: &&NodeName| {
             **node != self.settings.node && !self.settings.transport.reaches(node)

@@ -161,6 +161,8 @@ pub struct Replica {
     /// ReadIndex check contacts this voter first.
     quick_voter: AtomicU64,
     quarantined: AtomicBool,
+    /// The number of terms in which this replica has seen a leader.
+    leaders_seen: AtomicU64,
     health: Arc<OnceLock<Arc<HealthTable>>>,
     /// When this replica last rejected entries or a snapshot for lack of disk space.
     rejected_data_at: Mutex<Option<Instant>>,
@@ -261,6 +263,7 @@ impl Replica {
             copies: network.copies,
             health: network.health,
             quarantined: AtomicBool::new(!pristine),
+            leaders_seen: AtomicU64::new(0),
             ..Self::new(group, id, log, state, settings, Consensus::Raft(raft))
         });
 
@@ -307,6 +310,7 @@ impl Replica {
             sleep: Quiescence::default(),
             quick_voter: AtomicU64::new(0),
             quarantined: AtomicBool::new(false),
+            leaders_seen: AtomicU64::new(0),
             health: Arc::default(),
             rejected_data_at: Mutex::default(),
             tasks: Mutex::default(),

@@ -1,6 +1,7 @@
 //! A replica's status, for operators and higher layers.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use openraft::ServerState;
 use openraft::errors::Fatal;
@@ -98,6 +99,17 @@ impl Replica {
 
 #[easy_ext::ext(ReplicaStatusExt)]
 pub impl Replica {
+    /// True if too many voters are unreachable from this node for the others to form a quorum.
+    fn is_in_minority(&self) -> bool {
+        let (voters, missing) = self.missing_voters();
+        !missing.is_empty() && 2 * missing.len() >= voters
+    }
+
+    /// Returns the number of terms in which this replica has seen a leader since it was opened.
+    fn leaders_seen(&self) -> u64 {
+        self.leaders_seen.load(Ordering::Relaxed)
+    }
+
     /// Returns true if this voter or learner is running, and has committed entries to apply.
     fn has_entries_to_apply(&self) -> bool {
         let committed =

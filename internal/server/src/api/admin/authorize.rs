@@ -31,7 +31,7 @@ impl Api {
     /// Authorizes a change of `target` that the meta group commits, and registers it for the audit
     /// log. Waits for the meta group before authorizing, because a node that cannot reach the meta
     /// group may have missed a revocation of the caller's permissions.
-    pub(super) async fn begin_cluster_change(
+    pub(in crate::api) async fn begin_cluster_change(
         &self,
         caller: &Caller,
         target: &str,

@@ -72,7 +72,7 @@ impl Member {
         self.node()?.meta().state().ok_or_else(not_joined)
     }
 
-    pub(super) fn is_up(&self, node: &NodeName) -> bool {
+    pub(in crate::api) fn is_up(&self, node: &NodeName) -> bool {
         // A member that has lost its data directory counts as down, even if its process is
         // reachable.
         *node == self.own || (self.reaches)(node) && !(self.is_wiped)(node)

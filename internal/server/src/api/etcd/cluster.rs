@@ -1,8 +1,9 @@
 //! The Cluster service, which lists the members. Clients replace their endpoints with the listed
 //! URLs.
 //!
-//! No member is reported as a learner, because clients avoid learners, whereas a node without a
-//! replica forwards every request.
+//! A member that does not vote is listed as a learner, so that the list shows how many failures the
+//! cluster tolerates. Unlike etcd's learners, such a member serves all key requests by forwarding
+//! them. clientv3's `Sync` drops learners from its endpoints, which saves that hop.
 
 use tokio::time::timeout_at;
 use tonic::{Request, Response};
@@ -59,6 +60,6 @@ fn describe(member: EtcdMember) -> Member {
         name: member.name.0,
         peer_ur_ls: vec![format!("{scheme}://{}", member.peer_address)],
         client_ur_ls: member.client_url.into_iter().collect(),
-        is_learner: false,
+        is_learner: !member.is_voter,
     }
 }

@@ -1,14 +1,17 @@
-//! The Maintenance service: Status, Alarm and Defragment.
+//! The Maintenance service: Status, Alarm, Defragment and HashKV. `leader` and `snapshot` implement
+//! its other calls.
 //!
 //! etcd stores its alarms until an operator clears them. Here NOSPACE only reflects the current
 //! state of each member's disk, so it can be neither raised nor cleared by a request.
 
 use tokio::time::Instant;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
-use super::errors::to_status;
+use super::errors::{etcd_status, to_status};
 use super::{EtcdService, Reply, member_id};
 use crate::access::Permission;
+use crate::api::grpc::buffers::ResponseStream;
+use crate::cluster::EtcdMembers as _;
 use crate::command::etcd::Revision;
 use crate::error::Result;
 use crate::prelude::*;
@@ -16,11 +19,13 @@ use crate::proto::etcd::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcd::etcdserverpb::maintenance_server::Maintenance;
 use crate::proto::etcd::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
-    DowngradeInfo, ResponseHeader, StatusRequest, StatusResponse,
+    DowngradeInfo, HashKvRequest, HashKvResponse, MoveLeaderRequest, MoveLeaderResponse,
+    ResponseHeader, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use crate::raft::DiskPressure;
 use crate::raft::types::NodeName;
-use crate::router::Freshness;
+use crate::router::{Freshness, ReplicaHash};
+use crate::state_machine::etcd::PAGE_BYTES;
 
 /// The release of etcd whose API is served. Kubernetes enables features by this version, and Patroni
 /// cannot parse a suffix.
@@ -30,29 +35,9 @@ pub(super) const VERSION: &str = "3.7.0";
 impl Maintenance for EtcdService {
     async fn status(&self, request: Request<StatusRequest>) -> Reply<StatusResponse> {
         let (_, call) = self.monitoring_call(request)?;
-        let shard = self.authorize(&call.caller, Permission::Known)?.etcd_shard();
-        let revision = self.known_revision(call.deadline).await;
+        self.authorize(&call.caller, Permission::Known)?;
 
-        let mut status = StatusResponse {
-            header: self.header(revision.unwrap_or(0)),
-            version: VERSION.to_owned(),
-            storage_version: VERSION.to_owned(),
-            raft_term: self.raft_term(),
-            downgrade_info: Some(DowngradeInfo::default()),
-            ..StatusResponse::default()
-        };
-        if let Ok(replica) = shard.status() {
-            // New rows are in the memtable and the shared log, and not yet in the engine's files.
-            let size = replica.engine.disk_bytes.max(replica.engine.bytes);
-            status.db_size = size.cast_signed();
-            status.db_size_in_use = replica.engine.bytes.cast_signed();
-            status.leader = replica.group.leader.map_or(0, |name| member_id(&name.0));
-            status.raft_index = replica.group.last_index;
-            status.raft_applied_index = replica.group.applied_index;
-        } else if revision.is_some() {
-            status.leader = self.expected_leader().unwrap_or(0);
-        }
-
+        let mut status = self.member_status(call.deadline).await;
         if status.leader == 0 {
             status.errors.push("etcdserver: no leader".to_owned());
         }
@@ -103,9 +88,91 @@ impl Maintenance for EtcdService {
 
         Ok(Response::new(DefragmentResponse::default()))
     }
+
+    async fn hash_kv(&self, request: Request<HashKvRequest>) -> Reply<HashKvResponse> {
+        let (request, call) = self.monitoring_call(request)?;
+        let router = self.authorize(&call.caller, Permission::Admin)?;
+        call.memory.reserve_response(PAGE_BYTES, call.deadline).await.map_err(to_status)?;
+
+        // Catch up with all acknowledged writes, but still hash a replica that has lost its quorum.
+        let barrier =
+            router.etcd_revisions(Freshness::Linearizable, self.peer_deadline(call.deadline));
+        let _ = Box::pin(barrier).await;
+
+        let revision = (request.revision > 0).then_some(request.revision.cast_unsigned());
+        let Some(hashed) = ReplicaHash::compute(router, revision).await.map_err(to_status)? else {
+            return Err(etcd_status(Code::FailedPrecondition, "rpc not supported for learner"));
+        };
+
+        Ok(Response::new(HashKvResponse {
+            header: self.header(hashed.bounds.current),
+            hash: hashed.hash,
+            compact_revision: hashed.bounds.compacted.map_or(-1, u64::cast_signed),
+            hash_revision: hashed.revision.cast_signed(),
+        }))
+    }
+
+    async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> Reply<MoveLeaderResponse> {
+        let (request, call) = self.monitoring_call(request)?;
+        self.transfer_leadership(&call.caller, request.target_id).await?;
+
+        Ok(Response::new(MoveLeaderResponse::default()))
+    }
+
+    type SnapshotStream = ResponseStream<SnapshotResponse>;
+
+    async fn snapshot(&self, request: Request<SnapshotRequest>) -> Reply<Self::SnapshotStream> {
+        self.stream_snapshot(request).await
+    }
 }
 
 impl EtcdService {
+    /// Returns the state of this member, without its alarms. Needs no quorum.
+    pub(super) async fn member_status(&self, deadline: Instant) -> StatusResponse {
+        let revision = self.known_revision(deadline).await;
+        let is_voter = self.node().is_ok_and(|node| {
+            node.meta().state().is_some_and(|state| state.is_etcd_voter(node.name()))
+        });
+
+        let mut status = StatusResponse {
+            header: self.header(revision.unwrap_or(0)),
+            version: VERSION.to_owned(),
+            storage_version: VERSION.to_owned(),
+            raft_term: self.raft_term(),
+            is_learner: !is_voter,
+            downgrade_info: Some(DowngradeInfo::default()),
+            ..StatusResponse::default()
+        };
+        if let Ok(replica) = self.unchecked_router().etcd_shard().status() {
+            status.db_size = replica.engine.disk_bytes.cast_signed();
+            status.db_size_in_use = replica.engine.bytes.cast_signed();
+            status.leader = replica.group.leader.map_or(0, |name| member_id(&name.0));
+            status.raft_index = replica.group.last_index;
+            status.raft_applied_index = replica.group.applied_index;
+        } else if revision.is_some() {
+            let limit = self.peer_deadline(deadline).saturating_duration_since(Instant::now());
+            let leader = self.route().find_leader(limit).await;
+            status.leader = leader.map_or(0, |name| member_id(&name.0));
+        }
+
+        if status.leader != 0 && self.confirm_quorum(deadline).await.is_err() {
+            status.leader = 0;
+        }
+
+        // etcd's sizes are never 0, so etcdctl and other tools divide by them.
+        status.db_size_in_use = status.db_size_in_use.max(1);
+        // New rows are in the memtable and the shared log, and not yet in the engine's files.
+        status.db_size = status.db_size.max(status.db_size_in_use);
+        status
+    }
+
+    /// Returns when to stop waiting for other nodes, in a call that can respond without them.
+    pub(super) fn peer_deadline(&self, deadline: Instant) -> Instant {
+        let now = Instant::now();
+        let half = deadline.saturating_duration_since(now) / 2;
+        now + self.route().ask_timeout().map_or(half, |timeout| timeout.min(half))
+    }
+
     /// True if this node rejects puts for lack of disk space.
     pub(super) fn is_disk_full(&self) -> bool {
         self.node().is_ok_and(|node| node.settings().room.last_pressure() == DiskPressure::Full)
@@ -137,16 +204,9 @@ impl EtcdService {
             return Some(bounds.map_or(1, |bounds| bounds.next.saturating_sub(1).max(1)));
         }
 
+        let deadline = self.peer_deadline(deadline);
         let bounds = self.unchecked_router().etcd_revisions(Freshness::Stale, deadline).await;
         bounds.ok().map(|bounds| bounds.current)
-    }
-
-    /// Returns the member to which the placement assigns the leadership. A node without a replica
-    /// does not take part in elections.
-    fn expected_leader(&self) -> Option<u64> {
-        let ring = self.api.0.cluster.ring();
-        let index = ring.placements.first()?.leader?;
-        Some(member_id(&ring.nodes.get(index as usize)?.id))
     }
 }
 

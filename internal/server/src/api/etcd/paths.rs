@@ -4,12 +4,16 @@ pub(super) const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
 pub(in crate::api) const TXN: &str = "/etcdserverpb.KV/Txn";
 pub(super) const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 const AUTH_STATUS: &str = "/etcdserverpb.Auth/AuthStatus";
+const MAINTENANCE: &str = "/etcdserverpb.Maintenance/";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
 /// The HTTP/2 flow-control window of each stream on the etcd port. It is smaller than on the native
-/// ports, because admission control charges it to every watch stream, and clients open many.
+/// ports, because clients open many streams, and each is charged for its window while it is stalled.
 pub(crate) const ETCD_STREAM_WINDOW: u32 = 64 << 10;
+
+/// The largest message or frame whose buffer a long-lived stream keeps.
+pub(in crate::api) const KEPT_BUFFER_BYTES: usize = 2 << 10;
 
 /// True if a gRPC path belongs to one of etcd's services, even if its method is unknown.
 pub(crate) fn is_etcd_path(path: &str) -> bool {
@@ -25,7 +29,15 @@ pub(in crate::api) fn is_open(path: &str) -> bool {
 
 /// True for the calls that describe the node or the cluster.
 pub(in crate::api) fn is_monitoring(path: &str) -> bool {
-    path.starts_with("/etcdserverpb.Maintenance/") || path.starts_with("/etcdserverpb.Cluster/")
+    match path.strip_prefix(MAINTENANCE) {
+        Some(method) => !matches!(method, "HashKV" | "Snapshot"),
+        None => path.starts_with("/etcdserverpb.Cluster/"),
+    }
+}
+
+/// Returns the name of a method that only administrators may call.
+pub(in crate::api) fn admin_method(path: &str) -> Option<&str> {
+    path.strip_prefix(MAINTENANCE).filter(|it| matches!(*it, "HashKV" | "MoveLeader" | "Snapshot"))
 }
 
 pub(in crate::api) fn streams_requests(path: &str) -> bool {
@@ -33,7 +45,7 @@ pub(in crate::api) fn streams_requests(path: &str) -> bool {
 }
 
 /// True for the calls that may last indefinitely.
-pub(in crate::api) fn is_waiting(path: &str) -> bool {
+pub(crate) fn is_waiting(path: &str) -> bool {
     streams_requests(path)
         || matches!(
             path,
@@ -47,9 +59,7 @@ pub(in crate::api) fn is_waiting(path: &str) -> bool {
 pub(super) fn unsupported(path: &str) -> Option<String> {
     let (service, method) = path.strip_prefix("/etcdserverpb.")?.split_once('/')?;
     let advice = match (service, method) {
-        ("Maintenance", "Snapshot") => "use `kvstore backup create`",
-        ("Maintenance", "Hash" | "HashKV") => "use `kvstore cluster check`",
-        ("Maintenance", "MoveLeader") => "use `kvstore shard move-leader`",
+        ("Maintenance", "Hash") => "use HashKV or `kvstore cluster check`",
         ("Maintenance", "Downgrade") => {
             "nodes can return to the previous release until you run `kvstore cluster upgrade`"
         }
@@ -60,7 +70,7 @@ pub(super) fn unsupported(path: &str) -> Option<String> {
         ("Auth", "AuthEnable" | "AuthDisable") => {
             "the setting kvstore.security.dir enables authentication"
         }
-        ("Auth", "UserChangePassword") => "use `kvstore token create`",
+        ("Auth", "UserChangePassword") => "use `kvstore user password`",
         ("Auth", _) if method.starts_with("User") => "use `kvstore user`",
         ("Auth", _) if method.starts_with("Role") => "use `kvstore role`",
         _ => return None,

@@ -15,6 +15,7 @@ use tonic::service::Routes;
 use tower::{Layer as _, Service};
 
 use super::gateway::{Gateway, Transcoder};
+use super::metrics::{CallCounts, Counted, Exporter};
 use super::{EtcdService, errors, paths};
 use crate::api::grpc::routes::{Bounds, add_standard_services};
 use crate::api::middleware::auth::AuthService;
@@ -32,7 +33,7 @@ const SMALL_REQUEST_BYTES: usize = 64 << 10;
 const RESPONSE_BYTES: usize = i32::MAX as usize;
 
 /// The gRPC services of the etcd port with their middleware. Cheap to clone.
-pub(crate) type GrpcStack = EtcdErrors<AuthService<Admission<Transcoder<Routes>>>>;
+pub(crate) type GrpcStack = Counted<EtcdErrors<AuthService<Admission<Transcoder<Routes>>>>>;
 
 /// The service stack of the etcd port, from which a service is created for each connection. Cheap
 /// to clone.
@@ -40,16 +41,28 @@ pub(crate) type GrpcStack = EtcdErrors<AuthService<Admission<Transcoder<Routes>>
 pub(crate) struct EtcdPort(Gateway<GrpcStack>);
 
 impl EtcdPort {
-    /// Serves `api`. `cors` lists the allowed origins, and `host` is the node's own host name.
-    pub(crate) fn new(
+    /// Returns the stacks of the client port and of the metrics port. The metrics port has no gRPC
+    /// services, because it does not authenticate its clients.
+    ///
+    /// `cors` lists the allowed origins, and `host` is the node's own host name.
+    pub(crate) fn pair(
         api: &Api,
         health: Arc<Health>,
         in_flight: &Arc<InFlight>,
         cors: &Cors,
         host: &str,
-    ) -> Self {
+    ) -> (Self, Self) {
         let service = EtcdService::new(api.clone());
-        Self(Gateway::new(grpc_stack(&service, health, in_flight), cors, host))
+        let calls = CallCounts::new();
+        let exporter = Arc::new(Exporter::new(service.clone(), calls.clone()));
+
+        let stack = |routes: Routes, calls: CallCounts| {
+            let transcoded =
+                Transcoder::new(routes.prepare(), service.clone(), Arc::clone(&exporter));
+            let admitted = AdmissionLayer(Arc::clone(in_flight)).layer(transcoded);
+            Self(Gateway::new(calls.around(EtcdErrors(api.gate().layer(admitted))), cors, host))
+        };
+        (stack(grpc_routes(&service, health), calls), stack(Routes::default(), CallCounts::new()))
     }
 
     /// Returns the service for one connection.
@@ -58,7 +71,7 @@ impl EtcdPort {
     }
 }
 
-fn grpc_stack(service: &EtcdService, health: Arc<Health>, in_flight: &Arc<InFlight>) -> GrpcStack {
+fn grpc_routes(service: &EtcdService, health: Arc<Health>) -> Routes {
     let api = &service.api;
     let large = api.limits().request_bytes;
     let small = SMALL_REQUEST_BYTES;
@@ -86,10 +99,7 @@ fn grpc_stack(service: &EtcdService, health: Arc<Health>, in_flight: &Arc<InFlig
     routes.add_service(bounded!(etcdserverpb::cluster_server::ClusterServer<_>, small));
     routes.add_service(bounded!(etcdserverpb::maintenance_server::MaintenanceServer<_>, small));
     add_standard_services(&mut routes, api, health, DESCRIPTORS);
-
-    let transcoded = Transcoder::new(routes.routes().prepare(), service.clone());
-    let admitted = AdmissionLayer(Arc::clone(in_flight)).layer(transcoded);
-    EtcdErrors(api.gate().layer(admitted))
+    routes.routes()
 }
 
 /// Rejects unsupported methods, and gives the errors of the inner middleware etcd's texts.

@@ -1,6 +1,6 @@
 //! Converts the cluster-wide settings between the API and the cluster state.
 
-use crate::cluster::{ClusterState, RetentionPolicy, TransitionError};
+use crate::cluster::{ClusterState, EtcdMembers as _, RetentionPolicy, TransitionError};
 use crate::proto::admin::{BackupSchedule, ClusterSettings, UpdateClusterSettingsRequest};
 
 /// Applies the settings that are set in `change`, and returns the resulting settings.
@@ -11,6 +11,7 @@ pub(super) fn update(
     let mut settings = state.settings.clone();
     if let Some(replicas) = change.replication_factor {
         settings.replication_factor = replicas;
+        state.set_automatic_factor(false);
     }
     if let Some(seconds) = change.replace_after_seconds {
         settings.replace_after_seconds = seconds.into();

@@ -48,6 +48,7 @@ use self::probes::Probe;
 use self::responses::{error_response, text_response};
 use super::EtcdService;
 use super::errors::to_status;
+use super::metrics::Exporter;
 use crate::api::http::cors_layer;
 use crate::api::middleware::cross_origin::{OriginPolicy, OriginService};
 use crate::config::Cors;
@@ -58,6 +59,9 @@ const PREFIX_BYTES: usize = 5;
 /// Probes pass the middleware under this path, which needs no credential and uses the memory reserve
 /// for monitoring.
 const PROBE_PATH: &str = "/grpc.health.v1.Health/Check";
+
+/// Scrapes pass the middleware under this path, which needs the `observe` permission.
+const METRICS_PATH: &str = "/actuator/prometheus";
 
 /// Headers with this prefix become gRPC metadata.
 const METADATA_PREFIX: &str = "grpc-metadata-";
@@ -72,6 +76,7 @@ type HttpFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 enum HttpCall {
     Json(&'static Method),
     Probe(Probe),
+    Metrics,
 }
 
 /// The outer layer, which passes gRPC requests on unchanged.
@@ -153,6 +158,12 @@ where
 
 /// Gives a request the path and headers of its gRPC call. Returns the response if there is no such call.
 fn rewrite_head(request: &mut Request<Body>) -> Option<Response<Body>> {
+    if request.uri().path() == "/metrics" && request.method() == http::Method::GET {
+        *request.uri_mut() = Uri::from_static(METRICS_PATH);
+        request.extensions_mut().insert(HttpCall::Metrics);
+        return None;
+    }
+
     let path = if let Some(route) = routes::strip_prefix(request.uri().path()) {
         let Some(path) = routes::grpc_path(route) else {
             return Some(error_response(&Status::not_found("Not Found"), false));
@@ -211,11 +222,12 @@ fn copy_metadata(headers: &mut HeaderMap) {
 pub(crate) struct Transcoder<S> {
     inner: S,
     service: EtcdService,
+    exporter: Arc<Exporter>,
 }
 
 impl<S> Transcoder<S> {
-    pub(super) const fn new(inner: S, service: EtcdService) -> Self {
-        Self { inner, service }
+    pub(super) const fn new(inner: S, service: EtcdService, exporter: Arc<Exporter>) -> Self {
+        Self { inner, service, exporter }
     }
 }
 
@@ -238,6 +250,9 @@ where
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         match request.extensions_mut().remove() {
             None => Either::Left(self.inner.call(request)),
+            Some(HttpCall::Metrics) => {
+                Either::Right(Arc::clone(&self.exporter).scrape().map(Ok).boxed())
+            }
             Some(HttpCall::Probe(probe)) => {
                 let service = self.service.clone();
                 Either::Right(Box::pin(async move { Ok(probe.run(&service).await) }))

@@ -1,20 +1,26 @@
 //! Current, historical and paged ranges, and the compactions that end historical reads. `journal`
 //! checks the responses after the run, and this file checks the errors.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::requests::{Failure, all_keys, call, random_span, range, revision, txn};
 use super::{Check, Client, Profile, Shared, Step, Workload};
 use crate::proto::etcd::etcdserverpb::kv_server::Kv;
+use crate::proto::etcd::etcdserverpb::maintenance_server::Maintenance;
 use crate::proto::etcd::etcdserverpb::request_op::Request;
 use crate::proto::etcd::etcdserverpb::response_op::Response;
-use crate::proto::etcd::etcdserverpb::{CompactionRequest, RangeRequest, RangeResponse};
+use crate::proto::etcd::etcdserverpb::{
+    CompactionRequest, HashKvRequest, RangeRequest, RangeResponse,
+};
 
 pub(super) struct Reads {
     shared: Rc<Shared>,
     /// The highest compaction that was acknowledged.
     compacted: Cell<i64>,
+    /// The first hash that any replica returned for each revision.
+    hashes: RefCell<BTreeMap<i64, u32>>,
 }
 
 impl Workload for Reads {
@@ -36,7 +42,7 @@ impl Workload for Reads {
             let request = RangeRequest { serializable: world.one_in(4), ..range(span) };
             let past = self.shared.past_revision(world);
 
-            match world.random(0..13) {
+            match world.random(0..14) {
                 0..3 => self.read(client, request, "etcd: range").await.map(drop),
                 3..8 => self
                     .read(
@@ -47,6 +53,7 @@ impl Workload for Reads {
                     .await
                     .map(drop),
                 8..11 => self.read_pages(client, request).await,
+                11 => self.compare_hashes(client, past).await,
                 _ => self.compact(client, past).await,
             }
         })
@@ -55,7 +62,7 @@ impl Workload for Reads {
 
 impl Reads {
     pub(super) const fn new(shared: Rc<Shared>) -> Self {
-        Self { shared, compacted: Cell::new(0) }
+        Self { shared, compacted: Cell::new(0), hashes: RefCell::new(BTreeMap::new()) }
     }
 
     /// Returns the revision of the response and the response, unless the read fails.
@@ -105,6 +112,23 @@ impl Reads {
                 request.revision = current;
             }
             client.world.sleep_ms(0..60).await;
+        }
+        Ok(())
+    }
+
+    /// Hashes `revision` on two random nodes.
+    async fn compare_hashes(&self, client: &Client<'_>, revision: i64) -> Check {
+        for _ in 0..2 {
+            let request = HashKvRequest { revision };
+            let hashed = call(client, request, async |it, request| it.hash_kv(request).await).await;
+            let Ok(hashed) = hashed else { continue };
+
+            client.world.count("etcd: hash");
+            let first =
+                *self.hashes.borrow_mut().entry(hashed.hash_revision).or_insert(hashed.hash);
+            if hashed.hash != first {
+                return Err(format!("{hashed:?} differs from the earlier hash {first}"));
+            }
         }
         Ok(())
     }

@@ -116,6 +116,7 @@ fn classify(world: &World, status: &Status) -> Failure {
         (_, "mvcc: required revision has been compacted") => Failure::Compacted,
         (_, "mvcc: required revision is a future revision") => Failure::FutureRevision,
         (_, "requested lease not found") => Failure::LeaseNotFound,
+        (_, "rpc not supported for learner") => Failure::NotApplied,
         // A lock's key was created, and deleted while the call waited.
         (_, "mutex: session is expired") => Failure::Unknown,
         (_, "request timed out") | (Code::DeadlineExceeded, _) => {
