@@ -51,6 +51,7 @@ impl Handler<'_> {
     ) -> Result<GetKeyHistoryResponse> {
         let GetKeyHistoryRequest { key, max_revision, limit, omit_values, .. } = request;
         let api = &self.admin.api;
+        api.authorize(&self.caller, Permission::Known).map(drop)?;
         let key = validate::key(key, api.limits())?;
         let router = api.router(api.authorize(&self.caller, Permission::Read(&key))?);
 
