@@ -13,7 +13,7 @@ use kvstore_internal_net::proto::etcd::etcdserverpb::maintenance_client::Mainten
 use kvstore_internal_net::proto::etcd::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use tonic::{Code, Status, Streaming};
 
-use super::support::{EtcdNode, put, revision, txn};
+use super::support::{EtcdNode, get, put, revision, txn};
 
 const TTL: i64 = 600;
 
@@ -120,4 +120,28 @@ async fn snapshot_does_not_use_the_disk_reserve() {
     let status = start(&node).await.expect_err("the disk is full");
     assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
     assert!(status.message().contains("temporary files"), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_of_a_partly_revoked_lease_still_expire() {
+    let node = EtcdNode::start().await;
+    let mut kv = node.kv().await;
+    let mut lease_client = LeaseClient::new(node.channel().await);
+    lease_client.lease_grant(LeaseGrantRequest { id: 7, ttl: TTL }).await.expect("granted");
+    for batch in 0..100 {
+        let leased = |key| RequestPut(PutRequest { lease: 7, ..put([batch, key], "") });
+        kv.txn(txn((0..100).map(leased))).await.expect("stored");
+    }
+
+    // The revocation takes five revisions, and the snapshot normally has one of the first four.
+    let save_during_revocation = async {
+        while kv.range(get([0, 0])).await.expect("read").get_ref().count > 0 {}
+        save(&node).await
+    };
+    let revoke =
+        async { lease_client.lease_revoke(LeaseRevokeRequest { id: 7 }).await.expect("revoked") };
+    let (snapshot, _) = tokio::join!(save_during_revocation, revoke);
+
+    let has_keys = !keys(&snapshot).is_empty();
+    assert_eq!(leases(&snapshot).get(&7), has_keys.then_some(&1));
 }
