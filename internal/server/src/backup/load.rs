@@ -33,7 +33,7 @@ use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
 use crate::proto::admin::{LoadedLease, LoadedRequestId};
-use crate::raft::state::version_floor;
+use crate::raft::state::{revision_floor, version_floor};
 use crate::state_machine::record::{document_key, document_row};
 use crate::state_machine::{copied_leases, request_rows};
 use crate::types::{Key, LeaseId, Value, Version};
@@ -279,7 +279,8 @@ impl Agent {
         let shards = self.serving()?;
         let attempt = if give_up { self.discard_rows(&shards, run).await? } else { run };
         let now = self.node()?.meta().route().wall_clock()?;
-        let last_version = version_floor(last_version, now);
+        let floor = if self.node()?.is_etcd_mode() { revision_floor } else { version_floor };
+        let last_version = floor(last_version, now);
         self.step_all(&shards, &Split::Serve { attempt, last_version }).await?;
         if !give_up && self.request_ids_run().load(Ordering::Relaxed) != run {
             logging::warn!(

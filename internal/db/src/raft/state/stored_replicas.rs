@@ -14,12 +14,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::closed::{apply, batch_of, missing_entries};
-use super::version_floor::{raise, version_floor};
+use super::version_floor::{floor_of, raise};
 use super::{engine_name, rows};
 use crate::error::{Error, Reason, Result};
 use crate::raft::log::ClosedLog;
 use crate::raft::types::{GroupId, LogId, ReplicaId};
-use crate::state_machine::last_version;
 use crate::storage::lsm::{ClosedEngine, Inspection};
 use crate::storage::{self, Durability, Environment};
 use crate::util::fs::FileSystem;
@@ -147,7 +146,7 @@ impl StoredReplicas {
         // Advance the key version counter, because clients may still hold versions of lost writes
         // and use them in conditional writes. This release advances the counter again when the node
         // first starts, but older releases do not.
-        raise(&*engine, version_floor(last_version(&*engine)?, SystemClock.now()))?;
+        raise(&*engine, floor_of(&*engine, SystemClock.now())?)?;
         Ok(engine.flush()?)
     }
 
