@@ -9,6 +9,7 @@
 //! remains free. A lone client thus gets most of the budget, but always leaves a part for the next
 //! client, and the node does not need to know how many clients there will be.
 
+mod large_reads;
 #[cfg(any(test, feature = "simulation"))]
 pub mod testing;
 #[cfg(test)]
@@ -23,9 +24,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
+pub use self::large_reads::{LargeRead, LargeReadPermit};
 use crate::error::{Error, Result};
 
 /// Suggested retry delay after a rejection. A saturated node completes most requests in this time.
@@ -44,6 +46,9 @@ const EXEMPT_MIN: usize = 7;
 /// leaves space for the client's long-lived allocations, so that every reservation can eventually
 /// be granted.
 const RESERVATION_FRACTION: usize = 8;
+
+/// Streams leave at least 1/N of a budget for requests, where N is this value.
+const HEADROOM_FRACTION: usize = 32;
 
 /// Identifies the client whose resource use is being counted.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -110,6 +115,8 @@ pub struct Budget {
     /// The number of clients that are waiting for a notification on `released`.
     waiting: AtomicUsize,
     released: Notify,
+    /// The node's allowance for large reads.
+    large_reads: Semaphore,
 }
 
 /// Tracks how much of a budget one client uses. The account is removed when the last reference to
@@ -119,6 +126,9 @@ pub struct Account {
     budget: Arc<Budget>,
     client: ClientId,
     used: AtomicUsize,
+    /// The part of `used` that is reserved for reads.
+    reserved: AtomicUsize,
+    large_reads: large_reads::ClientQueue,
     /// Queues the client's reservations in arrival order. Only the reservation at the head of the
     /// queue waits for memory to be freed.
     queue: tokio::sync::Mutex<()>,
@@ -130,6 +140,7 @@ pub struct Account {
 pub struct Charge {
     account: Arc<Account>,
     amount: usize,
+    is_reservation: bool,
 }
 
 impl Budget {
@@ -145,6 +156,7 @@ impl Budget {
             shortages: AtomicU64::new(0),
             waiting: AtomicUsize::new(0),
             released: Notify::new(),
+            large_reads: Semaphore::new(large_reads::NODE_PERMITS),
         })
     }
 
@@ -161,6 +173,8 @@ impl Budget {
                 budget: Arc::clone(self),
                 client: client.clone(),
                 used: AtomicUsize::new(0),
+                reserved: AtomicUsize::new(0),
+                large_reads: large_reads::ClientQueue::new(),
                 queue: tokio::sync::Mutex::new(()),
             });
             accounts.insert(client.clone(), Arc::downgrade(&account));
@@ -200,10 +214,32 @@ impl Account {
         Ok(charge)
     }
 
+    /// Counts memory that is held until the client closes a stream, within [`Share::Half`]. That
+    /// share excludes the client's reservations, so that a burst of reads rejects no stream.
+    ///
+    /// # Errors
+    ///
+    /// OVERLOADED if the share is used up, or if too little would be left for requests.
+    pub fn charge_stream(self: &Arc<Self>, bytes: usize) -> Result<Charge> {
+        let budget = &self.budget;
+        let own = self.used.load(Ordering::SeqCst);
+        let used = budget.used();
+        let reserved = self.reserved.load(Ordering::SeqCst).min(own).min(used);
+        let with_headroom = bytes + budget.max / HEADROOM_FRACTION;
+
+        if budget.allows(own - reserved, used - reserved, bytes, Share::Half)
+            && budget.allows(own, used, with_headroom, Share::ThreeQuarters)
+        {
+            return self.charge(bytes, Share::ThreeQuarters);
+        }
+        budget.shortages.fetch_add(1, Ordering::Relaxed);
+        Err(self.rejection(bytes))
+    }
+
     /// Counts `amount` against the budget even if that exceeds the limit. Use this for memory that
     /// is already allocated.
     pub fn force(self: &Arc<Self>, amount: usize) -> Charge {
-        let mut charge = Charge { account: Arc::clone(self), amount: 0 };
+        let mut charge = Charge { account: Arc::clone(self), amount: 0, is_reservation: false };
         charge.set(amount);
         charge
     }
@@ -211,7 +247,7 @@ impl Account {
     /// Reserves memory for a read, if that is possible without waiting.
     pub fn try_reserve(self: &Arc<Self>, bytes: usize) -> Option<Charge> {
         let _first = self.queue.try_lock().ok()?;
-        self.reserve_now(bytes)
+        self.reserve_now(self.reservation(bytes))
     }
 
     /// Reserves memory for a read, and waits for it if necessary.
@@ -230,6 +266,10 @@ impl Account {
 
     async fn wait_for(self: &Arc<Self>, bytes: usize) -> Charge {
         let _first = self.queue.lock().await;
+        self.wait_until_free(self.reservation(bytes)).await
+    }
+
+    async fn wait_until_free(self: &Arc<Self>, bytes: usize) -> Charge {
         let _waiting = Waiting::new(&self.budget);
         loop {
             let mut released = pin!(self.budget.released.notified());
@@ -242,11 +282,16 @@ impl Account {
     }
 
     fn reserve_now(self: &Arc<Self>, bytes: usize) -> Option<Charge> {
-        let mut charge = self.force(0);
-        charge.try_resize(self.reservation(bytes), Share::TwoThirds).then_some(charge)
+        let mut charge = self.empty_reservation();
+        charge.try_resize(bytes, Share::TwoThirds).then_some(charge)
     }
 
-    fn reservation(&self, bytes: usize) -> usize {
+    fn empty_reservation(self: &Arc<Self>) -> Charge {
+        Charge { account: Arc::clone(self), amount: 0, is_reservation: true }
+    }
+
+    /// Returns the amount that is reserved for a read of at most `bytes`.
+    pub fn reservation(&self, bytes: usize) -> usize {
         bytes.min(self.budget.max / RESERVATION_FRACTION)
     }
 
@@ -318,14 +363,23 @@ impl Charge {
             return false;
         }
         self.account.used.fetch_add(more, Ordering::SeqCst);
-        self.amount = amount;
+        self.replace_amount(amount);
         true
+    }
+
+    /// Records a new amount, and returns the previous one.
+    fn replace_amount(&mut self, amount: usize) -> usize {
+        if self.is_reservation {
+            // The addition wraps around if the amount shrinks.
+            self.account.reserved.fetch_add(amount.wrapping_sub(self.amount), Ordering::SeqCst);
+        }
+        std::mem::replace(&mut self.amount, amount)
     }
 
     /// Changes the amount that this guard counts against the budget, even beyond the limit.
     pub fn set(&mut self, amount: usize) {
+        let before = self.replace_amount(amount);
         let Account { budget, used, .. } = &*self.account;
-        let before = std::mem::replace(&mut self.amount, amount);
         if amount > before {
             budget.used.fetch_add(amount - before, Ordering::SeqCst);
             used.fetch_add(amount - before, Ordering::SeqCst);

@@ -14,7 +14,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.http2.max-concurrent-streams",
         "1024",
-        "maximum number of concurrent requests per HTTP/2 connection",
+        "maximum number of concurrent requests per HTTP/2 connection; the etcd port allows at least 8192 more, for watch, keep-alive, lock and election streams",
         Kind::Count(1, 1_000_000, |s, v| s.base.http2.max_concurrent_streams = narrow(v)),
     ),
     key(

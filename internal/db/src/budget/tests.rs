@@ -95,3 +95,73 @@ fn addresses_of_one_host_are_one_client() {
     assert_eq!(id("::ffff:10.0.0.1"), id("10.0.0.1"));
     assert_ne!(id("::ffff:10.0.0.1"), id("::ffff:10.0.0.2"));
 }
+
+const MIB: usize = 1 << 20;
+
+async fn large_read(account: &Arc<Account>, bytes: usize) -> Result<LargeRead> {
+    let mut read = LargeRead::new(account);
+    read.wait(bytes, bytes, Instant::now() + Duration::from_mins(1)).await?;
+    Ok(read)
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_reads_alternate_between_clients_and_leave_memory_for_small_reads() {
+    let budget = Budget::new("limit", "bytes", 512 * MIB);
+    let order = Mutex::new(String::new());
+    let read = async |name: char| {
+        let account = user(&budget, &name.to_string());
+        let _read = large_read(&account, 64 * MIB).await.expect("its turn comes");
+        order.lock().push(name);
+
+        assert!(budget.used() <= 128 * MIB);
+        assert!(account.try_reserve(4 * MIB).is_some());
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    };
+
+    futures::future::join_all("aaaabbbbc".chars().map(&read)).await;
+    assert_eq!(order.lock().find('c'), Some(2));
+    assert_eq!(budget.used(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn queue_of_large_reads_is_bounded_and_cannot_be_overtaken() {
+    let budget = Budget::new("limit", "bytes", 512 * MIB);
+    let ada = user(&budget, "ada");
+    let mut first = large_read(&ada, 40 * MIB).await.expect("the node is idle");
+
+    let mut queued = Vec::new();
+    for _ in 0..large_reads::QUEUED_MAX {
+        let mut read = Box::pin(large_read(&ada, 40 * MIB));
+        assert!(read.as_mut().now_or_never().is_none());
+        queued.push(read);
+    }
+    assert!(large_read(&ada, MIB).now_or_never().is_some_and(|read| read.is_err()));
+    assert!(first.try_grow(40 * MIB) && !first.try_grow(41 * MIB));
+    assert!(LargeRead::new(&user(&budget, "bob")).try_grow(64 * MIB));
+
+    // Cancelled and expired reads return their permits.
+    drop(queued);
+    let error = large_read(&ada, 40 * MIB).await.expect_err("the first read never ends");
+    assert!(error.message().starts_with("the deadline passed"), "{error}");
+    assert!(first.try_grow(384 * MIB) && first.check_size(385 * MIB).is_err());
+    drop(first);
+    assert_eq!(budget.large_reads.available_permits(), large_reads::NODE_PERMITS);
+}
+
+#[test]
+fn streams_open_during_a_burst_of_reads_and_leave_memory_for_requests() {
+    let budget = Budget::new("limit", "bytes", 512 * MIB);
+    let streams = |account: &Arc<Account>| -> Vec<_> {
+        std::iter::from_fn(|| account.charge_stream(MIB).ok()).collect()
+    };
+
+    let ada = user(&budget, "ada");
+    assert_eq!(streams(&ada).len(), 256);
+    let _reads: Vec<_> = std::iter::from_fn(|| ada.try_reserve(4 * MIB)).collect();
+    let opened = streams(&ada);
+    assert_eq!(opened.len(), 28);
+    assert!(ada.charge(16 * MIB, Share::ThreeQuarters).is_ok());
+
+    let _others: Vec<_> = (0..99).map(|it| streams(&user(&budget, &it.to_string()))).collect();
+    assert_eq!(budget.used(), 496 * MIB);
+}

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use http::Extensions;
 use parking_lot::Mutex;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-use crate::budget::{Account, Charge, Share};
+use crate::budget::{Account, Charge, LargeRead, LargeReadPermit, Share};
 use crate::error::Result;
 
 /// The base amount of memory that is counted for every call. It covers the task, the HTTP/2 stream,
@@ -36,6 +37,26 @@ struct Charges {
     fixed: usize,
     request: Mutex<Charge>,
     response: Mutex<Option<Charge>>,
+    large: Mutex<Option<LargeResponse>>,
+    _stream_slot: Option<OwnedSemaphorePermit>,
+}
+
+/// The state of a response that has more than one page.
+#[derive(Debug)]
+enum LargeResponse {
+    Reading(LargeRead),
+    Sending { _permit: LargeReadPermit },
+}
+
+impl Charges {
+    /// Takes the call's large read, or starts one in place of the ordinary reservation.
+    fn take_large_read(&self) -> LargeRead {
+        *self.response.lock() = None;
+        match self.large.lock().take() {
+            Some(LargeResponse::Reading(read)) => read,
+            _ => LargeRead::new(&self.account),
+        }
+    }
 }
 
 impl CallMemory {
@@ -45,9 +66,27 @@ impl CallMemory {
     ///
     /// OVERLOADED if the client's share of the memory budget would be exceeded.
     pub(super) fn new(account: &Arc<Account>, fixed: usize, share: Share) -> Result<Self> {
-        let request = Mutex::new(account.charge(fixed, share)?);
-        let (account, response) = (Arc::clone(account), Mutex::default());
-        Ok(Self(Some(Arc::new(Charges { account, fixed, request, response }))))
+        Ok(Self::with_charge(account.charge(fixed, share)?, fixed, None))
+    }
+
+    /// Like [`Self::new`], for a long-lived call, which keeps `slot` until its last frame is sent.
+    pub(super) fn for_stream(
+        account: &Arc<Account>,
+        fixed: usize,
+        slot: Option<OwnedSemaphorePermit>,
+    ) -> Result<Self> {
+        Ok(Self::with_charge(account.charge_stream(fixed)?, fixed, slot))
+    }
+
+    fn with_charge(request: Charge, fixed: usize, slot: Option<OwnedSemaphorePermit>) -> Self {
+        Self(Some(Arc::new(Charges {
+            account: Arc::clone(request.account()),
+            fixed,
+            request: Mutex::new(request),
+            response: Mutex::default(),
+            large: Mutex::default(),
+            _stream_slot: slot,
+        })))
     }
 
     /// Returns the memory tracker that admission control attached to a request.
@@ -82,6 +121,12 @@ impl CallMemory {
         charges.request.lock().resize(amount, Share::ThreeQuarters)
     }
 
+    /// Like [`Self::charge_request`], for a batch of a stream's requests. Even a small batch is
+    /// checked against the share, so that a client cannot accumulate unread responses beyond it.
+    pub(super) fn charge_batch(&self, bytes: usize) -> Result<()> {
+        self.charge_request(COVERED_BYTES + bytes)
+    }
+
     pub(super) fn release_request(&self) {
         if let Some(charges) = &self.0 {
             charges.request.lock().set(charges.fixed);
@@ -94,7 +139,7 @@ impl CallMemory {
     ///
     /// The same errors as [`Self::new`].
     pub(super) fn charge_stream(&self, bytes: usize) -> Result<Option<Charge>> {
-        self.account().map(|account| account.charge(bytes, Share::Half)).transpose()
+        self.account().map(|account| account.charge_stream(bytes)).transpose()
     }
 
     /// Reserves `bytes` for the response, if that is possible without waiting.
@@ -118,6 +163,40 @@ impl CallMemory {
         Ok(())
     }
 
+    /// True if a response of `bytes` fits now, even if other reads are waiting for more.
+    pub(super) fn fits_response(&self, bytes: usize) -> bool {
+        bytes <= COVERED_BYTES || self.account().is_none_or(|account| account.can_reserve(bytes))
+    }
+
+    /// Fails with OVERLOADED if a response of `bytes` can never fit.
+    pub(super) fn check_large(&self, bytes: usize) -> Result<()> {
+        self.account().map_or(Ok(()), |account| LargeRead::new(account).check_size(bytes))
+    }
+
+    /// Raises the reservation to `bytes` as a [`LargeRead`], if that is possible without waiting.
+    /// Otherwise releases the reservation, and the caller must drop its records.
+    pub(super) fn try_reserve_large(&self, bytes: usize) -> bool {
+        let Some(charges) = &self.0 else { return true };
+        let mut read = charges.take_large_read();
+        let fits = read.try_grow(bytes);
+        *charges.large.lock() = fits.then_some(LargeResponse::Reading(read));
+        fits
+    }
+
+    /// Replaces the reservation with one from the queue of large reads. See [`LargeRead::wait`].
+    pub(super) async fn reserve_large(
+        &self,
+        needed: usize,
+        expected: usize,
+        deadline: Instant,
+    ) -> Result<()> {
+        let Some(charges) = &self.0 else { return Ok(()) };
+        let mut read = charges.take_large_read();
+        Box::pin(read.wait(needed, expected, deadline)).await?;
+        *charges.large.lock() = Some(LargeResponse::Reading(read));
+        Ok(())
+    }
+
     /// Replaces the reservation with the actual size of `response`, and returns `response`.
     pub(super) fn settle<M: prost::Message>(&self, response: M) -> M {
         if let Some(charges) = &self.0
@@ -128,11 +207,20 @@ impl CallMemory {
         response
     }
 
-    /// Charges a response that was built without a reservation, and returns `response`.
+    /// Charges `response` in place of any reservation, even beyond the limit, and returns it.
     pub(super) fn hold<M: prost::Message>(&self, response: M) -> M {
-        if let Some(charges) = &self.0 {
-            *charges.response.lock() = Some(charges.account.force(response.encoded_len()));
-        }
+        let Some(charges) = &self.0 else { return response };
+        let bytes = response.encoded_len();
+
+        let mut large = charges.large.lock();
+        let charge = if let Some(LargeResponse::Reading(read)) = large.take() {
+            let (charge, permit) = read.finish(bytes);
+            *large = Some(LargeResponse::Sending { _permit: permit });
+            Some(charge)
+        } else {
+            (bytes > COVERED_BYTES).then(|| charges.account.force(bytes))
+        };
+        *charges.response.lock() = charge;
         response
     }
 

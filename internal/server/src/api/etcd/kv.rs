@@ -5,19 +5,16 @@ use std::sync::atomic::Ordering;
 
 use futures::{StreamExt as _, stream};
 use kvstore_internal_core::operations::Rpc;
-use prost::Message;
 use tonic::{Request, Response, Status};
 
 use super::errors::{for_metrics, to_status};
-use super::{EtcdService, Reply, paths, request, response, validate};
+use super::{EtcdService, Reply, paths, request, response, txn_memory, validate};
 use crate::access::Permission;
 use crate::api::call::Call;
 use crate::api::grpc::STREAM_BUFFER_BYTES;
 use crate::api::grpc::buffers::{ResponseStream, streaming};
 use crate::api::kv::delete_record::{Bounds, DeleteRecord};
-use crate::api::kv::leases::lease_user;
 use crate::api::kv::validate::batch_size;
-use crate::api::memory::COVERED_BYTES;
 use crate::command::etcd::{
     EtcdError, EtcdOperation, EtcdOperationResult, EtcdTxn, KeySpan, Revision, TxnResult,
 };
@@ -30,7 +27,6 @@ use crate::proto::etcd::etcdserverpb::{
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
 };
 use crate::router::Freshness;
-use crate::state_machine::etcd::PAGE_BYTES;
 use crate::storage::KeyRange;
 use crate::telemetry::Subject;
 
@@ -78,7 +74,7 @@ impl Kv for EtcdService {
             validate::put(&request)?;
             let txn = EtcdTxn::of(request::put(&mut request, self.api.limits())?);
             let (revision, result) = self.run_txn(txn, Freshness::Linearizable, &call).await?;
-            Ok(held(&call, response::put(self.header(revision), response::only(result)?)?))
+            Ok(call.memory.hold(response::put(self.header(revision), response::only(result)?)?))
         };
         self.observed(Rpc::Put, subject, write).await.map(Response::new)
     }
@@ -97,7 +93,7 @@ impl Kv for EtcdService {
             validate::key(&request.key)?;
             let txn = EtcdTxn::of(request::delete(&request));
             let (revision, result) = self.run_txn(txn, Freshness::Linearizable, &call).await?;
-            Ok(held(&call, response::delete(self.header(revision), response::only(result)?)?))
+            Ok(call.memory.hold(response::delete(self.header(revision), response::only(result)?)?))
         };
         self.observed(op, subject(&request.key), write).await.map(Response::new)
     }
@@ -120,7 +116,7 @@ impl Kv for EtcdService {
             batch_size(1, txn.size_bytes(), self.api.limits()).map_err(to_status)?;
 
             let (revision, result) = self.run_txn(txn, freshness, &call).await?;
-            Ok(held(&call, response::txn(self.header(revision), &request, result)?))
+            Ok(call.memory.hold(response::txn(self.header(revision), &request, result)?))
         };
         self.observed(Rpc::Txn, subject, run).await.map(Response::new)
     }
@@ -148,8 +144,8 @@ impl EtcdService {
         call: &Call,
     ) -> Result<(Revision, TxnResult), Status> {
         let router = self.api.router(request::authorize(&call.caller, &txn).map_err(to_status)?);
-        if returns_range(&txn) {
-            call.memory.reserve_response(PAGE_BYTES, call.deadline).await.map_err(to_status)?;
+        if txn_memory::returns_range(&txn) {
+            Box::pin(txn_memory::reserve(router, &txn, call)).await.map_err(to_status)?;
         }
 
         let mut records = Vec::new();
@@ -157,7 +153,8 @@ impl EtcdService {
             self.begin_range_deletes(&txn, call, &mut Vec::new(), &mut records);
         }
 
-        let result = router.etcd_txn(txn, lease_user(&call.caller), freshness, call.deadline).await;
+        let user = self.txn_user(&txn, &call.caller);
+        let result = router.etcd_txn(txn, user, freshness, call.deadline).await;
         let result = result.map_err(to_status);
         for (path, record) in records {
             let deleted = result.as_ref().map(|(_, result)| deleted_at(result, &path));
@@ -233,28 +230,6 @@ fn deleted_at(result: &TxnResult, path: &[Step]) -> u64 {
         Some((_, EtcdOperationResult::Txn(nested))) => deleted_at(nested, rest),
         _ => 0,
     }
-}
-
-/// True if an operation may return the records of many keys.
-fn returns_range(txn: &EtcdTxn) -> bool {
-    txn.operations().any(|operation| match operation {
-        EtcdOperation::Range(query) => {
-            query.span.is_range() && !query.count_only && query.limit > 1
-        }
-        EtcdOperation::Put(_) => false,
-        EtcdOperation::Delete { span, returns_previous } => span.is_range() && *returns_previous,
-        EtcdOperation::Txn(nested) => returns_range(nested),
-    })
-}
-
-/// Counts `response` against the client's memory. It cannot be rejected, because its writes are
-/// already applied.
-fn held<M: Message>(call: &Call, response: M) -> M {
-    if response.encoded_len() > COVERED_BYTES {
-        return call.memory.hold(response);
-    }
-    drop(call.memory.take_response());
-    response
 }
 
 fn first_key(request: &TxnRequest) -> &[u8] {

@@ -1,7 +1,7 @@
 //! Reads ranges for `Range` and `RangeStream`, within the client's share of memory.
 //!
-//! A read waits for the memory of its first page. It fails if a later page does not fit, because
-//! reads that wait while they hold memory could block each other.
+//! A read waits for the memory of its first page. If it has more than a page of records, it becomes
+//! a large read (`budget/large_reads`), which starts over after waiting whenever it cannot grow.
 
 use futures::{Stream, stream};
 use tonic::Status;
@@ -10,16 +10,21 @@ use super::convert::readable;
 use super::errors::to_status;
 use super::{EtcdService, request, response};
 use crate::api::call::Call;
-use crate::api::memory::COVERED_BYTES;
-use crate::budget::{Charge, Share};
+use crate::budget::Charge;
 use crate::command::etcd::{RangeQuery, RangeResult, Record};
 use crate::proto::etcd::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
-use crate::router::RangeReader;
+use crate::router::{EtcdFailure, RangeReader, Router};
 use crate::state_machine::etcd::PAGE_BYTES;
 
 /// A message of `RangeStream` ends once it has this size, so that it stays below the 4 MiB that
 /// gRPC clients accept by default.
 const CHUNK_BYTES: usize = 1 << 20;
+
+/// A value of up to this size does not wait behind reads that need a whole page.
+const SMALL_VALUE_BYTES: usize = 64 << 10;
+
+/// A read that starts over reserves this multiple of what it needed, so that it rarely does so again.
+const GROWTH_FACTOR: usize = 3;
 
 impl EtcdService {
     /// Reads a whole range.
@@ -29,7 +34,7 @@ impl EtcdService {
         call: &Call,
     ) -> Result<RangeResponse, Status> {
         let query = request::query(request);
-        let router = self.authorize(&call.caller, readable(&query.span))?;
+        let router = self.authorize(&call.caller, readable(&call.caller, &query.span))?;
         let freshness = request::freshness(request.serializable);
         let is_single = !query.span.is_range();
         let reserved = if is_single { 0 } else { self.page_bytes(&query) };
@@ -37,8 +42,12 @@ impl EtcdService {
 
         let mut reader = RangeReader::new(query, freshness);
         let mut records = reader.next(router, call.deadline).await.map_err(to_status)?;
-        let mut bytes = size_bytes(&records);
-        if is_single && !call.memory.try_reserve_response(bytes) {
+        let bytes = size_bytes(&records);
+        let fits = || {
+            bytes <= SMALL_VALUE_BYTES && call.memory.fits_response(bytes)
+                || call.memory.try_reserve_response(bytes)
+        };
+        if is_single && !fits() {
             // The size of a value is known only after reading it. Drop the value while waiting for
             // that much memory, and then read the key again.
             records.clear();
@@ -47,24 +56,14 @@ impl EtcdService {
             records = reader.next(router, call.deadline).await.map_err(to_status)?;
         }
 
-        let mut charges = Vec::new();
-        let mut charged = 0;
-        while !reader.is_done() {
-            let held = bytes + reader.buffered_bytes();
-            if let Some(account) = call.memory.account().filter(|_| held > charged) {
-                charges
-                    .push(account.charge(held - charged, Share::ThreeQuarters).map_err(to_status)?);
-                charged = held;
-            }
-
-            let page = Box::pin(reader.next(router, call.deadline)).await.map_err(to_status)?;
-            bytes += size_bytes(&page);
-            records.extend(page);
+        if !reader.is_done() {
+            let rest = read_remaining_pages(router, request, call, &mut reader, records);
+            records = Box::pin(rest).await.map_err(to_status)?;
         }
 
         let result = RangeResult { records, count: reader.count(), more: reader.has_more() };
         let response = response::range(self.header(reader.revision()), request, result);
-        Ok(if reserved.max(bytes) > COVERED_BYTES { call.memory.hold(response) } else { response })
+        Ok(call.memory.hold(response))
     }
 
     /// Returns the largest size that one page of `query` can have.
@@ -100,6 +99,36 @@ impl EtcdService {
         chunks.read_page().await?;
         Ok(chunks)
     }
+}
+
+/// Returns all records of a range, given those of its first page. Replaces `reader` to start over.
+async fn read_remaining_pages(
+    router: &Router,
+    request: &RangeRequest,
+    call: &Call,
+    reader: &mut RangeReader,
+    mut records: Vec<Record>,
+) -> Result<Vec<Record>, EtcdFailure> {
+    let mut bytes = size_bytes(&records);
+
+    while !reader.is_done() {
+        let held = bytes + reader.buffered_bytes();
+        let needed = held + PAGE_BYTES;
+        call.memory.check_large(held)?;
+
+        if held >= PAGE_BYTES && !call.memory.try_reserve_large(needed) {
+            let freshness = request::freshness(request.serializable);
+            *reader = RangeReader::new(request::query(request), freshness);
+            records = Vec::new();
+            bytes = 0;
+            call.memory.reserve_large(needed, GROWTH_FACTOR * needed, call.deadline).await?;
+        }
+
+        let page = reader.next(router, call.deadline).await?;
+        bytes += size_bytes(&page);
+        records.extend(page);
+    }
+    Ok(records)
 }
 
 /// The state of a `RangeStream` call.
@@ -157,7 +186,7 @@ impl RangeChunks {
         let Self { service, query, call, .. } = self;
         service.api.check_serving().map_err(to_status)?;
         service.api.renew(&mut call.caller).map_err(to_status)?;
-        let router = service.authorize(&call.caller, readable(&query.span))?;
+        let router = service.authorize(&call.caller, readable(&call.caller, &query.span))?;
 
         let deadline = service.deadline();
         self.page = None;
@@ -175,6 +204,6 @@ impl RangeChunks {
     }
 }
 
-fn size_bytes(records: &[Record]) -> usize {
+pub(super) fn size_bytes(records: &[Record]) -> usize {
     records.iter().map(Record::size_bytes).sum()
 }

@@ -20,7 +20,7 @@ use tonic::body::Body;
 use tonic::codec::{Codec as _, EncodeBody, SingleMessageCompressionOverride};
 use tonic::{Status, Streaming};
 
-use super::messages::{RequestMessages, UNCHECKED_STREAM_BYTES};
+use super::messages::RequestMessages;
 use crate::proto::codec::PublicCodec;
 
 /// A response stream that several encoders can read, one after the other.
@@ -145,12 +145,13 @@ impl HttpBody for SharedRequests {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = ready!(Pin::new(&mut *self.0.body.lock()).poll_frame(context));
+        let mut body = self.0.body.lock();
+        let frame = ready!(Pin::new(&mut *body).poll_frame(context));
         // A frame holds either several small messages or one large message, so the length of its
         // first message distinguishes the two cases.
         let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
         if let Some(&[_, ref length @ ..]) = data.and_then(|data| data.first_chunk::<5>())
-            && u32::from_be_bytes(*length) as usize > UNCHECKED_STREAM_BYTES
+            && u32::from_be_bytes(*length) as usize > body.unchecked_bytes()
         {
             self.0.was_large.store(true, Ordering::Relaxed);
         }

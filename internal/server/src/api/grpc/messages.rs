@@ -31,7 +31,7 @@ const UNCHECKED_BYTES: usize = 32;
 /// In a request stream, messages up to this size skip memory accounting and the limit on list
 /// elements. This is safe because they are decoded one at a time, and the stream's handler accounts
 /// for the memory of each decoded message.
-pub(super) const UNCHECKED_STREAM_BYTES: usize = 16 << 10;
+const UNCHECKED_STREAM_BYTES: usize = 16 << 10;
 
 /// A gRPC request body whose messages are checked.
 pub(super) struct RequestMessages {
@@ -57,6 +57,8 @@ pub(super) struct RequestMessages {
 enum Kind {
     Single,
     Stream,
+    /// A request stream of the etcd port, which has a smaller memory reservation.
+    EtcdStream,
     /// The request stream of the `Session` RPC, in which each message wraps one operation.
     Session,
 }
@@ -79,6 +81,7 @@ impl RequestMessages {
         };
         let kind = match request.uri().path() {
             SESSION => Kind::Session,
+            path if paths::streams_requests(path) => Kind::EtcdStream,
             path if streams_requests(path) => Kind::Stream,
             _ => Kind::Single,
         };
@@ -115,9 +118,10 @@ impl RequestMessages {
         PREFIX_BYTES + if is_readable && length <= self.max { length } else { 0 }
     }
 
-    const fn unchecked_bytes(&self) -> usize {
+    pub(super) const fn unchecked_bytes(&self) -> usize {
         match self.kind {
             Kind::Single => UNCHECKED_BYTES,
+            Kind::EtcdStream => paths::KEPT_BUFFER_BYTES,
             Kind::Stream | Kind::Session => UNCHECKED_STREAM_BYTES,
         }
     }

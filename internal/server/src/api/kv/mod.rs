@@ -33,7 +33,7 @@ use futures::{FutureExt as _, TryFutureExt as _};
 use kvstore_internal_core::operations::Rpc;
 use kvstore_json::Pointer;
 
-use super::memory::{COVERED_BYTES, CallMemory};
+use super::memory::CallMemory;
 use super::{Api, call::Call};
 use crate::access::{Caller, Permission, allow};
 use crate::cluster::Capability;
@@ -517,8 +517,7 @@ fn value_bytes(document: Option<&ReadDocument>) -> usize {
 /// True if a response with `document` fits into the client's share of memory.
 #[inline]
 fn has_memory_for(document: Option<&ReadDocument>, memory: &CallMemory) -> bool {
-    let bytes = value_bytes(document);
-    bytes <= COVERED_BYTES || memory.account().is_none_or(|account| account.can_reserve(bytes))
+    memory.fits_response(value_bytes(document))
 }
 
 /// Builds a response with an empty key, which the caller fills in.

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http::{HeaderMap, Request, Response, header};
+use http::{HeaderMap, Request, Response, Version, header};
 use http_body::Body as HttpBody;
 use kvstore_internal_core::operations::{OperationClass, Rpc, is_service_path};
 use pin_project_lite::pin_project;
@@ -25,8 +25,10 @@ use tower::{Layer, Service};
 
 use super::client::{Accounts, ClientConnection};
 use super::draining::{ConnectionDraining, DrainingBody, Operations};
+use super::read_ahead::ReadAhead;
 use super::response::ChargedBody;
 use super::slow_body::DeadlineBody;
+use super::stream_slots::StreamSlots;
 use crate::access::Caller;
 use crate::api::call::ClientDeadline;
 use crate::api::etcd::paths as etcd;
@@ -44,8 +46,9 @@ pub const SESSION: &str = "/kvstore.v1.KvService/Session";
 /// window, which fills up when the node stops reading, and the buffers of its encoder and decoder.
 const STREAM_BYTES: usize = 384 << 10;
 
-/// Like [`STREAM_BYTES`], for the etcd port, which has smaller windows and small requests.
-const ETCD_STREAM_BYTES: usize = etcd::ETCD_STREAM_WINDOW as usize + (32 << 10);
+/// Memory that a long-lived call of the etcd port uses for its state and its codec's buffers. Its
+/// window is charged only while it can fill up (`read_ahead`).
+const ETCD_STREAM_BYTES: usize = 20 << 10;
 
 /// Monitoring and administration each get a separate memory budget. Its size is the clients' memory
 /// budget divided by this value, and at least [`RESERVE_BYTES_MIN`].
@@ -134,7 +137,7 @@ impl InFlight {
 
         let fixed = CALL_BYTES + head_bytes(request).saturating_sub(COVERED_BYTES);
         let (fixed, share) = match request.uri().path() {
-            path if etcd::streams_requests(path) => (fixed + ETCD_STREAM_BYTES, Share::Half),
+            _ if class == BudgetClass::EtcdStream => (fixed + ETCD_STREAM_BYTES, Share::Half),
             path if streams_requests(path) => (fixed + STREAM_BYTES, Share::Half),
             _ => (fixed, Share::ThreeQuarters),
         };
@@ -144,6 +147,10 @@ impl InFlight {
         let (slot, memory) = match class {
             BudgetClass::Monitoring => (None, from_reserve(&self.monitoring)?),
             BudgetClass::Administration => (None, from_reserve(&self.administration)?),
+            BudgetClass::EtcdStream => connection.with_accounts(self, user, |accounts| {
+                let slot = request.extensions().get().map(StreamSlots::take).transpose()?;
+                Ok((None, CallMemory::for_stream(&accounts.memory, fixed, slot)?))
+            })?,
             BudgetClass::Counted | BudgetClass::Uncounted => {
                 connection.with_accounts(self, user, |accounts| {
                     let slot = (class == BudgetClass::Counted)
@@ -172,6 +179,8 @@ enum BudgetClass {
     /// A call that uses client memory but does not count as an in-flight request. Sessions and
     /// watches have their own limits.
     Uncounted,
+    /// A long-lived call of the etcd port, which also takes one of its connection's stream slots.
+    EtcdStream,
     Monitoring,
     Administration,
 }
@@ -192,7 +201,7 @@ impl BudgetClass {
 
         if etcd::is_etcd_path(path) {
             return Some(match path {
-                _ if etcd::is_waiting(path) => Self::Uncounted,
+                _ if etcd::is_waiting(path) => Self::EtcdStream,
                 _ if etcd::is_monitoring(path) => Self::Monitoring,
                 _ => Self::Counted,
             });
@@ -203,7 +212,7 @@ impl BudgetClass {
             // they are open to every user or transfer too much data.
             Some(
                 "Echo" | "EchoStream" | "WhoAmI" | "ReadBackup" | "LoadRows" | "LoadRequestIds"
-                | "LoadEtcdRows",
+                | "LoadEtcdRows" | "GetKeyspace" | "GetKeyHistory",
             ) => Self::Uncounted,
             Some(_) => Self::Administration,
             None if path.starts_with("/kvstore.raft.") => return None,
@@ -285,6 +294,13 @@ where
                 Some(leaving) => request.map(|inner| Body::new(Operations::new(inner, leaving))),
                 None => request.map(Body::new),
             }
+        } else if etcd::streams_requests(request.uri().path())
+            && request.version() == Version::HTTP_2
+            && let Some(account) = admitted.memory.account()
+        {
+            let window = etcd::ETCD_STREAM_WINDOW as usize;
+            let request = request.map(|body| ReadAhead::new(Body::new(body), window, account));
+            DrainingBody::new(request, &self.in_flight).map(Body::new)
         } else if streams_requests(request.uri().path()) {
             DrainingBody::new(request, &self.in_flight).map(Body::new)
         } else {
@@ -402,7 +418,12 @@ mod tests {
         let _all = in_flight.memory.account(&ClientId::User("ada".into())).force(1 << 20);
         let admit =
             |path| in_flight.admit(BudgetClass::of(path).expect(path), &Request::new(())).is_ok();
-        for path in ["/kvstore.v1.KvService/Get", SESSION, "/kvstore.admin.v1.AdminService/Echo"] {
+        for path in [
+            "/kvstore.v1.KvService/Get",
+            SESSION,
+            "/kvstore.admin.v1.AdminService/Echo",
+            "/kvstore.admin.v1.EtcdAdminService/GetKeyHistory",
+        ] {
             assert!(!admit(path), "{path}");
         }
         for path in [

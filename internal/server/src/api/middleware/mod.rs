@@ -8,6 +8,7 @@
 //! * `admin_call`: completes and audits admin changes whose client has disconnected.
 //! * `admission`: each client's share of requests and memory, with `client` for the state of a
 //!   connection, `slow_body` for the deadline of a request and `response` for unsent responses.
+//!   `stream_slots` and `read_ahead` bound the long-lived streams of the etcd port.
 //! * `draining`: request bodies during shutdown and connection draining.
 //! * `epoch`: the response header that signals a stale ring.
 
@@ -20,6 +21,8 @@ pub(super) mod cross_origin;
 pub(super) mod draining;
 pub(super) mod epoch;
 pub(super) mod event_source;
+mod read_ahead;
 mod response;
 pub(super) mod slow_body;
+pub(super) mod stream_slots;
 pub(super) mod trace;

@@ -32,6 +32,7 @@ impl Client {
             idle_timeout: IDLE,
             http2,
             stream_window: super::STREAM_WINDOW,
+            stream_slots: None,
             traffic: Arc::clone(&traffic),
         };
         let service = tower::service_fn(move |request: Request<Incoming>| async move {

@@ -113,8 +113,14 @@ impl Node {
         let http2 = Config::default().http2;
         let traffic = crate::api::TrafficGate::new(&CancellationToken::new());
         let stream_window = crate::server::connection::STREAM_WINDOW;
-        let protocol =
-            Protocol { http1: false, idle_timeout: TIMEOUT, http2, stream_window, traffic };
+        let protocol = Protocol {
+            http1: false,
+            idle_timeout: TIMEOUT,
+            http2,
+            stream_window,
+            stream_slots: None,
+            traffic,
+        };
         listener.serve(
             grpc_service(
                 &Identity::new(),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::watch_bytes;
@@ -13,7 +13,9 @@ use crate::api::call::Call;
 use crate::api::etcd::EtcdService;
 use crate::api::etcd::convert::readable;
 use crate::api::etcd::errors::to_status;
+use crate::api::etcd::txn_memory::result_bytes;
 use crate::api::kv::watch::{PERMISSION_RECHECK_INTERVAL, WatchPermit};
+use crate::api::memory::CallMemory;
 use crate::command::LeaseUser;
 use crate::command::etcd::{EtcdTxn, KeySpan, Revision, TxnResult};
 use crate::prelude::*;
@@ -30,6 +32,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub(in crate::api::etcd) struct RangeObserver {
     service: EtcdService,
     caller: Caller,
+    memory: CallMemory,
     range: KeySpan,
     router: Router,
     interruption: BoxFuture<'static, Status>,
@@ -45,10 +48,11 @@ impl RangeObserver {
         range: KeySpan,
         interruption: impl Future<Output = Status> + Send + 'static,
     ) -> Result<Self, Status> {
-        let router = service.authorize(&call.caller, readable(&range))?;
+        let router = service.authorize(&call.caller, readable(&call.caller, &range))?;
         Ok(Self {
             service: service.clone(),
             caller: call.caller.clone(),
+            memory: call.memory.clone(),
             router: router.charging(call.memory.account()),
             interruption: interruption.boxed(),
             watch: None,
@@ -61,14 +65,24 @@ impl RangeObserver {
     }
 
     /// Runs a transaction that only reads keys of the range. It is retried during an outage, because
-    /// a client that has waited for long would otherwise lose its place in the queue.
+    /// a client that has waited for long would otherwise lose its place in the queue. It is also
+    /// retried if its result does not fit, because thousands of streams may read one large value.
     pub(in crate::api::etcd) async fn read(
         &mut self,
         txn: &EtcdTxn,
     ) -> Result<(Revision, TxnResult), Status> {
         debug_assert!(txn.is_read_only(), "only reads can be retried");
+        let mut bytes = 0;
         loop {
             self.authorize()?;
+            if !self.memory.fits_response(bytes) {
+                // A stalled stream is not polled, so it must not wait in the account's queue.
+                match timeout(RETRY_PAUSE, &mut self.interruption).await {
+                    Ok(status) => return Err(status),
+                    Err(_) => continue,
+                }
+            }
+
             let deadline = self.service.deadline();
             let read = self.router.etcd_txn(
                 txn.clone(),
@@ -82,6 +96,9 @@ impl RangeObserver {
                 status = &mut self.interruption => return Err(status),
                 result = read => match result {
                     Err(EtcdFailure::Store(error)) if is_transient(&error) => sleep(RETRY_PAUSE).await,
+                    Ok((_, result)) if !self.memory.fits_response(result_bytes(&result)) => {
+                        bytes = result_bytes(&result);
+                    }
                     result => return result.map_err(to_status),
                 },
             }
@@ -122,6 +139,6 @@ impl RangeObserver {
 
     fn authorize(&mut self) -> Result<(), Status> {
         self.service.api.renew(&mut self.caller).map_err(to_status)?;
-        self.service.authorize(&self.caller, readable(&self.range)).map(drop)
+        self.service.authorize(&self.caller, readable(&self.caller, &self.range)).map(drop)
     }
 }
