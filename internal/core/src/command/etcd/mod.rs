@@ -6,6 +6,7 @@
 
 mod encoding;
 mod keys;
+pub mod notation;
 mod range;
 
 use std::cmp::Ordering;
