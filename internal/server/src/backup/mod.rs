@@ -87,8 +87,8 @@ pub use self::etcd_mode::etcd_mode_of;
 pub use self::live_restore::{ConflictPolicy, PrefixRestore, restore_part};
 pub use self::live_restore::{LiveRestore, RestorePlan};
 pub use self::load::{LoadRow, RestoreProgress};
-pub use self::manifest::{BackupManifest, BackupManifestExt};
 pub use self::load_etcd::record_digest;
+pub use self::manifest::{BackupManifest, BackupManifestExt};
 pub use self::parts::loaded_etcd_row;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
