@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Change, Snapshot};
 
-/// Checks that `data` is either rejected at once, or completely readable and consistent.
+/// Checks that `data` is either rejected immediately, or completely readable and consistent.
 pub(crate) fn check(data: &[u8]) {
     let Ok(snapshot) = Snapshot::from_bytes(data.to_vec().into()) else { return };
 

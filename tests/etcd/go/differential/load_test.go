@@ -69,7 +69,7 @@ func (l *loadTarget) require(err error) {
 	}
 }
 
-// concurrently runs count calls at once, all of which must succeed.
+// concurrently runs count calls in parallel, all of which must succeed.
 func (l *loadTarget) concurrently(count int, call func(int, connection) error) {
 	l.t.Helper()
 	failures := make(chan error, count)
@@ -274,7 +274,7 @@ func TestStreamsBeyondALimitAreRejected(t *testing.T) {
 			}
 			l.putOnEach("other", nil)
 
-			// Cancelling all streams at once frees their slots, and does not close the connection.
+			// Cancelling all streams together frees their slots, and does not close the connection.
 			cancel()
 			for {
 				if _, err = openLoadWatch(l.ctx, l.connections[0], 0); status.Code(err) != codes.ResourceExhausted {
