@@ -50,25 +50,28 @@ impl Documents {
         positions.map(|position| self.row(position)).collect()
     }
 
-    /// Returns the document whose fields all derive from `created`. Its padding repeats once, so
-    /// that it compresses to about half its size.
+    /// Returns the document whose fields all derive from `created`.
     pub fn text(&self, created: u64) -> String {
-        const HEAD: &str = "{\"bio\": \"";
-
         let mut random = Random::new(created);
         let team = random.below(1_000);
         let score = random.below(1_000_000);
         let email = email(created);
         let status = status(created);
-        let tail = format!(
-            "\", \"team\": {team}, \"email\": \"{email}\", \"score\": {score}, \
-             \"status\": \"{status}\", \"created\": {created}}}"
+        let members = format!(
+            "\"team\": {team}, \"email\": \"{email}\", \"score\": {score}, \
+             \"status\": \"{status}\", \"created\": {created}"
         );
+        self.padded(&members, &mut random)
+    }
 
-        let padding = self.bytes.saturating_sub(HEAD.len() + tail.len());
+    /// Returns a document of the collection's size that ends with `members`. Its padding repeats
+    /// once, so that it compresses to about half its size.
+    pub fn padded(&self, members: &str, random: &mut Random) -> String {
+        let padding = self.bytes.saturating_sub(r#"{"bio": "", }"#.len() + members.len());
         let offset = usize::try_from(random.below(LETTERS as u64)).expect("is below LETTERS");
-        let letters = &self.letters[offset..];
-        [HEAD, &letters[..padding / 2], &letters[..padding.div_ceil(2)], tail.as_str()].concat()
+        let first = &self.letters[offset..][..padding / 2];
+        let second = &self.letters[offset..][..padding.div_ceil(2)];
+        ["{\"bio\": \"", first, second, "\", ", members, "}"].concat()
     }
 }
 

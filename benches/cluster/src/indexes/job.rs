@@ -10,7 +10,7 @@ use crate::documents::Documents;
 
 /// What to run, and against which server.
 pub struct Job {
-    /// `load`, `lookup`, `top`, `put` or `queue`.
+    /// One of the names in `workloads.rs` and `plans.rs`.
     pub workload: String,
     /// A port of the loopback address.
     pub port: u16,
@@ -20,7 +20,7 @@ pub struct Job {
     /// The positions of the documents that the workload stores, reads, overwrites or takes.
     pub positions: Range<u64>,
     pub callers: u64,
-    /// The documents in one request of `load` and `queue`.
+    /// The documents in one request of a load or a queue.
     pub batch: u32,
     /// The number of entries that the queue holds.
     pub backlog: u64,

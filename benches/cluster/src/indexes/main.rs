@@ -10,6 +10,8 @@ mod job;
 #[path = "../keys.rs"]
 #[allow(dead_code, reason = "only the random number generator is shared")]
 mod keys;
+mod orders;
+mod plans;
 mod postgres;
 #[allow(
     clippy::all,
@@ -21,6 +23,7 @@ mod postgres;
 mod proto {
     tonic::include_proto!("proto");
 }
+mod random_queue;
 mod store;
 mod workloads;
 

@@ -16,6 +16,14 @@ pub const TOP: u32 = 20;
 /// kvstore's callers share this many connections, as in the comparison with etcd.
 const GRPC_CONNECTIONS: u64 = 2;
 
+/// One query in the form for each system.
+pub struct Query<'a> {
+    pub request: proto::QueryRequest,
+    /// The name of PostgreSQL's prepared statement.
+    pub statement: &'a str,
+    pub parameters: Vec<String>,
+}
+
 /// One caller's connection to the server.
 pub enum Store {
     Kvstore(Channel),
@@ -46,6 +54,15 @@ impl Store {
 
     /// Stores new documents in one request.
     pub async fn insert(&mut self, rows: Vec<Row>) -> Outcome<()> {
+        self.write("insert", rows).await
+    }
+
+    /// Replaces existing documents in one request.
+    pub async fn replace(&mut self, rows: Vec<Row>) -> Outcome<()> {
+        self.write("replace", rows).await
+    }
+
+    async fn write(&mut self, statement: &str, rows: Vec<Row>) -> Outcome<()> {
         let expected = rows.len();
         let stored = match self {
             Self::Kvstore(channel) => {
@@ -58,7 +75,7 @@ impl Store {
                 let members: Vec<String> =
                     rows.iter().map(|(key, text)| format!("\"{key}\":{text}")).collect();
                 let object = format!("{{{}}}", members.join(","));
-                connection.execute("insert", &[object.as_str()]).await?.count
+                connection.execute(statement, &[object.as_str()]).await?.count
             }
         };
         check_count("stored", stored, expected)
@@ -102,72 +119,96 @@ impl Store {
 
     /// Returns all documents with this email address.
     pub async fn lookup(&mut self, documents: &Documents, email: &str) -> Outcome<Vec<Row>> {
-        match self {
-            Self::Kvstore(channel) => {
-                let request = proto::QueryRequest {
-                    prefix: documents.prefix.clone(),
-                    filter: vec![equal("/email", email)],
-                    ..Default::default()
-                };
-                query(channel.clone(), request).await
-            }
-            Self::Postgres(connection) => Ok(connection.execute("lookup", &[email]).await?.rows),
-        }
+        let request = proto::QueryRequest {
+            prefix: documents.prefix.clone(),
+            filter: vec![equal("/email", email)],
+            ..Default::default()
+        };
+        self.select(Query { request, statement: "lookup", parameters: vec![email.into()] }).await
     }
 
     /// Returns the [`TOP`] newest documents whose status is `open`.
     pub async fn newest_open(&mut self, documents: &Documents) -> Outcome<Vec<Row>> {
-        match self {
-            Self::Kvstore(channel) => {
-                let request = proto::QueryRequest {
-                    prefix: documents.prefix.clone(),
-                    filter: vec![equal("/status", "open")],
-                    order_by: Some("/created".to_owned()),
-                    reverse: true,
-                    limit: Some(TOP),
-                    ..Default::default()
-                };
-                query(channel.clone(), request).await
-            }
-            Self::Postgres(connection) => Ok(connection.execute("top", &["open"]).await?.rows),
-        }
+        let request = proto::QueryRequest {
+            prefix: documents.prefix.clone(),
+            filter: vec![equal("/status", "open")],
+            order_by: Some("/created".to_owned()),
+            reverse: true,
+            limit: Some(TOP),
+            ..Default::default()
+        };
+        self.select(Query { request, statement: "top", parameters: vec!["open".into()] }).await
     }
 
     /// Returns the first `job.batch` entries of a queue. PostgreSQL's statement contains the limit
     /// and the direction.
     pub async fn head(&mut self, job: &Job) -> Outcome<Vec<Row>> {
+        let request = proto::QueryRequest {
+            prefix: job.documents.prefix.clone(),
+            order_by: Some("/created".to_owned()),
+            reverse: job.documents.is_descending,
+            limit: Some(job.batch),
+            ..Default::default()
+        };
+        self.select(Query { request, statement: "head", parameters: Vec::new() }).await
+    }
+
+    /// Returns the documents of a query, up to its limit.
+    pub async fn select(&mut self, query: Query<'_>) -> Outcome<Vec<Row>> {
         match self {
             Self::Kvstore(channel) => {
-                let request = proto::QueryRequest {
-                    prefix: job.documents.prefix.clone(),
-                    order_by: Some("/created".to_owned()),
-                    reverse: job.documents.is_descending,
-                    limit: Some(job.batch),
-                    ..Default::default()
-                };
-                query(channel.clone(), request).await
+                let response = read_pages(channel.clone(), query.request).await?;
+                response.items.into_iter().map(row).collect()
             }
-            Self::Postgres(connection) => Ok(connection.execute("head", &[]).await?.rows),
+            Self::Postgres(connection) => {
+                let parameters: Vec<&str> = query.parameters.iter().map(String::as_str).collect();
+                Ok(connection.execute(query.statement, &parameters).await?.rows)
+            }
+        }
+    }
+
+    /// Counts the documents of a query. PostgreSQL's statement returns the count in place of a key.
+    pub async fn count(&mut self, query: Query<'_>) -> Outcome<u64> {
+        if let Self::Kvstore(channel) = self {
+            let request = proto::QueryRequest { count_only: true, ..query.request };
+            return Ok(read_pages(channel.clone(), request).await?.count);
+        }
+
+        let (count, _) = self.select(query).await?.pop().ok_or("a count returned no row")?;
+        Ok(count.parse()?)
+    }
+}
+
+/// Combines the pages of a query, up to its limit.
+async fn read_pages(
+    channel: Channel,
+    mut request: proto::QueryRequest,
+) -> Outcome<proto::QueryResponse> {
+    let mut client = QueryServiceClient::new(channel);
+    let mut combined = proto::QueryResponse::default();
+    loop {
+        let page = client.query(request.clone()).await?.into_inner();
+        let items = u32::try_from(page.items.len())?;
+        combined.count += page.count;
+        combined.items.extend(page.items);
+
+        request.limit = request.limit.map(|limit| limit.saturating_sub(items));
+        request.page_token = page.next_page_token;
+        if request.page_token.is_empty() || request.limit == Some(0) {
+            return Ok(combined);
         }
     }
 }
 
-async fn query(channel: Channel, request: proto::QueryRequest) -> Outcome<Vec<Row>> {
-    let mut client = QueryServiceClient::new(channel);
-    let response = client.query(request).await?.into_inner();
-
-    let mut rows = Vec::with_capacity(response.items.len());
-    for item in response.items {
-        let Some(proto::item::Content::Value(text)) = item.content else {
-            return Err(format!("{} is not JSON", item.key).into());
-        };
-        rows.push((item.key, text));
+fn row(item: proto::Item) -> Outcome<Row> {
+    match item.content {
+        Some(proto::item::Content::Value(text)) => Ok((item.key, text)),
+        _ => Err(format!("{} is not JSON", item.key).into()),
     }
-    Ok(rows)
 }
 
 /// Returns a test for a string that needs no escaping.
-fn equal(pointer: &str, string: &str) -> proto::FieldTest {
+pub fn equal(pointer: &str, string: &str) -> proto::FieldTest {
     let test = Some(proto::field_test::Test::Equal(format!("\"{string}\"")));
     proto::FieldTest { pointer: pointer.to_owned(), test }
 }

@@ -11,7 +11,9 @@ use crate::Outcome;
 use crate::documents::{Row, email, status};
 use crate::job::Job;
 use crate::keys::Random;
+use crate::orders::Orders;
 use crate::store::{Store, TOP};
+use crate::{plans, random_queue};
 
 /// A request that every caller repeats for the duration of the job.
 #[derive(Clone, Copy)]
@@ -20,6 +22,9 @@ enum Request {
     Top,
     Put,
 }
+
+/// Generates the document at a position.
+type Generator = fn(&Job, u64) -> Row;
 
 /// Shared by the callers of a timed workload.
 #[derive(Default)]
@@ -30,37 +35,45 @@ struct Progress {
 
 pub async fn run(job: Arc<Job>) -> Outcome<()> {
     match job.workload.as_str() {
-        "load" => load(&job).await,
+        "load" => load(&job, |job, position| job.documents.row(position)).await,
+        "load_orders" => load(&job, |job, position| Orders::of(job).row(position)).await,
         "lookup" => timed(&job, Request::Lookup).await,
         "top" => timed(&job, Request::Top).await,
         "put" => timed(&job, Request::Put).await,
         "queue" => queue(&job).await,
-        other => Err(format!("unknown workload {other}").into()),
+        "random_queue" => random_queue::run(&job).await,
+        _ => plans::run(&job).await,
     }
 }
 
 /// Stores the documents in batches.
-async fn load(job: &Arc<Job>) -> Outcome<()> {
+async fn load(job: &Arc<Job>, row: Generator) -> Outcome<()> {
     let stores = Store::open(job, job.callers).await?;
     let next = Arc::new(AtomicU64::new(job.positions.start));
 
     let start = begin();
     let mut callers = JoinSet::new();
     for store in stores {
-        callers.spawn(insert_batches(store, Arc::clone(job), Arc::clone(&next)));
+        callers.spawn(insert_batches(store, Arc::clone(job), Arc::clone(&next), row));
     }
     join(callers).await?;
     report(job.positions.end - job.positions.start, start.elapsed(), Duration::ZERO)
 }
 
-async fn insert_batches(mut store: Store, job: Arc<Job>, next: Arc<AtomicU64>) -> Outcome<()> {
+async fn insert_batches(
+    mut store: Store,
+    job: Arc<Job>,
+    next: Arc<AtomicU64>,
+    row: Generator,
+) -> Outcome<()> {
     let batch = u64::from(job.batch);
     loop {
         let start = next.fetch_add(batch, Ordering::Relaxed);
         if start >= job.positions.end {
             return Ok(());
         }
-        store.insert(job.documents.rows(start..job.positions.end.min(start + batch))).await?;
+        let positions = start..job.positions.end.min(start + batch);
+        store.insert(positions.map(|position| row(&job, position)).collect()).await?;
     }
 }
 
@@ -151,7 +164,7 @@ async fn take(consumer: &mut Store, job: &Job, head: u64) -> Outcome<Duration> {
     Ok(query_time)
 }
 
-fn check(found: &[Row], expected: &[Row]) -> Outcome<()> {
+pub fn check(found: &[Row], expected: &[Row]) -> Outcome<()> {
     if found == expected {
         return Ok(());
     }
@@ -168,13 +181,13 @@ async fn join(mut callers: JoinSet<Outcome<()>>) -> Outcome<()> {
 }
 
 /// Announces the start of the measurement.
-fn begin() -> Instant {
+pub fn begin() -> Instant {
     println!("measuring");
     Instant::now()
 }
 
 /// Prints the result, and blocks all callers until standard input closes.
-fn report(operations: u64, elapsed: Duration, query_time: Duration) -> Outcome<()> {
+pub fn report(operations: u64, elapsed: Duration, query_time: Duration) -> Outcome<()> {
     let seconds = elapsed.as_secs_f64();
     let query_seconds = query_time.as_secs_f64();
     let result =
