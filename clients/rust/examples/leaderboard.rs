@@ -18,7 +18,7 @@ async fn main() -> kvstore_client::Result<()> {
         client.put(format!("{PLAYERS}{name}"), &Player { score }).await?;
     }
 
-    let best = client.query().prefix(PLAYERS).order_by("/score").reverse().limit(2);
+    let best = client.query().prefix(PLAYERS).sort(["-/score"]).limit(2);
     let mut best = best.stream().json::<Player>();
     while let Some((key, player)) = best.try_next().await? {
         println!("{key}: {}", player.score);

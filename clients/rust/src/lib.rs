@@ -26,7 +26,7 @@
 //! | Connect | [`ClientBuilder`] |
 //! | Read and write documents | [`Client::get`], [`Client::put`], [`Client::merge_patch`], [`Client::batch_put`] |
 //! | List and query | [`Client::range`], [`Client::scan`], [`Client::count`], [`Field`] |
-//! | Order by a field | [`Client::create_index`], [`Client::query`], [`Client::query_count`] |
+//! | Index and sort | [`Client::create_index`], [`FieldExpression`], [`Client::query`], [`Client::query_count`] |
 //! | Change several keys atomically | [`Client::txn`], [`Client::transact`] |
 //! | Follow changes | [`Client::watch`], [`Client::cache`] |
 //! | Coordinate processes | [`Client::lease`], [`Client::lock`], [`Client::election`] |

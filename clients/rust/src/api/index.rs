@@ -9,10 +9,11 @@ use super::{Client, Error, Index, Result};
 use crate::proto::working::v1 as pb;
 
 impl Client {
-    /// Creates an index on one to four fields, given as JSON Pointers, and waits for its build.
+    /// Creates an index on one to four fields, and waits for its build.
     /// Repeating a definition is not an error. Needs the admin permission and cluster version 4.
     ///
-    /// Equality filters use the index automatically, and [`Self::query`] can order by its last field.
+    /// A field is a JSON Pointer or, with cluster version 5, any
+    /// [`FieldExpression`](crate::FieldExpression). Filters and orderings use the index automatically.
     pub fn create_index(
         &self,
         name: impl Into<String>,
@@ -23,7 +24,7 @@ impl Client {
         CreateIndex { call: self.call(), message, waits: true }
     }
 
-    /// Returns the indexes with the progress of their builds, in name order.
+    /// Returns the indexes with their build progress, size and use, in name order.
     pub async fn list_indexes(&self) -> Result<Vec<Index>> {
         Ok(self.raw.list_indexes(pb::ListIndexesRequest::default()).await?.indexes)
     }

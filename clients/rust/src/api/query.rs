@@ -1,4 +1,4 @@
-//! Queries that order by a field, test membership, or return their plan.
+//! Queries that order by fields, test membership, or return their plan.
 
 use super::field::AnyTest;
 use super::range::page_limit;
@@ -7,7 +7,7 @@ use super::{Client, Entry, Error, QueryTest, Result, ResultStream};
 use crate::proto::working::v1 as pb;
 
 impl Client {
-    /// Like [`Self::range`], but can also order by a field and test membership. Needs cluster
+    /// Like [`Self::range`], but can also order by fields and test membership. Needs cluster
     /// version 4.
     ///
     /// ```
@@ -28,8 +28,7 @@ impl Client {
         Query { call: self.call(), message: pb::QueryRequest::default(), limit: None }
     }
 
-    /// Like [`Self::count`], but with the tests of [`Self::query`]. With `order_by`, comparisons of
-    /// that field bound the part of its index that is read.
+    /// Like [`Self::count`], but with the tests of [`Self::query`].
     pub fn query_count(&self) -> QueryCount {
         let message = pb::QueryRequest { count_only: true, ..Default::default() };
         QueryCount { call: self.call(), message }
@@ -59,6 +58,31 @@ macro_rules! selection {
         /// call fails, and the `command` in [`Error::metadata`] creates one.
         pub fn order_by(mut self, pointer: impl Into<String>) -> Self {
             self.message.order_by = Some(pointer.into());
+            self
+        }
+
+        /// Orders by up to four fields, such as `["-/total", "/name"]`, where `-` means descending.
+        /// Ties are in key order, in the direction of the last field. Excludes [`Self::order_by`],
+        /// and needs a suitable index and cluster version 5.
+        pub fn sort(mut self, fields: impl IntoIterator<Item = impl Into<String>>) -> Self {
+            self.message.sort = fields.into_iter().map(Into::into).collect();
+            self
+        }
+
+        /// Makes the tests and the ordering compare the strings at these JSON Pointers, and at those
+        /// of earlier calls, case-folded. Needs cluster version 5.
+        pub fn ignore_case(
+            mut self,
+            pointers: impl IntoIterator<Item = impl Into<String>>,
+        ) -> Self {
+            self.message.ignore_case.extend(pointers.into_iter().map(Into::into));
+            self
+        }
+
+        /// Uses this index instead of the planner's choice, and fails if the index cannot serve the
+        /// query. Needs cluster version 5.
+        pub fn index(mut self, name: impl Into<String>) -> Self {
+            self.message.index = name.into();
             self
         }
     };
@@ -104,6 +128,8 @@ impl Query {
             scan_reason: plan.scan_reason,
             rows_examined: plan.rows_examined,
             rows_returned: page.items.len() as u64,
+            entries_examined: plan.entries_examined,
+            rows_skipped: plan.rows_skipped,
         })
     }
 
@@ -143,7 +169,7 @@ pub struct QueryPage {
     pub next_page_token: String,
 }
 
-/// The result of [`Query::explain`]. During a build, some shards may use an index while others scan.
+/// The result of [`Query::explain`]. Some shards may use an index while others scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QueryPlan {
@@ -159,6 +185,10 @@ pub struct QueryPlan {
     pub rows_examined: u64,
     /// The number of entries in the page.
     pub rows_returned: u64,
+    /// The number of index entries that were read, including the planner's probes.
+    pub entries_examined: u64,
+    /// The number of deleted, expired or overwritten rows that were skipped.
+    pub rows_skipped: u64,
 }
 
 /// The builder of [`Client::query_count`].

@@ -134,7 +134,7 @@ impl Failure {
         self.origin == Origin::PlaintextServer
     }
 
-    /// True if the request was not sent because the cluster version is too low for it.
+    /// True if the request had no effect because the cluster version is too low for it.
     pub fn is_unsupported(&self) -> bool {
         self.origin == Origin::VersionCheck
     }

@@ -20,8 +20,11 @@ const POLL_INTERVAL_FIRST: Duration = Duration::from_millis(20);
 
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
+/// The first `QueryResponse.query_version` of nodes that apply `sort`, `ignore_case` and `index`.
+const QUERY_VERSION_WITH_OPTIONS: u32 = 2;
+
 impl Client {
-    /// Reads or counts one page of a query.
+    /// Reads or counts one page of a query. Fails if the node is too old for one of its options.
     pub fn query(&self, request: QueryRequest) -> BoxFuture<'_, Result<QueryResponse, Failure>> {
         Box::pin(async move {
             self.routed(CallPolicy::read(self.timeout), &request, |channel, request| async move {
@@ -29,6 +32,7 @@ impl Client {
             })
             .await
             .map_err(explain_unimplemented)
+            .and_then(|response| check_query_version(&request, response))
         })
     }
 
@@ -125,6 +129,28 @@ fn explain_unimplemented(failure: Failure) -> Failure {
 
     let message = "this request needs cluster version 4, but a node runs release 0.3.0 or earlier; \
                    upgrade all nodes, then run `kvstore cluster upgrade`";
+    unsupported(message)
+}
+
+/// Rejects the page of a node that ignored an option. Every page is checked, because each may come
+/// from a different node.
+fn check_query_version(
+    request: &QueryRequest,
+    response: QueryResponse,
+) -> Result<QueryResponse, Failure> {
+    let suits_any_node =
+        request.sort.is_empty() && request.ignore_case.is_empty() && request.index.is_empty();
+    if suits_any_node || response.query_version >= QUERY_VERSION_WITH_OPTIONS {
+        return Ok(response);
+    }
+
+    Err(unsupported(
+        "a query with sort fields, case-insensitive fields or a named index needs cluster version \
+         5, but a node runs release 0.4.0; upgrade all nodes, then run `kvstore cluster upgrade`",
+    ))
+}
+
+fn unsupported(message: &str) -> Failure {
     Failure { origin: Origin::VersionCheck, ..failed_precondition(message.to_owned()) }
 }
 

@@ -107,7 +107,9 @@ macro_rules! with {
     (@ $s:ident $b:ident query_filter) => {
         with!(@each $b filter $s.list("filter").into_iter().map(Fields::into_query_test))
     };
-    (@ $s:ident $b:ident fields) => { with!(@each $b fields $s.optional::<Vec<String>>("fields")) };
+    (@ $s:ident $b:ident $name:ident Vec) => {
+        with!(@each $b $name $s.optional::<Vec<String>>(stringify!($name)))
+    };
     (@ $s:ident $b:ident $name:ident bool) => {
         if $s.optional(stringify!($name)) == Some(true) { $b.$name() } else { $b }
     };

@@ -58,7 +58,7 @@ pub(crate) async fn run(client: &Client, step: &mut Fields) -> Result<Value> {
         "range" => range(client, step).await?,
         "scan" => {
             let scan = with!(step, client.scan(); prefix: String, start: String, end: String,
-                limit: u64, reverse: bool, keys_only: bool, consistency, filter, fields);
+                limit: u64, reverse: bool, keys_only: bool, consistency, filter, fields: Vec);
             items(scan.stream().try_collect().await?, &[])
         }
         "count" => {
@@ -103,7 +103,8 @@ async fn query_service(client: &Client, op: &str, step: &mut Fields) -> Result<V
         "query" => items(query(client, step).stream().try_collect().await?, &[]),
         "query_count" => {
             let count = with!(step, client.query_count(); start: String, end: String,
-                prefix: String, order_by: String, query_filter, consistency);
+                prefix: String, order_by: String, sort: Vec, ignore_case: Vec, index: String,
+                query_filter, consistency);
             json!({"count": count.await?})
         }
         "explain" => {
@@ -114,6 +115,8 @@ async fn query_service(client: &Client, op: &str, step: &mut Fields) -> Result<V
                 "shards_scanned": plan.shards_scanned,
                 "scan_reason": plan.scan_reason,
                 "rows_examined": plan.rows_examined,
+                "entries_examined": plan.entries_examined,
+                "rows_skipped": plan.rows_skipped,
             })
         }
         "create_index" => {
@@ -133,7 +136,8 @@ async fn query_service(client: &Client, op: &str, step: &mut Fields) -> Result<V
 
 fn query(client: &Client, step: &mut Fields) -> Query {
     with!(step, client.query(); prefix: String, start: String, end: String, order_by: String,
-        limit: u64, reverse: bool, keys_only: bool, consistency, query_filter, fields, page_size: u32)
+        sort: Vec, ignore_case: Vec, index: String, limit: u64, reverse: bool, keys_only: bool,
+        consistency, query_filter, fields: Vec, page_size: u32)
 }
 
 fn index(index: &Index) -> Value {
@@ -145,18 +149,21 @@ fn index(index: &Index) -> Value {
         "delimiter": index.delimiter,
         "ready": index.ready,
         "documents_backfilled": index.documents_backfilled,
+        "size_bytes": index.size_bytes,
+        "reads": index.reads,
+        "last_read_ms": index.last_read_ms,
     })
 }
 
 async fn range(client: &Client, step: &mut Fields) -> Result<Value> {
     let Some(delimiter) = step.optional::<String>("delimiter") else {
         let range = with!(step, client.range(); prefix: String, start: String, end: String,
-            limit: u64, reverse: bool, keys_only: bool, consistency, filter, fields, page_size: u32);
+            limit: u64, reverse: bool, keys_only: bool, consistency, filter, fields: Vec, page_size: u32);
         return Ok(items(range.stream().try_collect().await?, &[]));
     };
     let prefix: String = step.optional("prefix").unwrap_or_default();
     let folder = with!(step, client.list_folder(prefix, delimiter); start: String, end: String,
-        limit: u64, reverse: bool, keys_only: bool, consistency, filter, fields, page_size: u32);
+        limit: u64, reverse: bool, keys_only: bool, consistency, filter, fields: Vec, page_size: u32);
     let (mut folder, mut entries, mut prefixes) = (folder.stream(), Vec::new(), Vec::new());
     while let Some(item) = folder.try_next().await? {
         match item {
