@@ -12,22 +12,19 @@ func (r *caseRun) index(ctx context.Context, name string, step map[string]any) (
 	r.t.Helper()
 	switch step["op"] {
 	case "create_index":
-		definition := kvstore.IndexDefinition{Name: name}
+		definition := kvstore.IndexDefinition{Name: name, Fields: textsOf(step["fields"])}
 		definition.Prefix, _ = step["prefix"].(string)
 		definition.Delimiter, _ = step["delimiter"].(string)
-		for _, pointer := range step["fields"].([]any) {
-			definition.Fields = append(definition.Fields, pointer.(string))
-		}
 		if segments, given := step["segments"]; given {
 			definition.Segments = uint32(r.unsigned(segments))
 		}
 		index, err := r.client.CreateIndex(ctx, definition)
 		return shapeOfIndex(index), err
 	case "list_indexes":
-		indexes, err := r.client.ListIndexes(ctx)
+		indexes, err := r.client.IndexStats(ctx)
 		for _, index := range indexes {
 			if index.Name == name {
-				return shapeOfIndex(index), nil
+				return shapeOfIndexStats(index), nil
 			}
 		}
 		return shapeOfIndex(nil), err
@@ -60,13 +57,28 @@ func shapeOfIndex(index *kvstore.IndexInfo) map[string]any {
 	}
 }
 
-func shapeOfPlan(plan *kvstore.QueryPlan, err error) (map[string]any, error) {
+func shapeOfIndexStats(stats *kvstore.IndexStats) map[string]any {
+	shape := shapeOfIndex(&stats.IndexInfo)
+	if stats.SizeBytes != nil {
+		shape["size_bytes"] = number(*stats.SizeBytes)
+	}
+	if stats.Reads != nil {
+		shape["reads"] = number(*stats.Reads)
+	}
+	if !stats.LastRead.IsZero() {
+		shape["last_read_ms"] = number(uint64(stats.LastRead.UnixMilli()))
+	}
+	return shape
+}
+
+func shapeOfPlan(plan *kvstore.QueryProfile, err error) (map[string]any, error) {
 	if err != nil {
 		return nil, err
 	}
 	return map[string]any{
 		"indexes": untyped(plan.Indexes), "shards_read": number(plan.ShardsRead), "shards_scanned": number(plan.ShardsScanned),
 		"scan_reason": plan.ScanReason, "rows_examined": number(plan.RowsExamined),
+		"entries_examined": number(plan.EntriesExamined), "rows_skipped": number(plan.RowsSkipped),
 	}, nil
 }
 
@@ -75,4 +87,11 @@ func untyped(texts []string) (values []any) {
 		values = append(values, text)
 	}
 	return values
+}
+
+func textsOf(values any) (texts []string) {
+	for _, value := range values.([]any) {
+		texts = append(texts, value.(string))
+	}
+	return texts
 }

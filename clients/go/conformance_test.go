@@ -238,7 +238,7 @@ func (r *caseRun) do(step map[string]any) (map[string]any, error) {
 		count, err := r.client.QueryCount(ctx, options...)
 		return map[string]any{"count": number(count)}, err
 	case "explain":
-		return shapeOfPlan(r.client.Explain(ctx, options...))
+		return shapeOfPlan(r.client.Profile(ctx, options...))
 	case "txn":
 		return r.txn(step, options)
 	case "transact":
@@ -544,9 +544,15 @@ func (r *caseRun) options(step map[string]any) (options []kvstore.Option) {
 			}
 		case "order_by":
 			options = append(options, kvstore.WithOrderBy(value.(string)))
+		case "sort":
+			options = append(options, kvstore.WithSort(textsOf(value)...))
+		case "ignore_case":
+			options = append(options, kvstore.WithIgnoreCase(textsOf(value)...))
+		case "index":
+			options = append(options, kvstore.WithIndex(value.(string)))
 		case "fields":
-			for _, pointer := range value.([]any) {
-				options = append(options, kvstore.WithFields(pointer.(string)))
+			for _, pointer := range textsOf(value) {
+				options = append(options, kvstore.WithFields(pointer))
 			}
 		case "if_version":
 			options = append(options, kvstore.WithIfVersion(r.unsigned(value)))

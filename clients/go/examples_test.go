@@ -28,7 +28,7 @@ func TestExamplesRun(t *testing.T) {
 		"session":    "the last value is 9999\n",
 		"lock":       "the lock is taken: true\nthe holder writes: true\nthe former holder writes: false\n",
 		"election":   "leader: \"n1\"\nleader: \"n2\"\n",
-		"indexes":    "rejected: the email is taken\nfound: example/users/2\nexample/players/eve {\"score\":310}\nexample/players/ada {\"score\":120}\nrank of 95: 3\n",
+		"indexes":    "rejected: the email is taken\nfound: example/users/2\nexample/players/eve {\"score\":310}\nexample/players/ada {\"score\":120}\nrank of 95: 3\ntagged: example/posts/2\ntagged: example/posts/1\n",
 		"counter":    "visits: 80\n",
 		"cache":      "at first: \"red\"\nthe cache has dropped the deleted key\n",
 		"transfer":   "refused: there is not enough money\nexample/account/ada 40\nexample/account/bob 60\n",

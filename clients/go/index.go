@@ -25,7 +25,7 @@ type IndexDefinition struct {
 	Name string
 	// Prefix selects the keys that the index covers. If it is empty, the index covers all keys.
 	Prefix string
-	// Fields are one to four JSON Pointers.
+	// Fields are one to four JSON Pointers or, with cluster version 5, results of [Descending], [NoCase] and [Each].
 	Fields []string
 	// Segments, if not 0, partitions the index by this many leading key segments. The index then serves only ranges
 	// within one partition.
@@ -44,6 +44,20 @@ type IndexInfo struct {
 	Shards, ShardsReady, ShardsUnavailable int
 	// DocumentsBackfilled is the number of existing documents that the build has indexed.
 	DocumentsBackfilled uint64
+}
+
+// IndexStats is a secondary index with its size and use. A statistic is nil or the zero time if it is unknown, or if
+// the user may not see it.
+type IndexStats struct {
+	_ struct{} // prevents unkeyed literals, so that fields can be added
+
+	IndexInfo
+	// SizeBytes is the estimated size of the index, for one replica of each shard.
+	SizeBytes *uint64
+	// Reads is the number of pages that the index has served, on all nodes since each node started.
+	Reads *uint64
+	// LastRead is the time of the last of those reads.
+	LastRead time.Time
 }
 
 // WithoutWait returns while the index is still building. For CreateIndex.
@@ -131,6 +145,23 @@ func (c *Client) ListIndexes(ctx context.Context) ([]*IndexInfo, error) {
 		indexes[i] = indexInfoOf(index)
 	}
 	return indexes, nil
+}
+
+// IndexStats is like ListIndexes, but also returns each index's size and use.
+func (c *Client) IndexStats(ctx context.Context) ([]*IndexStats, error) {
+	response, err := invokeQueryService(ctx, c, read, &pb.ListIndexesRequest{}, stubs.ListIndexes)
+	if err != nil {
+		return nil, err
+	}
+
+	stats := make([]*IndexStats, len(response.GetIndexes()))
+	for i, index := range response.GetIndexes() {
+		stats[i] = &IndexStats{IndexInfo: *indexInfoOf(index), SizeBytes: index.SizeBytes, Reads: index.Reads}
+		if index.LastReadMs != nil {
+			stats[i].LastRead = time.UnixMilli(int64(index.GetLastReadMs()))
+		}
+	}
+	return stats, nil
 }
 
 // DropIndex drops an index or cancels its build, and reports whether the index existed. It needs the admin permission.

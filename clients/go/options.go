@@ -65,7 +65,7 @@ var callNames = map[calls]string{
 	callOpPatch: "OpPatch", callOpAdd: "OpAddWith", callCount: "Count", callListFolder: "ListFolder",
 	callGrantLease: "GrantLease", callGetLease: "GetLease", callListLeases: "ListLeases", callLock: "Lock",
 	callCampaign: "Campaign", callCache: "Cache", callQuery: "Query", callQueryPage: "QueryPage",
-	callQueryCount: "QueryCount", callExplain: "Explain", callCreateIndex: "CreateIndex",
+	callQueryCount: "QueryCount", callExplain: "Explain or Profile", callCreateIndex: "CreateIndex",
 }
 
 type options struct {
@@ -107,6 +107,9 @@ type options struct {
 
 	membership []*pb.MembershipTest
 	orderBy    *string
+	sort       []string
+	ignoreCase []string
+	index      string
 	noWait     bool
 }
 

@@ -14,6 +14,9 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
+// The first QueryResponse.query_version of nodes that apply WithSort, WithIgnoreCase and WithIndex.
+const queryVersionWithOptions = 2
+
 // MembershipTest is a test for membership in an array, for [WithMembership]. A missing part and a raw value fail it.
 type MembershipTest struct {
 	message *pb.MembershipTest
@@ -59,13 +62,39 @@ func WithMembership(tests ...MembershipTest) Option {
 // WithOrderBy orders the documents by the part at this JSON Pointer, and then by key. For Query, QueryPage,
 // QueryCount and Explain.
 //
-// It needs an index whose last field is this one, and whose other fields have an Equal test. Otherwise the call fails
-// with FailedPrecondition, and [Error.Metadata] has the "command" that creates the index, or the name of the "index"
-// that is still building.
+// Without a suitable index, the call fails with FailedPrecondition, and [Error.Metadata] has the "command" that creates
+// the index, or the name of the "index" that is still building.
 func WithOrderBy(pointer string) Option {
 	return Option{"WithOrderBy", queries | callQueryCount, func(o *options) error {
 		o.orderBy = &pointer
 		return checkText(reasonInvalidPointer, "the pointer", pointer)
+	}}
+}
+
+// WithSort is like [WithOrderBy], which it excludes, but orders by up to four fields. Each is a JSON Pointer or a result
+// of [Descending]. Ties are in key order, in the direction of the last field. It needs cluster version 5.
+func WithSort(fields ...string) Option {
+	return Option{"WithSort", queries | callQueryCount, func(o *options) error {
+		o.sort = fields
+		return checkText(reasonInvalidPointer, "the sort field", fields...)
+	}}
+}
+
+// WithIgnoreCase makes the tests and the ordering compare the strings at these JSON Pointers case-folded. It may be
+// repeated, and needs cluster version 5. For Query, QueryPage, QueryCount and Explain.
+func WithIgnoreCase(pointers ...string) Option {
+	return Option{"WithIgnoreCase", queries | callQueryCount, func(o *options) error {
+		o.ignoreCase = append(o.ignoreCase, pointers...)
+		return checkText(reasonInvalidPointer, "the pointer", pointers...)
+	}}
+}
+
+// WithIndex uses this index instead of the planner's choice. The call fails if the index cannot serve the query. It
+// needs cluster version 5. For Query, QueryPage, QueryCount and Explain.
+func WithIndex(name string) Option {
+	return Option{"WithIndex", queries | callQueryCount, func(o *options) error {
+		o.index = name
+		return checkText(reasonInvalidRequest, "the index name", name)
 	}}
 }
 
@@ -102,8 +131,19 @@ type QueryPlan struct {
 	RowsReturned int
 }
 
-// Query is like Range, but can also order by a field and test membership. It needs cluster version 4.
-// Options: those of Range, [WithOrderBy] and [WithMembership].
+// QueryProfile is a query's plan with the work that the first page took besides reading documents.
+type QueryProfile struct {
+	_ struct{} // prevents unkeyed literals, so that fields can be added
+
+	QueryPlan
+	// EntriesExamined is the number of index entries that were read, including the planner's probes.
+	EntriesExamined int
+	// RowsSkipped is the number of deleted, expired or overwritten rows that were skipped.
+	RowsSkipped int
+}
+
+// Query is like Range, but can also order by fields and test membership. It needs cluster version 4.
+// Options: those of Range, [WithOrderBy], [WithSort], [WithMembership], [WithIgnoreCase] and [WithIndex].
 func (c *Client) Query(ctx context.Context, given ...Option) iter.Seq2[*Entry, error] {
 	return func(yield func(*Entry, error) bool) {
 		o, err := rangeOptions(callQuery, given)
@@ -115,7 +155,7 @@ func (c *Client) Query(ctx context.Context, given ...Option) iter.Seq2[*Entry, e
 		request := queryRequest(o)
 		yieldPages(ctx, c, o, yield, func(limit *uint32, token string) ([]*Entry, string, error) {
 			request.Limit, request.PageToken = limit, token
-			page, err := invokeQueryService(ctx, c, read, request, stubs.Query)
+			page, err := c.fetchQueryPage(ctx, request)
 			return entriesOf(page.GetItems()), page.GetNextPageToken(), err
 		})
 	}
@@ -138,7 +178,7 @@ func (c *Client) QueryPage(ctx context.Context, given ...Option) (*Page, error) 
 		request.Limit = &limit
 	}
 
-	page, err := invokeQueryService(ctx, c, read, request, stubs.Query)
+	page, err := c.fetchQueryPage(ctx, request)
 	if err != nil {
 		return nil, err
 	}
@@ -147,6 +187,15 @@ func (c *Client) QueryPage(ctx context.Context, given ...Option) (*Page, error) 
 
 // Explain reads the first page of a query, and returns how the page was read. Options: those of Query.
 func (c *Client) Explain(ctx context.Context, given ...Option) (*QueryPlan, error) {
+	profile, err := c.Profile(ctx, given...)
+	if err != nil {
+		return nil, err
+	}
+	return &profile.QueryPlan, nil
+}
+
+// Profile is like Explain, but also counts index entries and skipped rows. Options: those of Explain.
+func (c *Client) Profile(ctx context.Context, given ...Option) (*QueryProfile, error) {
 	o, err := rangeOptions(callExplain, given)
 	if err != nil {
 		return nil, err
@@ -154,20 +203,23 @@ func (c *Client) Explain(ctx context.Context, given ...Option) (*QueryPlan, erro
 
 	request := queryRequest(o)
 	request.Limit, request.Explain = pageLimit(o.limit, o.pageSize), true
-	page, err := invokeQueryService(ctx, c, read, request, stubs.Query)
+	page, err := c.fetchQueryPage(ctx, request)
 	if err != nil {
 		return nil, err
 	}
 
 	plan := page.GetPlan()
-	return &QueryPlan{
-		Indexes: plan.GetIndexes(), ShardsRead: int(plan.GetShardsRead()), ShardsScanned: int(plan.GetShardsScanned()),
-		ScanReason: plan.GetScanReason(), RowsExamined: int(plan.GetRowsExamined()), RowsReturned: len(page.GetItems()),
+	return &QueryProfile{
+		QueryPlan: QueryPlan{
+			Indexes: plan.GetIndexes(), ShardsRead: int(plan.GetShardsRead()), ShardsScanned: int(plan.GetShardsScanned()),
+			ScanReason: plan.GetScanReason(), RowsExamined: int(plan.GetRowsExamined()), RowsReturned: len(page.GetItems()),
+		},
+		EntriesExamined: int(plan.GetEntriesExamined()), RowsSkipped: int(plan.GetRowsSkipped()),
 	}, nil
 }
 
-// QueryCount returns the number of entries that Query would return. With [WithOrderBy], comparisons of that field
-// limit the part of its index that is read. Options: those of Count, [WithOrderBy] and [WithMembership].
+// QueryCount returns the number of entries that Query would return.
+// Options: those of Count, [WithOrderBy], [WithSort], [WithMembership], [WithIgnoreCase] and [WithIndex].
 func (c *Client) QueryCount(ctx context.Context, given ...Option) (int, error) {
 	o, err := rangeOptions(callQueryCount, given)
 	if err != nil {
@@ -177,7 +229,7 @@ func (c *Client) QueryCount(ctx context.Context, given ...Option) (int, error) {
 	request := queryRequest(o)
 	request.CountOnly = true
 	for total := 0; ; {
-		page, err := invokeQueryService(ctx, c, read, request, stubs.Query)
+		page, err := c.fetchQueryPage(ctx, request)
 		if err != nil {
 			return 0, err
 		}
@@ -192,11 +244,31 @@ func queryRequest(o options) *pb.QueryRequest {
 	request := &pb.QueryRequest{
 		StartKey: o.start, EndKey: o.end, Filter: o.filter, Membership: o.membership, OrderBy: o.orderBy, Reverse: o.reverse,
 		PageToken: o.token, Consistency: o.consistency, KeysOnly: o.keysOnly, Fields: o.fields,
+		Sort: o.sort, IgnoreCase: o.ignoreCase, Index: o.index,
 	}
 	if o.prefix != nil {
 		request.Prefix = *o.prefix
 	}
 	return request
+}
+
+// fetchQueryPage reads one page, and rejects it if the node ignored an option. Every page is checked, because each may
+// come from a different node.
+func (c *Client) fetchQueryPage(ctx context.Context, request *pb.QueryRequest) (*pb.QueryResponse, error) {
+	page, err := invokeQueryService(ctx, c, read, request, stubs.Query)
+	if err != nil {
+		return nil, err
+	}
+
+	hasOptions := len(request.Sort) > 0 || len(request.IgnoreCase) > 0 || request.Index != ""
+	if hasOptions && page.GetQueryVersion() < queryVersionWithOptions {
+		return nil, &Error{
+			Code: codes.FailedPrecondition, Reason: reasonFailedPrecondition, unsupported: true,
+			Message: "WithSort, WithIgnoreCase and WithIndex need cluster version 5, but a node runs release 0.4.0; " +
+				"upgrade all nodes and run `kvstore cluster upgrade`",
+		}
+	}
+	return page, nil
 }
 
 // invokeQueryService is invoke for the methods of QueryService. They need no version check, because a node that lacks

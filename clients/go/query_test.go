@@ -136,8 +136,54 @@ func TestQueryServiceIsUnsupportedOnAnOldNode(t *testing.T) {
 	}
 }
 
+func TestPageOfANodeThatIgnoresAnOptionIsRejected(t *testing.T) {
+	ctx := context.Background()
+	for _, option := range []Option{WithSort("-/a"), WithIgnoreCase("/a"), WithIndex("i")} {
+		client := (&scriptedQueries{pages: []*pb.QueryResponse{
+			{Items: []*pb.Item{{Key: "a"}}, NextPageToken: "1", QueryVersion: 2}, {Items: []*pb.Item{{Key: "b"}}},
+		}}).connect(t)
+
+		var outcomes []error
+		for _, err := range client.Query(ctx, option) {
+			outcomes = append(outcomes, err)
+		}
+		if len(outcomes) != 2 || outcomes[0] != nil {
+			t.Fatalf("%s: got %v", option.name, outcomes)
+		}
+
+		failures := map[string]error{"Query": outcomes[1]}
+		_, failures["QueryPage"] = client.QueryPage(ctx, option)
+		_, failures["QueryCount"] = client.QueryCount(ctx, option)
+		_, failures["Explain"] = client.Explain(ctx, option)
+		for name, err := range failures {
+			if !errors.Is(err, ErrUnsupported) {
+				t.Errorf("%s in %s: got %v", option.name, name, err)
+			}
+		}
+	}
+}
+
+func TestStatisticsDistinguishZeroFromUnknown(t *testing.T) {
+	client := (&scriptedQueries{
+		pages:    []*pb.QueryResponse{{Plan: &pb.QueryPlan{RowsExamined: 1, EntriesExamined: 2, RowsSkipped: 3}}},
+		listings: [][]*pb.Index{{{Reads: new(uint64)}}},
+	}).connect(t)
+
+	profile, err := client.Profile(context.Background())
+	if err != nil || profile.RowsExamined != 1 || profile.EntriesExamined != 2 || profile.RowsSkipped != 3 {
+		t.Fatalf("got %+v, %v", profile, err)
+	}
+
+	stats, err := client.IndexStats(context.Background())
+	if err != nil || stats[0].SizeBytes != nil || *stats[0].Reads != 0 || !stats[0].LastRead.IsZero() {
+		t.Fatalf("got %+v, %v", stats, err)
+	}
+}
+
 func TestQueryOptionsAreRejectedElsewhere(t *testing.T) {
-	for _, option := range []Option{WithMembership(Field("/t").Contains(1)), WithOrderBy("/a"), WithPageToken("1")} {
+	for _, option := range []Option{
+		WithMembership(Field("/t").Contains(1)), WithOrderBy("/a"), WithPageToken("1"), WithSort("/a"), WithIgnoreCase("/a"), WithIndex("i"),
+	} {
 		for _, call := range []calls{callRange, callScan, callListFolder, callCount, callWatch, callCache, callTxn, callDeleteRange} {
 			if _, err := collect(call, []Option{option}); !errors.Is(err, ErrInvalidArgument) {
 				t.Errorf("%s in %s: got %v", option.name, callNames[call], err)

@@ -1,4 +1,4 @@
-// Indexes shows a lookup by email, a unique field and a leaderboard.
+// Indexes shows a lookup by email, a unique field, a leaderboard and a search by tag.
 package main
 
 import (
@@ -12,7 +12,7 @@ import (
 	kvstore "github.com/kvstore/kvstore/clients/go"
 )
 
-const users, emails, players = "example/users/", "example/email/", "example/players/"
+const users, emails, players, posts = "example/users/", "example/email/", "example/players/", "example/posts/"
 
 var errTaken = errors.New("the email is taken")
 
@@ -124,6 +124,36 @@ func showLeaderboard(ctx context.Context, client *kvstore.Client) error {
 	return err
 }
 
+// showPosts prints the posts that have a tag in any case, by descending likes and then by title.
+func showPosts(ctx context.Context, client *kvstore.Client) error {
+	order := []string{kvstore.Descending("/likes"), "/title"}
+	fields := append([]string{kvstore.NoCase(kvstore.Each("/tags"))}, order...)
+	index := kvstore.IndexDefinition{Name: "example-posts-by-tag", Prefix: posts, Fields: fields}
+	if _, err := client.CreateIndex(ctx, index); err != nil {
+		return err
+	}
+
+	if _, err := client.BatchPutText(ctx, map[string]string{
+		posts + "1": `{"title": "Logs", "likes": 3, "tags": ["raft", "disk"]}`,
+		posts + "2": `{"title": "Votes", "likes": 8, "tags": ["Raft"]}`,
+	}); err != nil {
+		return err
+	}
+
+	tagged := kvstore.WithMembership(kvstore.Field("/tags").Contains("RAFT"))
+	for post, err := range client.Query(ctx,
+		kvstore.WithPrefix(posts), tagged, kvstore.WithIgnoreCase("/tags"), kvstore.WithSort(order...),
+	) {
+		if err != nil {
+			return err
+		}
+		fmt.Println("tagged:", post.Key)
+	}
+
+	_, err := client.DropIndex(ctx, index.Name)
+	return err
+}
+
 func main() {
 	client, err := kvstore.New(kvstore.Config{Timeout: 30 * time.Second})
 	if err != nil {
@@ -132,10 +162,10 @@ func main() {
 	defer client.Close()
 	ctx := context.Background()
 
-	if err := errors.Join(showUsers(ctx, client), showLeaderboard(ctx, client)); err != nil {
+	if err := errors.Join(showUsers(ctx, client), showLeaderboard(ctx, client), showPosts(ctx, client)); err != nil {
 		log.Fatal(err)
 	}
-	for _, prefix := range []string{users, emails, players} {
+	for _, prefix := range []string{users, emails, players, posts} {
 		if _, err := client.DeleteRange(ctx, kvstore.WithPrefix(prefix)); err != nil {
 			log.Fatal(err)
 		}

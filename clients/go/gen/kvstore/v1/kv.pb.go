@@ -5746,27 +5746,28 @@ type QueryRequest struct {
 	EndKey string `protobuf:"bytes,2,opt,name=end_key,json=endKey,proto3" json:"end_key,omitempty"`
 	// Restricts the range to keys with this prefix.
 	Prefix string `protobuf:"bytes,3,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	// Selects only the documents that pass all of these tests. Comparisons of the `order_by` field
-	// bound the part of the index that is read.
+	// Selects only the documents that pass all of these tests.
 	Filter []*FieldTest `protobuf:"bytes,4,rep,name=filter,proto3" json:"filter,omitempty"`
-	// Selects only the documents that also pass all of these tests, which use no index.
+	// Selects only the documents that also pass all of these tests. An index on `each(POINTER)` serves
+	// `contains`, and an index on the pointer itself serves `one_of`.
 	Membership []*MembershipTest `protobuf:"bytes,5,rep,name=membership,proto3" json:"membership,omitempty"`
 	// Orders the documents by the part at this JSON Pointer, and then by key. Types sort as missing,
 	// null, false, true, numbers, strings, arrays and objects. All arrays are ties, as are all objects,
 	// and strings that agree in their first 255 bytes.
 	//
 	// Needs an index that covers the key range, whose last field is this one, and whose other fields
-	// all have an `equal` test. Otherwise the call returns FAILED_PRECONDITION. Its metadata `command`
-	// is the command that creates such an index, or `index` names the index that is still building.
-	// The user must be able to read all keys with the index's prefix, or all keys of its partition.
+	// the tests restrict to one value or a few. Otherwise the call returns FAILED_PRECONDITION. Its
+	// metadata `command` is the command that creates such an index, or `index` names the index that is
+	// still building. The user must be able to read all keys with the index's prefix, or all keys of
+	// its partition.
 	OrderBy *string `protobuf:"bytes,6,opt,name=order_by,json=orderBy,proto3,oneof" json:"order_by,omitempty"`
-	// Return the documents in descending order. Defaults to false.
+	// Return the documents in the opposite order, ties included. Defaults to false.
 	Reverse bool `protobuf:"varint,7,opt,name=reverse,proto3" json:"reverse,omitempty"`
 	// The maximum number of items in the page, as in RangeRequest.
 	Limit *uint32 `protobuf:"varint,8,opt,name=limit,proto3,oneof" json:"limit,omitempty"`
-	// The `next_page_token` of the previous page; the other fields must stay the same. A document whose
-	// `order_by` field changes between pages may be repeated or missed, unless `consistency` is
-	// CONSISTENCY_SNAPSHOT.
+	// The `next_page_token` of the previous page; the key range, tests, order and `fields` must stay the
+	// same. A document whose ordered fields change between pages may be repeated or missed, unless
+	// `consistency` is CONSISTENCY_SNAPSHOT.
 	PageToken string `protobuf:"bytes,9,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	// The consistency level. Defaults to linearizable.
 	Consistency Consistency `protobuf:"varint,10,opt,name=consistency,proto3,enum=kvstore.v1.Consistency" json:"consistency,omitempty"`
@@ -5778,7 +5779,22 @@ type QueryRequest struct {
 	// combined with `limit`, `keys_only` or `fields`.
 	CountOnly bool `protobuf:"varint,13,opt,name=count_only,json=countOnly,proto3" json:"count_only,omitempty"`
 	// Also return how the page was read.
-	Explain       bool `protobuf:"varint,14,opt,name=explain,proto3" json:"explain,omitempty"`
+	Explain bool `protobuf:"varint,14,opt,name=explain,proto3" json:"explain,omitempty"`
+	// Orders the documents by one to four distinct fields. Each is a JSON Pointer, with a leading `-`
+	// for descending order, such as `-/total`. Values sort as for `order_by`, which must not be set.
+	// Ties are in key order, in the direction of the last field.
+	//
+	// Needs an index as for `order_by`, which ends with these fields, either all in the same direction
+	// as here or all in the opposite one. Needs cluster version 5; see `query_version` in the response.
+	Sort []string `protobuf:"bytes,15,rep,name=sort,proto3" json:"sort,omitempty"`
+	// The JSON Pointers whose strings the tests and the order compare after Unicode case folding. Each
+	// must appear in a test or in the order. An index on `nocase(POINTER)` serves such a field. Needs
+	// cluster version 5; see `query_version` in the response.
+	IgnoreCase []string `protobuf:"bytes,16,rep,name=ignore_case,json=ignoreCase,proto3" json:"ignore_case,omitempty"`
+	// The name of the index to use. If empty, each shard chooses. The call returns FAILED_PRECONDITION
+	// if the index does not exist, is still building or cannot serve the query. Needs cluster version 5;
+	// see `query_version` in the response.
+	Index         string `protobuf:"bytes,17,opt,name=index,proto3" json:"index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5911,6 +5927,27 @@ func (x *QueryRequest) GetExplain() bool {
 	return false
 }
 
+func (x *QueryRequest) GetSort() []string {
+	if x != nil {
+		return x.Sort
+	}
+	return nil
+}
+
+func (x *QueryRequest) GetIgnoreCase() []string {
+	if x != nil {
+		return x.IgnoreCase
+	}
+	return nil
+}
+
+func (x *QueryRequest) GetIndex() string {
+	if x != nil {
+		return x.Index
+	}
+	return ""
+}
+
 // One page of a query.
 type QueryResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5922,7 +5959,10 @@ type QueryResponse struct {
 	// The number of matching documents in this page. In REST: a JSON string.
 	Count uint64 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
 	// How the page was read. Set if the request had `explain`.
-	Plan          *QueryPlan `protobuf:"bytes,4,opt,name=plan,proto3" json:"plan,omitempty"`
+	Plan *QueryPlan `protobuf:"bytes,4,opt,name=plan,proto3" json:"plan,omitempty"`
+	// At least 2 if the node supports `sort`, `ignore_case` and `index`. A node of release 0.4.0 ignores
+	// those fields and returns 0, so a client that has set one of them must then discard the response.
+	QueryVersion  uint32 `protobuf:"varint,5,opt,name=query_version,json=queryVersion,proto3" json:"query_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5985,8 +6025,15 @@ func (x *QueryResponse) GetPlan() *QueryPlan {
 	return nil
 }
 
-// How one page of a query was read. Each shard chooses an index independently, so during a build
-// some shards may use it while others scan.
+func (x *QueryResponse) GetQueryVersion() uint32 {
+	if x != nil {
+		return x.QueryVersion
+	}
+	return 0
+}
+
+// How one page of a query was read. Each shard chooses its plan independently, so some shards may use
+// an index while others scan. The counters cover only keys that the user may read.
 type QueryPlan struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The names of the indexes that were used.
@@ -5998,7 +6045,13 @@ type QueryPlan struct {
 	// Why a shard used no index. Empty if `shards_scanned` is 0.
 	ScanReason string `protobuf:"bytes,4,opt,name=scan_reason,json=scanReason,proto3" json:"scan_reason,omitempty"`
 	// The number of documents that were read to produce the page. In REST: a JSON string.
-	RowsExamined  uint64 `protobuf:"varint,5,opt,name=rows_examined,json=rowsExamined,proto3" json:"rows_examined,omitempty"`
+	RowsExamined uint64 `protobuf:"varint,5,opt,name=rows_examined,json=rowsExamined,proto3" json:"rows_examined,omitempty"`
+	// The number of index entries that were read, including those read to choose the plan. In REST: a
+	// JSON string.
+	EntriesExamined uint64 `protobuf:"varint,6,opt,name=entries_examined,json=entriesExamined,proto3" json:"entries_examined,omitempty"`
+	// The number of deleted, expired or overwritten rows that were skipped. Compaction removes such
+	// rows. In REST: a JSON string.
+	RowsSkipped   uint64 `protobuf:"varint,7,opt,name=rows_skipped,json=rowsSkipped,proto3" json:"rows_skipped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6068,6 +6121,20 @@ func (x *QueryPlan) GetRowsExamined() uint64 {
 	return 0
 }
 
+func (x *QueryPlan) GetEntriesExamined() uint64 {
+	if x != nil {
+		return x.EntriesExamined
+	}
+	return 0
+}
+
+func (x *QueryPlan) GetRowsSkipped() uint64 {
+	if x != nil {
+		return x.RowsSkipped
+	}
+	return 0
+}
+
 // Defines a secondary index. A cluster can have 64 indexes, of which at most 8 may cover one key.
 type CreateIndexRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -6075,7 +6142,10 @@ type CreateIndexRequest struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The index covers the keys with this prefix, or all keys if it is empty.
 	Prefix string `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	// One to four distinct JSON Pointers, such as `/status`, of at most 256 bytes each.
+	// One to four distinct fields. A field is a JSON Pointer of at most 256 bytes, such as `/status`, or
+	// one of these expressions, which need cluster version 5: `-/total` is in descending order,
+	// `nocase(/email)` ignores case, and `each(/tags)` indexes each element of an array. They combine as
+	// `-nocase(/name)` and `nocase(each(/tags))`. At most one field can have `each`.
 	Fields []string `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty"`
 	// If not 0, partitions the index by this many leading segments of the key. With 2, the keys of
 	// `tenants/acme/` form one partition. The index then serves only ranges within one partition, and
@@ -6207,14 +6277,14 @@ func (x *CreateIndexResponse) GetCreated() bool {
 	return false
 }
 
-// A secondary index and the progress of its build.
+// A secondary index, with the progress of its build, its size and its use.
 type Index struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The prefix of the keys that the index covers.
 	Prefix string `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	// The indexed fields, as JSON Pointers.
+	// The indexed fields, as in CreateIndexRequest.
 	Fields []string `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty"`
 	// The number of leading key segments that name a partition, or 0 if the index has no partitions.
 	Segments uint32 `protobuf:"varint,4,opt,name=segments,proto3" json:"segments,omitempty"`
@@ -6231,8 +6301,18 @@ type Index struct {
 	// The number of existing documents that the build has indexed. Later writes do not change it. In
 	// REST: a JSON string.
 	DocumentsBackfilled uint64 `protobuf:"varint,10,opt,name=documents_backfilled,json=documentsBackfilled,proto3" json:"documents_backfilled,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// The estimated size of the index in one replica of each shard. Absent if a shard did not respond.
+	// Only ListIndexes sets this field and the next two. They need cluster version 5, and either the
+	// admin permission or read permission on all keys with `prefix`. In REST: a JSON string.
+	SizeBytes *uint64 `protobuf:"varint,11,opt,name=size_bytes,json=sizeBytes,proto3,oneof" json:"size_bytes,omitempty"`
+	// The number of pages that the nodes have read from the index, each node since it started. Absent if
+	// a node did not respond. In REST: a JSON string.
+	Reads *uint64 `protobuf:"varint,12,opt,name=reads,proto3,oneof" json:"reads,omitempty"`
+	// When a responding node last read from the index, in milliseconds since the Unix epoch. Absent if
+	// none has since it started. In REST: a JSON string.
+	LastReadMs    *uint64 `protobuf:"varint,13,opt,name=last_read_ms,json=lastReadMs,proto3,oneof" json:"last_read_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Index) Reset() {
@@ -6331,6 +6411,27 @@ func (x *Index) GetShardsUnavailable() uint32 {
 func (x *Index) GetDocumentsBackfilled() uint64 {
 	if x != nil {
 		return x.DocumentsBackfilled
+	}
+	return 0
+}
+
+func (x *Index) GetSizeBytes() uint64 {
+	if x != nil && x.SizeBytes != nil {
+		return *x.SizeBytes
+	}
+	return 0
+}
+
+func (x *Index) GetReads() uint64 {
+	if x != nil && x.Reads != nil {
+		return *x.Reads
+	}
+	return 0
+}
+
+func (x *Index) GetLastReadMs() uint64 {
+	if x != nil && x.LastReadMs != nil {
+		return *x.LastReadMs
 	}
 	return 0
 }
@@ -6942,7 +7043,7 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\apointer\x18\x01 \x01(\tR\apointer\x12\x1c\n" +
 	"\bcontains\x18\x02 \x01(\tH\x00R\bcontains\x12\x17\n" +
 	"\x06one_of\x18\x03 \x01(\tH\x00R\x05oneOfB\x06\n" +
-	"\x04test\"\xfb\x03\n" +
+	"\x04test\"\xc6\x04\n" +
 	"\fQueryRequest\x12\x1b\n" +
 	"\tstart_key\x18\x01 \x01(\tR\bstartKey\x12\x17\n" +
 	"\aend_key\x18\x02 \x01(\tR\x06endKey\x12\x16\n" +
@@ -6962,14 +7063,19 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x06fields\x18\f \x03(\tR\x06fields\x12\x1d\n" +
 	"\n" +
 	"count_only\x18\r \x01(\bR\tcountOnly\x12\x18\n" +
-	"\aexplain\x18\x0e \x01(\bR\aexplainB\v\n" +
+	"\aexplain\x18\x0e \x01(\bR\aexplain\x12\x12\n" +
+	"\x04sort\x18\x0f \x03(\tR\x04sort\x12\x1f\n" +
+	"\vignore_case\x18\x10 \x03(\tR\n" +
+	"ignoreCase\x12\x14\n" +
+	"\x05index\x18\x11 \x01(\tR\x05indexB\v\n" +
 	"\t_order_byB\b\n" +
-	"\x06_limit\"\xa0\x01\n" +
+	"\x06_limit\"\xc5\x01\n" +
 	"\rQueryResponse\x12&\n" +
 	"\x05items\x18\x01 \x03(\v2\x10.kvstore.v1.ItemR\x05items\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12\x14\n" +
 	"\x05count\x18\x03 \x01(\x04R\x05count\x12)\n" +
-	"\x04plan\x18\x04 \x01(\v2\x15.kvstore.v1.QueryPlanR\x04plan\"\xb3\x01\n" +
+	"\x04plan\x18\x04 \x01(\v2\x15.kvstore.v1.QueryPlanR\x04plan\x12#\n" +
+	"\rquery_version\x18\x05 \x01(\rR\fqueryVersion\"\x81\x02\n" +
 	"\tQueryPlan\x12\x18\n" +
 	"\aindexes\x18\x01 \x03(\tR\aindexes\x12\x1f\n" +
 	"\vshards_read\x18\x02 \x01(\rR\n" +
@@ -6977,7 +7083,9 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x0eshards_scanned\x18\x03 \x01(\rR\rshardsScanned\x12\x1f\n" +
 	"\vscan_reason\x18\x04 \x01(\tR\n" +
 	"scanReason\x12#\n" +
-	"\rrows_examined\x18\x05 \x01(\x04R\frowsExamined\"\x92\x01\n" +
+	"\rrows_examined\x18\x05 \x01(\x04R\frowsExamined\x12)\n" +
+	"\x10entries_examined\x18\x06 \x01(\x04R\x0fentriesExamined\x12!\n" +
+	"\frows_skipped\x18\a \x01(\x04R\vrowsSkipped\"\x92\x01\n" +
 	"\x12CreateIndexRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x16\n" +
@@ -6986,7 +7094,7 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\tdelimiter\x18\x05 \x01(\tR\tdelimiter\"X\n" +
 	"\x13CreateIndexResponse\x12'\n" +
 	"\x05index\x18\x01 \x01(\v2\x11.kvstore.v1.IndexR\x05index\x12\x18\n" +
-	"\acreated\x18\x02 \x01(\bR\acreated\"\xb8\x02\n" +
+	"\acreated\x18\x02 \x01(\bR\acreated\"\xc8\x03\n" +
 	"\x05Index\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x16\n" +
@@ -6998,7 +7106,15 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\fshards_ready\x18\b \x01(\rR\vshardsReady\x12-\n" +
 	"\x12shards_unavailable\x18\t \x01(\rR\x11shardsUnavailable\x121\n" +
 	"\x14documents_backfilled\x18\n" +
-	" \x01(\x04R\x13documentsBackfilled\"\x14\n" +
+	" \x01(\x04R\x13documentsBackfilled\x12\"\n" +
+	"\n" +
+	"size_bytes\x18\v \x01(\x04H\x00R\tsizeBytes\x88\x01\x01\x12\x19\n" +
+	"\x05reads\x18\f \x01(\x04H\x01R\x05reads\x88\x01\x01\x12%\n" +
+	"\flast_read_ms\x18\r \x01(\x04H\x02R\n" +
+	"lastReadMs\x88\x01\x01B\r\n" +
+	"\v_size_bytesB\b\n" +
+	"\x06_readsB\x0f\n" +
+	"\r_last_read_ms\"\x14\n" +
 	"\x12ListIndexesRequest\"B\n" +
 	"\x13ListIndexesResponse\x12+\n" +
 	"\aindexes\x18\x01 \x03(\v2\x11.kvstore.v1.IndexR\aindexes\"&\n" +
@@ -7406,6 +7522,7 @@ func file_kvstore_v1_kv_proto_init() {
 		(*MembershipTest_OneOf)(nil),
 	}
 	file_kvstore_v1_kv_proto_msgTypes[64].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[69].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

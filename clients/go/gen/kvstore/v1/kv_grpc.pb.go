@@ -1130,17 +1130,18 @@ const (
 // of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
 //
 // Each shard updates its part of an index atomically with the documents, so a query has the same
-// consistency as a Range. Range, Scan and Count also use an index if their `filter` has an `equal`
-// test for each of its fields.
+// consistency as a Range. Each shard chooses the cheapest of its indexes and a scan, also for the
+// `filter` of Range, Scan and Count. The choice never changes the results.
 type QueryServiceClient interface {
 	// Reads or counts one page of the documents in a key range that pass a filter, in key order or
-	// ordered by a field.
+	// ordered by fields.
 	Query(ctx context.Context, in *QueryRequest, opts ...grpc.CallOption) (*QueryResponse, error)
 	// Creates an index, and returns without waiting for its build. Reads and writes continue during
 	// the build, and ListIndexes reports its progress. Needs the admin permission. Repeating a call is
 	// not an error, but a different definition with the same name returns FAILED_PRECONDITION.
 	CreateIndex(ctx context.Context, in *CreateIndexRequest, opts ...grpc.CallOption) (*CreateIndexResponse, error)
-	// Lists the indexes that the user can query, in name order. Administrators see all indexes.
+	// Lists the indexes that the user can query, in name order, with their progress, size and use.
+	// Administrators see all indexes.
 	ListIndexes(ctx context.Context, in *ListIndexesRequest, opts ...grpc.CallOption) (*ListIndexesResponse, error)
 	// Drops an index, or cancels its build. Needs the admin permission. A missing index is not an
 	// error: `dropped` is false.
@@ -1203,17 +1204,18 @@ func (c *queryServiceClient) DropIndex(ctx context.Context, in *DropIndexRequest
 // of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
 //
 // Each shard updates its part of an index atomically with the documents, so a query has the same
-// consistency as a Range. Range, Scan and Count also use an index if their `filter` has an `equal`
-// test for each of its fields.
+// consistency as a Range. Each shard chooses the cheapest of its indexes and a scan, also for the
+// `filter` of Range, Scan and Count. The choice never changes the results.
 type QueryServiceServer interface {
 	// Reads or counts one page of the documents in a key range that pass a filter, in key order or
-	// ordered by a field.
+	// ordered by fields.
 	Query(context.Context, *QueryRequest) (*QueryResponse, error)
 	// Creates an index, and returns without waiting for its build. Reads and writes continue during
 	// the build, and ListIndexes reports its progress. Needs the admin permission. Repeating a call is
 	// not an error, but a different definition with the same name returns FAILED_PRECONDITION.
 	CreateIndex(context.Context, *CreateIndexRequest) (*CreateIndexResponse, error)
-	// Lists the indexes that the user can query, in name order. Administrators see all indexes.
+	// Lists the indexes that the user can query, in name order, with their progress, size and use.
+	// Administrators see all indexes.
 	ListIndexes(context.Context, *ListIndexesRequest) (*ListIndexesResponse, error)
 	// Drops an index, or cancels its build. Needs the admin permission. A missing index is not an
 	// error: `dropped` is false.
