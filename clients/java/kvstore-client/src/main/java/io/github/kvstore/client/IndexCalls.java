@@ -25,6 +25,13 @@ final class IndexCalls {
         response -> response.getIndexesList().stream().map(IndexCalls::infoOf).toList());
   }
 
+  static Call<?, ?, List<IndexStats>> stats() {
+    return Call.of(
+        QueryServiceGrpc.getListIndexesMethod(),
+        ListIndexesRequest.getDefaultInstance(),
+        response -> response.getIndexesList().stream().map(IndexStats::new).toList());
+  }
+
   static Call<?, ?, Boolean> drop(String name) {
     return Call.of(
         QueryServiceGrpc.getDropIndexMethod(),
@@ -32,11 +39,11 @@ final class IndexCalls {
         DropIndexResponse::getDropped);
   }
 
-  private static String checkedName(String name) {
+  static String checkedName(String name) {
     return Checks.text("INVALID_REQUEST", "the index name", name);
   }
 
-  private static IndexInfo infoOf(Index index) {
+  static IndexInfo infoOf(Index index) {
     return new IndexInfo(
         index.getName(),
         index.getPrefix(),

@@ -7,7 +7,7 @@ import java.util.List;
  *
  * @param name the index's name
  * @param prefix the prefix of the keys that the index covers
- * @param fields the indexed fields, as JSON Pointers
+ * @param fields the indexed fields, as field expressions
  * @param segments the number of leading key segments that name a partition, or 0 without partitions
  * @param delimiter the character that ends a segment; empty if {@code segments} is 0
  * @param ready whether every shard has reported that its build is complete

@@ -12,12 +12,15 @@ public final class IndexOptions {
     this.waits = waits;
   }
 
-  /** Defines an index of one to four JSON Pointers, over the keys with a prefix. */
+  /**
+   * Defines an index of one to four fields, over the keys with a prefix. A field is a JSON Pointer
+   * or, with cluster version 5, a result of {@link FieldExpressions}.
+   */
   public static IndexOptions of(String prefix, String... fields) {
     var definition =
         CreateIndexRequest.newBuilder().setPrefix(Checks.text("INVALID_KEY", "the prefix", prefix));
-    for (String pointer : fields) {
-      definition.addFields(Checks.pointer(pointer));
+    for (String field : fields) {
+      definition.addFields(Checks.pointer(field));
     }
     return new IndexOptions(definition, true);
   }

@@ -283,9 +283,8 @@ public final class KvClient implements AutoCloseable {
   }
 
   /**
-   * Counts the entries that {@link #query} would return. With an order, comparisons of that field
-   * limit the part of its index that is read. The options must not set a limit, a page size or a
-   * projection.
+   * Counts the entries that {@link #query} would return. The options must not set a limit, a page
+   * size or a projection.
    */
   public long queryCount(KeyRange range, QueryOptions options) {
     return sum(QueryCursor.of(range, options, transport.json())::count);
@@ -294,6 +293,11 @@ public final class KvClient implements AutoCloseable {
   /** Reads the first page of a query, and returns how the page was read. */
   public QueryPlan explain(KeyRange range, QueryOptions options) {
     return execute(QueryCursor.of(range, options, transport.json()).explain());
+  }
+
+  /** Like {@link #explain}, but also counts index entries and skipped rows. */
+  public QueryProfile profile(KeyRange range, QueryOptions options) {
+    return execute(QueryCursor.of(range, options, transport.json()).profile());
   }
 
   /**
@@ -308,6 +312,11 @@ public final class KvClient implements AutoCloseable {
   /** Lists the indexes that the user can query, in name order. */
   public List<IndexInfo> listIndexes() {
     return execute(IndexCalls.list());
+  }
+
+  /** Like {@link #listIndexes}, but also returns each index's size and use. */
+  public List<IndexStats> indexStats() {
+    return execute(IndexCalls.stats());
   }
 
   /**

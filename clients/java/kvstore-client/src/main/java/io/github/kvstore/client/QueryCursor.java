@@ -3,12 +3,17 @@ package io.github.kvstore.client;
 import io.github.kvstore.v1.QueryRequest;
 import io.github.kvstore.v1.QueryResponse;
 import io.github.kvstore.v1.QueryServiceGrpc;
+import io.grpc.Status.Code;
 import java.util.List;
+import java.util.Map;
 import java.util.Optional;
 import java.util.function.Function;
 
 /** The unread part of a query, which has at most {@code remaining} entries. */
 record QueryCursor(QueryRequest request, long remaining, Json json) implements PageCursor<Entry> {
+  /** The first query version of nodes that apply sort fields, case folding and a named index. */
+  private static final int QUERY_VERSION_WITH_OPTIONS = 2;
+
   static QueryCursor of(KeyRange range, QueryOptions options, Json json) {
     long limit = options.range.limit;
     return new QueryCursor(
@@ -43,6 +48,10 @@ record QueryCursor(QueryRequest request, long remaining, Json json) implements P
 
   Call<?, ?, QueryPlan> explain() {
     return call(limitedRequest().setExplain(true), QueryCursor::planOf);
+  }
+
+  Call<?, ?, QueryProfile> profile() {
+    return call(limitedRequest().setExplain(true), QueryCursor::profileOf);
   }
 
   /** Returns the call that counts the page with this token. */
@@ -93,8 +102,32 @@ record QueryCursor(QueryRequest request, long remaining, Json json) implements P
         response.getItemsCount());
   }
 
-  private static <T> Call<?, ?, T> call(
-      QueryRequest.Builder request, Function<QueryResponse, T> decoder) {
-    return Call.of(QueryServiceGrpc.getQueryMethod(), request.build(), decoder);
+  private static QueryProfile profileOf(QueryResponse response) {
+    var plan = response.getPlan();
+    return new QueryProfile(planOf(response), plan.getEntriesExamined(), plan.getRowsSkipped());
+  }
+
+  private <T> Call<?, ?, T> call(QueryRequest.Builder page, Function<QueryResponse, T> decoder) {
+    return Call.of(
+        QueryServiceGrpc.getQueryMethod(), page.build(), decoder.compose(this::checkVersion));
+  }
+
+  /**
+   * Rejects the page of a node that ignored an option. Every page is checked, because each may come
+   * from a different node.
+   */
+  private QueryResponse checkVersion(QueryResponse response) {
+    boolean hasOptions =
+        request.getSortCount() > 0
+            || request.getIgnoreCaseCount() > 0
+            || !request.getIndex().isEmpty();
+    if (hasOptions && response.getQueryVersion() < QUERY_VERSION_WITH_OPTIONS) {
+      String message =
+          "withSort, withIgnoreCase and withIndex need cluster version 5, but a node runs release"
+              + " 0.4.0; upgrade all nodes and run `kvstore cluster upgrade`";
+      throw new UnsupportedException(
+          Code.FAILED_PRECONDITION, "FAILED_PRECONDITION", message, Map.of());
+    }
+    return response;
   }
 }

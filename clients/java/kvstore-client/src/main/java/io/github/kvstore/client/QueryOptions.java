@@ -7,16 +7,16 @@ import java.util.stream.Stream;
 /** Immutable options for a query: those of a range, membership tests and an order. */
 public final class QueryOptions {
   private static final QueryOptions DEFAULTS =
-      new QueryOptions(RangeOptions.defaults(), List.of(), null);
+      new QueryOptions(RangeOptions.defaults(), List.of(), QueryRequest.getDefaultInstance());
 
   final RangeOptions range;
   private final List<MembershipTest> membership;
-  private final String orderBy; // null for key order
+  private final QueryRequest template; // the ordering, case folding and index
 
-  private QueryOptions(RangeOptions range, List<MembershipTest> membership, String orderBy) {
+  private QueryOptions(RangeOptions range, List<MembershipTest> membership, QueryRequest template) {
     this.range = range;
     this.membership = membership;
-    this.orderBy = orderBy;
+    this.template = template;
   }
 
   /** Returns the default options. */
@@ -34,6 +34,11 @@ public final class QueryOptions {
     return DEFAULTS.withOrderBy(pointer);
   }
 
+  /** Returns the defaults with {@link #withSort} applied. */
+  public static QueryOptions sort(String... fields) {
+    return DEFAULTS.withSort(fields);
+  }
+
   /** Adds tests that a document must pass. */
   public QueryOptions withFilter(FieldTest... tests) {
     return with(range.withFilter(tests));
@@ -42,22 +47,46 @@ public final class QueryOptions {
   /** Adds membership tests that a document must pass. */
   public QueryOptions withMembership(MembershipTest... tests) {
     return new QueryOptions(
-        range, Stream.concat(membership.stream(), Stream.of(tests)).toList(), orderBy);
+        range, Stream.concat(membership.stream(), Stream.of(tests)).toList(), template);
   }
 
   /**
    * Orders the documents by the part at this JSON Pointer, and then by key.
    *
-   * <p>This needs an index whose last field is this one, and whose other fields have an {@link
-   * FieldTest#equal} test. Otherwise the query fails with FAILED_PRECONDITION, and {@link
+   * <p>Without a suitable index, the query fails with FAILED_PRECONDITION, and {@link
    * KvException#metadata} has the {@code command} that creates the index, or the name of the {@code
    * index} that is still building.
    */
   public QueryOptions withOrderBy(String pointer) {
-    return new QueryOptions(range, membership, Checks.pointer(pointer));
+    return with(template.toBuilder().setOrderBy(Checks.pointer(pointer)));
   }
 
-  /** Returns the documents in descending order. */
+  /**
+   * Like {@link #withOrderBy}, which it excludes, but orders by up to four fields. Each is a JSON
+   * Pointer or a result of {@link FieldExpressions#descending}. Ties are in key order, in the
+   * direction of the last field. Needs cluster version 5.
+   */
+  public QueryOptions withSort(String... fields) {
+    return with(template.toBuilder().clearSort().addAllSort(checked(fields)));
+  }
+
+  /**
+   * Adds JSON Pointers whose strings the tests and the ordering compare case-folded. Needs cluster
+   * version 5.
+   */
+  public QueryOptions withIgnoreCase(String... pointers) {
+    return with(template.toBuilder().addAllIgnoreCase(checked(pointers)));
+  }
+
+  /**
+   * Uses this index instead of the planner's choice. The query fails if the index cannot serve it.
+   * Needs cluster version 5.
+   */
+  public QueryOptions withIndex(String name) {
+    return with(template.toBuilder().setIndex(IndexCalls.checkedName(name)));
+  }
+
+  /** Returns the documents in the opposite order. */
   public QueryOptions withReverse() {
     return with(range.withReverse());
   }
@@ -88,13 +117,21 @@ public final class QueryOptions {
   }
 
   private QueryOptions with(RangeOptions changed) {
-    return new QueryOptions(changed, membership, orderBy);
+    return new QueryOptions(changed, membership, template);
+  }
+
+  private QueryOptions with(QueryRequest.Builder changed) {
+    return new QueryOptions(range, membership, changed.build());
+  }
+
+  private static List<String> checked(String... pointers) {
+    return Stream.of(pointers).map(Checks::pointer).toList();
   }
 
   /** Returns the request for the first page, limited only by the page size. */
   QueryRequest.Builder toRequest(KeyRange keys, Json json) {
     var request =
-        QueryRequest.newBuilder()
+        template.toBuilder()
             .setPrefix(keys.prefix)
             .setStartKey(keys.start)
             .setEndKey(keys.end)
@@ -105,9 +142,6 @@ public final class QueryOptions {
             .addAllFields(range.fields);
 
     membership.forEach(test -> request.addMembership(test.toProto(json)));
-    if (orderBy != null) {
-      request.setOrderBy(orderBy);
-    }
     if (range.pageSize != 0) {
       request.setLimit(range.pageSize);
     }

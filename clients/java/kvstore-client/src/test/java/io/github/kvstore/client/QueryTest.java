@@ -114,6 +114,52 @@ class QueryTest extends FakeNodeFixture {
   }
 
   @Test
+  void pageOfNodeThatIgnoresAnOptionIsRejected() {
+    KvClient client = scripted();
+    var defaults = QueryOptions.defaults();
+    QueryResponse current = page("1", "a").toBuilder().setQueryVersion(2).build();
+    QueryResponse old = page("", "b");
+
+    for (var options :
+        List.of(QueryOptions.sort("-/a"), defaults.withIgnoreCase("/a"), defaults.withIndex("i"))) {
+      script.addAll(List.of(current, old, old, old, old));
+      var entries = client.query(ALL, options).iterator();
+      assertThat(entries.next().key()).isEqualTo("a");
+
+      assertThatThrownBy(entries::next).isInstanceOf(UnsupportedException.class);
+      assertThatThrownBy(() -> client.queryCount(ALL, options))
+          .isInstanceOf(UnsupportedException.class);
+      assertThatThrownBy(() -> client.explain(ALL, options))
+          .isInstanceOf(UnsupportedException.class);
+      assertThatThrownBy(() -> client.async().queryPage(ALL, options, "").join())
+          .hasCauseInstanceOf(UnsupportedException.class);
+    }
+  }
+
+  @Test
+  void statisticsDistinguishZeroFromUnknown() {
+    var explained = QueryResponse.newBuilder();
+    explained.getPlanBuilder().setEntriesExamined(2).setRowsSkipped(3);
+    KvClient client =
+        scripted(explained.build(), listing(BUILDING.toBuilder().setReads(0).build()));
+
+    QueryProfile profile = client.profile(ALL, QueryOptions.defaults());
+    assertThat(profile.entriesExamined()).isEqualTo(2);
+    assertThat(profile.rowsSkipped()).isEqualTo(3);
+
+    IndexStats stats = client.indexStats().get(0);
+    assertThat(stats.sizeBytes()).isEmpty();
+    assertThat(stats.reads()).hasValue(0);
+    assertThat(stats.lastRead()).isEmpty();
+  }
+
+  @Test
+  void fieldExpressionsNest() {
+    assertThat(FieldExpressions.descending(FieldExpressions.nocase("/a"))).isEqualTo("-nocase(/a)");
+    assertThat(FieldExpressions.nocase(FieldExpressions.each("/a"))).isEqualTo("nocase(each(/a))");
+  }
+
+  @Test
   void oldNodeIsUnsupported() {
     KvClient client = connect(serve(service));
     var options = QueryOptions.defaults();

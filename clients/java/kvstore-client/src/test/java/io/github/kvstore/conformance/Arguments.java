@@ -122,6 +122,11 @@ final class Arguments {
     options = step.flag("reverse") ? options.withReverse() : options;
     options = step.flag("keys_only") ? options.withKeysOnly() : options;
     options = step.apply(options, "order_by", JsonNode::textValue, QueryOptions::withOrderBy);
+    options = options.withSort(step.list("sort", JsonNode::textValue).toArray(String[]::new));
+    options =
+        options.withIgnoreCase(
+            step.list("ignore_case", JsonNode::textValue).toArray(String[]::new));
+    options = step.apply(options, "index", JsonNode::textValue, QueryOptions::withIndex);
     options = step.apply(options, "limit", JsonNode::longValue, QueryOptions::withLimit);
     options = step.apply(options, "page_size", JsonNode::intValue, QueryOptions::withPageSize);
     return step.apply(

@@ -3,11 +3,14 @@ package io.github.kvstore.conformance;
 import io.github.kvstore.client.Entry;
 import io.github.kvstore.client.FolderItem;
 import io.github.kvstore.client.IndexInfo;
+import io.github.kvstore.client.IndexStats;
 import io.github.kvstore.client.LeaseInfo;
 import io.github.kvstore.client.OpResult;
 import io.github.kvstore.client.QueryPlan;
+import io.github.kvstore.client.QueryProfile;
 import io.github.kvstore.client.TxnResult;
 import io.github.kvstore.v1.StatsResponse;
+import java.time.Instant;
 import java.util.Base64;
 import java.util.HashMap;
 import java.util.List;
@@ -47,11 +50,20 @@ final class Results {
         "more_keys", lease.moreKeys());
   }
 
-  static Map<String, Object> index(Optional<IndexInfo> found) {
+  static Map<String, Object> indexStats(Optional<IndexStats> found) {
     if (found.isEmpty()) {
       return MISSING;
     }
-    IndexInfo index = found.get();
+
+    IndexStats stats = found.get();
+    var fields = new HashMap<>(index(stats.index()));
+    fields.put("size_bytes", stats.sizeBytes().isPresent() ? stats.sizeBytes().getAsLong() : null);
+    fields.put("reads", stats.reads().isPresent() ? stats.reads().getAsLong() : null);
+    fields.put("last_read_ms", stats.lastRead().map(Instant::toEpochMilli).orElse(null));
+    return fields;
+  }
+
+  static Map<String, Object> index(IndexInfo index) {
     return Map.of(
         "name", index.name(),
         "prefix", index.prefix(),
@@ -62,13 +74,16 @@ final class Results {
         "documents_backfilled", index.documentsBackfilled());
   }
 
-  static Map<String, Object> plan(QueryPlan plan) {
+  static Map<String, Object> plan(QueryProfile profile) {
+    QueryPlan plan = profile.plan();
     return Map.of(
         "indexes", plan.indexes(),
         "shards_read", plan.shardsRead(),
         "shards_scanned", plan.shardsScanned(),
         "scan_reason", plan.scanReason(),
-        "rows_examined", plan.rowsExamined());
+        "rows_examined", plan.rowsExamined(),
+        "entries_examined", profile.entriesExamined(),
+        "rows_skipped", profile.rowsSkipped());
   }
 
   static Map<String, Object> txn(TxnResult result) {

@@ -5,13 +5,14 @@ import io.github.kvstore.client.AsyncKvClient;
 import io.github.kvstore.client.AsyncKvCommands;
 import io.github.kvstore.client.Entry;
 import io.github.kvstore.client.IndexInfo;
+import io.github.kvstore.client.IndexStats;
 import io.github.kvstore.client.KeyRange;
 import io.github.kvstore.client.KvClient;
 import io.github.kvstore.client.KvException;
 import io.github.kvstore.client.KvSession;
 import io.github.kvstore.client.LeaseInfo;
 import io.github.kvstore.client.Page;
-import io.github.kvstore.client.QueryPlan;
+import io.github.kvstore.client.QueryProfile;
 import io.github.kvstore.client.Transaction;
 import io.github.kvstore.client.Txn;
 import io.github.kvstore.client.TxnResult;
@@ -66,8 +67,8 @@ final class Steps implements AutoCloseable {
       case "query" -> Results.entries(query(step));
       case "query_count" -> Map.of("count", queryCount(step));
       case "explain" -> Results.plan(explain(step));
-      case "create_index" -> Results.index(Optional.of(createIndex(step)));
-      case "list_indexes" -> Results.index(findIndex(step.text("name")));
+      case "create_index" -> Results.index(createIndex(step));
+      case "list_indexes" -> Results.indexStats(findIndex(step.text("name")));
       case "drop_index" -> Map.of("dropped", dropIndex(step.text("name")));
       case "grant_lease" -> Map.of("id", grantLease(step));
       case "renew_leases" -> Map.of("ended", renewLeases(step));
@@ -205,10 +206,10 @@ final class Steps implements AutoCloseable {
     return blocking ? client.queryCount(range, options) : await(async.queryCount(range, options));
   }
 
-  private QueryPlan explain(Fields step) {
+  private QueryProfile explain(Fields step) {
     KeyRange range = Arguments.keyRange(step);
     var options = Arguments.queryOptions(step);
-    return blocking ? client.explain(range, options) : await(async.explain(range, options));
+    return blocking ? client.profile(range, options) : await(async.profile(range, options));
   }
 
   private IndexInfo createIndex(Fields step) {
@@ -217,9 +218,9 @@ final class Steps implements AutoCloseable {
     return blocking ? client.createIndex(name, options) : await(async.createIndex(name, options));
   }
 
-  private Optional<IndexInfo> findIndex(String name) {
-    List<IndexInfo> indexes = blocking ? client.listIndexes() : await(async.listIndexes());
-    return indexes.stream().filter(index -> index.name().equals(name)).findFirst();
+  private Optional<IndexStats> findIndex(String name) {
+    List<IndexStats> indexes = blocking ? client.indexStats() : await(async.indexStats());
+    return indexes.stream().filter(stats -> stats.index().name().equals(name)).findFirst();
   }
 
   private boolean dropIndex(String name) {
