@@ -1,8 +1,8 @@
-"""A lookup by email, a unique field and a leaderboard. Needs a server, by default at 127.0.0.1:9090."""
+"""A lookup by email, a unique field, a leaderboard and a tag search. Needs a server, by default at 127.0.0.1:9090."""
 
-from kvstore import Client, Entry, Transaction, field
+from kvstore import Client, Entry, Transaction, descending, each, field, field_contains, nocase
 
-USERS, EMAILS, PLAYERS = "examples/users/", "examples/email/", "examples/players/"
+USERS, EMAILS, PLAYERS, POSTS = "examples/users/", "examples/email/", "examples/players/", "examples/posts/"
 
 
 def find_by_email(kv: Client, email: str) -> Entry | None:
@@ -67,11 +67,25 @@ def show_leaderboard(kv: Client) -> None:
     kv.drop_index("example-players-by-score")
 
 
+def show_posts(kv: Client) -> None:
+    """Prints the posts that have a tag in any case, by descending likes and then by title."""
+    order = [descending("/likes"), "/title"]
+    kv.create_index("example-posts-by-tag", prefix=POSTS, fields=[nocase(each("/tags")), *order])
+
+    kv.put(POSTS + "1", {"title": "Logs", "likes": 3, "tags": ["raft", "disk"]})
+    kv.put(POSTS + "2", {"title": "Votes", "likes": 8, "tags": ["Raft"]})
+    for post in kv.query(prefix=POSTS, filter=[field_contains("/tags", "RAFT")], ignore_case=["/tags"], sort=order):
+        print("tagged:", post.key)
+
+    kv.drop_index("example-posts-by-tag")
+
+
 def main() -> None:
     with Client(timeout=30) as kv:
         show_users(kv)
         show_leaderboard(kv)
-        for prefix in (USERS, EMAILS, PLAYERS):
+        show_posts(kv)
+        for prefix in (USERS, EMAILS, PLAYERS, POSTS):
             kv.delete_range(prefix=prefix)
 
 

@@ -43,6 +43,8 @@ PRINTED = {
         "examples/players/eve 310",
         "examples/players/ada 120",
         "rank of 95: 3",
+        "tagged: examples/posts/2",
+        "tagged: examples/posts/1",
     ],
     "counter": ["visits: 100", "every visit has a number of its own: True"],
     "transfer": ["refused: examples/account/ada has less than 50", "balances: [40, 60]"],

@@ -80,6 +80,36 @@ def test_old_node_is_unsupported(serve: Serve, open_client: Open) -> None:
             call()
 
 
+@pytest.mark.parametrize("option", [{"sort": ["-/a"]}, {"ignore_case": ["/a"]}, {"index": "i"}])
+def test_page_of_a_node_that_ignores_an_option_is_rejected(
+    serve: Serve, open_client: Open, option: dict[str, Any]
+) -> None:
+    current = answer(kv_pb2.QueryResponse(next_page_token="1", query_version=2))
+    server = serve(current, page("b"))
+    kv = open_client(server)
+
+    with pytest.raises(Unsupported, match="cluster version 5"):
+        list(kv.query(**option))
+    assert len(server.requests) == 2
+
+    for method in (kv.query_page, kv.query_count, kv.explain):
+        with pytest.raises(Unsupported, match="cluster version 5"):
+            method(**option)
+
+
+def test_statistics_are_optional_and_do_not_affect_equality(serve: Serve, open_client: Open) -> None:
+    explained = kv_pb2.QueryResponse(plan=kv_pb2.QueryPlan(rows_examined=1, entries_examined=2, rows_skipped=3))
+    kv = open_client(serve(answer(explained), listing(kv_pb2.Index(name="i", reads=0))))
+
+    plan = kv.explain()
+    assert (plan.entries_examined, plan.rows_skipped) == (2, 3)
+    assert plan == kvstore.QueryPlan((), 0, 0, "", 1, 0)
+
+    (index,) = kv.list_indexes()
+    assert (index.size_bytes, index.reads, index.last_read_ms) == (None, 0, None)
+    assert index == kvstore.IndexInfo("i", "", (), 0, "", False, 0, 0, 0, 0)
+
+
 def test_misplaced_tests_are_not_sent(serve: Serve, open_client: Open) -> None:
     server = serve(refuse("INTERNAL"))
     kv = open_client(server)
@@ -92,6 +122,8 @@ def test_misplaced_tests_are_not_sent(serve: Serve, open_client: Open) -> None:
         kvstore.has_field("k", test)
     with pytest.raises(TypeError, match=r"filter\[0\]"):
         kv.query(filter=["a"])
+    with pytest.raises(TypeError, match="sort"):
+        kv.query(sort="-/a")
     with pytest.raises(TypeError, match="a list of values"):
         field_one_of("/status", "open")
     assert server.requests == []

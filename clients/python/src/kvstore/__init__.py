@@ -13,6 +13,7 @@ from kvstore._aio_lock import AsyncElection, AsyncLeadership, AsyncLock
 from kvstore._aio_session import AsyncSession
 from kvstore._cache import AsyncCache, Cache
 from kvstore._client import Client
+from kvstore._field_expressions import descending, each, nocase
 from kvstore._fields import (
     Comparison,
     field,
@@ -123,6 +124,8 @@ __all__ = [
     "absent",
     "add",
     "delete",
+    "descending",
+    "each",
     "exists",
     "field",
     "field_contains",
@@ -142,6 +145,7 @@ __all__ = [
     "json_patch_text",
     "merge_patch",
     "merge_patch_text",
+    "nocase",
     "put",
     "put_raw",
     "put_text",

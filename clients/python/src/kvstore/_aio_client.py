@@ -481,6 +481,9 @@ class AsyncClient:
         end: str | None = None,
         filter: Iterable[FieldTest | MembershipTest] = (),
         order_by: str | None = None,
+        sort: Iterable[str] = (),
+        ignore_case: Iterable[str] = (),
+        index: str | None = None,
         reverse: bool = False,
         limit: int | None = None,
         keys_only: bool = False,
@@ -489,12 +492,19 @@ class AsyncClient:
         consistency: Consistency = "linearizable",
         timeout: float | None = None,
     ) -> AsyncGenerator[Entry, None]:
-        """Like `range`, but can also order by a field and test membership. Needs cluster version 4.
+        """Like `range`, but can also order by fields and test membership. Needs cluster version 4.
 
         filter: field tests, and the membership tests `field_contains` and `field_one_of`.
-        order_by: order by the part at this JSON Pointer, and then by key. Needs an index whose last field is this one,
-        and whose other fields have an "==" test. Otherwise it raises a `KvError` with code FAILED_PRECONDITION, whose
-        `metadata` has the `command` that creates the index, or the name of the `index` that is still building.
+        order_by: order by the part at this JSON Pointer, and then by key. Without a suitable index, it raises a
+        `KvError` with code FAILED_PRECONDITION, whose `metadata` has the `command` that creates the index, or the name
+        of the `index` that is still building.
+
+        These options need cluster version 5:
+
+        sort: like `order_by`, which it excludes, but with up to four fields, such as `["-/total", "/name"]`, where "-"
+        means descending. Ties are in key order, in the direction of the last field.
+        ignore_case: the JSON Pointers whose strings the tests and the ordering compare case-folded.
+        index: use this index instead of the planner's choice, and fail if the index cannot serve the query.
         """
         request = queries.request(
             prefix,
@@ -503,6 +513,9 @@ class AsyncClient:
             filter,
             consistency,
             order_by=order_by,
+            sort=sort,
+            ignore_case=ignore_case,
+            index=index,
             reverse=reverse,
             keys_only=keys_only,
             fields=fields,
@@ -517,6 +530,9 @@ class AsyncClient:
         end: str | None = None,
         filter: Iterable[FieldTest | MembershipTest] = (),
         order_by: str | None = None,
+        sort: Iterable[str] = (),
+        ignore_case: Iterable[str] = (),
+        index: str | None = None,
         reverse: bool = False,
         limit: int | None = None,
         keys_only: bool = False,
@@ -537,6 +553,9 @@ class AsyncClient:
             filter,
             consistency,
             order_by=order_by,
+            sort=sort,
+            ignore_case=ignore_case,
+            index=index,
             reverse=reverse,
             keys_only=keys_only,
             fields=fields,
@@ -553,14 +572,18 @@ class AsyncClient:
         end: str | None = None,
         filter: Iterable[FieldTest | MembershipTest] = (),
         order_by: str | None = None,
+        sort: Iterable[str] = (),
+        ignore_case: Iterable[str] = (),
+        index: str | None = None,
         consistency: Consistency = "linearizable",
         timeout: float | None = None,
     ) -> int:
-        """Counts the entries that `query` would return. `timeout` applies to each page.
+        """Counts the entries that `query` would return. `timeout` applies to each page."""
+        request = queries.request(
+            prefix, start, end, filter, consistency, order_by=order_by, sort=sort, ignore_case=ignore_case, index=index
+        )
 
-        order_by: count in the index of this field, where comparisons of the field limit the entries that are read.
-        """
-        pages = QueryCountPages(queries.request(prefix, start, end, filter, consistency, order_by=order_by))
+        pages = QueryCountPages(request)
         total = 0
         while not pages.finished:
             total += await self._run(pages.page(), timeout)
@@ -574,6 +597,9 @@ class AsyncClient:
         end: str | None = None,
         filter: Iterable[FieldTest | MembershipTest] = (),
         order_by: str | None = None,
+        sort: Iterable[str] = (),
+        ignore_case: Iterable[str] = (),
+        index: str | None = None,
         reverse: bool = False,
         limit: int | None = None,
         keys_only: bool = False,
@@ -590,6 +616,9 @@ class AsyncClient:
             filter,
             consistency,
             order_by=order_by,
+            sort=sort,
+            ignore_case=ignore_case,
+            index=index,
             reverse=reverse,
             keys_only=keys_only,
             fields=fields,
@@ -611,7 +640,7 @@ class AsyncClient:
 
         Repeating the call is not an error, but a different definition with the same name is.
 
-        fields: one to four JSON Pointers.
+        fields: one to four JSON Pointers or, with cluster version 5, results of `descending`, `nocase` and `each`.
         segments, delimiter: partition the index by this many leading key segments, each of which ends with
         `delimiter` ("/" by default). The index then serves only ranges within one partition.
         wait: with false, return while the index is still building.
@@ -634,7 +663,7 @@ class AsyncClient:
         return index
 
     async def list_indexes(self, *, timeout: float | None = None) -> list[IndexInfo]:
-        """Lists the indexes that the user can query, in name order, with the progress of their builds."""
+        """Lists the indexes that the user can query, in name order, with their build progress, size and use."""
         return await self._run(queries.list_indexes(), timeout)
 
     async def drop_index(self, name: str, *, timeout: float | None = None) -> bool:

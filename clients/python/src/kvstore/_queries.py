@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from kvstore import _arguments as arguments
@@ -23,6 +23,9 @@ T = TypeVar("T")
 #: The delay between polls of an index build doubles, because each poll contacts every shard.
 POLL_FIRST_SECONDS = 0.02
 POLL_MAX_SECONDS = 1.0
+
+#: The first `QueryResponse.query_version` of nodes that apply `sort`, `ignore_case` and `index`.
+_QUERY_VERSION_WITH_OPTIONS = 2
 
 _UNIMPLEMENTED = "UNIMPLEMENTED"
 
@@ -54,15 +57,24 @@ class QueryPlan:
     #: The number of entries in the page.
     rows_returned: int
 
+    # These counts do not affect equality, because they vary with compaction.
+    #: The number of index entries that were read, including the planner's probes.
+    entries_examined: int = field(default=0, kw_only=True, compare=False)
+    #: The number of deleted, expired or overwritten rows that were skipped.
+    rows_skipped: int = field(default=0, kw_only=True, compare=False)
+
 
 @dataclass(frozen=True, slots=True)
 class IndexInfo:
-    """A secondary index and the progress of its build."""
+    """A secondary index, the progress of its build, and its size and use.
+
+    The size and use do not affect equality. They are `None` if they are unknown, or if the user may not see them.
+    """
 
     name: str
     #: The prefix of the keys that the index covers.
     prefix: str
-    #: The indexed fields, as JSON Pointers.
+    #: The indexed fields, as field expressions.
     fields: tuple[str, ...]
     #: The number of leading key segments that name a partition, or 0 if the index has no partitions.
     segments: int
@@ -76,6 +88,12 @@ class IndexInfo:
     shards_unavailable: int
     #: The number of existing documents that the build has indexed.
     documents_backfilled: int
+    #: The estimated size of the index, for one replica of each shard.
+    size_bytes: int | None = field(default=None, kw_only=True, compare=False)
+    #: The number of pages that the index has served, on all nodes since each node started.
+    reads: int | None = field(default=None, kw_only=True, compare=False)
+    #: The Unix time of the last of those reads, in milliseconds.
+    last_read_ms: int | None = field(default=None, kw_only=True, compare=False)
 
 
 def request(
@@ -85,7 +103,10 @@ def request(
     filter: Iterable[FieldTest | MembershipTest],
     consistency: Consistency,
     *,
-    order_by: str | None = None,
+    order_by: str | None,
+    sort: Iterable[str],
+    ignore_case: Iterable[str],
+    index: str | None,
     reverse: bool = False,
     keys_only: bool = False,
     fields: Iterable[str] = (),
@@ -99,6 +120,9 @@ def request(
         end_key=arguments.optional_text("end", end) or "",
         consistency=_consistency(consistency),
         order_by=arguments.optional_text("order_by", order_by),
+        sort=arguments.texts("sort", sort),
+        ignore_case=arguments.texts("ignore_case", ignore_case),
+        index=arguments.optional_text("index", index) or "",
         reverse=arguments.flag("reverse", reverse),
         keys_only=arguments.flag("keys_only", keys_only),
         fields=arguments.texts("fields", fields),
@@ -244,7 +268,19 @@ class BuildWait:
 
 
 def _query(request: kv_pb2.QueryRequest, decode: Callable[[kv_pb2.QueryResponse], T]) -> Operation[T]:
-    return _read("query", request, _supported(decode), _lower_bound(request), missing=_UNIMPLEMENTED)
+    """Reads one page, and rejects it if the node ignored an option. Each page may come from a different node."""
+
+    def checked(response: kv_pb2.QueryResponse) -> T:
+        has_options = request.sort or request.ignore_case or request.index
+        if has_options and response.query_version < _QUERY_VERSION_WITH_OPTIONS:
+            message = (
+                "sort, ignore_case and index need cluster version 5, but a node runs release 0.4.0;"
+                " upgrade all nodes and run `kvstore cluster upgrade`"
+            )
+            raise Unsupported(message, "FAILED_PRECONDITION", "FAILED_PRECONDITION")
+        return decode(response)
+
+    return _read("query", request, _supported(checked), _lower_bound(request), missing=_UNIMPLEMENTED)
 
 
 def _supported(decode: Callable[[Any], T]) -> Callable[[Any], T]:
@@ -271,6 +307,8 @@ def _plan(response: kv_pb2.QueryResponse) -> QueryPlan:
         scan_reason=plan.scan_reason,
         rows_examined=plan.rows_examined,
         rows_returned=len(response.items),
+        entries_examined=plan.entries_examined,
+        rows_skipped=plan.rows_skipped,
     )
 
 
@@ -286,4 +324,7 @@ def _index(index: kv_pb2.Index) -> IndexInfo:
         shards_ready=index.shards_ready,
         shards_unavailable=index.shards_unavailable,
         documents_backfilled=index.documents_backfilled,
+        size_bytes=index.size_bytes if index.HasField("size_bytes") else None,
+        reads=index.reads if index.HasField("reads") else None,
+        last_read_ms=index.last_read_ms if index.HasField("last_read_ms") else None,
     )

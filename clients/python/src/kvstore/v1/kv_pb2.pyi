@@ -2495,6 +2495,9 @@ class QueryRequest(google.protobuf.message.Message):
     FIELDS_FIELD_NUMBER: builtins.int
     COUNT_ONLY_FIELD_NUMBER: builtins.int
     EXPLAIN_FIELD_NUMBER: builtins.int
+    SORT_FIELD_NUMBER: builtins.int
+    IGNORE_CASE_FIELD_NUMBER: builtins.int
+    INDEX_FIELD_NUMBER: builtins.int
     start_key: builtins.str
     """The start of the key range, inclusive. If empty, the range has no lower bound."""
     end_key: builtins.str
@@ -2507,18 +2510,19 @@ class QueryRequest(google.protobuf.message.Message):
     and strings that agree in their first 255 bytes.
 
     Needs an index that covers the key range, whose last field is this one, and whose other fields
-    all have an `equal` test. Otherwise the call returns FAILED_PRECONDITION. Its metadata `command`
-    is the command that creates such an index, or `index` names the index that is still building.
-    The user must be able to read all keys with the index's prefix, or all keys of its partition.
+    the tests restrict to one value or a few. Otherwise the call returns FAILED_PRECONDITION. Its
+    metadata `command` is the command that creates such an index, or `index` names the index that is
+    still building. The user must be able to read all keys with the index's prefix, or all keys of
+    its partition.
     """
     reverse: builtins.bool
-    """Return the documents in descending order. Defaults to false."""
+    """Return the documents in the opposite order, ties included. Defaults to false."""
     limit: builtins.int
     """The maximum number of items in the page, as in RangeRequest."""
     page_token: builtins.str
-    """The `next_page_token` of the previous page; the other fields must stay the same. A document whose
-    `order_by` field changes between pages may be repeated or missed, unless `consistency` is
-    CONSISTENCY_SNAPSHOT.
+    """The `next_page_token` of the previous page; the key range, tests, order and `fields` must stay the
+    same. A document whose ordered fields change between pages may be repeated or missed, unless
+    `consistency` is CONSISTENCY_SNAPSHOT.
     """
     consistency: global___Consistency.ValueType
     """The consistency level. Defaults to linearizable."""
@@ -2530,19 +2534,41 @@ class QueryRequest(google.protobuf.message.Message):
     """
     explain: builtins.bool
     """Also return how the page was read."""
+    index: builtins.str
+    """The name of the index to use. If empty, each shard chooses. The call returns FAILED_PRECONDITION
+    if the index does not exist, is still building or cannot serve the query. Needs cluster version 5;
+    see `query_version` in the response.
+    """
     @property
     def filter(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FieldTest]:
-        """Selects only the documents that pass all of these tests. Comparisons of the `order_by` field
-        bound the part of the index that is read.
-        """
+        """Selects only the documents that pass all of these tests."""
 
     @property
     def membership(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___MembershipTest]:
-        """Selects only the documents that also pass all of these tests, which use no index."""
+        """Selects only the documents that also pass all of these tests. An index on `each(POINTER)` serves
+        `contains`, and an index on the pointer itself serves `one_of`.
+        """
 
     @property
     def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """Replaces each value with these parts of it, as in RangeRequest."""
+
+    @property
+    def sort(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Orders the documents by one to four distinct fields. Each is a JSON Pointer, with a leading `-`
+        for descending order, such as `-/total`. Values sort as for `order_by`, which must not be set.
+        Ties are in key order, in the direction of the last field.
+
+        Needs an index as for `order_by`, which ends with these fields, either all in the same direction
+        as here or all in the opposite one. Needs cluster version 5; see `query_version` in the response.
+        """
+
+    @property
+    def ignore_case(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The JSON Pointers whose strings the tests and the order compare after Unicode case folding. Each
+        must appear in a test or in the order. An index on `nocase(POINTER)` serves such a field. Needs
+        cluster version 5; see `query_version` in the response.
+        """
 
     def __init__(
         self,
@@ -2561,9 +2587,12 @@ class QueryRequest(google.protobuf.message.Message):
         fields: collections.abc.Iterable[builtins.str] | None = ...,
         count_only: builtins.bool = ...,
         explain: builtins.bool = ...,
+        sort: collections.abc.Iterable[builtins.str] | None = ...,
+        ignore_case: collections.abc.Iterable[builtins.str] | None = ...,
+        index: builtins.str = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_limit", b"_limit", "_order_by", b"_order_by", "limit", b"limit", "order_by", b"order_by"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_limit", b"_limit", "_order_by", b"_order_by", "consistency", b"consistency", "count_only", b"count_only", "end_key", b"end_key", "explain", b"explain", "fields", b"fields", "filter", b"filter", "keys_only", b"keys_only", "limit", b"limit", "membership", b"membership", "order_by", b"order_by", "page_token", b"page_token", "prefix", b"prefix", "reverse", b"reverse", "start_key", b"start_key"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_limit", b"_limit", "_order_by", b"_order_by", "consistency", b"consistency", "count_only", b"count_only", "end_key", b"end_key", "explain", b"explain", "fields", b"fields", "filter", b"filter", "ignore_case", b"ignore_case", "index", b"index", "keys_only", b"keys_only", "limit", b"limit", "membership", b"membership", "order_by", b"order_by", "page_token", b"page_token", "prefix", b"prefix", "reverse", b"reverse", "sort", b"sort", "start_key", b"start_key"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_limit", b"_limit"]) -> typing.Literal["limit"] | None: ...
     @typing.overload
@@ -2581,12 +2610,17 @@ class QueryResponse(google.protobuf.message.Message):
     NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
     COUNT_FIELD_NUMBER: builtins.int
     PLAN_FIELD_NUMBER: builtins.int
+    QUERY_VERSION_FIELD_NUMBER: builtins.int
     next_page_token: builtins.str
     """An opaque token for the next page, valid only for the same query. Empty on the last page. A page
     may be empty and still have a token.
     """
     count: builtins.int
     """The number of matching documents in this page. In REST: a JSON string."""
+    query_version: builtins.int
+    """At least 2 if the node supports `sort`, `ignore_case` and `index`. A node of release 0.4.0 ignores
+    those fields and returns 0, so a client that has set one of them must then discard the response.
+    """
     @property
     def items(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Item]:
         """The matching documents, in the requested order."""
@@ -2602,16 +2636,17 @@ class QueryResponse(google.protobuf.message.Message):
         next_page_token: builtins.str = ...,
         count: builtins.int = ...,
         plan: global___QueryPlan | None = ...,
+        query_version: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["plan", b"plan"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["count", b"count", "items", b"items", "next_page_token", b"next_page_token", "plan", b"plan"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["count", b"count", "items", b"items", "next_page_token", b"next_page_token", "plan", b"plan", "query_version", b"query_version"]) -> None: ...
 
 global___QueryResponse = QueryResponse
 
 @typing.final
 class QueryPlan(google.protobuf.message.Message):
-    """How one page of a query was read. Each shard chooses an index independently, so during a build
-    some shards may use it while others scan.
+    """How one page of a query was read. Each shard chooses its plan independently, so some shards may use
+    an index while others scan. The counters cover only keys that the user may read.
     """
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
@@ -2621,6 +2656,8 @@ class QueryPlan(google.protobuf.message.Message):
     SHARDS_SCANNED_FIELD_NUMBER: builtins.int
     SCAN_REASON_FIELD_NUMBER: builtins.int
     ROWS_EXAMINED_FIELD_NUMBER: builtins.int
+    ENTRIES_EXAMINED_FIELD_NUMBER: builtins.int
+    ROWS_SKIPPED_FIELD_NUMBER: builtins.int
     shards_read: builtins.int
     """The number of shards that were read."""
     shards_scanned: builtins.int
@@ -2629,6 +2666,14 @@ class QueryPlan(google.protobuf.message.Message):
     """Why a shard used no index. Empty if `shards_scanned` is 0."""
     rows_examined: builtins.int
     """The number of documents that were read to produce the page. In REST: a JSON string."""
+    entries_examined: builtins.int
+    """The number of index entries that were read, including those read to choose the plan. In REST: a
+    JSON string.
+    """
+    rows_skipped: builtins.int
+    """The number of deleted, expired or overwritten rows that were skipped. Compaction removes such
+    rows. In REST: a JSON string.
+    """
     @property
     def indexes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """The names of the indexes that were used."""
@@ -2641,8 +2686,10 @@ class QueryPlan(google.protobuf.message.Message):
         shards_scanned: builtins.int = ...,
         scan_reason: builtins.str = ...,
         rows_examined: builtins.int = ...,
+        entries_examined: builtins.int = ...,
+        rows_skipped: builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["indexes", b"indexes", "rows_examined", b"rows_examined", "scan_reason", b"scan_reason", "shards_read", b"shards_read", "shards_scanned", b"shards_scanned"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["entries_examined", b"entries_examined", "indexes", b"indexes", "rows_examined", b"rows_examined", "rows_skipped", b"rows_skipped", "scan_reason", b"scan_reason", "shards_read", b"shards_read", "shards_scanned", b"shards_scanned"]) -> None: ...
 
 global___QueryPlan = QueryPlan
 
@@ -2670,7 +2717,11 @@ class CreateIndexRequest(google.protobuf.message.Message):
     """The ASCII punctuation character that ends a segment. Defaults to `/`. Needs `segments`."""
     @property
     def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
-        """One to four distinct JSON Pointers, such as `/status`, of at most 256 bytes each."""
+        """One to four distinct fields. A field is a JSON Pointer of at most 256 bytes, such as `/status`, or
+        one of these expressions, which need cluster version 5: `-/total` is in descending order,
+        `nocase(/email)` ignores case, and `each(/tags)` indexes each element of an array. They combine as
+        `-nocase(/name)` and `nocase(each(/tags))`. At most one field can have `each`.
+        """
 
     def __init__(
         self,
@@ -2712,7 +2763,7 @@ global___CreateIndexResponse = CreateIndexResponse
 
 @typing.final
 class Index(google.protobuf.message.Message):
-    """A secondary index and the progress of its build."""
+    """A secondary index, with the progress of its build, its size and its use."""
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
@@ -2726,6 +2777,9 @@ class Index(google.protobuf.message.Message):
     SHARDS_READY_FIELD_NUMBER: builtins.int
     SHARDS_UNAVAILABLE_FIELD_NUMBER: builtins.int
     DOCUMENTS_BACKFILLED_FIELD_NUMBER: builtins.int
+    SIZE_BYTES_FIELD_NUMBER: builtins.int
+    READS_FIELD_NUMBER: builtins.int
+    LAST_READ_MS_FIELD_NUMBER: builtins.int
     name: builtins.str
     """The name."""
     prefix: builtins.str
@@ -2746,9 +2800,22 @@ class Index(google.protobuf.message.Message):
     """The number of existing documents that the build has indexed. Later writes do not change it. In
     REST: a JSON string.
     """
+    size_bytes: builtins.int
+    """The estimated size of the index in one replica of each shard. Absent if a shard did not respond.
+    Only ListIndexes sets this field and the next two. They need cluster version 5, and either the
+    admin permission or read permission on all keys with `prefix`. In REST: a JSON string.
+    """
+    reads: builtins.int
+    """The number of pages that the nodes have read from the index, each node since it started. Absent if
+    a node did not respond. In REST: a JSON string.
+    """
+    last_read_ms: builtins.int
+    """When a responding node last read from the index, in milliseconds since the Unix epoch. Absent if
+    none has since it started. In REST: a JSON string.
+    """
     @property
     def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
-        """The indexed fields, as JSON Pointers."""
+        """The indexed fields, as in CreateIndexRequest."""
 
     def __init__(
         self,
@@ -2763,8 +2830,18 @@ class Index(google.protobuf.message.Message):
         shards_ready: builtins.int = ...,
         shards_unavailable: builtins.int = ...,
         documents_backfilled: builtins.int = ...,
+        size_bytes: builtins.int | None = ...,
+        reads: builtins.int | None = ...,
+        last_read_ms: builtins.int | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["delimiter", b"delimiter", "documents_backfilled", b"documents_backfilled", "fields", b"fields", "name", b"name", "prefix", b"prefix", "ready", b"ready", "segments", b"segments", "shards", b"shards", "shards_ready", b"shards_ready", "shards_unavailable", b"shards_unavailable"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_last_read_ms", b"_last_read_ms", "_reads", b"_reads", "_size_bytes", b"_size_bytes", "last_read_ms", b"last_read_ms", "reads", b"reads", "size_bytes", b"size_bytes"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_last_read_ms", b"_last_read_ms", "_reads", b"_reads", "_size_bytes", b"_size_bytes", "delimiter", b"delimiter", "documents_backfilled", b"documents_backfilled", "fields", b"fields", "last_read_ms", b"last_read_ms", "name", b"name", "prefix", b"prefix", "reads", b"reads", "ready", b"ready", "segments", b"segments", "shards", b"shards", "shards_ready", b"shards_ready", "shards_unavailable", b"shards_unavailable", "size_bytes", b"size_bytes"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_last_read_ms", b"_last_read_ms"]) -> typing.Literal["last_read_ms"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_reads", b"_reads"]) -> typing.Literal["reads"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_size_bytes", b"_size_bytes"]) -> typing.Literal["size_bytes"] | None: ...
 
 global___Index = Index
 

@@ -884,8 +884,8 @@ class QueryServiceStub(object):
     of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
 
     Each shard updates its part of an index atomically with the documents, so a query has the same
-    consistency as a Range. Range, Scan and Count also use an index if their `filter` has an `equal`
-    test for each of its fields.
+    consistency as a Range. Each shard chooses the cheapest of its indexes and a scan, also for the
+    `filter` of Range, Scan and Count. The choice never changes the results.
     """
 
     def __init__(self, channel):
@@ -921,13 +921,13 @@ class QueryServiceServicer(object):
     of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
 
     Each shard updates its part of an index atomically with the documents, so a query has the same
-    consistency as a Range. Range, Scan and Count also use an index if their `filter` has an `equal`
-    test for each of its fields.
+    consistency as a Range. Each shard chooses the cheapest of its indexes and a scan, also for the
+    `filter` of Range, Scan and Count. The choice never changes the results.
     """
 
     def Query(self, request, context):
         """Reads or counts one page of the documents in a key range that pass a filter, in key order or
-        ordered by a field.
+        ordered by fields.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -943,7 +943,8 @@ class QueryServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListIndexes(self, request, context):
-        """Lists the indexes that the user can query, in name order. Administrators see all indexes.
+        """Lists the indexes that the user can query, in name order, with their progress, size and use.
+        Administrators see all indexes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -992,8 +993,8 @@ class QueryService(object):
     of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
 
     Each shard updates its part of an index atomically with the documents, so a query has the same
-    consistency as a Range. Range, Scan and Count also use an index if their `filter` has an `equal`
-    test for each of its fields.
+    consistency as a Range. Each shard chooses the cheapest of its indexes and a scan, also for the
+    `filter` of Range, Scan and Count. The choice never changes the results.
     """
 
     @staticmethod

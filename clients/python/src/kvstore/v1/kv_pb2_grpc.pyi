@@ -744,8 +744,8 @@ class QueryServiceStub:
     of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
 
     Each shard updates its part of an index atomically with the documents, so a query has the same
-    consistency as a Range. Range, Scan and Count also use an index if their `filter` has an `equal`
-    test for each of its fields.
+    consistency as a Range. Each shard chooses the cheapest of its indexes and a scan, also for the
+    `filter` of Range, Scan and Count. The choice never changes the results.
     """
 
     def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
@@ -754,7 +754,7 @@ class QueryServiceStub:
         kvstore.v1.kv_pb2.QueryResponse,
     ]
     """Reads or counts one page of the documents in a key range that pass a filter, in key order or
-    ordered by a field.
+    ordered by fields.
     """
 
     CreateIndex: grpc.UnaryUnaryMultiCallable[
@@ -770,7 +770,9 @@ class QueryServiceStub:
         kvstore.v1.kv_pb2.ListIndexesRequest,
         kvstore.v1.kv_pb2.ListIndexesResponse,
     ]
-    """Lists the indexes that the user can query, in name order. Administrators see all indexes."""
+    """Lists the indexes that the user can query, in name order, with their progress, size and use.
+    Administrators see all indexes.
+    """
 
     DropIndex: grpc.UnaryUnaryMultiCallable[
         kvstore.v1.kv_pb2.DropIndexRequest,
@@ -785,8 +787,8 @@ class QueryServiceAsyncStub:
     of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
 
     Each shard updates its part of an index atomically with the documents, so a query has the same
-    consistency as a Range. Range, Scan and Count also use an index if their `filter` has an `equal`
-    test for each of its fields.
+    consistency as a Range. Each shard chooses the cheapest of its indexes and a scan, also for the
+    `filter` of Range, Scan and Count. The choice never changes the results.
     """
 
     Query: grpc.aio.UnaryUnaryMultiCallable[
@@ -794,7 +796,7 @@ class QueryServiceAsyncStub:
         kvstore.v1.kv_pb2.QueryResponse,
     ]
     """Reads or counts one page of the documents in a key range that pass a filter, in key order or
-    ordered by a field.
+    ordered by fields.
     """
 
     CreateIndex: grpc.aio.UnaryUnaryMultiCallable[
@@ -810,7 +812,9 @@ class QueryServiceAsyncStub:
         kvstore.v1.kv_pb2.ListIndexesRequest,
         kvstore.v1.kv_pb2.ListIndexesResponse,
     ]
-    """Lists the indexes that the user can query, in name order. Administrators see all indexes."""
+    """Lists the indexes that the user can query, in name order, with their progress, size and use.
+    Administrators see all indexes.
+    """
 
     DropIndex: grpc.aio.UnaryUnaryMultiCallable[
         kvstore.v1.kv_pb2.DropIndexRequest,
@@ -825,8 +829,8 @@ class QueryServiceServicer(metaclass=abc.ABCMeta):
     of release 0.3.0 or earlier returns UNIMPLEMENTED, so it never ignores an ordering or a filter.
 
     Each shard updates its part of an index atomically with the documents, so a query has the same
-    consistency as a Range. Range, Scan and Count also use an index if their `filter` has an `equal`
-    test for each of its fields.
+    consistency as a Range. Each shard chooses the cheapest of its indexes and a scan, also for the
+    `filter` of Range, Scan and Count. The choice never changes the results.
     """
 
     @abc.abstractmethod
@@ -836,7 +840,7 @@ class QueryServiceServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[kvstore.v1.kv_pb2.QueryResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.QueryResponse]]:
         """Reads or counts one page of the documents in a key range that pass a filter, in key order or
-        ordered by a field.
+        ordered by fields.
         """
 
     @abc.abstractmethod
@@ -856,7 +860,9 @@ class QueryServiceServicer(metaclass=abc.ABCMeta):
         request: kvstore.v1.kv_pb2.ListIndexesRequest,
         context: _ServicerContext,
     ) -> typing.Union[kvstore.v1.kv_pb2.ListIndexesResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.ListIndexesResponse]]:
-        """Lists the indexes that the user can query, in name order. Administrators see all indexes."""
+        """Lists the indexes that the user can query, in name order, with their progress, size and use.
+        Administrators see all indexes.
+        """
 
     @abc.abstractmethod
     def DropIndex(

@@ -1,0 +1,27 @@
+"""Builds the field expressions of indexes and orderings."""
+
+from kvstore import _arguments as arguments
+
+
+def descending(field: str) -> str:
+    """Orders a field of an index or of `sort` from its greatest value to its least.
+
+    field: a JSON Pointer or, in an index, a result of `nocase`.
+    """
+    return f"-{arguments.text('field', field)}"
+
+
+def nocase(field: str) -> str:
+    """Indexes case-folded strings, for queries with `ignore_case`.
+
+    field: a JSON Pointer or a result of `each`.
+    """
+    return f"nocase({arguments.text('field', field)})"
+
+
+def each(pointer: str) -> str:
+    """Indexes each element of the array at a JSON Pointer, for `field_contains`.
+
+    An index can have one such field, which cannot be descending.
+    """
+    return f"each({arguments.text('pointer', pointer)})"
