@@ -1,8 +1,9 @@
-// A lookup by email, a unique field and a leaderboard: KVSTORE_ENDPOINTS=http://127.0.0.1:9090 node examples/indexes.mjs
-import { Client } from "@kvstore/client";
+// A lookup by email, a unique field, a leaderboard and a search by tag:
+// KVSTORE_ENDPOINTS=http://127.0.0.1:9090 node examples/indexes.mjs
+import { Client, descending, each, nocase } from "@kvstore/client";
 
 const kv = new Client({ timeoutMs: 30_000 });
-const [USERS, EMAILS, PLAYERS] = ["example/users/", "example/email/", "example/players/"];
+const [USERS, EMAILS, PLAYERS, POSTS] = ["example/users/", "example/email/", "example/players/", "example/posts/"];
 
 /** Returns the user with this email, or undefined. The filter uses the index of /email. */
 async function findByEmail(email) {
@@ -48,7 +49,18 @@ for (const [name, score] of Object.entries({ ada: 120, bob: 95, eve: 310, max: 4
 for await (const player of topPlayers(2)) console.log(player.key, player.json().score);
 console.log("rank of 95:", await rank(95));
 
+// The posts that have a tag in any case, by descending likes and then by title.
+const sort = [descending("/likes"), "/title"];
+await kv.createIndex("example-posts-by-tag", { prefix: POSTS, fields: [nocase(each("/tags")), ...sort] });
+await kv.put(POSTS + "1", { title: "Logs", likes: 3, tags: ["raft", "disk"] });
+await kv.put(POSTS + "2", { title: "Votes", likes: 8, tags: ["Raft"] });
+const tagged = { pointer: "/tags", op: "contains", value: "RAFT" };
+for await (const post of kv.query({ prefix: POSTS, filter: [tagged], ignoreCase: ["/tags"], sort })) {
+  console.log("tagged:", post.key);
+}
+
+await kv.dropIndex("example-posts-by-tag");
 await kv.dropIndex("example-users-by-email");
 await kv.dropIndex("example-players-by-score");
-for (const prefix of [USERS, EMAILS, PLAYERS]) await kv.deleteRange({ prefix });
+for (const prefix of [USERS, EMAILS, PLAYERS, POSTS]) await kv.deleteRange({ prefix });
 kv.close();

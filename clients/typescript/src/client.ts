@@ -33,7 +33,7 @@ import { Lease, type GetLeaseOptions, type LeaseDetails, type LeaseInfo, type Li
 import { Acquisition, Election, type Lock, type LockOptions } from "./lock.js";
 import { checkPrivate, type Token } from "./login.js";
 import { checkOptions, isList, isPlainObject, rejectOptions, SCHEMAS } from "./options.js";
-import { awaitBuild, indexDefinition, indexInfo, indexName, planOf, rethrowUnsupported, selectionOf } from "./queries.js";
+import { awaitBuild, checkQueryVersion, indexDefinition, indexInfo, indexName, planOf, rethrowUnsupported, selectionOf } from "./queries.js";
 import type { CreateIndexOptions, IndexInfo, QueryPage, QueryPlan } from "./queries.js";
 import type { DocumentQueryOptions, QueryCountOptions, QueryPageOptions } from "./queries.js";
 import type { Router } from "./routing.js";
@@ -460,7 +460,7 @@ export abstract class BaseClient {
     return total;
   }
 
-  /** Like `range`, but can also order by a field and test membership. Needs cluster version 4. */
+  /** Like `range`, but can also order by fields and test membership. Needs cluster version 4. */
   async *query(options: DocumentQueryOptions = {}): AsyncGenerator<Entry, void, undefined> {
     checkOptions("query", options, SCHEMAS.query);
     const request = queryRequest(options);
@@ -474,10 +474,7 @@ export abstract class BaseClient {
     return { entries: pageEntries(page), nextPageToken: page.nextPageToken || undefined };
   }
 
-  /**
-   * Counts the entries that `query` would return. With `orderBy`, comparisons of that field limit the part of its index
-   * that is read. `timeoutMs` applies to each page.
-   */
+  /** Counts the entries that `query` would return. `timeoutMs` applies to each page. */
   async queryCount(options: QueryCountOptions = {}): Promise<number> {
     checkOptions("queryCount", options, SCHEMAS.queryCount);
     const request = { ...queryRequest(options), countOnly: true };
@@ -499,7 +496,10 @@ export abstract class BaseClient {
   }
 
   async #query(request: QueryRequest, options: DocumentQueryOptions): Promise<QueryResponse> {
-    return this.#runV4(false, options, (stub, call) => stub.query(request, call), readRoute(lowerBound(options), options));
+    const route = readRoute(lowerBound(options), options);
+    const page = await this.#runV4(false, options, (stub, call) => stub.query(request, call), route);
+    checkQueryVersion(request, page);
+    return page;
   }
 
   /**
@@ -521,7 +521,7 @@ export abstract class BaseClient {
     return awaitBuild(this.#calls, this.listIndexes.bind(this), name, deadline, options);
   }
 
-  /** Lists the indexes that the user can query, in name order, with the progress of their builds. */
+  /** Lists the indexes that the user can query, in name order, with their build progress, size and use. */
   async listIndexes(options: CallOptions = {}): Promise<IndexInfo[]> {
     checkOptions("listIndexes", options, SCHEMAS.call);
     return (await this.#runV4(false, options, (stub, call) => stub.listIndexes({}, call))).indexes.map(indexInfo);

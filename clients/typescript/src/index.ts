@@ -24,6 +24,7 @@ export type {
 export type { Comparison, FieldTest, JsonPatchOperation, QueryOptions } from "./documents.js";
 export { Entry } from "./entry.js";
 export { KvError, type KvErrorCode, type KvErrorKind } from "./errors.js";
+export { descending, each, nocase } from "./expressions.js";
 export type { GetLeaseOptions, Lease, LeaseDetails, LeaseInfo, ListLeasesOptions } from "./lease.js";
 export type { CampaignOptions, Election, Leadership, Lock, LockOptions } from "./lock.js";
 export type { CreateIndexOptions, IndexInfo, MembershipTest, QueryPage, QueryPlan } from "./queries.js";

@@ -53,9 +53,10 @@ const WRITE = { ...NO_READ, requestId: "other", ...CALL } as const;
 const READ: Schema<ReadOptions> = { ...NO_WRITE, consistency: "other", ...CALL };
 const BOUNDS = { prefix: "other", start: "other", end: "other" } as const;
 const QUERY = { filter: "list", fields: "list" } as const;
+const PLANNING = { orderBy: "other", sort: "list", ignoreCase: "list", index: "other" } as const;
 const SCAN: Schema<ScanOptions> = { ...BOUNDS, ...READ, limit: "other", reverse: "flag", keysOnly: "flag", ...QUERY };
 // In a single page, `limit` is the page size, so ignoring `pageSize` would return more entries than the caller expects.
-const { pageSize: _pageSize, ...ONE_PAGE } = { ...SCAN, pageSize: "ignored", orderBy: "other" } as const;
+const { pageSize: _pageSize, ...ONE_PAGE } = { ...SCAN, pageSize: "ignored", ...PLANNING } as const;
 const EXPIRY: Schema<ExpiryOptions> = { ttl: "other", keepTtl: "flag", lease: "other" };
 const CAMPAIGN: Schema<CampaignOptions> = { ttl: "other", timeoutMs: "other", signal: "other" };
 const PATCH = { value: "other", text: "other", create: "flag" } as const;
@@ -91,7 +92,7 @@ export const SCHEMAS = {
   count: { ...NO_READ, ...BOUNDS, filter: "list", ...READ } satisfies Schema<CountOptions>,
   query: { ...ONE_PAGE, pageSize: "other" } satisfies Schema<DocumentQueryOptions>,
   queryPage: { ...ONE_PAGE, pageToken: "other" } satisfies Schema<QueryPageOptions>,
-  queryCount: { ...BOUNDS, filter: "list", orderBy: "other", consistency: "other", ...CALL } satisfies Schema<QueryCountOptions>,
+  queryCount: { ...BOUNDS, filter: "list", ...PLANNING, consistency: "other", ...CALL } satisfies Schema<QueryCountOptions>,
   createIndex: {
     prefix: "other",
     fields: "list",
@@ -149,7 +150,9 @@ const SYNONYMS: Readonly<Record<string, readonly string[]>> = {
   token: ["watchtoken"],
   endpoints: ["url", "host", "address"],
   filter: ["where"],
-  orderBy: ["sort", "sortby", "order"],
+  orderBy: ["sortby", "order"],
+  ignoreCase: ["nocase", "caseinsensitive"],
+  index: ["hint", "indexname"],
   pointer: ["path"],
   routing: ["route"],
   by: ["value", "amount", "delta"],

@@ -33,11 +33,20 @@ export interface DocumentQueryOptions extends Omit<RangeOptions, "filter"> {
   /** Selects only the documents that pass all of these tests. */
   filter?: readonly (FieldTest | MembershipTest)[] | undefined;
   /**
-   * Orders by the part at this JSON Pointer, and then by key. Needs an index whose last field is this one, and whose other
-   * fields have an `==` test. Otherwise the error has the code FAILED_PRECONDITION, and its `metadata` has the `command`
-   * that creates the index, or the name of the `index` that is still building.
+   * Orders by the part at this JSON Pointer, and then by key. Without a suitable index, the error has the code
+   * FAILED_PRECONDITION, and its `metadata` has the `command` that creates the index, or the name of the `index` that is
+   * still building.
    */
   orderBy?: string | undefined;
+  /**
+   * Like `orderBy`, which it excludes, but with up to four fields, such as `["-/total", "/name"]`, where `-` means
+   * descending. Ties are in key order, in the direction of the last field. Needs cluster version 5.
+   */
+  sort?: readonly string[] | undefined;
+  /** The JSON Pointers whose strings the tests and the ordering compare case-folded. Needs cluster version 5. */
+  ignoreCase?: readonly string[] | undefined;
+  /** Uses this index instead of the planner's choice, and fails if it cannot serve the query. Needs cluster version 5. */
+  index?: string | undefined;
 }
 
 export interface QueryPageOptions extends Omit<DocumentQueryOptions, "limit" | "pageSize"> {
@@ -70,12 +79,16 @@ export interface QueryPlan {
   readonly rowsExamined: number;
   /** The number of entries in the page. */
   readonly rowsReturned: number;
+  /** The number of index entries that were read, including the planner's probes. `explain` always sets it. */
+  readonly entriesExamined?: number;
+  /** The number of deleted, expired or overwritten rows that were skipped. `explain` always sets it. */
+  readonly rowsSkipped?: number;
 }
 
 export interface CreateIndexOptions extends CallOptions {
   /** The index covers the keys with this prefix, or all keys if it is empty. */
   prefix: string;
-  /** One to four JSON Pointers. */
+  /** One to four JSON Pointers or, with cluster version 5, results of `descending`, `nocase` and `each`. */
   fields: readonly string[];
   /** Partitions the index by this many leading key segments. The index then serves only ranges within one partition. */
   segments?: number | undefined;
@@ -85,7 +98,7 @@ export interface CreateIndexOptions extends CallOptions {
   wait?: boolean | undefined;
 }
 
-/** A secondary index and the progress of its build. */
+/** A secondary index and the progress of its build. Its size and use are absent if unknown, or if the user may not see them. */
 export interface IndexInfo {
   readonly name: string;
   readonly prefix: string;
@@ -102,21 +115,33 @@ export interface IndexInfo {
   readonly shardsUnavailable: number;
   /** The number of existing documents that the build has indexed. */
   readonly documentsBackfilled: number;
+  /** The estimated size of the index, for one replica of each shard. */
+  readonly sizeBytes?: number;
+  /** The number of pages that the index has served, on all nodes since each node started. */
+  readonly reads?: number;
+  /** The Unix time of the last of those reads, in milliseconds. */
+  readonly lastReadMs?: number;
 }
 
 /** The delay between polls of an index build doubles, because each poll contacts every shard. */
 const POLL_FIRST_MS = 20;
 const POLL_MAX_MS = 1_000;
 
-type Selection = Pick<QueryRequest, "filter" | "membership" | "fields" | "orderBy">;
+/** The first `QueryResponse.queryVersion` of nodes that apply `sort`, `ignoreCase` and `index`. */
+const QUERY_VERSION_WITH_OPTIONS = 2;
+
+type Selection = Pick<QueryRequest, "filter" | "membership" | "fields" | "orderBy" | "sort" | "ignoreCase" | "index">;
 
 /** Returns the request fields that select, order and project the documents. */
-export function selectionOf({ filter, fields, orderBy }: DocumentQueryOptions): Selection {
+export function selectionOf({ filter, fields, orderBy, sort, ignoreCase, index }: DocumentQueryOptions): Selection {
   const selection: Selection = {
     filter: [],
     membership: [],
     fields: Array.from(fields ?? [], pointerText),
     ...(orderBy !== undefined && { orderBy: pointerText(orderBy) }),
+    sort: Array.from(sort ?? [], pointerText),
+    ignoreCase: Array.from(ignoreCase ?? [], pointerText),
+    index: indexName(index ?? ""),
   };
 
   for (const [position, test] of Array.from(filter ?? []).entries()) {
@@ -143,12 +168,32 @@ function membershipMessage(test: Members, op: "contains" | "oneOf", where: strin
   return create(MembershipTestSchema, { pointer: pointerText(test["pointer"]), test: { case: op, value } });
 }
 
+/** Throws if the node ignored an option. Every page is checked, because each may come from a different node. */
+export function checkQueryVersion({ sort, ignoreCase, index }: QueryRequest, { queryVersion }: QueryResponse): void {
+  const hasOptions = sort.length > 0 || ignoreCase.length > 0 || index !== "";
+  if (hasOptions && queryVersion < QUERY_VERSION_WITH_OPTIONS) {
+    const message =
+      "sort, ignoreCase and index need cluster version 5, but a node runs release 0.4.0; " +
+      "upgrade all nodes and run `kvstore cluster upgrade`";
+    throw new KvError("unsupported", "FAILED_PRECONDITION", "FAILED_PRECONDITION", message);
+  }
+}
+
 export function planOf({ plan, items }: QueryResponse): QueryPlan {
   if (plan === undefined) {
     throw new KvError("other", "INTERNAL", "", "the node returned no query plan");
   }
-  const { indexes, shardsRead, shardsScanned, scanReason, rowsExamined } = plan;
-  return { indexes, shardsRead, shardsScanned, scanReason, rowsExamined: Number(rowsExamined), rowsReturned: items.length };
+
+  return {
+    indexes: plan.indexes,
+    shardsRead: plan.shardsRead,
+    shardsScanned: plan.shardsScanned,
+    scanReason: plan.scanReason,
+    rowsExamined: Number(plan.rowsExamined),
+    rowsReturned: items.length,
+    entriesExamined: Number(plan.entriesExamined),
+    rowsSkipped: Number(plan.rowsSkipped),
+  };
 }
 
 export function indexName(name: unknown): string {
@@ -169,8 +214,15 @@ export function indexInfo(index: Index | undefined): IndexInfo {
   if (index === undefined) {
     throw new KvError("other", "INTERNAL", "", "the node returned no index");
   }
-  const { $typeName: _type, $unknown: _unknown, documentsBackfilled, ...rest } = index;
-  return { ...rest, documentsBackfilled: Number(documentsBackfilled) };
+
+  const { $typeName: _type, $unknown: _unknown, documentsBackfilled, sizeBytes, reads, lastReadMs, ...rest } = index;
+  return {
+    ...rest,
+    documentsBackfilled: Number(documentsBackfilled),
+    ...(sizeBytes !== undefined && { sizeBytes: Number(sizeBytes) }),
+    ...(reads !== undefined && { reads: Number(reads) }),
+    ...(lastReadMs !== undefined && { lastReadMs: Number(lastReadMs) }),
+  };
 }
 
 /** Polls `list` until the index is ready or dropped, the deadline passes or the signal is aborted. */

@@ -52,7 +52,7 @@ function hasMetadata({ metadata }: KvError, expected: Fields): boolean {
 }
 
 async function perform(client: BaseClient, op: string, given: Fields): Promise<Json> {
-  const { key, value, raw_base64, entries, keys, if_version, request_id, ttl, start, end, keys_only, page_size, per_shard, order_by, name, ...rest } = given as Fields & {
+  const { key, value, raw_base64, entries, keys, if_version, request_id, ttl, start, end, keys_only, page_size, per_shard, order_by, ignore_case, name, ...rest } = given as Fields & {
     key: string;
     name: string;
     value: string;
@@ -63,7 +63,7 @@ async function perform(client: BaseClient, op: string, given: Fields): Promise<J
   const write = { ...lifetimeOf(given), requestId: request_id as string, ifVersion };
   const filter = (given["filter"] as Fields[] | undefined)?.map(fieldTest);
   const range = { ...rest, start: start as string, end: end as string, keysOnly: keys_only as boolean, filter };
-  const query = { ...range, orderBy: order_by as string, pageSize: page_size as number };
+  const query = { ...range, orderBy: order_by as string, ignoreCase: ignore_case as string[], pageSize: page_size as number };
   const id = given["id"] as bigint;
   switch (op) {
     case "put":

@@ -31,7 +31,15 @@ const PRINTED = {
   lock: ["the lock is taken: true", "the holder writes: true", "the next token is greater: true", "the former holder writes: false"],
   election: ["leader: n1", "leader: none", "leader: n2", "leader: none"],
   documents: ['tags: ["admin"]', 'adult: {"/name":"Ada","/age":36}', "people: 2", "folder: example/people/guests/"],
-  indexes: ["rejected: ada@example.com is taken", "found: example/users/2", "example/players/eve 310", "example/players/ada 120", "rank of 95: 3"],
+  indexes: [
+    "rejected: ada@example.com is taken",
+    "found: example/users/2",
+    "example/players/eve 310",
+    "example/players/ada 120",
+    "rank of 95: 3",
+    "tagged: example/posts/2",
+    "tagged: example/posts/1",
+  ],
   counter: ["every visit has a number of its own: true", "visits: 100"],
   transfer: [
     "refused: example/account/ada has less than 50",

@@ -71,6 +71,33 @@ for (const transport of ["grpc", "grpc-web"] as const) {
       }
     });
 
+    test("the page of a node that ignores an option is rejected", async () => {
+      const query = ({ pageToken, explain }: QueryRequest) => (pageToken === "" && !explain ? { nextPageToken: "1", queryVersion: 2 } : {});
+      await using server = await fake({ query }, transport);
+      using client = connect(server.url);
+      const unsupported = { kind: "unsupported", code: "FAILED_PRECONDITION", message: /cluster version 5/ };
+
+      for (const option of [{ sort: ["-/a"] }, { ignoreCase: ["/a"] }, { index: "i" }]) {
+        const { nextPageToken } = await client.queryPage(option);
+        await assert.rejects(client.queryPage({ ...option, pageToken: nextPageToken }), unsupported);
+        await assert.rejects(keys(client.query(option)), unsupported);
+        await assert.rejects(client.queryCount(option), unsupported);
+        await assert.rejects(client.explain(option), unsupported);
+      }
+    });
+
+    test("statistics distinguish zero from unknown", async () => {
+      const query = () => ({ plan: { entriesExamined: 2n, rowsSkipped: 3n } });
+      await using server = await fake({ query, listIndexes: () => ({ indexes: [{ reads: 0n }] }) }, transport);
+      using client = connect(server.url);
+
+      const plan = await client.explain();
+      assert.deepEqual([plan.entriesExamined, plan.rowsSkipped], [2, 3]);
+
+      const [index] = await client.listIndexes();
+      assert.deepEqual([index?.sizeBytes, index?.reads, index?.lastReadMs], [undefined, 0, undefined]);
+    });
+
     test("createIndex waits until the index is ready, dropped or late", async () => {
       const building = [{ name: "h", ready: true }, { name: "i" }];
       const listings = [building, Code.DeadlineExceeded, [{ name: "i", ready: true }], []];
@@ -118,6 +145,10 @@ test("only queries accept membership tests and orderBy", async () => {
   }
   // @ts-expect-error
   await assert.rejects(keys(client.range({ orderBy: "/a" })), { reason: "INVALID_OPTION" });
+  // @ts-expect-error
+  await assert.rejects(client.count({ ignoreCase: ["/a"] }), { reason: "INVALID_OPTION" });
+  // @ts-expect-error
+  await assert.rejects(client.queryPage({ sort: "-/a" }), { message: /must be a list/ });
   // @ts-expect-error
   await assert.rejects(client.queryPage({ filter: [{ pointer: "/a", op: "oneOf", value: "ab" }] }), { message: /must be an array/ });
   assert.equal(server.connections(), 0);
