@@ -185,7 +185,7 @@ class Rest:
 
     def explain(self, **query: Any) -> dict[str, Any]:
         plan = snake_case(self.read("query", bounds(explain=True, **split_tests(**query)))["plan"])
-        return plan | {"rows_examined": int(plan["rows_examined"])}
+        return plan | {name: int(plan[name]) for name in ("rows_examined", "entries_examined", "rows_skipped")}
 
     def create_index(self, **request: Any) -> dict[str, Any]:
         self.post("indexes", request)
@@ -198,7 +198,8 @@ class Rest:
     def list_indexes(self, name: str) -> dict[str, Any]:
         for index in self.json("GET", "/api/v1/indexes")["indexes"]:
             if index["name"] == name:
-                return snake_case(index) | {"documents_backfilled": int(index["documentsBackfilled"])}
+                numbers = index.keys() & {"documentsBackfilled", "sizeBytes", "reads", "lastReadMs"}
+                return snake_case(index | {field: int(index[field]) for field in numbers})
         return {"missing": True}
 
     def drop_index(self, name: str) -> Any:
@@ -242,11 +243,11 @@ def bounds(start=None, end=None, keys_only=None, consistency=None, **others) -> 
     return {"startKey": start, "endKey": end, "keysOnly": keys_only, "consistency": fresh, **others}
 
 
-def split_tests(order_by: str | None = None, **query: Any) -> dict[str, Any]:
+def split_tests(order_by: str | None = None, ignore_case: list[str] | None = None, **query: Any) -> dict[str, Any]:
     """Returns the fields of a Query, which has separate lists for field tests and membership tests."""
     for test in query.pop("filter", []):
         query.setdefault("membership" if test.keys() & {"contains", "one_of"} else "filter", []).append(test)
-    return query | {"orderBy": order_by}
+    return query | {"orderBy": order_by, "ignoreCase": ignore_case}
 
 
 def renamed(step: dict) -> dict:
