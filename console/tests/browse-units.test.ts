@@ -35,6 +35,9 @@ const ALL: Query = {
   contains: "",
   filter: [],
   membership: [],
+  sort: [],
+  ignoreCase: [],
+  index: "",
   cursor: "",
   reverse: false,
 };

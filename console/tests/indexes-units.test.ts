@@ -10,7 +10,13 @@ import { formatTest, parseTest, requestTests } from "../src/browse/filter.js";
 import { PAGE_ROWS, type Query, UNREAD, withPlan } from "../src/browse/listing.js";
 import { advanceSorted } from "../src/browse/sorted.js";
 import type { Source } from "../src/browse/source.js";
-import { createCommand, type Draft, parseCommand, validate } from "../src/indexes/definition.js";
+import {
+  createCommand,
+  type Draft,
+  fieldName,
+  parseCommand,
+  validate,
+} from "../src/indexes/definition.js";
 
 const DRAFT: Draft = { name: "by-a", prefix: "o/", fields: "a", segments: "", delimiter: "/" };
 const { signal } = new AbortController();
@@ -44,7 +50,22 @@ test("membership tests have the CLI's syntax, and keep their digits", () => {
 test("the form reports each invalid input", () => {
   for (const [name, values] of Object.entries({
     name: ["", "-a", "a b", "é", "a".repeat(65)],
-    fields: ["", "a,", "a b", "a,/a", "a,b,c,d,e", "tags[0]"],
+    fields: [
+      "",
+      "a,",
+      "a b",
+      "a,/a",
+      "a,b,c,d,e",
+      "tags[0]",
+      "a,-a",
+      "-",
+      "-each(a)",
+      "each(a),each(b)",
+      "each(nocase(a))",
+      "nocase(a",
+      "a)",
+      "lower(a)",
+    ],
     segments: ["-1", "1.5", "two"],
     delimiter: ["", "a", "::"],
   })) {
@@ -66,6 +87,26 @@ test("a definition survives its command", () => {
   assert.deepEqual(problems, {});
   assert.deepEqual(definition.fields, ["/status", "/address/city", "/a,b", "/x~1y"]);
   assert.deepEqual(parseCommand(`kvstore ${createCommand(definition)}`), definition);
+});
+
+test("field expressions convert between the CLI's and the API's syntax", () => {
+  for (const [cli, api] of [
+    ["-total", "-/total"],
+    ['"-total".a', "/-total/a"],
+    ['-"-total"', "-/-total"],
+    ["-nocase(a.b)", "-nocase(/a/b)"],
+    ['nocase(each("a,b)"))', "nocase(each(/a,b)))"],
+    ['"each(a)"', "/each(a)"],
+    ["each", "/each"],
+    ["each(.)", "each()"],
+    ["-.", "-"],
+  ] as const) {
+    assert.equal(fieldName(api), cli);
+
+    const { definition, problems } = validate({ ...DRAFT, fields: `${cli}, nocase(/z)` });
+    assert.deepEqual([definition.fields, problems], [[api, "nocase(/z)"], {}]);
+    assert.deepEqual(parseCommand(`kvstore ${createCommand(definition)}`), definition);
+  }
 });
 
 test("the server's command is parsed completely, or not at all", () => {
@@ -100,13 +141,21 @@ function sortedStore(keys: string[], responseMax: number): Pick<Source, "range">
 
 test("sorted pages are full, and list every match once in the server's order", async () => {
   const keys = Array.from({ length: 2_345 }, (_, n) => String((n * 7_919) % 10_007));
-  const all = { prefix: "", scopes: [""], delimiter: "", filter: [], membership: [] };
+  const all = {
+    prefix: "",
+    scopes: [""],
+    delimiter: "",
+    filter: [],
+    membership: [],
+    ignoreCase: [],
+    index: "",
+  };
 
   for (const responseMax of [7, 100, 5_000]) {
     for (const contains of ["", "1", "77", "none"]) {
       const store = sortedStore(keys, responseMax);
       const seen: string[] = [];
-      let query: Query = { ...all, contains, orderBy: "/n", cursor: "", reverse: false };
+      let query: Query = { ...all, contains, sort: ["/n"], cursor: "", reverse: false };
       for (let more = true; more; ) {
         let listing = UNREAD;
         while (listing.resume) {
@@ -128,11 +177,18 @@ test("sorted pages are full, and list every match once in the server's order", a
 
 test("a page's plan reports a scan in any of its requests", () => {
   const scan = create(QueryPlanSchema, { shardsScanned: 1, scanReason: "why", rowsExamined: 5n });
-  const lookup = create(QueryPlanSchema, { indexes: ["i"], rowsExamined: 2n });
+  const lookup = create(QueryPlanSchema, {
+    indexes: ["i"],
+    rowsExamined: 2n,
+    entriesExamined: 3n,
+    rowsSkipped: 4n,
+  });
   assert.deepEqual([scan, lookup, lookup].reduce(withPlan, undefined), {
     indexes: ["i"],
     scanned: true,
     reason: "why",
     examined: 9,
+    entries: 6,
+    skipped: 8,
   });
 });

@@ -5,11 +5,12 @@ import { readFile } from "node:fs/promises";
 import { after, test } from "node:test";
 
 import { create, type DescMessage, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
-import type { Page } from "playwright-core";
+import type { Locator, Page } from "playwright-core";
 
 import {
   GetRingResponseSchema,
   ListIndexesResponseSchema,
+  QueryResponseSchema,
 } from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { assertAccessible, eventually, MARKUP, startCluster } from "./support/index.js";
 
@@ -30,6 +31,8 @@ await kv.batchPut(new Map(ORDERS.map(({ name, ...order }) => [`orders/${name}`, 
 const button = (page: Page, name: string) => page.getByRole("button", { name, exact: true });
 const sortedHead = (page: Page, order: string) => page.locator(`th[aria-sort=${order}]`);
 
+const named = (...names: string[]) => names.map((name) => ({ name }));
+
 function shows(page: Page, documents: readonly { name: string }[]): Promise<void> {
   const names = documents.map(({ name }) => name);
   return eventually(
@@ -38,11 +41,30 @@ function shows(page: Page, documents: readonly { name: string }[]): Promise<void
   );
 }
 
+/** Runs the command that the page or its dialog displays. */
+async function assertCommandLists(
+  scope: Page | Locator,
+  documents: readonly { name: string }[],
+): Promise<void> {
+  const command = await scope.locator(".cli-hint code").innerText();
+  const words = command
+    .replaceAll("'", "")
+    .split(" ")
+    .filter((word) => !word.startsWith(">"));
+  const output = await cluster.cli(...words.slice(1));
+  assert.deepEqual(
+    output.match(/(?<=\/)\w+/g),
+    documents.map(({ name }) => name),
+  );
+}
+
 function createIndex(name: string, prefix: string, fields: string): Promise<string> {
   return cluster.cli("index", "create", name, "--prefix", prefix, "--fields", fields);
 }
 
-async function listIndexes(): Promise<{ name: string; prefix: string; fields: string[] }[]> {
+async function listIndexes(): Promise<
+  { name: string; prefix: string; fields: string[]; segments?: number }[]
+> {
   return (await (await cluster.fetch("/api/v1/indexes")).json()).indexes ?? [];
 }
 
@@ -78,7 +100,7 @@ test("an administrator creates and drops an index, and sees what is invalid", ()
     await page.getByText("List each field only once").waitFor();
     await assertAccessible(page);
 
-    const fields = `address.city, ${JSON.stringify(MARKUP)}`;
+    const fields = `address.city, each(tags), -nocase(${JSON.stringify(MARKUP)})`;
     await submit({ Name: "by-city", "Key prefix": MARKUP, Fields: fields });
     const row = page.getByRole("row", { name: /by-city/ });
     await row.getByText("Ready").waitFor();
@@ -165,12 +187,7 @@ test("a sort combines with filters and searches, and matches its CLI command", a
     await shows(page, expected);
     await page.getByText("Used index by-status-total").waitFor();
 
-    const command = await page.locator(".cli-hint code").innerText();
-    const output = await cluster.cli(...command.replaceAll("'", "").split(" ").slice(1));
-    assert.deepEqual(
-      output.match(/(?<=orders\/)\d+/g),
-      expected.map(({ name }) => name),
-    );
+    await assertCommandLists(page, expected);
 
     await page.goto(`${cluster.url}${view}&search=7&match=contains`);
     await shows(
@@ -191,6 +208,132 @@ test("the suggested index is created exactly, whatever its prefix and field cont
     assert.deepEqual(index?.fields, ["/a, b"]);
   });
 });
+
+test("a sort by several fields creates its index, and survives paging and a reload", async () => {
+  const expected = ["sent", "paid", "open"].flatMap((wanted) =>
+    BY_TOTAL.filter(({ status }) => status === wanted),
+  );
+
+  await cluster.visit("#/keys?prefix=orders/&columns=total", async (page) => {
+    await button(page, "Options").click();
+    await page.getByLabel("Sort by", { exact: true }).fill("status");
+    await button(page, "Add descending").click();
+    await assertAccessible(page);
+    await page.keyboard.press("Escape");
+
+    await button(page, "total").click({ modifiers: ["Shift"] });
+    await page.getByText("Sorting by -status, total needs an index").waitFor();
+    await button(page, "Create index and sort").click();
+    await shows(page, expected.slice(0, 100));
+    await assertCommandLists(page, expected.slice(0, 100));
+
+    await button(page, "Next page").click();
+    await page.reload();
+    await shows(page, expected.slice(100, 200));
+
+    await button(page, "status descending").click();
+    await button(page, "total ascending").click();
+    await shows(page, expected.slice(-100).reverse());
+  });
+});
+
+test("the index suggested for one tenant has expressions, and serves the other tenants", async () => {
+  for (const tenant of ["acme", "zeta"]) {
+    await kv.batchPut(
+      new Map(["a", "B", "c"].map((name) => [`tenants/${tenant}/${name}`, { name, tags: ["x"] }])),
+    );
+  }
+  const view = '#/keys?where=tags contains "x"&sort=name&nocase=name&prefix=tenants/';
+
+  await cluster.visit(`${view}acme/`, async (page) => {
+    await page.getByText("Note: omit --prefix").waitFor();
+    await button(page, "Create index and sort").click();
+    await shows(page, named("a", "B", "c"));
+    const index = (await listIndexes()).find(({ segments }) => segments === 2);
+    assert.deepEqual(index?.fields, ["each(/tags)", "nocase(/name)"]);
+
+    await page.goto(`${cluster.url}${view}zeta/&order=desc`);
+    await shows(page, named("c", "B", "a"));
+    await button(page, "Export").click();
+    await button(page, "Export 3 keys").waitFor();
+  });
+});
+
+test("ignoring case applies to the table, live mode, the commands and the deletion", async () => {
+  await kv.batchPut(new Map(["ada", "Ada", "bob"].map((name, n) => [`people/${n}`, { name }])));
+
+  await cluster.visit("#/keys?prefix=people/&where=name=ada&live=yes", async (page) => {
+    await shows(page, named("0"));
+    await button(page, "Options").click();
+    await page.getByRole("checkbox", { name: "name" }).check();
+    await page.keyboard.press("Escape");
+    await shows(page, named("0", "1"));
+
+    const matches = named("0", "1", "3");
+    await kv.put("people/3", { name: "ADA" });
+    await shows(page, matches);
+    await assertCommandLists(page, matches);
+
+    await button(page, "Export").click();
+    await button(page, "Export 3 keys").waitFor();
+    await assertCommandLists(page.getByRole("dialog"), matches);
+    await page.reload();
+
+    await button(page, "Delete…").click();
+    await page.getByRole("dialog").getByText("ignoring case in name").waitFor();
+    await button(page, "Delete 3 keys").click();
+    await page.getByText("Deleted 3 keys").waitFor();
+    await page.reload();
+
+    await button(page, "Remove name=ada").click();
+    await shows(page, named("2"));
+    assert.doesNotMatch(page.url(), /nocase/);
+  });
+});
+
+test("a chosen index is used and counted, or its error is shown", async () => {
+  await createIndex("by-tag", "orders/", "each(tags)");
+  const view = '#/keys?prefix=orders/&where=tags contains "new"';
+
+  await cluster.visit(view, async (page) => {
+    await button(page, "Options").click();
+    await page.getByLabel("Index", { exact: true }).selectOption("by-tag");
+    await page.reload();
+    await page.getByText("Used index by-tag").waitFor();
+    await page.getByText(/Examined \d+ documents and \d+ index entries/).waitFor();
+    await page.getByText("--index by-tag").waitFor();
+    await button(page, "Next page").click();
+    await shows(page, ORDERS.slice(100, 200));
+
+    await page.goto(`${cluster.url}#/indexes`);
+    await page.getByRole("row", { name: /by-tag.*Ready [\d.]+ \w*B [1-9]\d* \d{4}-/ }).waitFor();
+
+    for (const unusable of ["index=dropped", "index=by-tag&sort=other"]) {
+      await page.goto(`${cluster.url}${view}&${unusable}`);
+      await page.getByText("FAILED_PRECONDITION").waitFor();
+      await button(page, "Remove the choice of index").click();
+      await page.getByText("FAILED_PRECONDITION").waitFor({ state: "detached" });
+    }
+  });
+});
+
+test("query options fail on an older node or cluster instead of being ignored", () =>
+  cluster.visit("icon.svg", async (page) => {
+    const view = `${cluster.url}#/keys?prefix=orders/&sort=total`;
+    await respond(page, "Query", QueryResponseSchema, { items: [{ key: "orders/old" }] });
+    for (const option of ["%0Astatus", "&nocase=total", "&index=i"]) {
+      await page.goto(`${view}&order=desc`);
+      await shows(page, named("old"));
+      await page.goto(view + option);
+      await page.getByText("ignores the query's options").waitFor();
+      await shows(page, []);
+    }
+
+    await respond(page, "GetRing", GetRingResponseSchema, { clusterVersion: 4 });
+    await page.reload();
+    await page.getByText("need cluster version 5").waitFor();
+    assert.equal(await button(page, "Options").count(), 0);
+  }));
 
 test("live mode keeps a sorted page in order", async () => {
   await createIndex("by-score", "players/", "score");
@@ -261,7 +404,7 @@ test("other users see their indexes and the missing command, but cannot change t
 
       await page.goto(`${cluster.url}#/keys?sort=total`);
       await page.getByText("Sorting needs the permission").waitFor();
-      await button(page, "Remove the sort").click();
+      await button(page, "Remove the sort by total").click();
       await page.getByText("100 documents on this page").waitFor();
     },
     { as: "prefix" },

@@ -43,15 +43,6 @@ export function parsePath(text: string): Path | undefined {
   return valid ? names.map(unquoted) : undefined;
 }
 
-/** Parses paths that are separated by commas, as in the CLI's `--fields`. */
-export function parsePaths(text: string): Path[] | undefined {
-  const item = new RegExp(String.raw`\s*(${DOTTED}|/[^,]*?)\s*,`, "guy");
-  const list = `${text},`;
-  const paths = Array.from(list.matchAll(item), ([, field = ""]) => parsePath(field));
-  const valid = list.replace(item, "") === "" && paths.every((path) => path !== undefined);
-  return valid ? paths : undefined;
-}
-
 export const PATH_HELP = 'Enter a field such as age, address.city, tags.0 or "first name".';
 
 export function formatPath(path: Path): string {

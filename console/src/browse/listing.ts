@@ -26,8 +26,12 @@ export interface Query {
   readonly contains: string;
   readonly filter: FieldTest[];
   readonly membership: MembershipTest[];
-  /** The JSON Pointer by which the documents are sorted. `undefined` for key order. */
-  readonly orderBy?: string | undefined;
+  /** JSON Pointers, with a leading `-` if descending. Empty for key order. */
+  readonly sort: string[];
+  /** JSON Pointers. */
+  readonly ignoreCase: string[];
+  /** Empty if the server chooses the index. */
+  readonly index: string;
   /** The exclusive key at which the page starts, or a sorted page's token. Empty for the first page. */
   readonly cursor: string;
   readonly reverse: boolean;
@@ -40,6 +44,8 @@ export interface Plan {
   readonly scanned: boolean;
   readonly reason: string;
   readonly examined: number;
+  readonly entries: number;
+  readonly skipped: number;
 }
 
 export function withPlan(sum: Plan | undefined, plan: QueryPlan | undefined): Plan | undefined {
@@ -51,6 +57,8 @@ export function withPlan(sum: Plan | undefined, plan: QueryPlan | undefined): Pl
     scanned: sum?.scanned || plan.shardsScanned > 0,
     reason: sum?.reason || plan.scanReason,
     examined: (sum?.examined ?? 0) + Number(plan.rowsExamined),
+    entries: (sum?.entries ?? 0) + Number(plan.entriesExamined),
+    skipped: (sum?.skipped ?? 0) + Number(plan.rowsSkipped),
   };
 }
 
@@ -123,7 +131,7 @@ export async function advance(
   listing: Listing,
   signal: AbortSignal,
 ): Promise<Listing> {
-  const { cursor, reverse, delimiter, filter, membership } = query;
+  const { cursor, reverse, delimiter, filter, membership, ignoreCase, index } = query;
   const scopes = query.scopes
     .filter((scope) => followsCursor(query, scope) || (!reverse && cursor.startsWith(scope)))
     .sort((left, right) => order(query, left, right));
@@ -140,7 +148,9 @@ export async function advance(
       delimiter,
       filter,
       membership,
-      explain: isFiltered(query),
+      ignoreCase,
+      index,
+      explain: isFiltered(query) || index !== "",
       reverse,
       keysOnly,
       startKey: reverse ? "" : cursor,

@@ -3,7 +3,13 @@
 import { Lock, Plus } from "lucide";
 import { useLayoutEffect, useMemo } from "preact/hooks";
 import { kvService } from "../api.js";
-import { INDEXES_VERSION } from "../indexes/definition.js";
+import {
+  FIELDS_MAX,
+  fieldName,
+  INDEXES_VERSION,
+  QUERY_OPTIONS_VERSION,
+} from "../indexes/definition.js";
+import { apiExpression } from "../indexes/expression.js";
 import { IndexNeeded, needsIndex } from "../indexes/needed.js";
 import { usePolled } from "../load.js";
 import { keyCommand, keyText } from "../notation.js";
@@ -33,7 +39,7 @@ import { LiveChanges } from "./live.js";
 import { bindMemory, memory } from "./memory.js";
 import { addressOf, isSearch, type Params, paramsOf } from "./params.js";
 import { Results } from "./results.js";
-import { createSource, TIMEOUT_MS } from "./source.js";
+import { createSource, TIMEOUT_MS, usesOptions } from "./source.js";
 import { Subfolders } from "./subfolders.js";
 import { Toolbar } from "./toolbar.js";
 import { Tree } from "./tree.js";
@@ -50,7 +56,7 @@ export function BrowsePage(props: PageProps) {
     failure,
     again,
   } = usePolled(async (signal) => {
-    if ((memory.version ?? 0) < INDEXES_VERSION) {
+    if ((memory.version ?? 0) < QUERY_OPTIONS_VERSION) {
       const ring = await kvService.getRing({}, { signal, timeoutMs: TIMEOUT_MS });
       memory.version = Math.max(memory.version ?? 0, ring.clusterVersion);
     }
@@ -69,7 +75,7 @@ export function BrowsePage(props: PageProps) {
 
 function Browser({ route, session, version }: PageProps & { version: number }) {
   const params = paramsOf(route);
-  const { prefix, delimiter, search, where, sort } = params;
+  const { prefix, delimiter, search, where, index } = params;
   const folders = useMemo(
     () => new Folders(createSource(version), delimiter),
     [version, delimiter, session],
@@ -78,14 +84,25 @@ function Browser({ route, session, version }: PageProps & { version: number }) {
   const filter = where.flatMap((text) => parseTest(text) ?? []);
   const tests = requestTests(filter);
   const needsUpgrade = tests.membership.length > 0 && !indexes;
-  const invalid = filter.length < where.length || (filter.length > 0 && !queries) || needsUpgrade;
-  const alwaysFlat = isSearch(params) || sort !== "";
+  const badFilter = filter.length < where.length || (filter.length > 0 && !queries) || needsUpgrade;
+
+  const sort = params.sort.flatMap(({ field, descending }) => {
+    const path = parsePath(field);
+    return path ? apiExpression({ path, descending }) : [];
+  });
+  const ignoreCase = params.ignoreCase
+    .map(parsePath)
+    .flatMap((path) => (path ? pointerOf(path) : []));
+  const badSort = sort.length < params.sort.length || sort.length > FIELDS_MAX;
+  const badOptions = usesOptions({ sort, ignoreCase, index }) && !folders.source.options;
+  const invalid = badFilter || badOptions;
+
+  const alwaysFlat = isSearch(params) || sort.length > 0 || index !== "";
   const recursive = params.flat || alwaysFlat || delimiter === "";
   const start = params.contains ? prefix : prefix + search;
   const searchable = scopesOf(prefix, session.read).length > 0;
-  const sortPath = parsePath(sort);
   const sortable = indexes && session.canRead(start);
-  const unsortable = sort !== "" && !(sortable && sortPath);
+  const unsortable = badSort || (sort.length > 0 && !sortable);
   const query: Query = {
     prefix: start,
     scopes: invalid || unsortable ? [] : scopesOf(start, session.read),
@@ -93,9 +110,11 @@ function Browser({ route, session, version }: PageProps & { version: number }) {
     delimiter: recursive || !session.canRead(prefix) ? "" : delimiter,
     contains: params.contains ? search : "",
     ...tests,
-    orderBy: sortPath && pointerOf(sortPath),
+    sort,
+    ignoreCase,
+    index,
     cursor: params.before || params.after,
-    reverse: params.descending || params.before !== "",
+    reverse: params.before !== "",
   };
   const reader = useReader(query, folders, params.live);
   useLayoutEffect(() => void scrollTo(0, 0), [prefix, query.cursor]);
@@ -124,6 +143,7 @@ function Browser({ route, session, version }: PageProps & { version: number }) {
                 <PrefixActions
                   prefix={start}
                   filter={filter}
+                  ignoreCase={ignoreCase}
                   session={session}
                   onChange={refresh}
                 />
@@ -154,7 +174,13 @@ function Browser({ route, session, version }: PageProps & { version: number }) {
               Filters and counts need cluster version 3. Finish the upgrade to use them.
             </Notice>
           )}
-          {invalid && (
+          {badOptions && (
+            <Notice tone="bad">
+              Sorting by several fields, ignoring case and choosing an index need cluster version{" "}
+              {QUERY_OPTIONS_VERSION}. Finish the upgrade, or remove them.
+            </Notice>
+          )}
+          {badFilter && (
             <Notice tone="bad">
               This filter cannot be applied
               {needsUpgrade &&
@@ -163,11 +189,12 @@ function Browser({ route, session, version }: PageProps & { version: number }) {
             </Notice>
           )}
           {unsortable && searchable && <Notice tone="bad">{sortProblem(indexes, sortable)}</Notice>}
-          {reader.failure && needsIndex(reader.failure) ? (
+          {/* Neither a build nor a new index helps if the chosen index is unsuitable. */}
+          {reader.failure && index === "" && needsIndex(reader.failure) ? (
             <IndexNeeded
               key={reader.failure.metadata.command}
               error={reader.failure}
-              field={sort}
+              order={sort.map(fieldName).join(", ")}
               admin={session.admin}
               retry={() => reader.act("reset")}
             />
@@ -209,7 +236,7 @@ function sortProblem(indexes: boolean, sortable: boolean): string {
     return `Sorting needs cluster version ${INDEXES_VERSION}. Finish the upgrade, or remove the sort.`;
   }
   return sortable
-    ? "The sort does not name a valid field. Remove it."
+    ? `A sort needs 1 to ${FIELDS_MAX} valid fields. Remove the others.`
     : "Sorting needs the permission to read this whole folder. Open one of your folders, or remove the sort.";
 }
 
@@ -234,7 +261,10 @@ function scopeOf(query: Query, writable: boolean): string {
   return `${actions} ${keys}${prefix && ` that start with “${abbreviated(prefix)}”`}, including subfolders.`;
 }
 
-function commandOf({ prefix, delimiter }: Query, { where, sort, descending }: Params): string {
+function commandOf(
+  { prefix, delimiter, sort, ignoreCase, index }: Query,
+  { where }: Params,
+): string {
   const option = (name: string, value: string): string =>
     value && ` --${name}${value.startsWith("-") ? "=" : " "}${quoted(value)}`;
   return [
@@ -242,7 +272,8 @@ function commandOf({ prefix, delimiter }: Query, { where, sort, descending }: Pa
     option("prefix", keyText(prefix)),
     option("delimiter", keyText(delimiter)),
     ...where.map((test) => option("where", test)),
-    option("order-by", sort),
-    descending ? " --reverse" : "",
+    option("order-by", sort.map(fieldName).join(",")),
+    option("ignore-case", ignoreCase.map(fieldName).join(",")),
+    option("index", index),
   ].join("");
 }

@@ -2,6 +2,13 @@
 
 import { address, type Route } from "../route.js";
 import { persisted } from "../store.js";
+import { formatPath, parsePath } from "./fields.js";
+import { isUnary, parseTest } from "./filter.js";
+
+export interface SortField {
+  readonly field: string;
+  readonly descending: boolean;
+}
 
 export interface Params {
   readonly prefix: string;
@@ -15,16 +22,18 @@ export interface Params {
   /** Whether the user has chosen to include subfolders. */
   readonly flat: boolean;
   readonly live: boolean;
-  /** The field by which the documents are sorted. Empty for key order. */
-  readonly sort: string;
-  readonly descending: boolean;
+  /** Empty for key order. */
+  readonly sort: readonly SortField[];
+  /** The fields whose case the filter and the sort ignore. */
+  readonly ignoreCase: readonly string[];
+  /** Empty if the server chooses the index. */
+  readonly index: string;
   /** The key after which the page starts or, with `sort`, its page token. */
   readonly after: string;
   readonly before: string;
 }
 
 export const FIRST_PAGE = { after: "", before: "" };
-export const KEY_ORDER = { ...FIRST_PAGE, sort: "", descending: false };
 /** The maximum number of tests, as on the server, and of columns. */
 export const TERMS_MAX = 32;
 
@@ -41,28 +50,54 @@ export interface ControlProps {
   change(changes: Partial<Params>): void;
 }
 
+/** Gives all spellings of a field, such as `/a/b` and `a.b`, the same name. */
+function normalized(field: string): string {
+  const path = parsePath(field);
+  return path ? formatPath(path) : field;
+}
+
+/** Returns the fields whose values the query compares, which are those whose case it can ignore. */
+export function comparedFields({ where, sort }: Pick<Params, "where" | "sort">): string[] {
+  const tested = where
+    .flatMap((text) => parseTest(text) ?? [])
+    .filter(({ operator }) => !isUnary(operator))
+    .map(({ path }) => formatPath(path));
+  return [...new Set([...tested, ...sort.map(({ field }) => field)])];
+}
+
 export function paramsOf(route: Route): Params {
   const lines = (name: string) => [...new Set(route.field(name).split("\n"))].filter(Boolean);
   const delimiter = route.field("delimiter") || remembered.value || "/";
-  const sort = route.field("sort");
+  const fields = (name: string) => [...new Set(lines(name).map(normalized))];
+
+  const where = lines("where");
+  const directions = route.field("order").split("\n");
+  const sort = fields("sort").map((field, at) => ({
+    field,
+    descending: directions[at] === "desc",
+  }));
+  const ignored = fields("nocase");
   return {
     prefix: route.field("prefix"),
     delimiter: delimiter === NO_DELIMITER ? "" : delimiter,
     search: route.field("search"),
     contains: route.field("match") === "contains",
-    where: lines("where"),
-    columns: lines("columns").slice(0, TERMS_MAX),
+    where,
+    columns: fields("columns").slice(0, TERMS_MAX),
     flat: route.field("flat") !== "",
     live: route.field("live") !== "",
     sort,
-    descending: sort !== "" && route.field("order") === "desc",
+    ignoreCase: comparedFields({ where, sort }).filter((field) => ignored.includes(field)),
+    index: route.field("index"),
     after: route.field("after"),
-    before: sort ? "" : route.field("before"),
+    before: sort.length > 0 ? "" : route.field("before"),
   };
 }
 
 export function addressOf(params: Params): string {
-  const { prefix, delimiter, search, after, before } = params;
+  const { prefix, delimiter, search, sort, index, after, before } = params;
+  const directions = sort.map(({ descending }) => (descending ? "desc" : "asc"));
+  const ignored = comparedFields(params).filter((field) => params.ignoreCase.includes(field));
   const isDefault = delimiter === "/" && remembered.value === "";
   return address("keys", {
     prefix,
@@ -73,22 +108,36 @@ export function addressOf(params: Params): string {
     columns: params.columns.join("\n"),
     flat: params.flat ? "yes" : "",
     live: params.live ? "yes" : "",
-    sort: params.sort,
-    order: params.descending ? "desc" : "",
+    sort: sort.map(({ field }) => field).join("\n"),
+    order: directions.includes("desc") ? directions.join("\n") : "",
+    nocase: ignored.join("\n"),
+    index,
     after,
     before,
   });
 }
 
-/** Drops the search, filter, columns and sort, because another folder has other kinds of documents. */
+/** Drops the query and the columns, because another folder has other kinds of documents. */
 export function folderAddress(params: Params, prefix: string): string {
-  return addressOf({ ...params, ...KEY_ORDER, prefix, search: "", where: [], columns: [] });
+  const cleared = { ...FIRST_PAGE, search: "", where: [], columns: [], sort: [], index: "" };
+  return addressOf({ ...params, ...cleared, prefix });
 }
 
-/** Returns the order after a click on a column's heading: ascending, descending, then key order. */
-export function nextOrder({ sort, descending }: Params, field: string): typeof KEY_ORDER {
-  const same = sort === field;
-  return same && descending ? KEY_ORDER : { ...FIRST_PAGE, sort: field, descending: same };
+/** Sets the direction of a field, and appends the field if the sort lacks it. */
+export function withSortField(sort: Params["sort"], next: SortField): SortField[] {
+  const updated = sort.map((other) => (other.field === next.field ? next : other));
+  return updated.includes(next) ? updated : [...sort, next];
+}
+
+/**
+ * Returns the sort after a click on a column's heading: ascending, descending, then without that
+ * field. A new field replaces the sort, unless `append` is set.
+ */
+export function nextSort(sort: Params["sort"], field: string, append: boolean): SortField[] {
+  const current = sort.find((other) => other.field === field);
+  return current?.descending
+    ? sort.filter((other) => other !== current)
+    : withSortField(current || append ? sort : [], { field, descending: current !== undefined });
 }
 
 /** Searches and filters always include subfolders. */

@@ -5,8 +5,8 @@
 // without bound, while a poll returns only one batch at a time. If changes arrive faster than the
 // page consumes them, or the token expires, it takes a new token and lists the keys again.
 //
-// An event does not reveal a document's place in a sorted page, and Poll has no membership tests, so
-// for those queries every batch of changes causes the page to be read again.
+// An event does not reveal a document's place in a sorted page, and Poll can neither test membership
+// nor ignore case, so for those queries every batch of changes causes the page to be read again.
 
 import { EventKind } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { errorOf, type KvError, kvService, passes } from "../api.js";
@@ -148,7 +148,7 @@ export class Reader {
   async #list({ source }: Folders, signal: AbortSignal): Promise<void> {
     const unfinished = () =>
       this.#listing.resume !== undefined && this.#listing.requests < this.#budget;
-    const step = this.query.orderBy === undefined ? advance : advanceSorted;
+    const step = this.query.sort.length === 0 ? advance : advanceSorted;
     while (unfinished()) {
       this.#show({ reading: true });
       const listing = await step(source, this.query, this.#listing, signal);
@@ -161,7 +161,8 @@ export class Reader {
   }
 
   async #poll(wait: number, signal: AbortSignal) {
-    const { scopes, filter } = this.query;
+    const { scopes, ignoreCase } = this.query;
+    const filter = this.query.filter.filter(({ pointer }) => !ignoreCase.includes(pointer));
     const response = await kvService.poll(
       { prefixes: [...scopes], filter, token: this.#token, wait },
       { signal, timeoutMs: TIMEOUT_MS },
@@ -176,7 +177,8 @@ export class Reader {
       this.#show({ live: "following" });
     }
     const wasFlooded = this.state.live === "flooded";
-    const rereads = this.query.orderBy !== undefined || this.query.membership.length > 0;
+    const { sort, membership, ignoreCase } = this.query;
+    const rereads = sort.length + membership.length + ignoreCase.length > 0;
     await sleep(wasFlooded ? FLOOD.pauseMs : rereads ? REREAD_PAUSE_MS : POLL_PAUSE_MS);
     const wait = wasFlooded || this.state.failure ? 1 : POLL_WAIT_SECONDS;
     const { events, token } = await this.#poll(wait, signal);

@@ -34,10 +34,11 @@ export function Results(props: ResultsProps) {
   const [first, last] = [items[0], items.at(-1)];
   const { nextToken = "" } = listing;
   const predecessor = memory.predecessors.get(params.after);
-  const previous = params.sort
+  const sorted = params.sort.length > 0;
+  const previous = sorted
     ? predecessor !== undefined && { after: predecessor }
     : !!first && { before: first.key };
-  const next = !!last && { after: params.sort ? nextToken : last.key };
+  const next = !!last && { after: sorted ? nextToken : last.key };
   useEffect(() => {
     if (listing.more && nextToken) {
       rememberPredecessor(nextToken, params.after);
@@ -138,13 +139,15 @@ function NoDocuments({ params, change, reader }: ResultsProps) {
             {search && !contains && (
               <Button onClick={() => change({ contains: true })}>Try “contains”</Button>
             )}
-            {prefix && <Button onClick={() => change({ prefix: "" })}>Search all keys</Button>}
+            {prefix && (
+              <Button onClick={() => change({ prefix: "", index: "" })}>Search all keys</Button>
+            )}
             {retyped}
-            <Button onClick={() => change({ search: "", where: [] })}>Clear</Button>
+            <Button onClick={() => change({ search: "", where: [], index: "" })}>Clear</Button>
           </>
         }
       >
-        Matching is case-sensitive.
+        {params.ignoreCase.length === 0 && "Matching is case-sensitive."}
       </Empty>
     );
   }

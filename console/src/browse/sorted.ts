@@ -1,4 +1,4 @@
-// Reads one page of the table in the order of a field.
+// Reads one page of the table in the order of its sort fields.
 //
 // A key does not identify a position in that order, so these pages are addressed by page token. A
 // page must therefore end exactly where a response ends.
@@ -29,9 +29,9 @@ export async function advanceSorted(
     return { ...listing, resume: undefined };
   }
 
-  const { filter, membership, orderBy, reverse } = query;
+  const { filter, membership, sort, ignoreCase, index } = query;
   const pageToken = listing.resume.token || query.cursor;
-  const request = { prefix, filter, membership, orderBy, reverse, pageToken, explain: true };
+  const request = { prefix, filter, membership, sort, ignoreCase, index, pageToken, explain: true };
   const selected = ({ key }: Item): boolean => matchesSearch(query, key);
   const free = PAGE_ROWS - listing.items.length;
   let response = await source.range(

@@ -7,13 +7,15 @@ import type {
   QueryPlan,
   RangeResponse,
 } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
-import { errorOf, kvService, queryService } from "../api.js";
-import { INDEXES_VERSION } from "../indexes/definition.js";
+import { errorOf, KvError, kvService, queryService } from "../api.js";
+import { INDEXES_VERSION, QUERY_OPTIONS_VERSION } from "../indexes/definition.js";
 import { withFolders } from "./legacy.js";
 import { PAGE_ROWS } from "./listing.js";
 
 /** The cluster version that adds filters, delimiters and counts. */
 const FILTERS_VERSION = 3;
+/** The `queryVersion` of a node that applies `sort`, `ignoreCase` and `index`. */
+const QUERY_VERSION = 2;
 
 export const TIMEOUT_MS = 15_000;
 export const RETRY_MS = 1_000;
@@ -29,7 +31,10 @@ interface Request {
   keysOnly?: boolean;
   pageToken?: string;
   membership?: MembershipTest[];
-  orderBy?: string | undefined;
+  /** Cannot be combined with `reverse`. */
+  sort?: string[];
+  ignoreCase?: string[];
+  index?: string;
   /** Also returns the plan, if the cluster supports indexes. Cannot be combined with `delimiter`. */
   explain?: boolean;
 }
@@ -43,6 +48,8 @@ export interface Source {
   readonly queries: boolean;
   /** True if the cluster supports sorting, membership tests and plans. */
   readonly indexes: boolean;
+  /** True if a query can sort by several fields, ignore case and name its index. */
+  readonly options: boolean;
   range(request: Request, signal: AbortSignal): Promise<Page>;
   /** Reads the values of keys, in batches that fit a response. */
   values(keys: string[], signal: AbortSignal): AsyncIterable<Item[]>;
@@ -56,21 +63,38 @@ function reduced(size: number, thrown: unknown): number {
   return Math.ceil(size / 5);
 }
 
+/** True if a query needs a source with `options`. */
+export function usesOptions({ sort = [], ignoreCase = [], index = "" }: Partial<Request>): boolean {
+  return sort.length > 1 || ignoreCase.length > 0 || index !== "";
+}
+
 /** Uses Query for everything that Range would ignore. */
 async function readPage(request: Request, signal: AbortSignal): Promise<Page> {
-  const { orderBy, membership = [], explain = false, ...shared } = request;
+  const { sort = [], ...rest } = request;
   const call = { signal, timeoutMs: TIMEOUT_MS };
-  if (orderBy === undefined && membership.length === 0 && !explain) {
-    return kvService.range(shared, call);
+  if (sort.length === 0 && !rest.membership?.length && !rest.explain && !usesOptions(request)) {
+    return kvService.range(rest, call);
   }
 
-  const query = { ...shared, membership, explain, ...(orderBy !== undefined && { orderBy }) };
-  return { ...(await queryService.query(query, call)), prefixes: [] };
+  // `orderBy` gives the same order for one field, and release 0.4.0 supports it too.
+  const [first = ""] = sort;
+  const order =
+    sort.length === 1
+      ? { orderBy: first.replace(/^-/, ""), reverse: first.startsWith("-") }
+      : { sort };
+  const response = await queryService.query({ ...rest, ...order }, call);
+
+  if (usesOptions(request) && response.queryVersion < QUERY_VERSION) {
+    const message = "This node's release ignores the query's options. Upgrade it, or remove them.";
+    throw new KvError("unsupported", "FAILED_PRECONDITION", "", message);
+  }
+  return { ...response, prefixes: [] };
 }
 
 export function createSource(version: number): Source {
   const queries = version >= FILTERS_VERSION;
   const indexes = version >= INDEXES_VERSION;
+  const options = version >= QUERY_OPTIONS_VERSION;
 
   // An operator may have lowered `kvstore.limits.page-items`.
   let limitMax = Number.POSITIVE_INFINITY;
@@ -86,7 +110,7 @@ export function createSource(version: number): Source {
       }
     }
   };
-  return { queries, indexes, range: queries ? range : withFolders(range), values };
+  return { queries, indexes, options, range: queries ? range : withFolders(range), values };
 }
 
 async function* values(keys: string[], signal: AbortSignal): AsyncGenerator<Item[]> {

@@ -12,7 +12,7 @@ import { parseTest } from "./filter.js";
 import { JsonText } from "./json-text.js";
 import { ancestors } from "./keys.js";
 import { memory } from "./memory.js";
-import { addressOf, type ControlProps, nextOrder, type Params } from "./params.js";
+import { addressOf, type ControlProps, FIRST_PAGE, nextSort, type Params } from "./params.js";
 
 const RAW_PREVIEW_BYTES = 24;
 /** Longer keys are shortened in the middle, because keys often differ only at the end. */
@@ -27,35 +27,40 @@ interface TableProps extends ControlProps {
 
 /**
  * By default, shows the field of the latest test that allows several values, because the preview may
- * end before it. Always shows the sorted field.
+ * end before it. Always shows the sorted fields.
  */
 export function columnsOf({ columns, where, sort }: Params): readonly string[] {
   const tests = where.flatMap((text) => parseTest(text) ?? []);
   const varying = tests.filter(({ operator }) => operator !== "=" && operator !== "!exists");
   const shown =
     columns.length > 0 ? columns : varying.slice(-1).map(({ path }) => formatPath(path));
-  return sort === "" || shown.includes(sort) ? shown : [...shown, sort];
+  return [...new Set([...shown, ...sort.map(({ field }) => field)])];
 }
 
 function sortingHead({ params, change }: ControlProps, name: string): Head {
-  const sorted = params.sort === name;
+  const position = params.sort.findIndex(({ field }) => field === name);
+  const sorted = params.sort[position];
   const [sort, icon, next] = !sorted
     ? ([undefined, ChevronsUpDown, "Sort ascending"] as const)
-    : params.descending
-      ? (["descending", ArrowDown, "Return to key order"] as const)
+    : sorted.descending
+      ? (["descending", ArrowDown, "Stop sorting by this field"] as const)
       : (["ascending", ArrowUp, "Sort descending"] as const);
   const label = (
     <button
       type="button"
       class="browse-sort"
       title={next}
-      onClick={() => change(nextOrder(params, name))}
+      onClick={({ shiftKey }) =>
+        change({ ...FIRST_PAGE, sort: nextSort(params.sort, name, shiftKey) })
+      }
     >
       <span class="truncate">{visible(name)}</span>
       <Icon icon={icon} size={12} />
+      {sorted && params.sort.length > 1 && <small aria-hidden="true">{position + 1}</small>}
     </button>
   );
-  return { label, sort };
+  // ARIA allows only one sorted heading in a table.
+  return { label, sort: position === 0 ? sort : undefined };
 }
 
 export function DocumentTable(props: TableProps) {
@@ -71,7 +76,7 @@ export function DocumentTable(props: TableProps) {
       label="Documents"
       class="browse-table"
       heads={[
-        { label: "Key", sort: params.sort ? undefined : "ascending" },
+        { label: "Key", sort: params.sort.length > 0 ? undefined : "ascending" },
         ...fields,
         params.columns.length === 0 && "Preview",
         { label: "Size", numeric: true },
@@ -125,7 +130,7 @@ function Row({
   }, [version]);
   const cells = useMemo(
     () => <Cells item={item} params={params} />,
-    [item, params.columns.join("\n"), params.where.join("\n"), params.sort],
+    [item, params.columns.join("\n"), params.where.join("\n"), JSON.stringify(params.sort)],
   );
   const characters = Array.from(visibleKey(name));
   const tail = characters.length > KEY.whole ? characters.splice(-KEY.tail).join("") : "";

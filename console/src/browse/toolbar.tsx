@@ -1,6 +1,6 @@
-// The controls above the table: search, filters, columns and live mode.
+// The controls above the table: search, filters, query options, columns and live mode.
 
-import { Columns3, ListFilter, Radio, RefreshCw, X } from "lucide";
+import { Columns3, ListFilter, Radio, RefreshCw, SlidersHorizontal } from "lucide";
 import { useRef, useState } from "preact/hooks";
 
 import { visible } from "../text.js";
@@ -8,13 +8,15 @@ import { Button, Popover } from "../ui/index.js";
 import { ColumnChoice } from "./columns.js";
 import { parseTest } from "./filter.js";
 import { FilterForm, TestText } from "./filter-form.js";
-import { type ControlProps, FIRST_PAGE, KEY_ORDER, TERMS_MAX } from "./params.js";
+import { QueryOptions } from "./options.js";
+import { type ControlProps, FIRST_PAGE, TERMS_MAX } from "./params.js";
 import { KeySearch } from "./search.js";
 import type { SampleProps } from "./suggestions.js";
+import { OptionTerms, Term } from "./terms.js";
 
 export function Toolbar(props: ControlProps & SampleProps & { refresh(): void }) {
   const { params, change, folders, refresh } = props;
-  const { where, live, sort, descending } = params;
+  const { where, live } = params;
   /** The test that the form edits. Empty for a new test. */
   const [edited, setEdited] = useState<string>();
   const buttons = useRef<HTMLDivElement>(null);
@@ -39,6 +41,11 @@ export function Toolbar(props: ControlProps & SampleProps & { refresh(): void })
           >
             Filter by field
           </Button>
+          {folders.source.options && (
+            <Popover icon={SlidersHorizontal} text="Options">
+              <QueryOptions {...props} />
+            </Popover>
+          )}
           <Popover icon={Columns3} text="Columns">
             <ColumnChoice {...props} />
           </Popover>
@@ -53,60 +60,30 @@ export function Toolbar(props: ControlProps & SampleProps & { refresh(): void })
           {where.map((text, index) => {
             const test = parseTest(text);
             return (
-              <span key={text} class="browse-term">
-                <small>{index === 0 ? "where" : "and"}</small>
-                <span class="browse-chip">
-                  <Button
-                    small
-                    variant="ghost"
-                    title="Edit this filter"
-                    onClick={() => setEdited(text)}
-                  >
-                    {test ? (
-                      <TestText test={test} />
-                    ) : (
-                      <code class="truncate bad">{visible(text)}</code>
-                    )}
-                  </Button>
-                  <Button
-                    small
-                    variant="ghost"
-                    icon={X}
-                    label={`Remove ${visible(text)}`}
-                    onClick={() => apply(where.filter((other) => other !== text))}
-                  />
-                </span>
-              </span>
+              <Term
+                key={text}
+                keyword={index === 0 ? "where" : "and"}
+                name={text}
+                onRemove={() => apply(where.filter((other) => other !== text))}
+              >
+                <Button
+                  small
+                  variant="ghost"
+                  title="Edit this filter"
+                  onClick={() => setEdited(text)}
+                >
+                  {test ? (
+                    <TestText test={test} />
+                  ) : (
+                    <code class="truncate bad">{visible(text)}</code>
+                  )}
+                </Button>
+              </Term>
             );
           })}
         </fieldset>
       )}
-      {sort && (
-        <div class="browse-term">
-          <small>sorted by</small>
-          <span class="browse-chip">
-            <Button
-              small
-              variant="ghost"
-              title="Reverse the order"
-              onClick={() => change({ ...FIRST_PAGE, descending: !descending })}
-            >
-              <code class="truncate">{visible(sort)}</code>{" "}
-              {descending ? "descending" : "ascending"}
-            </Button>
-            <Button
-              small
-              variant="ghost"
-              icon={X}
-              label="Remove the sort"
-              onClick={() => {
-                close();
-                change(KEY_ORDER);
-              }}
-            />
-          </span>
-        </div>
-      )}
+      <OptionTerms params={params} change={change} onRemove={close} />
       {edited !== undefined && (
         <FilterForm
           {...props}

@@ -1,5 +1,6 @@
 // The form that creates an index.
 
+import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 
 import { queryService } from "../api.js";
@@ -22,7 +23,7 @@ export function CreateDialog({ onClose }: { onClose(): void }) {
     onClose();
   });
 
-  const input = (name: keyof Draft, label: string, hint: string) => (
+  const input = (name: keyof Draft, label: string, hint: ComponentChildren) => (
     <Field label={label} hint={hint} error={submitted && problems[name]}>
       <input
         autocomplete="off"
@@ -59,7 +60,11 @@ export function CreateDialog({ onClose }: { onClose(): void }) {
       {input(
         "fields",
         "Fields",
-        "Up to four, separated by commas. Put the fields that you filter with = first, and the field that you sort by last.",
+        <>
+          Up to four, separated by commas: first those that you filter by, then those that you sort
+          by. <code>-total</code> is descending, <code>nocase(email)</code> ignores case, and{" "}
+          <code>each(tags)</code> indexes the elements of an array.
+        </>,
       )}
       {input(
         "segments",

@@ -1,18 +1,26 @@
 // Index definitions: their form, their validation and their CLI command.
 
-import { formatPath, parsePath, parsePaths, pointerOf } from "../browse/fields.js";
 import { keyCommand, keyText, nativeKey } from "../notation.js";
 import { quoted } from "../text.js";
+import {
+  apiExpression,
+  cliExpression,
+  parseApiExpression,
+  parseExpressions,
+} from "./expression.js";
 
 /** The cluster version that adds indexes, ordering and membership tests. */
 export const INDEXES_VERSION = 4;
+/** The cluster version that adds field expressions, and a query's `sort`, `ignoreCase` and `index`. */
+export const QUERY_OPTIONS_VERSION = 5;
 
-const FIELDS_MAX = 4;
+/** The maximum number of fields in an index, and in a sort. */
+export const FIELDS_MAX = 4;
 
 export interface Definition {
   readonly name: string;
   readonly prefix: string;
-  /** JSON Pointers. */
+  /** Field expressions in the API's syntax. */
   readonly fields: string[];
   /** 0 if the index has no partitions. */
   readonly segments: number;
@@ -23,10 +31,10 @@ export interface Definition {
 export type Draft = Record<keyof Definition, string>;
 export type Problems = Partial<Draft>;
 
-/** Formats a JSON Pointer as a dotted path. */
-export function fieldName(pointer: string): string {
-  const path = pointer === "" ? [] : parsePath(pointer);
-  return path ? formatPath(path) : pointer;
+/** Converts a field expression from the API's syntax to the CLI's. */
+export function fieldName(field: string): string {
+  const expression = parseApiExpression(field);
+  return expression ? cliExpression(expression) : field;
 }
 
 /** Converts the form to a definition, which is valid only if there are no problems. */
@@ -38,13 +46,21 @@ export function validate(draft: Draft): { definition: Definition; problems: Prob
     problems.name = "Enter 1 to 64 ASCII letters, digits, - or _, not starting with -.";
   }
 
-  const fields = parsePaths(draft.fields)?.map(pointerOf) ?? [];
+  const expressions = parseExpressions(draft.fields) ?? [];
+  const fields = expressions.map(apiExpression);
+  const ascending = expressions.map((field) => apiExpression({ ...field, descending: false }));
+  const arrays = expressions.filter(({ each }) => each);
   if (fields.length === 0) {
-    problems.fields = "Enter fields separated by commas, such as status, address.city.";
+    problems.fields =
+      "Enter fields separated by commas, such as address.city, -total, nocase(each(tags)).";
   } else if (fields.length > FIELDS_MAX) {
     problems.fields = `An index has at most ${FIELDS_MAX} fields.`;
-  } else if (new Set(fields).size < fields.length) {
+  } else if (new Set(ascending).size < fields.length) {
     problems.fields = "List each field only once.";
+  } else if (arrays.length > 1) {
+    problems.fields = "Only one field can have each().";
+  } else if (arrays[0]?.descending) {
+    problems.fields = "A field with each() cannot be descending.";
   }
 
   const segments = Number(draft.segments);
@@ -110,11 +126,11 @@ export function parseCommand(command: string): Definition | undefined {
     } else if (option === "--field") {
       definition.fields.push(value);
     } else {
-      const paths = option === "--fields" && parsePaths(value);
-      if (!paths) {
+      const expressions = option === "--fields" && parseExpressions(value);
+      if (!expressions) {
         return undefined;
       }
-      definition.fields.push(...paths.map(pointerOf));
+      definition.fields.push(...expressions.map(apiExpression));
     }
   }
   return definition.fields.length > 0 ? definition : undefined;

@@ -16,25 +16,32 @@ import { BUILD_POLL_MS, BuildProgress } from "./progress.js";
 /** Limits the rate of queries if a replica still lacks an index that its leader reports as ready. */
 const RETRY_PAUSE_MS = 300;
 
-/** True if a query failed because its index is missing or still building. */
+/**
+ * True if a sort only lacks an index that is building or can be created. If a limit prevents the
+ * creation, the server's message explains what to drop.
+ */
 export function needsIndex({ code, metadata }: KvError): boolean {
-  return code === "FAILED_PRECONDITION" && Boolean(metadata.command || metadata.index);
+  const { command, index, limit } = metadata;
+  return code === "FAILED_PRECONDITION" && Boolean(index || (command && !limit));
 }
 
 interface NeededProps {
   readonly error: KvError;
-  readonly field: string;
+  /** The sort fields. */
+  readonly order: string;
   readonly admin: boolean;
   /** Runs the query again. */
   retry(): void;
 }
 
-export function IndexNeeded({ error, field, admin, retry }: NeededProps) {
+export function IndexNeeded({ error, order, admin, retry }: NeededProps) {
   const { command = "", index } = error.metadata;
   const [created, setCreated] = useState("");
   const building = index || created;
   const suggested = parseCommand(command);
   const definition = admin ? suggested : undefined;
+  // The server may qualify its advice, for example by naming an index that the new one replaces.
+  const remark = /; create one \((.+?)\) with: kvstore /s.exec(error.message)?.[1];
   const done = (): void => {
     setCreated("");
     retry();
@@ -44,7 +51,7 @@ export function IndexNeeded({ error, field, admin, retry }: NeededProps) {
       <div class="stack index-needed">
         <p role="status">
           <strong>
-            Sorting by <code>{visible(field)}</code>{" "}
+            Sorting by <code>{visible(order)}</code>{" "}
             {building ? `starts when the index ${building} is built.` : "needs an index."}
           </strong>{" "}
           {!building &&
@@ -60,6 +67,7 @@ export function IndexNeeded({ error, field, admin, retry }: NeededProps) {
             label="Copy the command that creates the index"
           />
         )}
+        {!building && remark && <p class="wrap">Note: {visible(remark)}.</p>}
         {!building && definition && <Create definition={definition} onCreated={setCreated} />}
       </div>
     </Notice>

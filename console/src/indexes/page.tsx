@@ -1,14 +1,15 @@
-// The secondary indexes that the user can query, with the progress of their builds.
+// The secondary indexes that the user can query, with their state, size and use.
 
 import { ListOrdered, Plus } from "lucide";
 import { useState } from "preact/hooks";
 
 import type { Index } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { ifImplemented, kvService, queryService } from "../api.js";
+import { formatPath } from "../browse/fields.js";
 import { TIMEOUT_MS } from "../browse/source.js";
 import { usePolled } from "../load.js";
 import { address } from "../route.js";
-import { several, visible, visibleKey } from "../text.js";
+import { bytes, count, several, timestamp, visible, visibleKey } from "../text.js";
 import {
   Button,
   Card,
@@ -24,6 +25,7 @@ import {
 } from "../ui/index.js";
 import { CreateDialog } from "./create.js";
 import { fieldName, INDEXES_VERSION } from "./definition.js";
+import { parseApiExpression } from "./expression.js";
 import { BUILD_POLL_MS, BuildProgress, IndexState } from "./progress.js";
 
 /** Longer than during a build, because each list queries every shard. */
@@ -99,6 +101,9 @@ export function IndexesPage({ session }: PageProps) {
               "Keys",
               "Fields",
               "State",
+              { label: "Size", numeric: true },
+              { label: "Reads", numeric: true },
+              "Last read",
               session.admin && { label: "Actions", hidden: true },
             ]}
           >
@@ -112,6 +117,11 @@ export function IndexesPage({ session }: PageProps) {
           </Table>
         </Card>
       )}
+      {indexes && indexes.length > 0 && (
+        <p class="muted small">
+          Sizes are estimates for one replica. Reads are the pages served since each node started.
+        </p>
+      )}
       <CliHint command="index list" />
       {dialog === "create" && <CreateDialog onClose={close} />}
       {typeof dialog === "object" && <DropDialog index={dialog} onClose={close} />}
@@ -120,8 +130,11 @@ export function IndexesPage({ session }: PageProps) {
 }
 
 function Row({ index, onDrop }: { index: Index; onDrop: (() => void) | false }) {
-  const { name, prefix, segments, delimiter } = index;
+  const { name, prefix, segments, delimiter, sizeBytes, reads, lastReadMs } = index;
   const fields = index.fields.map(fieldName);
+  const columns = index.fields
+    .flatMap((field) => parseApiExpression(field) ?? [])
+    .map(({ path }) => formatPath(path));
   return (
     <tr>
       <th scope="row" class="mono">
@@ -130,7 +143,7 @@ function Row({ index, onDrop }: { index: Index; onDrop: (() => void) | false }) 
       <td class="wrap">
         <a
           class={prefix && "mono"}
-          href={address("keys", { prefix, columns: fields.join("\n"), flat: "yes" })}
+          href={address("keys", { prefix, columns: columns.join("\n"), flat: "yes" })}
         >
           {visibleKey(prefix) || "All keys"}
         </a>
@@ -147,6 +160,9 @@ function Row({ index, onDrop }: { index: Index; onDrop: (() => void) | false }) 
           {!index.ready && <BuildProgress index={index} />}
         </div>
       </td>
+      <td class="num">{sizeBytes === undefined ? "–" : bytes(sizeBytes)}</td>
+      <td class="num">{reads === undefined ? "–" : count(Number(reads))}</td>
+      <td>{lastReadMs === undefined ? "–" : timestamp(lastReadMs)}</td>
       {onDrop && (
         <td class="num">
           <Button small label={`Drop index ${name}`} onClick={onDrop}>
@@ -167,7 +183,8 @@ function DropDialog({ index: { name }, onClose }: { index: Index; onClose(): voi
     <ConfirmDialog title="Drop index" confirm="Drop" danger action={drop} onClose={onClose}>
       <p class="wrap">
         This drops the index <code>{name}</code>, and keeps the documents. Unless another index
-        fits, <strong>queries that sort with it will fail</strong>, and filters will scan.
+        fits, <strong>queries that sort with it will fail</strong>, and filters will scan. Queries
+        that name it will also fail.
       </p>
       <CliHint command="index drop" argument={name} />
     </ConfirmDialog>

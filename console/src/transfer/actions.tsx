@@ -19,13 +19,14 @@ interface PrefixActionsProps extends Selection {
   readonly onChange: () => void;
 }
 
-export function PrefixActions({ prefix, filter, session, onChange }: PrefixActionsProps) {
+export function PrefixActions({ session, onChange, ...selection }: PrefixActionsProps) {
+  const { prefix } = selection;
   // A dialog keeps the selection with which it was opened, even if the URL changes behind it.
   const [open, setOpen] = useState<(Selection & { action: Action }) | undefined>(undefined);
   const changed = useRef(false);
   const opener = (action: Action) => () => {
     changed.current = false;
-    setOpen({ action, prefix, filter });
+    setOpen({ action, ...selection });
   };
   const markChanged = (): void => {
     changed.current = true;

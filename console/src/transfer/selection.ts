@@ -6,6 +6,7 @@ import { undefinedOn } from "../../../clients/typescript/src/errors.js";
 import type { MembershipTest } from "../../../clients/typescript/src/queries.js";
 import { pointerOf } from "../browse/fields.js";
 import { formatTest, isMembership, isUnary, type Test } from "../browse/filter.js";
+import { fieldName } from "../indexes/definition.js";
 import { keyText } from "../notation.js";
 import { quoted } from "../text.js";
 import { formatEntry } from "./format.js";
@@ -18,11 +19,18 @@ type Reader = Pick<Client, "range" | "query">;
 export interface Selection {
   readonly prefix: string;
   readonly filter: readonly Test[];
+  /** The JSON Pointers whose case is ignored. They may include fields that are only sorted. */
+  readonly ignoreCase: readonly string[];
 }
 
 export interface ListedKey {
   readonly key: string;
   readonly version: bigint;
+}
+
+/** Returns the pointers whose case the filter ignores. The server rejects any that it does not test. */
+export function foldedPointers({ filter, ignoreCase }: Selection): string[] {
+  return ignoreCase.filter((pointer) => filter.some(({ path }) => pointerOf(path) === pointer));
 }
 
 /** Returns the options for Range and Count, and those for Query if only Query can apply the filter. */
@@ -41,10 +49,9 @@ function requests(selection: Selection, signal: AbortSignal) {
   }
 
   const range = { prefix: selection.prefix, filter, signal, timeoutMs: TIMEOUT_MS };
-  return {
-    range,
-    query: membership.length > 0 && { ...range, filter: [...filter, ...membership] },
-  };
+  const ignoreCase = foldedPointers(selection);
+  const query = { ...range, filter: [...filter, ...membership], ignoreCase };
+  return { range, query: membership.length + ignoreCase.length > 0 && query };
 }
 
 function entries(
@@ -58,9 +65,14 @@ function entries(
 }
 
 /** Returns the CLI options for a selection. The `=` form allows values that start with a dash. */
-export function cliOptions({ prefix, filter }: Selection): string[] {
-  const tests = filter.map((test) => `--where=${quoted(formatTest(test))}`);
-  return prefix === "" ? tests : [`--prefix=${quoted(keyText(prefix))}`, ...tests];
+export function cliOptions(selection: Selection): string[] {
+  const { prefix, filter } = selection;
+  const folded = foldedPointers(selection).map(fieldName).join(",");
+  return [
+    prefix && `--prefix=${quoted(keyText(prefix))}`,
+    ...filter.map((test) => `--where=${quoted(formatTest(test))}`),
+    folded && `--ignore-case=${quoted(folded)}`,
+  ].filter(Boolean);
 }
 
 /** Lists the keys with their versions. The list is not `complete` if it reached a limit. */

@@ -1,0 +1,48 @@
+// Field expressions, such as `-nocase(name)` in the CLI and `-nocase(/name)` in the API.
+
+import { DOTTED, formatPath, type Path, parsePath, pointerOf } from "../browse/fields.js";
+
+export interface Expression {
+  readonly path: Path;
+  readonly descending?: boolean;
+  readonly nocase?: boolean;
+  readonly each?: boolean;
+}
+
+function parseWith(text: string, pathOf: typeof parsePath): Expression | undefined {
+  const descending = text.startsWith("-");
+  const unsigned = descending ? text.slice(1) : text;
+  const folded = /^nocase\((.*)\)$/s.exec(unsigned)?.[1];
+  const array = /^each\((.*)\)$/s.exec(folded ?? unsigned)?.[1];
+
+  const path = pathOf(array ?? folded ?? unsigned);
+  return path && { path, descending, nocase: folded !== undefined, each: array !== undefined };
+}
+
+/** Parses one expression in the API's syntax. */
+export function parseApiExpression(text: string): Expression | undefined {
+  return parseWith(text, (pointer) => (pointer === "" ? [] : parsePath(pointer)));
+}
+
+/** Parses expressions that are separated by commas, as in the CLI's `--fields`. */
+export function parseExpressions(text: string): Expression[] | undefined {
+  const item = new RegExp(String.raw`\s*(-?(?:\w+\()*(?:${DOTTED}\)*|/[^,]*?))\s*,`, "guy");
+  const list = `${text},`;
+  const fields = Array.from(list.matchAll(item), ([, field = ""]) => parseWith(field, parsePath));
+  const valid = list.replace(item, "") === "" && fields.every((field) => field !== undefined);
+  return valid ? fields : undefined;
+}
+
+function wrapped(field: string, { descending, nocase, each }: Expression): string {
+  const value = each ? `each(${field})` : field;
+  return (descending ? "-" : "") + (nocase ? `nocase(${value})` : value);
+}
+
+export function apiExpression(expression: Expression): string {
+  return wrapped(pointerOf(expression.path), expression);
+}
+
+/** Quotes a name that starts with a dash, which would otherwise mean descending order. */
+export function cliExpression(expression: Expression): string {
+  return wrapped(formatPath(expression.path).replace(/^-[^.]*/, '"$&"'), expression);
+}
