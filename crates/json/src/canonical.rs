@@ -3,6 +3,7 @@
 //! Two scalars are equal exactly if their encodings are. For two numbers or two strings, the byte
 //! order of the encodings is also the order of the values. No encoding is a prefix of another.
 
+use crate::case::{Case, push_folded};
 use crate::string::unquote;
 
 pub(crate) const NUMBER: u8 = b'0';
@@ -25,32 +26,40 @@ pub(crate) fn kind(value: &[u8]) -> u8 {
 }
 
 /// Encodes a scalar that has no surrounding white space. A container yields only its [`kind`].
-pub(crate) fn encode(value: &[u8]) -> Vec<u8> {
+pub(crate) fn encode(value: &[u8], case: Case) -> Vec<u8> {
     let mut out = Vec::with_capacity(32);
-    push_scalar(value, &mut out);
+    push_scalar(value, case, &mut out);
     out
 }
 
 /// As [`encode`], but appends to `out`.
-pub(crate) fn push_scalar(value: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn push_scalar(value: &[u8], case: Case, out: &mut Vec<u8>) {
     let kind = kind(value);
     out.push(kind);
     match kind {
         NUMBER => push_number(value, out),
-        STRING => push_string(&unquote(value), out),
+        STRING => push_string(&unquote(value), case, out),
         _ => {}
     }
 }
 
-fn push_string(content: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn push_string(content: &[u8], case: Case, out: &mut Vec<u8>) {
+    let start = out.len();
     out.reserve(content.len() + 1);
+    match case {
+        Case::Sensitive => out.extend_from_slice(content),
+        Case::Insensitive => push_folded(content, out),
+    }
+
     // UTF-8 never contains 0xff, so the increment frees 0 for the terminator.
-    out.extend(content.iter().map(|byte| byte.wrapping_add(1)));
+    for byte in &mut out[start..] {
+        *byte = byte.wrapping_add(1);
+    }
     out.push(END);
 }
 
 /// Normalizes a number to ±0.DIGITS × 10^EXPONENT, and encodes the sign, the exponent and the digits.
-fn push_number(text: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn push_number(text: &[u8], out: &mut Vec<u8>) {
     let (negative, text) = split_sign(text);
     let mut parts = text.splitn(2, |byte| matches!(byte, b'e' | b'E'));
     let (mantissa, exponent) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
@@ -105,9 +114,45 @@ fn push_signed(negative: bool, out: &mut Vec<u8>, push_magnitude: impl FnOnce(&m
     let start = out.len();
     push_magnitude(out);
     if negative {
-        for byte in &mut out[start..] {
-            *byte = !*byte;
-        }
+        complement(&mut out[start..]);
+    }
+}
+
+/// Inverts every bit, which reverses the order of prefix-free encodings.
+pub(crate) fn complement(bytes: &mut [u8]) {
+    for byte in bytes {
+        *byte = !*byte;
+    }
+}
+
+/// Returns the length of the string or the digits at the start of `bytes`, or `None` if their end is
+/// cut off. `mask` is 0xff if the bytes are complemented, and otherwise 0.
+pub(crate) fn terminated_len(bytes: &[u8], mask: u8) -> Option<usize> {
+    bytes.iter().position(|&byte| byte == END ^ mask).map(|end| end + 1)
+}
+
+/// As [`terminated_len`], for the encoding of a number after its [`kind`].
+pub(crate) fn number_len(bytes: &[u8], mask: u8) -> Option<usize> {
+    signed_len(bytes, mask, |magnitude, mask| {
+        let exponent = signed_len(magnitude, mask, |exponent, mask| {
+            let count = u32::from_be_bytes(exponent.first_chunk()?.map(|byte| byte ^ mask));
+            usize::try_from(count).ok()?.checked_add(size_of::<u32>())
+        })?;
+        Some(exponent + terminated_len(magnitude.get(exponent..)?, mask)?)
+    })
+}
+
+fn signed_len(
+    bytes: &[u8],
+    mask: u8,
+    magnitude_len: impl FnOnce(&[u8], u8) -> Option<usize>,
+) -> Option<usize> {
+    let (sign, magnitude) = bytes.split_first()?;
+    match sign ^ mask {
+        ZERO => Some(1),
+        POSITIVE => magnitude_len(magnitude, mask)?.checked_add(1),
+        NEGATIVE => magnitude_len(magnitude, !mask)?.checked_add(1),
+        _ => None,
     }
 }
 

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use crate::canonical::{self, NUMBER, STRING};
-use crate::{DEPTH_MAX, ParseError, Pointer, equality, select, syntax};
+use crate::{Case, DEPTH_MAX, ParseError, Pointer, equality, select, syntax};
 
 /// The comparison of a [`FieldTest`]. The discriminants are stored, so they never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -55,6 +55,7 @@ pub struct FieldTest {
     pointer: Pointer,
     test: Test,
     operand: Box<str>,
+    case: Case,
     canonical: Box<[u8]>,
 }
 
@@ -66,8 +67,22 @@ impl FieldTest {
         } else if !operand.is_empty() {
             return Err(ParseError::new("a test for existence takes no operand"));
         }
-        let canonical = canonical::encode(operand.as_bytes().trim_ascii()).into();
-        Ok(Self { pointer, test, operand: operand.into(), canonical })
+
+        let case = Case::Sensitive;
+        let canonical = canonical::encode(operand.as_bytes().trim_ascii(), case).into();
+        Ok(Self { pointer, test, operand: operand.into(), case, canonical })
+    }
+
+    /// Sets how strings compare. A new test is case-sensitive.
+    #[must_use]
+    pub fn with_case(self, case: Case) -> Self {
+        let canonical = canonical::encode(self.operand.as_bytes().trim_ascii(), case).into();
+        Self { case, canonical, ..self }
+    }
+
+    /// Returns how strings compare.
+    pub fn case(&self) -> Case {
+        self.case
     }
 
     /// Returns the pointer to the tested part.
@@ -93,11 +108,11 @@ impl FieldTest {
         let kind = canonical::kind(part);
         let compare = |accept: fn(Ordering) -> bool| {
             self.canonical.first() == Some(&kind)
-                && accept(canonical::encode(part).as_slice().cmp(&self.canonical))
+                && accept(canonical::encode(part, self.case).as_slice().cmp(&self.canonical))
         };
         let is_equal = || match kind {
             b'[' | b'{' if self.canonical.first() == Some(&kind) => {
-                equality::equal(part, self.operand.as_bytes().trim_ascii())
+                equality::equal(part, self.operand.as_bytes().trim_ascii(), self.case)
             }
             _ => compare(Ordering::is_eq),
         };

@@ -1,5 +1,5 @@
 //! Queries and edits of JSON text: JSON Pointer (RFC 6901), JSON Patch (RFC 6902), JSON Merge Patch
-//! (RFC 7396) and field tests.
+//! (RFC 7396), field tests, and the sort keys of indexes.
 //!
 //! Edits preserve every byte outside the change, so big numbers, escapes, member order and white
 //! space survive. New members are appended to their object.
@@ -24,13 +24,17 @@
 //!
 //! This code runs in the replicated state machine, and later releases replay today's logs. Any
 //! change to a result, including the point at which a patch exceeds its work limit, therefore needs
-//! a new command tag. For the same reason, the crate has no dependencies and uses neither floating
-//! point nor hash tables.
+//! a new command tag. For the same reason, the crate depends only on SHA-256, and uses no floating
+//! point, no hash tables and none of the standard library's Unicode tables.
 
 mod canonical;
+mod case;
+mod case_table;
+mod digest;
 mod editor;
 mod equality;
 mod error;
+mod field;
 mod field_test;
 mod membership;
 mod merge;
@@ -45,12 +49,17 @@ mod string;
 mod syntax;
 mod tree;
 
+pub use case::Case;
 pub use error::{Cause, ParseError, PatchError};
+pub use field::Field;
 pub use field_test::{FieldTest, Test};
 pub use membership::MembershipTest;
 pub use patch::{Limits, Patch, add};
-pub use pointer::{Pointer, project, select};
-pub use sort_key::{SORT_KEY_BYTES_MAX, SORT_KEY_END, push_sort_key};
+pub use pointer::{Pointer, elements, is_container, project, select};
+pub use sort_key::{
+    SORT_KEY_BYTES_MAX, SORT_KEY_END, SORT_KEY_OVERFLOW, is_exact_sort_key, push_sort_key,
+    sort_key_len,
+};
 
 /// Maximum nesting depth of arrays and objects in a document. It also bounds all recursion.
 pub const DEPTH_MAX: usize = 128;

@@ -1,7 +1,9 @@
 //! Tests for membership in an array, for query filters.
 
-use crate::scan::Cursor;
-use crate::{DEPTH_MAX, ParseError, Pointer, canonical, equality, select, syntax};
+use crate::{
+    Case, DEPTH_MAX, Field, ParseError, Pointer, canonical, elements, equality, is_container,
+    select, syntax,
+};
 
 /// A test that the part at a pointer contains a value, or is one of several values. Values compare
 /// as in a [`FieldTest`](crate::FieldTest). The time is linear in the document and the operand.
@@ -9,6 +11,7 @@ use crate::{DEPTH_MAX, ParseError, Pointer, canonical, equality, select, syntax}
 pub struct MembershipTest {
     pointer: Pointer,
     operand: Box<str>,
+    case: Case,
     /// For [`Self::one_of`], the sorted canonical encodings of the operand's elements.
     elements: Option<Vec<Vec<u8>>>,
 }
@@ -17,24 +20,33 @@ impl MembershipTest {
     /// Tests that the part is an array with an element that equals the JSON text `value`.
     pub fn contains(pointer: Pointer, value: &str) -> Result<Self, ParseError> {
         syntax::validate(value, DEPTH_MAX)?;
-        Ok(Self { pointer, operand: value.into(), elements: None })
+        Ok(Self { pointer, operand: value.into(), case: Case::Sensitive, elements: None })
     }
 
     /// Tests that the part equals an element of the JSON text `array`.
     pub fn one_of(pointer: Pointer, array: &str) -> Result<Self, ParseError> {
         syntax::validate(array, DEPTH_MAX)?;
-        let cursor = Cursor::enter(array.as_bytes().trim_ascii(), 0).filter(|it| !it.is_object);
-        let mut cursor =
-            cursor.ok_or_else(|| ParseError::new("the values must be a JSON array"))?;
-
-        let mut elements = Vec::new();
-        while cursor.next_item().is_some() {
-            elements.push(canonical::encode(cursor.skip_value()));
+        if !array.trim_ascii_start().starts_with('[') {
+            return Err(ParseError::new("the values must be a JSON array"));
         }
-        elements.sort_unstable();
-        elements.dedup();
 
-        Ok(Self { pointer, operand: array.into(), elements: Some(elements) })
+        let case = Case::Sensitive;
+        let elements = Some(encode_elements(array, case));
+        Ok(Self { pointer, operand: array.into(), case, elements })
+    }
+
+    /// Sets how strings compare. A new test is case-sensitive.
+    #[must_use]
+    pub fn with_case(mut self, case: Case) -> Self {
+        if self.is_one_of() && case != self.case {
+            self.elements = Some(encode_elements(&self.operand, case));
+        }
+        Self { case, ..self }
+    }
+
+    /// Returns how strings compare.
+    pub fn case(&self) -> Case {
+        self.case
     }
 
     /// Returns the pointer to the tested part.
@@ -45,6 +57,25 @@ impl MembershipTest {
     /// Returns the operand's source text.
     pub fn operand(&self) -> &str {
         &self.operand
+    }
+
+    /// Returns the value of [`Self::contains`], or each value of [`Self::one_of`].
+    pub fn operands(&self) -> impl Iterator<Item = &[u8]> {
+        let operand = self.operand.as_bytes().trim_ascii();
+        let value = (!self.is_one_of()).then_some(operand);
+        let array = self.is_one_of().then_some(operand);
+        value.into_iter().chain(array.into_iter().flat_map(elements))
+    }
+
+    /// Returns the distinct [hashed keys](Field::push_hashed_key) of the operands, in byte order.
+    pub fn operand_keys(&self, field: &Field) -> Vec<Vec<u8>> {
+        // A key is truncated in the buffer, so only a copy is sure to be small.
+        let mut buffer = Vec::new();
+        sorted_distinct(self.operands().map(|operand| {
+            buffer.clear();
+            field.push_hashed_key(Some(operand), &mut buffer);
+            buffer.clone()
+        }))
     }
 
     /// True if the test was created by [`Self::one_of`].
@@ -58,13 +89,25 @@ impl MembershipTest {
             return false;
         };
         let operand = self.operand.as_bytes().trim_ascii();
-        let Some(elements) = &self.elements else { return equality::contains(part, operand) };
+        let Some(elements) = &self.elements else {
+            return equality::contains(part, operand, self.case);
+        };
 
         // The canonical encoding of a container is only its type.
-        let is_scalar = !matches!(canonical::kind(part), b'[' | b'{');
-        elements.binary_search(&canonical::encode(part)).is_ok()
-            && (is_scalar || equality::contains(operand, part))
+        elements.binary_search(&canonical::encode(part, self.case)).is_ok()
+            && (!is_container(part) || equality::contains(operand, part, self.case))
     }
+}
+
+fn encode_elements(array: &str, case: Case) -> Vec<Vec<u8>> {
+    sorted_distinct(elements(array.as_bytes()).map(|element| canonical::encode(element, case)))
+}
+
+fn sorted_distinct(keys: impl Iterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
+    let mut keys: Vec<_> = keys.collect();
+    keys.sort_unstable();
+    keys.dedup();
+    keys
 }
 
 #[cfg(test)]

@@ -103,6 +103,20 @@ fn descend<'a>(text: &'a [u8], at: usize, path: &[Token]) -> (Option<&'a [u8]>, 
     (part, cursor.end())
 }
 
+/// True if `part` is an array or an object.
+pub fn is_container(part: &[u8]) -> bool {
+    matches!(part.trim_ascii_start(), [b'[' | b'{', ..])
+}
+
+/// Returns the elements of `part`, without surrounding white space. Only an array has elements.
+pub fn elements(part: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut cursor = Cursor::enter(part, skip_space(part, 0)).filter(|it| !it.is_object);
+    std::iter::from_fn(move || {
+        let cursor = cursor.as_mut()?;
+        cursor.next_item().map(|_| cursor.skip_value())
+    })
+}
+
 /// Returns an object that maps each pointer to its part, such as `{"/name":"Ada"}`. Missing parts
 /// and repeated pointers are omitted. Scans the document once for each pointer.
 ///

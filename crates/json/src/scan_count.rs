@@ -6,7 +6,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
-use crate::{FieldTest, Limits, Patch, Pointer, Test, add, project};
+use crate::{Field, FieldTest, Limits, Patch, Pointer, Test, add, project};
 
 thread_local! {
     static SCANNED: Cell<usize> = const { Cell::new(0) };
@@ -64,6 +64,10 @@ fn scanned_bytes_are_proportional_to_the_charge() {
         }
         check("projection", || {
             drop(project(&document, std::slice::from_ref(&pointer), usize::MAX));
+            document.len()
+        });
+        check("hashed key", || {
+            Field::from(pointer.clone()).push_hashed_key(Some(&document), &mut Vec::new());
             document.len()
         });
         check("add", || {

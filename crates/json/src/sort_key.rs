@@ -3,17 +3,25 @@
 //! A sort key is one byte for the type, followed by the canonical encoding of a number or a string.
 //! Types sort as missing, null, false, true, numbers, strings, arrays and objects. No sort key is a
 //! prefix of another, so sort keys can be concatenated. This is a stored format and never changes.
+//!
+//! A descending key is the bytewise complement. Its type byte is above 0x80, so a key can be
+//! measured without knowing its field.
 
 use std::ops::Range;
 
 use crate::canonical::{self, NUMBER, STRING};
-use crate::{FieldTest, Test};
+use crate::digest::{DIGEST_BYTES, digest};
+use crate::string::unquote;
+use crate::{Case, Field, FieldTest, Test, is_container};
 
 /// Longer sort keys are truncated, so values that agree this far have the same sort key.
 pub const SORT_KEY_BYTES_MAX: usize = 256;
 
 /// A byte that sorts after the type byte of every sort key, and after any UTF-8 text.
 pub const SORT_KEY_END: u8 = 0xff;
+
+/// A one-byte key that no value has. It stands for the elements of an array that has too many.
+pub const SORT_KEY_OVERFLOW: u8 = 10;
 
 const MISSING: u8 = 1;
 const NULL: u8 = 2;
@@ -23,55 +31,148 @@ const NUMBERS: u8 = 5;
 const STRINGS: u8 = 6;
 const ARRAYS: u8 = 7;
 const OBJECTS: u8 = 8;
+const HASHED: u8 = 9;
 
 /// Appends the sort key of a part that [`select`](crate::select) has returned.
 pub fn push_sort_key(part: Option<&[u8]>, out: &mut Vec<u8>) {
+    push_ascending(part, Case::Sensitive, out);
+}
+
+fn push_ascending(part: Option<&[u8]>, case: Case, out: &mut Vec<u8>) {
     let Some(part) = part else { return out.push(MISSING) };
 
     let start = out.len();
-    canonical::push_scalar(part, out);
-    out[start] = match out[start] {
-        b'n' => NULL,
-        b'f' => FALSE,
-        b't' => TRUE,
-        NUMBER => NUMBERS,
-        STRING => STRINGS,
-        b'[' => ARRAYS,
-        _ => OBJECTS,
-    };
+    match canonical::kind(part) {
+        b'n' => out.push(NULL),
+        b'f' => out.push(FALSE),
+        b't' => out.push(TRUE),
+        NUMBER => {
+            out.push(NUMBERS);
+            canonical::push_number(part, out);
+        }
+        STRING => {
+            // A character has at most four bytes and folds to at least one, so the rest of the
+            // string cannot reach the key.
+            let content = unquote(part);
+            let relevant = content.len().min(4 * SORT_KEY_BYTES_MAX);
+            out.push(STRINGS);
+            canonical::push_string(&content[..relevant], case, out);
+        }
+        b'[' => out.push(ARRAYS),
+        _ => out.push(OBJECTS),
+    }
     out.truncate(start + SORT_KEY_BYTES_MAX);
 }
 
+/// Returns the length of the key at the start of `bytes`, which may be descending, truncated or
+/// hashed. Returns `None` if the type is unknown, or if `bytes` ends within the key.
+pub fn sort_key_len(bytes: &[u8]) -> Option<usize> {
+    let bytes = &bytes[..bytes.len().min(SORT_KEY_BYTES_MAX)];
+    let (&kind, content) = bytes.split_first()?;
+    let mask = direction_mask(kind);
+
+    let content_len = match kind ^ mask {
+        MISSING | NULL | FALSE | TRUE | ARRAYS | OBJECTS | SORT_KEY_OVERFLOW => Some(0),
+        NUMBERS => canonical::number_len(content, mask),
+        STRINGS => canonical::terminated_len(content, mask),
+        HASHED => Some(DIGEST_BYTES),
+        _ => return None,
+    };
+    let len = content_len.map_or(SORT_KEY_BYTES_MAX, |len| 1 + len);
+    (len <= bytes.len()).then_some(len)
+}
+
+/// True if all values with this key are equal under their field's [`Case`]. That excludes keys that
+/// may be truncated, and arrays and objects unless they are hashed.
+pub fn is_exact_sort_key(key: &[u8]) -> bool {
+    let kind = key.first().map(|&kind| kind ^ direction_mask(kind));
+    matches!(kind, Some(MISSING..=STRINGS | HASHED)) && key.len() < SORT_KEY_BYTES_MAX
+}
+
+/// Returns the mask whose XOR makes the bytes of a key with this type byte ascending.
+fn direction_mask(kind: u8) -> u8 {
+    if kind < 0x80 { 0 } else { 0xff }
+}
+
+impl Field {
+    /// Appends the sort key of a part, or of one element for an `each` field, in this field's case
+    /// and direction. All arrays have one key, and so have all objects.
+    pub fn push_sort_key(&self, part: Option<&[u8]>, out: &mut Vec<u8>) {
+        let start = out.len();
+        push_ascending(part.map(<[u8]>::trim_ascii), self.case(), out);
+        self.apply_direction(&mut out[start..]);
+    }
+
+    /// As [`Self::push_sort_key`], but an array or an object yields a 128-bit hash, which equal
+    /// values share. The order of hashes has no meaning.
+    pub fn push_hashed_key(&self, part: Option<&[u8]>, out: &mut Vec<u8>) {
+        let Some(container) = part.filter(|part| is_container(part)) else {
+            return self.push_sort_key(part, out);
+        };
+
+        let start = out.len();
+        out.push(HASHED);
+        out.extend(digest(container.trim_ascii(), self.case()));
+        self.apply_direction(&mut out[start..]);
+    }
+
+    fn apply_direction(&self, key: &mut [u8]) {
+        if self.is_descending() {
+            canonical::complement(key);
+        }
+    }
+}
+
 impl FieldTest {
-    /// Returns the sort key of the operand.
+    /// Returns the ascending sort key of the operand, in this test's [`Case`].
     pub fn operand_sort_key(&self) -> Vec<u8> {
         let mut key = Vec::new();
-        push_sort_key(Some(self.operand().as_bytes().trim_ascii()), &mut key);
+        push_ascending(Some(self.operand().as_bytes().trim_ascii()), self.case(), &mut key);
         key
     }
 
     /// Returns a range that contains the sort key of every part that passes this test, also if UTF-8
-    /// text is appended to the sort key. Other parts may be in the range too.
+    /// text or other keys are appended to the sort key. Other parts may be in the range too.
     pub fn sort_key_range(&self) -> Range<Vec<u8>> {
-        let key = match self.test() {
-            Test::Missing => return vec![MISSING]..vec![NULL],
-            Test::Exists | Test::NotEqual => return vec![NULL]..vec![SORT_KEY_END],
-            _ => self.operand_sort_key(),
+        match self.test() {
+            Test::Missing => vec![MISSING]..vec![NULL],
+            Test::Exists | Test::NotEqual => vec![NULL]..vec![SORT_KEY_END],
+            test => comparison_range(test, self.operand_sort_key()),
+        }
+    }
+
+    /// As [`Self::sort_key_range`], for the keys of a descending field.
+    pub fn descending_sort_key_range(&self) -> Range<Vec<u8>> {
+        let mirrored = match self.test() {
+            Test::Missing => return vec![!MISSING]..vec![SORT_KEY_END],
+            Test::Exists | Test::NotEqual => return vec![!SORT_KEY_OVERFLOW]..vec![!MISSING],
+            Test::Equal => Test::Equal,
+            Test::Less => Test::Greater,
+            Test::LessOrEqual => Test::GreaterOrEqual,
+            Test::Greater => Test::Less,
+            Test::GreaterOrEqual => Test::LessOrEqual,
         };
 
-        let kind = key[0];
-        let after = [&key[..], &[SORT_KEY_END]].concat();
-        // A truncated sort key stands for values on both sides of the operand.
-        let is_exact = key.len() < SORT_KEY_BYTES_MAX;
+        let mut key = self.operand_sort_key();
+        canonical::complement(&mut key);
+        comparison_range(mirrored, key)
+    }
+}
 
-        match self.test() {
-            Test::Equal => key..after,
-            _ if !matches!(kind, NUMBERS | STRINGS) => Vec::new()..Vec::new(),
-            Test::Less if is_exact => vec![kind]..key,
-            Test::Less | Test::LessOrEqual => vec![kind]..after,
-            Test::Greater if is_exact => after..vec![kind + 1],
-            _ => key..vec![kind + 1],
-        }
+/// Returns the keys of `key`'s type whose byte order relative to `key` may pass `test`.
+fn comparison_range(test: Test, key: Vec<u8>) -> Range<Vec<u8>> {
+    let kind = key[0];
+    let after = [&key[..], &[SORT_KEY_END]].concat();
+    // A truncated sort key stands for values on both sides of the operand.
+    let is_exact = is_exact_sort_key(&key);
+
+    match test {
+        Test::Equal => key..after,
+        _ if !matches!(kind ^ direction_mask(kind), NUMBERS | STRINGS) => Vec::new()..Vec::new(),
+        Test::Less if is_exact => vec![kind]..key,
+        Test::Less | Test::LessOrEqual => vec![kind]..after,
+        Test::Greater if is_exact => after..vec![kind + 1],
+        _ => key..vec![kind + 1],
     }
 }
 

@@ -1,6 +1,9 @@
 //! Compares results with the `json-patch` crate. The fuzz target `json_patch` includes this file.
 
-use kvstore_json::{Cause, DEPTH_MAX, FieldTest, Limits, Patch, Pointer, Test, add, select};
+use kvstore_json::{
+    Case, Cause, DEPTH_MAX, Field, FieldTest, Limits, Patch, Pointer, Test, add, elements,
+    is_exact_sort_key, select, sort_key_len,
+};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -27,6 +30,9 @@ pub(crate) fn check(input: &[u8]) {
     let test = FieldTest::new(Pointer::parse("").expect("the root"), Test::Equal, request);
     if request.matches(['[', '{']).count() <= DEPTH_MAX {
         assert_eq!(test.is_ok(), serde_json::from_str::<&RawValue>(request).is_ok(), "{request}");
+    }
+    if let Ok(test) = &test {
+        check_keys(document, original.as_ref(), test);
     }
     let equal = test.is_ok_and(|test| test.matches(Some(document)));
     for patch in [Patch::merge(request), Patch::json_patch(request)].into_iter().flatten() {
@@ -61,6 +67,28 @@ pub(crate) fn check(input: &[u8]) {
             Err(error) => assert!(error.to_string().starts_with("recursion limit"), "{error}"),
         }
         assert!(patch.apply(document, Limits { document_bytes: edited.len() - 1 }).is_err());
+    }
+}
+
+/// A document must have the hashed key of the operand exactly if it passes the equality test.
+fn check_keys(document: &[u8], parsed: Option<&Value>, test: &FieldTest) {
+    assert!(sort_key_len(document).is_none_or(|len| len <= document.len()));
+    let count = elements(document).count();
+    assert!(parsed.is_none_or(|value| value.as_array().map_or(0, Vec::len) == count));
+
+    for case in [Case::Sensitive, Case::Insensitive] {
+        let field = Field::from(test.pointer().clone()).with_case(case);
+        let [key, operand_key] = [document, test.operand().as_bytes()].map(|part| {
+            let mut key = Vec::new();
+            field.push_hashed_key(Some(part), &mut key);
+            key
+        });
+        assert_eq!(sort_key_len(&operand_key), Some(operand_key.len()));
+
+        let is_equal = test.clone().with_case(case).matches(Some(document));
+        if parsed.is_some() && (is_equal || is_exact_sort_key(&key)) {
+            assert_eq!(key == operand_key, is_equal, "{test:?} {}", document.escape_ascii());
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod differential;
 mod examples;
+mod keys;
 mod limits;
 mod properties;
 

@@ -148,6 +148,7 @@ fn equality_of_similar_documents_matches_the_reference() {
         let Ok(right) = patch(&left, &[edit]) else { continue };
         let other: Value = serde_json::from_str(&right).expect("JSON");
         assert_eq!(holds(&left, Test::Equal, &right), value == other, "{left} {right}");
+        check(format!("{left}|{}", right.replace('x', "X")).as_bytes());
 
         // Only the last of several members with one name counts, in the longer and the shorter text.
         let repeated = format!(r#"{{"a":{left},"a":{right}}}"#);
