@@ -31,6 +31,7 @@ mod limits;
 pub mod lsm;
 pub mod memory;
 mod names;
+mod range_size;
 pub mod sled;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -46,6 +47,7 @@ use bytes::Bytes;
 pub use self::batch::{Operation, WriteBatch};
 pub use self::checkpoint::{Checkpoint, CheckpointFile, check_table, checkpoint_files};
 pub use self::error::{Error, Result};
+pub use self::range_size::RangeSize;
 use crate::util::time::Timestamp;
 use crate::wal;
 
@@ -90,6 +92,13 @@ pub enum Direction {
     Forward,
     /// Largest key first.
     Reverse,
+}
+
+impl Direction {
+    /// True if a scan in this direction drops `key` when it [seeks](Scan::seek) to `target`.
+    fn seek_drops(self, key: &[u8], target: &[u8]) -> bool {
+        (key < target) == (self == Self::Forward)
+    }
 }
 
 /// The keys from `start`, inclusive, to `end`, exclusive. Empty if `end` is at or before `start`.
@@ -176,6 +185,14 @@ pub trait Reader: Send + Sync {
 
     /// Returns the time used for TTL checks. Reads hide entries that have expired by this time.
     fn clock(&self) -> Timestamp;
+
+    /// Estimates the size of `range` without reading all of it. The estimate includes unflushed
+    /// writes, and may include deleted, expired and overwritten entries that are still stored.
+    ///
+    /// The default implementation samples the range with short scans, which takes milliseconds.
+    fn approximate_size(&self, range: KeyRange<'_>) -> Result<RangeSize> {
+        range_size::estimate(self, range)
+    }
 }
 
 /// An open scan. It blocks garbage collection until it is dropped, so callers should split long
@@ -183,6 +200,49 @@ pub trait Reader: Send + Sync {
 pub trait Scan: Send {
     /// Returns the next entry. After the end of the scan or an error, always returns `None`.
     fn next(&mut self) -> Result<Option<EntryRef<'_>>>;
+
+    /// Like [`Self::next`], but pauses at a deleted or expired key once this call has skipped
+    /// `skips_max` rows. Every call makes progress, even with a limit of zero.
+    fn step(&mut self, _skips_max: u64) -> Result<Step<'_>> {
+        Ok(self.next()?.map_or(Step::End, Step::Entry))
+    }
+
+    /// Returns the number of deleted, expired and overwritten rows that the scan has stepped over.
+    /// It measures work, so it depends on compaction and caches, and differs between replicas.
+    fn skipped(&self) -> u64 {
+        0
+    }
+
+    /// Drops the remaining keys below `key` in a forward scan, and those at or above `key` in a
+    /// reverse scan. The scan keeps its snapshot, and never moves backwards. Returns false, without
+    /// moving, if the engine does not support this.
+    fn seek(&mut self, _key: &[u8]) -> Result<bool> {
+        Ok(false)
+    }
+}
+
+/// The result of [`Scan::step`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Step<'a> {
+    /// The next entry.
+    Entry(EntryRef<'a>),
+    /// The scan has passed all keys up to and including this key, which is deleted or expired. The
+    /// caller may continue the scan, or start a new scan after the key.
+    Paused(&'a [u8]),
+    /// There are no more entries.
+    End,
+}
+
+impl<'a> Step<'a> {
+    /// Converts the result of a step without a limit to that of [`Scan::next`].
+    #[inline]
+    fn into_entry(self) -> Option<EntryRef<'a>> {
+        match self {
+            Self::Entry(entry) => Some(entry),
+            Self::Paused(_) => unreachable!("a step without a limit does not pause"),
+            Self::End => None,
+        }
+    }
 }
 
 /// An ordered map from byte keys to byte values, durable on one node.

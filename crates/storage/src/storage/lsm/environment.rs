@@ -43,7 +43,7 @@ use super::{read, status, worker};
 use crate::storage::names::{NameGuard, NamesInUse};
 use crate::storage::{
     Direction, Durability, EngineStatus, EntryRef, Environment, EnvironmentStatus, Error, KeyRange,
-    Reader, Result, Scan, Scrub, Seqno, StorageEngine, WriteBatch,
+    RangeSize, Reader, Result, Scan, Scrub, Seqno, Step, StorageEngine, WriteBatch,
 };
 use crate::util::fs::{DirLock, FileSystem, Operation};
 use crate::util::time::Timestamp;
@@ -355,6 +355,18 @@ impl Scan for OpenScan {
     fn next(&mut self) -> Result<Option<EntryRef<'_>>> {
         self.scan.next().inspect_err(|error| self.damage.note(error))
     }
+
+    fn step(&mut self, skips_max: u64) -> Result<Step<'_>> {
+        self.scan.step(skips_max).inspect_err(|error| self.damage.note(error))
+    }
+
+    fn skipped(&self) -> u64 {
+        self.scan.skipped()
+    }
+
+    fn seek(&mut self, key: &[u8]) -> Result<bool> {
+        self.scan.seek(key).inspect_err(|error| self.damage.note(error))
+    }
 }
 
 /// A handle to an open engine.
@@ -382,6 +394,13 @@ impl Reader for LsmEngine {
 
     fn clock(&self) -> Timestamp {
         self.engine.pin().1.clock
+    }
+
+    fn approximate_size(&self, range: KeyRange<'_>) -> Result<RangeSize> {
+        self.engine
+            .tree_owned()
+            .approximate_size(range)
+            .inspect_err(|error| self.open.damage.note(error))
     }
 }
 
@@ -462,6 +481,10 @@ impl Reader for LsmView {
 
     fn clock(&self) -> Timestamp {
         self.moment.clock
+    }
+
+    fn approximate_size(&self, range: KeyRange<'_>) -> Result<RangeSize> {
+        self.tree.approximate_size(range).inspect_err(|error| self.open.damage.note(error))
     }
 }
 

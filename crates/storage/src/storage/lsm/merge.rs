@@ -248,18 +248,18 @@ impl Merge {
     }
 
     /// Advances past all entries of the current key. Memtable cursors must yield only one entry per
-    /// key ([`MemtableCursor::visible_at`]).
+    /// key ([`MemtableCursor::visible_at`]). Returns the number of older versions in other sources.
     #[inline]
-    pub(super) fn skip_key(&mut self) -> Result<()> {
+    pub(super) fn skip_key(&mut self) -> Result<u64> {
         debug_assert_eq!(self.direction, Direction::Forward);
-        let Some((&first, others)) = self.order.split_first() else { return Ok(()) };
+        let Some((&first, others)) = self.order.split_first() else { return Ok(0) };
         // The sources whose current entry has this key are at the front of `order`.
         let others = others.iter().take_while(|&&other| self.have_same_key(first, other)).count();
         for on_key in &self.order[..=others] {
             self.sources[on_key.source].next_key()?;
         }
         (0..=others).rev().for_each(|place| self.reposition(place));
-        Ok(())
+        Ok(others as u64)
     }
 
     #[inline]

@@ -10,7 +10,8 @@
 //! | memtables | `memtable` |
 //! | table files and their handles, levels, versions, the manifest | `files`, `open_files`, `level`, `version`, `manifest` |
 //! | compaction policy, merging and write stalls | `compaction` |
-//! | point reads and scans | `tree`, `read`, `merge`, `scan`, `dead_run`, `deleted_ranges` |
+//! | point reads and scans | `tree`, `read`, `merge`, `scan` |
+//! | skipping deleted and expired keys | `sparse_ranges`, `sparse_run`, `recent_puts`, `key_list` |
 //! | operations of one engine | `engine`, `write`, `flush`, `flush_space`, `compact`, `reclaim`, `checkpoint`, `recovery`, `status` |
 //! | all engines of a node | `environment`, `catalogue`, `quarantine`, `shared`, `disk_space`, `settings`, `worker` |
 //! | checksum verification of an open engine | `scrub` |
@@ -26,8 +27,6 @@ mod catalogue;
 mod checkpoint;
 mod compact;
 pub(crate) mod compaction;
-mod dead_run;
-mod deleted_ranges;
 mod disk_space;
 mod engine;
 mod environment;
@@ -38,6 +37,7 @@ mod flush_space;
 pub(crate) mod fuzzing;
 mod inspect;
 pub(crate) mod key;
+mod key_list;
 pub(crate) mod level;
 pub(crate) mod manifest;
 mod memtable;
@@ -46,12 +46,15 @@ pub(crate) mod open_files;
 pub(crate) mod options;
 mod quarantine;
 mod read;
+mod recent_puts;
 mod reclaim;
 mod recovery;
 mod scan;
 mod scrub;
 mod settings;
 mod shared;
+mod sparse_ranges;
+mod sparse_run;
 mod status;
 pub(crate) mod table;
 #[cfg(test)]

@@ -6,24 +6,31 @@
 //! because a table rarely has more than one version of a key, and a memtable, which may have
 //! thousands, yields only one ([`MemtableCursor::visible_at`]).
 //!
-//! Ranges known to be empty ([`DeletedRanges`](super::deleted_ranges)) are skipped: a scan reads
-//! only the subranges between them, called **pieces**.
+//! A scan alternates between **pieces**, where it merges the memtables and tables, and cached
+//! [sparse ranges](super::sparse_ranges), where it looks up the few keys that may be live.
 
+use std::ops::Range;
 use std::sync::Arc;
 
-use super::dead_run::DeadRun;
-use super::deleted_ranges::Gap;
 use super::files::TableFile;
 use super::key::Kind;
 use super::level::Span;
 use super::memtable::{MemtableCursor, ReadPoint, Runs};
 use super::merge::{LevelCursor, Merge, Source};
-use super::read::is_visible;
+use super::read::{self, is_visible};
+use super::sparse_ranges::SparseRange;
+use super::sparse_run::SparseRun;
 use super::table::{Access, Table};
 use super::tree::Tree;
 use crate::storage::lsm::key::InternalEntry;
-use crate::storage::{Direction, EntryRef, KeyRange, Result, Scan, Seqno};
+use crate::storage::{Direction, EntryRef, KeyRange, Result, Scan, Seqno, Step};
 use crate::util::time::Timestamp;
+
+/// After this many consecutive dead keys, a scan stops adding blocks to the cache.
+const UNCACHED_AFTER_KEYS: usize = if cfg!(test) { 2 } else { 512 };
+
+/// A seek steps over this many keys before it searches all sources again.
+const SEEK_STEPS: usize = if cfg!(test) { 2 } else { 16 };
 
 /// The range deletions of one source.
 enum Deletions {
@@ -42,25 +49,46 @@ impl Deletions {
     }
 }
 
+/// Where a step has stopped.
+enum Stop {
+    /// At the merge's current entry.
+    Merged,
+    /// At the entry that was copied into the scan.
+    Copied,
+    /// After a dead key.
+    Paused,
+}
+
+/// A scan's position in a sparse range.
+struct SparseCursor {
+    range: Arc<SparseRange>,
+    /// The indexes of the remaining candidates.
+    candidates: Range<usize>,
+    is_entered: bool,
+}
+
 /// A scan in progress. The guard `G` keeps the engine open.
 pub(super) struct TreeScan<G> {
-    /// The merge iterator. It stops at the next key range that is known to have no live keys.
+    /// The bounds of the scan, narrowed by each seek and after each sparse range.
+    start: Vec<u8>,
+    end: Option<Vec<u8>>,
+    /// The merge iterator of the current piece.
     merge: Option<Merge>,
     deletions: Vec<Deletions>,
-    /// The range that is known to be empty and follows the current piece.
-    gap: Option<Gap>,
-    /// The key range (start, optional end) at which the scan resumes after it skips `gap`.
-    left: Option<(Vec<u8>, Option<Vec<u8>>)>,
+    /// The sparse range that follows the current piece.
+    sparse: Option<SparseCursor>,
     moment: ReadPoint,
     direction: Direction,
     /// Forward scans: true if the merge's current entry has already been returned.
     current_returned: bool,
-    /// Reverse scans: the key whose versions are being examined.
+    /// A copy of the current entry, in reverse scans and sparse ranges.
     key: Vec<u8>,
-    /// Reverse scans: the value of the newest version of `key` so far.
     value: Vec<u8>,
     expires_at: Option<Timestamp>,
-    dead_run: DeadRun,
+    skipped: u64,
+    /// The number of dead keys in this piece since the last live key.
+    consecutive_dead: usize,
+    run: SparseRun,
     tree: Arc<Tree>,
     _guard: G,
 }
@@ -75,86 +103,112 @@ impl<G> TreeScan<G> {
         guard: G,
     ) -> Result<Self> {
         let mut scan = Self {
+            start: range.start.to_vec(),
+            end: range.end.map(<[u8]>::to_vec),
             merge: None,
             deletions: Vec::new(),
-            gap: None,
-            left: None,
+            sparse: None,
             moment,
             direction,
             current_returned: false,
             key: Vec::new(),
             value: Vec::new(),
             expires_at: None,
-            dead_run: DeadRun::new(direction),
+            skipped: 0,
+            consecutive_dead: 0,
+            run: SparseRun::new(direction, moment.seqno),
             tree,
             _guard: guard,
         };
 
-        scan.start(range)?;
+        scan.open_piece()?;
         Ok(scan)
     }
 
-    /// Returns the number of dead keys and cached ranges that the scan has passed.
-    #[cfg(test)]
-    pub(super) const fn work(&self) -> usize {
-        self.dead_run.work
-    }
+    /// Opens the piece that extends from the scan's near bound to the first sparse range.
+    fn open_piece(&mut self) -> Result<()> {
+        self.close();
+        let range = KeyRange::new(&self.start, self.end.as_deref());
+        if range.is_empty() {
+            return Ok(());
+        }
 
-    /// Starts scanning `range`, up to the first subrange that is known to be empty. Saves the part
-    /// beyond that subrange in `self.left`.
-    fn start(&mut self, range: KeyRange<'_>) -> Result<()> {
-        self.gap = self.tree.deleted_ranges.first_in(range, self.direction, self.moment.seqno);
-        let (piece, left) = match &self.gap {
-            None => (range, None),
-            Some(Gap { start, end, .. }) => {
-                let before = KeyRange::new(range.start, Some(start));
-                let behind = KeyRange::new(end, range.end);
-                match self.direction {
-                    Direction::Forward => (before, Some(behind)),
-                    Direction::Reverse => (behind, Some(before)),
-                }
-            }
+        match (self.direction, range.end) {
+            (Direction::Forward, _) => self.run.start_at(range.start),
+            (Direction::Reverse, Some(end)) => self.run.start_at(end),
+            (Direction::Reverse, None) => {}
+        }
+
+        let sparse = self.tree.sparse_ranges.first_in(range, self.direction, self.moment.seqno);
+        let piece = match (&sparse, self.direction) {
+            (None, _) => range,
+            (Some(sparse), Direction::Forward) => KeyRange::new(range.start, Some(&sparse.start)),
+            (Some(sparse), Direction::Reverse) => KeyRange::new(&sparse.end, range.end),
         };
-        let left = left.filter(|left| !left.is_empty());
-        self.left = left.map(|left| (left.start.to_vec(), left.end.map(<[u8]>::to_vec)));
-        self.merge = None;
         if !piece.is_empty() {
             let (sources, deletions) = sources(&self.tree, piece, Some(self.moment.seqno))?;
             self.deletions = deletions;
             self.merge = Some(Merge::start(sources, self.direction)?);
         }
+
+        self.sparse = sparse.map(|sparse| SparseCursor {
+            candidates: sparse.candidates_in(range),
+            range: sparse,
+            is_entered: false,
+        });
         Ok(())
     }
 
-    /// Skips a known deleted range and continues the scan beyond it. Returns false if nothing is
-    /// left to scan.
-    #[cold]
-    fn next_piece(&mut self) -> Result<bool> {
-        if let Some(gap) = self.gap.take() {
-            self.dead_run.skip(gap);
-        }
-
-        let Some((start, end)) = self.left.take() else {
-            self.dead_run.finish(None, self.moment.seqno, &self.tree.deleted_ranges);
-            return Ok(false);
-        };
-        self.start(KeyRange::new(&start, end.as_deref()))?;
-        Ok(true)
+    /// Drops the cursors, which ends the scan unless another piece is opened.
+    fn close(&mut self) {
+        self.merge = None;
+        self.sparse = None;
+        self.current_returned = false;
+        self.consecutive_dead = 0;
     }
 
-    fn forward(&mut self) -> Result<bool> {
-        while !self.forward_in_piece()? {
-            if !self.next_piece()? {
-                return Ok(false);
+    /// Moves the scan's near bound to `bound`, unless it is already further.
+    fn narrow(&mut self, bound: &[u8]) {
+        match self.direction {
+            Direction::Forward if *self.start < *bound => bound.clone_into(&mut self.start),
+            Direction::Reverse if self.end.as_deref().is_none_or(|end| bound < end) => {
+                bound.clone_into(self.end.get_or_insert_default());
             }
+            _ => {}
         }
-        Ok(true)
     }
 
-    fn forward_in_piece(&mut self) -> Result<bool> {
-        let Some(merge) = &mut self.merge else { return Ok(false) };
+    /// Moves to the next live key, or past the dead key at which `skipped` reaches `pause_at`.
+    /// Returns `None` at the end of the scan.
+    #[inline]
+    fn advance(&mut self, pause_at: u64) -> Result<Option<Stop>> {
+        loop {
+            let stop = match self.direction {
+                Direction::Forward => self.forward_in_piece(pause_at)?,
+                Direction::Reverse => self.reverse_in_piece(pause_at)?,
+            };
+            if stop.is_some() {
+                return Ok(stop);
+            }
+
+            if let Some(stop) = self.advance_in_sparse_range(pause_at)? {
+                return Ok(Some(stop));
+            }
+
+            let Some(SparseCursor { range, .. }) = self.sparse.take() else { return Ok(None) };
+            self.narrow(match self.direction {
+                Direction::Forward => &range.end,
+                Direction::Reverse => &range.start,
+            });
+            self.open_piece()?;
+        }
+    }
+
+    #[inline]
+    fn forward_in_piece(&mut self, pause_at: u64) -> Result<Option<Stop>> {
+        let Some(merge) = &mut self.merge else { return Ok(None) };
         if std::mem::take(&mut self.current_returned) {
-            merge.skip_key()?;
+            self.skipped += merge.skip_key()?;
         }
 
         while let Some((key, ordinal)) = merge.key() {
@@ -171,97 +225,174 @@ impl<G> TreeScan<G> {
                 _ => merge.entry().is_some_and(|it| is_shown(&it, &self.deletions, self.moment)),
             };
             if is_shown {
-                if !self.dead_run.is_empty() {
-                    let was_long = self.dead_run.is_long();
-                    self.dead_run.finish(Some(key), self.moment.seqno, &self.tree.deleted_ranges);
-                    if was_long {
-                        merge.set_access(Access::Scan);
-                    }
-                }
+                self.run.add_live(key, &self.tree.sparse_ranges);
+                adapt_caching(merge, &mut self.consecutive_dead, true);
                 self.current_returned = true;
-                return Ok(true);
+                return Ok(Some(Stop::Merged));
             }
 
-            if self.dead_run.step(key) {
-                merge.set_access(Access::Hidden);
-            }
-            merge.skip_key()?;
-        }
-        Ok(false)
-    }
-
-    fn reverse(&mut self) -> Result<bool> {
-        while !self.reverse_in_piece()? {
-            if !self.next_piece()? {
-                return Ok(false);
+            self.run.add_dead(key, &self.tree.sparse_ranges);
+            adapt_caching(merge, &mut self.consecutive_dead, false);
+            self.skipped += 1 + merge.skip_key()?;
+            if self.skipped >= pause_at {
+                return Ok(Some(Stop::Paused));
             }
         }
-        Ok(true)
+        Ok(None)
     }
 
-    fn reverse_in_piece(&mut self) -> Result<bool> {
-        let Some(merge) = &mut self.merge else { return Ok(false) };
+    fn reverse_in_piece(&mut self, pause_at: u64) -> Result<Option<Stop>> {
+        let Some(merge) = &mut self.merge else { return Ok(None) };
         while let Some(entry) = merge.entry() {
-            self.key.clear();
-            self.key.extend_from_slice(entry.key);
+            entry.key.clone_into(&mut self.key);
             let mut shown = false;
+            let mut versions = 0;
             while let Some(entry) = merge.entry().filter(|entry| entry.key == self.key) {
                 if entry.seqno <= self.moment.seqno {
                     shown = is_shown(&entry, &self.deletions, self.moment);
                     if shown {
-                        self.value.clear();
-                        self.value.extend_from_slice(entry.value);
+                        entry.value.clone_into(&mut self.value);
                         self.expires_at = entry.expires_at;
                     }
                 }
+                versions += 1;
                 merge.advance()?;
             }
 
+            self.skipped += versions - u64::from(shown);
+            adapt_caching(merge, &mut self.consecutive_dead, shown);
             if shown {
-                if self.dead_run.is_long() {
-                    merge.set_access(Access::Scan);
-                }
-                if !self.dead_run.is_empty() {
-                    let live = Some(self.key.as_slice());
-                    self.dead_run.finish(live, self.moment.seqno, &self.tree.deleted_ranges);
-                }
-                return Ok(true);
+                self.run.add_live(&self.key, &self.tree.sparse_ranges);
+                return Ok(Some(Stop::Copied));
             }
-            if self.dead_run.step(&self.key) {
-                merge.set_access(Access::Hidden);
+
+            self.run.add_dead(&self.key, &self.tree.sparse_ranges);
+            if self.skipped >= pause_at {
+                return Ok(Some(Stop::Paused));
             }
         }
-        Ok(false)
+        Ok(None)
+    }
+
+    #[inline(never)]
+    fn advance_in_sparse_range(&mut self, pause_at: u64) -> Result<Option<Stop>> {
+        let Some(SparseCursor { range, candidates, is_entered }) = &mut self.sparse else {
+            return Ok(None);
+        };
+        let start = (&range.start).max(&self.start);
+        let end = self.end.as_ref().map_or(&range.end, |end| end.min(&range.end));
+        let is_forward = self.direction == Direction::Forward;
+        if !std::mem::replace(is_entered, true) {
+            self.run.enter_cached(if is_forward { start } else { end }, range.dead_keys);
+        }
+
+        while let Some(index) = if is_forward { candidates.next() } else { candidates.next_back() }
+        {
+            let key = &*range.candidates[index];
+            let is_live = read::get(&self.tree, self.moment, key, &mut |entry| {
+                entry.key.clone_into(&mut self.key);
+                entry.value.clone_into(&mut self.value);
+                self.expires_at = entry.expires_at;
+            })?;
+            if is_live {
+                self.run.add_live_candidate(key);
+                return Ok(Some(Stop::Copied));
+            }
+
+            self.run.add_dead(key, &self.tree.sparse_ranges);
+            self.skipped += 1;
+            if self.skipped >= pause_at {
+                return Ok(Some(Stop::Paused));
+            }
+        }
+
+        self.run.leave_cached(if is_forward { end } else { start }, &self.tree.sparse_ranges);
+        Ok(None)
+    }
+
+    /// See [`Scan::seek`]. Opens a new piece only if `target` is known to be ahead of the scan.
+    fn move_to(&mut self, target: &[u8]) -> Result<()> {
+        self.run.finish(&self.tree.sparse_ranges);
+        self.narrow(target);
+
+        let mut steps = 0;
+        while let Some(merge) = &mut self.merge
+            && let Some((key, _)) = merge.key()
+        {
+            if !self.direction.seek_drops(key, target) {
+                return Ok(());
+            }
+            if steps == SEEK_STEPS {
+                return self.open_piece();
+            }
+
+            steps += 1;
+            self.current_returned = false;
+            merge.advance()?;
+        }
+
+        let Some(SparseCursor { range, candidates, .. }) = &mut self.sparse else { return Ok(()) };
+        let rest = KeyRange::new(&self.start, self.end.as_deref());
+        if rest.is_empty() || !range.overlaps(rest) {
+            return self.open_piece();
+        }
+
+        let within = range.candidates_in(rest);
+        *candidates = candidates.start.max(within.start)..candidates.end.min(within.end);
+        Ok(())
+    }
+}
+
+impl<G> Drop for TreeScan<G> {
+    fn drop(&mut self) {
+        self.run.finish(&self.tree.sparse_ranges);
     }
 }
 
 impl<G: Send> Scan for TreeScan<G> {
     fn next(&mut self) -> Result<Option<EntryRef<'_>>> {
-        let there = match self.direction {
-            Direction::Forward => self.forward(),
-            Direction::Reverse => self.reverse(),
-        };
-        match there {
-            Ok(true) => {}
-            Ok(false) => return Ok(None),
-            Err(error) => {
-                // Forget the gap and the run, because the keys before the gap have not been read.
-                (self.merge, self.gap, self.left) = (None, None, None);
-                self.dead_run = DeadRun::new(self.direction);
-                return Err(error);
-            }
-        }
+        self.step(u64::MAX).map(Step::into_entry)
+    }
 
-        if self.direction == Direction::Reverse {
-            let Self { key, value, expires_at, .. } = self;
-            return Ok(Some(EntryRef { key, value, expires_at: *expires_at }));
+    #[inline]
+    fn step(&mut self, skips_max: u64) -> Result<Step<'_>> {
+        let pause_at = self.skipped.saturating_add(skips_max);
+        Ok(match self.advance(pause_at).inspect_err(|_| self.close())? {
+            Some(Stop::Merged) => {
+                let entry = self.merge.as_ref().and_then(Merge::entry);
+                let InternalEntry { key, value, expires_at, .. } =
+                    entry.expect("the merge has stopped at an entry");
+                Step::Entry(EntryRef { key, value, expires_at })
+            }
+            Some(Stop::Copied) => {
+                let Self { key, value, expires_at, .. } = self;
+                Step::Entry(EntryRef { key, value, expires_at: *expires_at })
+            }
+            Some(Stop::Paused) => Step::Paused(self.run.last_dead()),
+            None => Step::End,
+        })
+    }
+
+    fn skipped(&self) -> u64 {
+        self.skipped
+    }
+
+    fn seek(&mut self, key: &[u8]) -> Result<bool> {
+        self.move_to(key).inspect_err(|_| self.close())?;
+        Ok(true)
+    }
+}
+
+/// Counts a key, and keeps the blocks of a long run of dead keys out of the block cache.
+#[inline]
+fn adapt_caching(merge: &mut Merge, consecutive_dead: &mut usize, is_live: bool) {
+    if !is_live {
+        *consecutive_dead += 1;
+        if *consecutive_dead == UNCACHED_AFTER_KEYS {
+            merge.set_access(Access::Hidden);
         }
-        let entry = self.merge.as_ref().and_then(Merge::entry);
-        Ok(entry.map(|InternalEntry { key, value, expires_at, .. }| EntryRef {
-            key,
-            value,
-            expires_at,
-        }))
+    } else if std::mem::take(consecutive_dead) >= UNCACHED_AFTER_KEYS {
+        merge.set_access(Access::Scan);
     }
 }
 

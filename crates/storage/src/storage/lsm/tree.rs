@@ -10,10 +10,12 @@
 
 use std::sync::Arc;
 
-use super::deleted_ranges::DeletedRanges;
+use super::level::Span;
 use super::memtable::{Memtable, ReadPoint};
+use super::sparse_ranges::SparseRanges;
+use super::table::{Access, Table};
 use super::version::Version;
-use crate::storage::Seqno;
+use crate::storage::{KeyRange, RangeSize, Result, Seqno};
 use crate::wal::Position;
 
 /// An immutable memtable that is waiting to be flushed.
@@ -31,14 +33,14 @@ pub(super) struct Tree {
     /// The immutable memtables that are waiting to be flushed, newest first.
     pub(super) sealed: Vec<Arc<SealedMemtable>>,
     pub(super) version: Arc<Version>,
-    /// The cache of key ranges known to be empty, shared by all `Tree` values of an engine.
-    pub(super) deleted_ranges: Arc<DeletedRanges>,
+    /// The cache of ranges with few live keys, shared by all `Tree` values of an engine.
+    pub(super) sparse_ranges: Arc<SparseRanges>,
 }
 
 impl Tree {
     /// Creates the initial tree of a newly opened engine.
     pub(super) fn new(active: Arc<Memtable>, version: Arc<Version>) -> Self {
-        Self { active, sealed: Vec::new(), version, deleted_ranges: Arc::default() }
+        Self { active, sealed: Vec::new(), version, sparse_ranges: Arc::default() }
     }
 
     /// The memtables, from the newest to the oldest.
@@ -57,9 +59,8 @@ impl Tree {
     pub(super) fn with_active(&self, active: Arc<Memtable>, log_end: Position) -> Self {
         let sealed = Arc::new(SealedMemtable { memtable: Arc::clone(&self.active), log_end });
         let sealed = std::iter::once(sealed).chain(self.sealed.iter().cloned()).collect();
-        let (version, deleted_ranges) =
-            (Arc::clone(&self.version), Arc::clone(&self.deleted_ranges));
-        Self { active, sealed, version, deleted_ranges }
+        let (version, sparse_ranges) = (Arc::clone(&self.version), Arc::clone(&self.sparse_ranges));
+        Self { active, sealed, version, sparse_ranges }
     }
 
     /// Returns a tree that uses the tables of `version`, and omits the immutable memtables that
@@ -68,13 +69,35 @@ impl Tree {
         let flushed = version.flushed().seqno;
         let waits = |sealed: &&Arc<SealedMemtable>| sealed.memtable.read_point().seqno > flushed;
         let sealed = self.sealed.iter().filter(waits).cloned().collect();
-        let (active, deleted_ranges) = (Arc::clone(&self.active), Arc::clone(&self.deleted_ranges));
-        Self { active, sealed, version, deleted_ranges }
+        let (active, sparse_ranges) = (Arc::clone(&self.active), Arc::clone(&self.sparse_ranges));
+        Self { active, sealed, version, sparse_ranges }
     }
 
     /// Returns the seqno of the last write in the tree.
     pub(super) fn seqno(&self) -> Seqno {
         self.read_point().seqno
+    }
+
+    /// Estimates the size of the entries of all kinds in `range`. Reads only from the tables that
+    /// contain a bound of the range.
+    pub(super) fn approximate_size(&self, range: KeyRange<'_>) -> Result<RangeSize> {
+        let mut size = RangeSize::default();
+        if range.is_empty() {
+            return Ok(size);
+        }
+
+        for memtable in self.memtables() {
+            size.add(memtable.approximate_size(range));
+        }
+        for (_, file) in self.version.tables() {
+            let properties = file.properties();
+            if range.contains(&properties.smallest) && range.contains(&properties.largest.key) {
+                size.add(RangeSize { entries: properties.entries, bytes: file.size_bytes() });
+            } else if Span::of(file).overlaps(range.into()) {
+                size.add(Table::cursor(&**file.table()?, Access::Point, range).approximate_size()?);
+            }
+        }
+        Ok(size)
     }
 
     pub(super) fn memtable_bytes(&self) -> usize {

@@ -74,7 +74,7 @@ impl Engine {
         // The writer lock keeps the active memtable from being sealed.
         let tree = self.tree();
         let memory_bytes = tree.active.memory_bytes();
-        tree.deleted_ranges.begin(batch, batch.last_seqno(first));
+        tree.sparse_ranges.begin(batch, batch.last_seqno(first));
         let last = tree.active.apply(first, batch).seqno;
         (writer.last, writer.position) = (last, position.or(writer.position));
 

@@ -26,7 +26,7 @@ use super::limits::check_batch;
 use super::names::{NameGuard, NamesInUse};
 use super::{
     Direction, Durability, EngineStatus, Entry, EntryRef, Environment, EnvironmentStatus, KeyRange,
-    Reader, Result, Scan, Seqno, StorageEngine, WriteBatch,
+    Reader, Result, Scan, Seqno, Step, StorageEngine, WriteBatch,
 };
 use crate::util::time::Timestamp;
 
@@ -263,6 +263,7 @@ struct MemoryScan {
     chunk: VecDeque<(RowKey, Row)>,
     current: Option<(RowKey, Row)>,
     exhausted: bool,
+    skipped: u64,
 }
 
 impl MemoryScan {
@@ -275,11 +276,11 @@ impl MemoryScan {
             chunk: VecDeque::new(),
             current: None,
             exhausted: range.is_empty(),
+            skipped: 0,
         }
     }
 
-    /// Fills the chunk with the next visible entries. Each call examines a bounded number of
-    /// entries, including expired ones.
+    /// Fills the chunk with the next entries, including expired ones.
     fn fill(&mut self) {
         let range = state::range(&self.view.map, &self.start, self.end.as_deref());
         let mut last = None;
@@ -287,9 +288,7 @@ impl MemoryScan {
         let mut take = |(key, row): (&RowKey, &Row)| {
             seen += 1;
             last = Some(key.clone());
-            if row.is_visible(self.view.clock) {
-                self.chunk.push_back((key.clone(), row.clone()));
-            }
+            self.chunk.push_back((key.clone(), row.clone()));
         };
         match self.direction {
             Direction::Forward => range.take(SCAN_CHUNK).for_each(&mut take),
@@ -306,11 +305,45 @@ impl MemoryScan {
 
 impl Scan for MemoryScan {
     fn next(&mut self) -> Result<Option<EntryRef<'_>>> {
-        while self.chunk.is_empty() && !self.exhausted {
-            self.fill();
+        self.step(u64::MAX).map(Step::into_entry)
+    }
+
+    fn step(&mut self, skips_max: u64) -> Result<Step<'_>> {
+        let pause_at = self.skipped.saturating_add(skips_max);
+        loop {
+            if self.chunk.is_empty() && !self.exhausted {
+                self.fill();
+            }
+            let Some((key, row)) = self.chunk.pop_front() else { return Ok(Step::End) };
+            if row.is_visible(self.view.clock) {
+                let (key, row) = self.current.insert((key, row));
+                return Ok(Step::Entry(row.as_entry(key)));
+            }
+
+            self.skipped += 1;
+            if self.skipped >= pause_at {
+                return Ok(Step::Paused(&self.current.insert((key, row)).0));
+            }
         }
-        self.current = self.chunk.pop_front();
-        Ok(self.current.as_ref().map(|(key, row)| row.as_entry(key)))
+    }
+
+    fn skipped(&self) -> u64 {
+        self.skipped
+    }
+
+    fn seek(&mut self, key: &[u8]) -> Result<bool> {
+        let dropped = self.chunk.partition_point(|(it, _)| self.direction.seek_drops(it, key));
+        self.chunk.drain(..dropped);
+
+        match self.direction {
+            Direction::Forward if *self.start < *key => self.start = Bytes::copy_from_slice(key),
+            Direction::Reverse if self.end.as_deref().is_none_or(|end| key < end) => {
+                self.end = Some(Bytes::copy_from_slice(key));
+            }
+            _ => {}
+        }
+        self.exhausted |= KeyRange::new(&self.start, self.end.as_deref()).is_empty();
+        Ok(true)
     }
 }
 

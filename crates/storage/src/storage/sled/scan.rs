@@ -14,7 +14,7 @@ use super::engine::SledView;
 use super::rows;
 use super::store::Store;
 use super::versions::Image;
-use crate::storage::{Direction, EntryRef, KeyRange, Result, Scan};
+use crate::storage::{Direction, EntryRef, KeyRange, Result, Scan, Step};
 
 /// A scan reads in chunks, each limited in both rows and bytes. The limits bound the lock hold
 /// time, and the work wasted if the scan is dropped early.
@@ -31,6 +31,7 @@ pub(super) struct SledScan {
     chunk: VecDeque<(IVec, IVec)>,
     current: Option<(IVec, IVec)>,
     exhausted: bool,
+    skipped: u64,
 }
 
 impl SledScan {
@@ -43,6 +44,7 @@ impl SledScan {
             chunk: VecDeque::new(),
             current: None,
             exhausted: range.is_empty(),
+            skipped: 0,
         }
     }
 
@@ -72,8 +74,11 @@ impl SledScan {
         Ok(())
     }
 
-    /// Moves the next unexpired entry to `current`. Returns false at the end of the scan.
-    fn advance(&mut self) -> Result<bool> {
+    /// Moves the next unexpired entry to `current` and returns true. Otherwise `current` is the
+    /// expired entry that reached `skips_max`, or `None` at the end of the scan.
+    fn advance(&mut self, skips_max: u64) -> Result<bool> {
+        let pause_at = self.skipped.saturating_add(skips_max);
+        self.current = None;
         loop {
             while let Some((key, row)) = self.chunk.pop_front() {
                 let Some(entry) = rows::decode_entry(&key, &row) else {
@@ -82,6 +87,12 @@ impl SledScan {
                 if entry.expires_at.is_none_or(|expires_at| expires_at > self.view.state.clock) {
                     self.current = Some((key, row));
                     return Ok(true);
+                }
+
+                self.skipped += 1;
+                if self.skipped >= pause_at {
+                    self.current = Some((key, row));
+                    return Ok(false);
                 }
             }
             if self.exhausted {
@@ -94,17 +105,38 @@ impl SledScan {
 
 impl Scan for SledScan {
     fn next(&mut self) -> Result<Option<EntryRef<'_>>> {
-        match self.advance() {
-            Ok(true) => {
-                Ok(self.current.as_ref().and_then(|(key, row)| rows::decode_entry(key, row)))
-            }
-            Ok(false) => Ok(None),
-            Err(error) => {
-                self.chunk.clear();
-                self.exhausted = true;
-                Err(error)
-            }
+        self.step(u64::MAX).map(Step::into_entry)
+    }
+
+    fn step(&mut self, skips_max: u64) -> Result<Step<'_>> {
+        let is_live = self.advance(skips_max).inspect_err(|_| {
+            self.chunk.clear();
+            self.exhausted = true;
+        })?;
+
+        Ok(match self.current.as_ref().and_then(|(key, row)| rows::decode_entry(key, row)) {
+            Some(entry) if is_live => Step::Entry(entry),
+            Some(entry) => Step::Paused(entry.key),
+            None => Step::End,
+        })
+    }
+
+    fn skipped(&self) -> u64 {
+        self.skipped
+    }
+
+    fn seek(&mut self, key: &[u8]) -> Result<bool> {
+        let target = rows::entry_key(key);
+        let dropped = self.chunk.partition_point(|(it, _)| self.direction.seek_drops(it, &target));
+        self.chunk.drain(..dropped);
+
+        match self.direction {
+            Direction::Forward if self.start < target => self.start = target,
+            Direction::Reverse if target < self.end => self.end = target,
+            _ => {}
         }
+        self.exhausted |= self.end <= self.start;
+        Ok(true)
     }
 }
 

@@ -8,6 +8,7 @@ mod concurrent;
 mod contract;
 pub(crate) mod full_disk;
 mod model;
+pub(super) mod scans;
 mod script;
 
 use std::path::{Path, PathBuf};

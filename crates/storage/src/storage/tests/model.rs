@@ -10,6 +10,7 @@ use std::sync::Arc;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
+use super::scans::{ScanMove, check_moves};
 use super::{Home, Subject, on_each_engine};
 use crate::storage::testing::{Row, property};
 use crate::storage::{Direction, Durability, KeyRange, Reader, Seqno, StorageEngine, WriteBatch};
@@ -47,6 +48,8 @@ enum Read {
     Get(Vec<u8>),
     GetMany(Vec<Vec<u8>>),
     Scan { start: Vec<u8>, end: Option<Vec<u8>>, reverse: bool, limit: usize },
+    Moves { start: Vec<u8>, end: Option<Vec<u8>>, reverse: bool, moves: Vec<ScanMove> },
+    Size(Vec<u8>, Option<Vec<u8>>),
 }
 
 #[derive(Debug, Clone)]
@@ -104,7 +107,14 @@ fn change() -> impl Strategy<Value = Change> {
 
 fn read() -> impl Strategy<Value = Read> {
     let limit = prop_oneof![Just(usize::MAX), 0..4usize];
+    let scan_move = prop_oneof![
+        4 => (0..4u64).prop_map(ScanMove::Step),
+        1 => key().prop_map(ScanMove::Seek),
+    ];
     prop_oneof![
+        3 => (key(), prop::option::of(key()), any::<bool>(), vec(scan_move, 0..16))
+            .prop_map(|(start, end, reverse, moves)| Read::Moves { start, end, reverse, moves }),
+        1 => (key(), prop::option::of(key())).prop_map(|(start, end)| Read::Size(start, end)),
         2 => key().prop_map(Read::Get),
         1 => vec(key(), 0..6).prop_map(Read::GetMany),
         3 => (key(), prop::option::of(key()), any::<bool>(), limit)
@@ -208,6 +218,16 @@ impl Model {
                     self.rows(range).take(*limit).collect()
                 };
                 assert_eq!(found, wanted, "scan of {range:?} {direction:?}");
+            }
+            Read::Moves { start, end, reverse, moves } => {
+                let range = KeyRange::new(start, end.as_deref());
+                let direction = if *reverse { Direction::Reverse } else { Direction::Forward };
+                check_moves(reader, range, direction, moves, self.rows(range));
+            }
+            Read::Size(start, end) => {
+                let range = KeyRange::new(start, end.as_deref());
+                let size = reader.approximate_size(range).expect("estimates");
+                assert!(size.entries > 0 || self.rows(range).next().is_none(), "size of {range:?}");
             }
         }
     }

@@ -11,7 +11,7 @@ use crate::storage::lsm::status::{self, Totals};
 use crate::storage::lsm::tree::Tree;
 use crate::storage::lsm::version::Version;
 use crate::storage::{
-    Direction, EntryRef, Error, KeyRange, Reader, Result, Scan, Seqno, WriteBatch,
+    Direction, EntryRef, Error, KeyRange, RangeSize, Reader, Result, Scan, Seqno, WriteBatch,
 };
 use crate::util::time::Timestamp;
 
@@ -107,7 +107,7 @@ impl ClosedEngine {
     /// Applies `batch` in memory, with the next seqnos.
     pub fn write(&mut self, batch: &WriteBatch) {
         let first = Seqno(self.newest().0 + 1);
-        self.tree.deleted_ranges.begin(batch, batch.last_seqno(first));
+        self.tree.sparse_ranges.begin(batch, batch.last_seqno(first));
         self.tree.active.apply(first, batch);
     }
 
@@ -206,5 +206,9 @@ impl Reader for ClosedEngine {
 
     fn clock(&self) -> Timestamp {
         self.tree.read_point().clock
+    }
+
+    fn approximate_size(&self, range: KeyRange<'_>) -> Result<RangeSize> {
+        self.tree.approximate_size(range)
     }
 }

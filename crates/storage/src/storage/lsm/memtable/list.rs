@@ -53,6 +53,7 @@ use super::heads::Heads;
 use super::index::{Index, IndexLookup};
 use super::leaf::{ENTRIES_MAX, Entry, Slots, Target};
 use super::node::EntryNode;
+use crate::storage::KeyRange;
 use crate::storage::lsm::key::{InternalEntry, KeyHash, Ordinal};
 use crate::util::interleave;
 
@@ -63,7 +64,7 @@ const HEIGHT_MAX: usize = 10;
 /// A leaf is promoted to the next level with probability 1/BRANCHING. Must be a power of two.
 const BRANCHING: u64 = 4;
 
-/// Number of fences (first entries of leaves) to sample when estimating common key prefixes.
+/// Number of fences (first entries of leaves) to sample for an estimate.
 const SAMPLE_FENCES: usize = 64;
 
 #[repr(C)]
@@ -383,17 +384,27 @@ impl List {
     /// Estimates common key prefixes from a sample of this list's keys. The next memtable strips
     /// these prefixes when it abbreviates keys to integers for fast comparison.
     pub(super) fn sample_heads(&self) -> Heads {
-        let mut sample = Vec::new();
+        let (fences, _) = self.sample_fences(KeyRange::ALL);
+        Heads::from_sample(&fences.into_iter().map(EntryNode::key).collect::<Vec<_>>())
+    }
+
+    /// Returns a sorted random sample of the fences in `range`, and estimates their total number.
+    pub(super) fn sample_fences(&self, range: KeyRange<'_>) -> (Vec<EntryNode<'_>>, usize) {
+        let start = self.target(range.start, Ordinal::FIRST);
+        let mut before = None;
         for level in (0..HEIGHT_MAX).rev() {
-            let leaves = std::iter::successors(self.start[level].next(), |leaf| {
-                self.link(Some(*leaf), level).next()
-            });
-            sample = leaves.map(|leaf| self.fence(leaf).node(&self.arena).key()).collect();
-            if sample.len() >= SAMPLE_FENCES {
-                break;
+            before = self.last_before_on_level(level, before, &start);
+            let next = |leaf: &Leaf| self.link(Some(*leaf), level).next();
+            let fences: Vec<_> = std::iter::successors(self.link(before, level).next(), next)
+                .map(|leaf| self.fence(leaf).node(&self.arena))
+                .take_while(|fence| range.end.is_none_or(|end| fence.key() < end))
+                .collect();
+            if fences.len() >= SAMPLE_FENCES || level == 0 {
+                let total = fences.len() << (level * BRANCHING.ilog2() as usize);
+                return (fences, total);
             }
         }
-        Heads::from_sample(&sample)
+        unreachable!("level 0 ends the search")
     }
 
     /// Returns the node at an offset in this list's arena.

@@ -20,6 +20,7 @@ mod index;
 mod leaf;
 mod list;
 mod node;
+mod size;
 #[cfg(test)]
 mod tests;
 
@@ -32,7 +33,7 @@ use self::heads::Heads;
 use self::list::{InsertResult, List};
 pub(super) use super::compaction::rules::ReadPoint;
 use super::key::{InternalEntry, KeyHash, Kind, Ordinal};
-use crate::storage::{Operation, RESERVED_PREFIX, Seqno, WriteBatch};
+use crate::storage::{KeyRange, Operation, RESERVED_PREFIX, RangeSize, Seqno, WriteBatch};
 use crate::util::interleave;
 use crate::util::time::Timestamp;
 
@@ -203,6 +204,11 @@ impl Memtable {
     /// has ordinary keys.
     pub(super) fn cold_bytes(&self) -> usize {
         self.cold_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Estimates the size of the entries of all kinds and versions in `range`.
+    pub(super) fn approximate_size(&self, range: KeyRange<'_>) -> RangeSize {
+        size::estimate(&self.list, range)
     }
 
     /// Returns the current statistics.

@@ -18,7 +18,7 @@ use super::reader::{Index, Table};
 use super::source::{Access, Readahead};
 use crate::storage::lsm::cache::CachedBlock;
 use crate::storage::lsm::key::{InternalEntry, Ordinal};
-use crate::storage::{KeyRange, Result, Seqno};
+use crate::storage::{KeyRange, RangeSize, Result, Seqno};
 
 /// Iterates over a key range of a table in either direction. `T` is `Arc<Table>`, or a reference if
 /// the table outlives the cursor.
@@ -119,11 +119,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
     /// Moves to the last entry within bounds.
     pub(crate) fn seek_to_last(&mut self) -> Result<bool> {
         self.block = None;
-        let place = match &self.upper {
-            Some(upper) => Self::locate(&self.table, &mut self.piece, upper, Ordinal::FIRST)?,
-            None => self.last_block_handle()?,
-        };
-        let Some(place) = place else { return Ok(false) };
+        let Some(place) = self.locate_upper()? else { return Ok(false) };
         self.enter(place)?;
         if self.within.is_empty() {
             self.step_back()
@@ -200,6 +196,44 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         });
         self.block = None;
         visited
+    }
+
+    /// Estimates the size of the entries within bounds from the first two blocks and the last.
+    pub(crate) fn approximate_size(mut self) -> Result<RangeSize> {
+        let last = self.locate_upper()?;
+        let first = Self::locate(&self.table, &mut self.piece, &self.lower, Ordinal::FIRST)?;
+        let (Some(first), Some(last)) = (first, last) else { return Ok(RangeSize::default()) };
+
+        let mut size = self.size_within(first)?;
+        if let Some(second) = self.block_handle(first.number.checked_add(1))?
+            && second.number < last.number
+        {
+            let blocks = u64::from(last.number - second.number);
+            let entries = self.size_within(second)?.entries * blocks;
+            size.add(RangeSize {
+                entries,
+                bytes: last.offset.saturating_sub(second.offset).into(),
+            });
+        }
+        if first.number < last.number {
+            size.add(self.size_within(last)?);
+        }
+        Ok(size)
+    }
+
+    /// Returns the share of `block` that is within bounds.
+    fn size_within(&mut self, block: BlockHandle) -> Result<RangeSize> {
+        let entries = self.enter(block)?.len();
+        let size = RangeSize { entries: entries as u64, bytes: block.bytes.into() };
+        Ok(size.scaled(entries, self.within.len()))
+    }
+
+    /// Returns the last block that may have entries within bounds.
+    fn locate_upper(&mut self) -> Result<Option<BlockHandle>> {
+        match &self.upper {
+            Some(upper) => Self::locate(&self.table, &mut self.piece, upper, Ordinal::FIRST),
+            None => self.last_block_handle(),
+        }
     }
 
     fn seek_within(&mut self, key: &[u8], target: Ordinal) -> Result<bool> {

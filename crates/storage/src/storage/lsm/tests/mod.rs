@@ -1,6 +1,6 @@
 //! End-to-end tests of the LSM engine. Most run on the simulated file system and on one thread,
 //! with the workload driving background jobs, so that runs are deterministic. `background`, `soak`
-//! and one test each in `crash`, `handles` and `deleted_ranges` use threads. `fixtures`, `kill` and
+//! and one test each in `crash`, `handles` and `sparse_ranges` use threads. `fixtures`, `kill` and
 //! one test in `handles` use the real file system.
 
 mod background;
@@ -8,7 +8,6 @@ mod budgets;
 mod cached_reads;
 mod corruption;
 mod crash;
-mod deleted_ranges;
 mod faults;
 mod fixtures;
 mod flush_space;
@@ -18,6 +17,7 @@ mod kill;
 mod lifecycle;
 mod reclaim;
 mod soak;
+mod sparse_ranges;
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,13 +1,15 @@
-//! Scans over ranges where everything was deleted.
+//! Scans over ranges in which most keys were deleted.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::*;
-use crate::storage::lsm::deleted_ranges::Gap;
+use crate::storage::lsm::key_list::KeyList;
 use crate::storage::lsm::scan::TreeScan;
-use crate::storage::{Direction, Scan as _};
+use crate::storage::testing::property;
+use crate::storage::tests::scans::{ScanMove, check_moves};
+use crate::storage::{Direction, Scan as _, Step};
 
 const DIRECTIONS: [Direction; 2] = [Direction::Forward, Direction::Reverse];
 
@@ -21,7 +23,7 @@ fn keys(engine: &dyn StorageEngine, range: KeyRange<'_>, direction: Direction) -
 }
 
 #[test]
-fn scans_skip_a_deleted_range_until_a_put_into_it() {
+fn scans_skip_a_deleted_range_and_find_a_later_put_into_it() {
     let environment = open(&SimFileSystem::new(1), 1).expect("opens");
     let engine = environment.open("engine").expect("opens");
     let write = |batch: &WriteBatch| _ = engine.write(batch, Durability::None).expect("writes");
@@ -35,9 +37,9 @@ fn scans_skip_a_deleted_range_until_a_put_into_it() {
 
     let deleted = || {
         let (tree, moment) = environment.engine("engine").pin_owned();
-        tree.deleted_ranges.first_in(KeyRange::ALL, Direction::Forward, moment.seqno)
+        tree.sparse_ranges.first_in(KeyRange::ALL, Direction::Forward, moment.seqno)
     };
-    assert_eq!(deleted(), None);
+    assert!(deleted().is_none());
     let rest: Vec<_> = (0..10u8).chain(90..100).map(|key| vec![key]).collect();
     for _ in 0..2 {
         for direction in DIRECTIONS {
@@ -45,8 +47,8 @@ fn scans_skip_a_deleted_range_until_a_put_into_it() {
             found.sort();
             assert_eq!(found, rest);
         }
-        let Gap { start, end, .. } = deleted().expect("it was noted");
-        assert!(start < vec![20] && end == [90], "{start:?} to {end:?}");
+        let range = deleted().expect("it was recorded");
+        assert!(range.start == [10] && range.end == [89, 0], "{range:?}");
     }
     assert_eq!(keys(&*engine, KeyRange::new(&[50], None), Direction::Forward).len(), 10);
 
@@ -62,10 +64,10 @@ fn scans_skip_a_deleted_range_until_a_put_into_it() {
     assert_eq!(count, 100, "a view from before the deletes");
 }
 
-/// Runs a queue whose head is its first key in `direction`, and returns the most dead keys and
-/// cached ranges that one scan for the head passed. Each scan runs `lag` writes after it took its
-/// read point, as scans do under a steady write load.
-fn most_work_to_find_the_head(direction: Direction, lag: usize) -> usize {
+/// Runs a queue whose head is its first key in `direction`, and returns the most rows that one
+/// scan for the head skipped. Each scan runs `lag` writes after it took its read point, as scans do
+/// under a steady write load.
+fn most_work_to_find_the_head(direction: Direction, lag: usize) -> u64 {
     const LENGTH: u32 = 50;
 
     let options = LsmOptions { threads: 0, ..LsmOptions::new(1) };
@@ -81,8 +83,9 @@ fn most_work_to_find_the_head(direction: Direction, lag: usize) -> usize {
 
     // Fill the cache with larger ranges that the queue's scans never reach.
     let (tree, moment) = environment.engine("engine").pin_owned();
-    for number in 0..20 {
-        tree.deleted_ranges.note(&[128, number, 0], &[128, number, 1], moment.seqno, 1_000_000);
+    for number in 0..200 {
+        let keys = &[128, number, 0][..]..&[128, number, 1][..];
+        tree.sparse_ranges.record(keys, &KeyList::default(), 1_000_000, moment.seqno);
     }
 
     let mut read_points = VecDeque::new();
@@ -94,7 +97,7 @@ fn most_work_to_find_the_head(direction: Direction, lag: usize) -> usize {
             let mut scan =
                 TreeScan::new(tree, moment, KeyRange::ALL, direction, ()).expect("sound");
             assert_eq!(scan.next().expect("sound").expect("has a head").key, key(expected));
-            most_work = most_work.max(scan.work());
+            most_work = most_work.max(scan.skipped());
         }
 
         let mut batch = put(&key(head + LENGTH), b"");
@@ -109,60 +112,131 @@ fn queue_finds_its_head_with_constant_work_in_both_directions() {
     for direction in DIRECTIONS {
         for lag in [0, 1, 8] {
             let work = most_work_to_find_the_head(direction, lag);
-            assert!((1..=4 + 3 * lag).contains(&work), "{work} steps, {direction:?}, lag {lag}");
+            assert!(
+                (1..=4 + 3 * lag as u64).contains(&work),
+                "{work} steps, {direction:?}, lag {lag}"
+            );
         }
     }
 }
 
-/// Scans run in random order at current and earlier read points, so they record, confirm, extend
-/// and supersede ranges while puts split them.
+/// Each round adds jobs with random keys, polls as many, and deletes those. The tombstones are
+/// therefore interleaved with the live keys, in the memtable and in tables.
 #[test]
-fn scans_at_earlier_read_points_match_a_model() {
-    for seed in 0..20 {
-        let mut random = StdRng::seed_from_u64(seed);
+fn queue_with_random_keys_is_polled_with_constant_work() {
+    const JOBS: usize = 20;
+
+    for (direction, backlog) in DIRECTIONS.into_iter().flat_map(|it| [(it, 0), (it, 500)]) {
         let options = LsmOptions { threads: 0, ..LsmOptions::new(1) };
-        let fs = Arc::new(SimFileSystem::new(seed));
+        let fs = Arc::new(SimFileSystem::new(1));
         let environment = LsmEnvironment::open(fs, DIRECTORY, options).expect("opens");
         let engine = environment.open("engine").expect("opens");
+        let write = |batch: &WriteBatch| _ = engine.write(batch, Durability::None).expect("writes");
 
-        let mut live = BTreeSet::new();
-        let mut read_points = VecDeque::new();
-        for _ in 0..500 {
-            // A key with a trailing zero is the immediate successor of the key without it.
-            let mut key = vec![random.random_range(0..30u8)];
-            key.resize(random.random_range(1..=2), 0);
-            let mut batch = WriteBatch::new();
-            if random.random_ratio(1, 5) {
-                batch.put(&[&key], &[], None);
-                live.insert(key);
-            } else {
+        let mut random = StdRng::seed_from_u64(1);
+        let mut open = BTreeSet::new();
+        for round in 0..300 {
+            while open.len() < backlog + JOBS {
+                let key: [u8; 8] = random.random();
+                write(&put(&key, b""));
+                open.insert(key);
+            }
+            if round % 100 == 50 {
+                engine.flush().expect("flushes");
+            }
+
+            let mut scan = engine.scan(KeyRange::ALL, direction).expect("sound");
+            for _ in 0..JOBS {
+                let is_forward = direction == Direction::Forward;
+                let key = if is_forward { open.pop_first() } else { open.pop_last() };
+                let key = key.expect("a job is open");
+                assert_eq!(scan.next().expect("sound").expect("finds the job").key, key);
+
+                let mut batch = WriteBatch::new();
                 batch.delete(&[&key]);
-                live.remove(&key);
-            }
-            engine.write(&batch, Durability::None).expect("writes");
-            read_points.push_front((environment.engine("engine").pin_owned(), live.clone()));
-            read_points.truncate(6);
-
-            let ((tree, moment), model) = &read_points[random.random_range(0..read_points.len())];
-            let start = [random.random_range(0..15u8)];
-            let end = [random.random_range(15..31u8)];
-            let range = KeyRange::new(&start, Some(&end));
-            let direction = DIRECTIONS[random.random_range(0..DIRECTIONS.len())];
-            let mut scan =
-                TreeScan::new(Arc::clone(tree), *moment, range, direction, ()).expect("sound");
-            let mut found = Vec::new();
-            while let Some(entry) = scan.next().expect("sound") {
-                found.push(entry.key.to_vec());
+                write(&batch);
             }
 
-            let mut expected: Vec<_> =
-                model.iter().filter(|key| range.contains(key)).cloned().collect();
-            if direction == Direction::Reverse {
-                expected.reverse();
-            }
-            assert_eq!(found, expected, "seed {seed}, {direction:?}");
+            let skipped = scan.skipped();
+            let is_cheap = round < 20 || skipped <= 3 * JOBS as u64;
+            assert!(is_cheap, "{skipped} rows in round {round}, {direction:?}, backlog {backlog}");
         }
     }
+}
+
+#[test]
+fn scans_that_are_dropped_at_a_pause_spare_later_scans_the_work() {
+    for direction in DIRECTIONS {
+        let options = LsmOptions { threads: 0, ..LsmOptions::new(1) };
+        let fs = Arc::new(SimFileSystem::new(1));
+        let environment = LsmEnvironment::open(fs, DIRECTORY, options).expect("opens");
+        let engine = environment.open("engine").expect("opens");
+        let mut batch = WriteBatch::new();
+        (0..1_000u32).for_each(|key| batch.delete(&[&key.to_be_bytes()]));
+        engine.write(&batch, Durability::None).expect("writes");
+
+        for _ in 0..10 {
+            let mut scan = engine.scan(KeyRange::ALL, direction).expect("sound");
+            assert!(matches!(scan.step(100), Ok(Step::Paused(_))));
+            assert_eq!(scan.skipped(), 100);
+        }
+        let mut scan = engine.scan(KeyRange::ALL, direction).expect("sound");
+        assert_eq!(scan.step(0).expect("sound"), Step::End);
+    }
+}
+
+/// Scans step, pause and seek at current and earlier read points, so they record, join and
+/// supersede ranges while puts fill and split them.
+#[test]
+fn scans_at_earlier_read_points_match_a_model() {
+    property::check(file!(), (30_000, 1_000), &proptest::num::u64::ANY, |seed| {
+        let mut random = StdRng::seed_from_u64(seed);
+        let environment = open(&SimFileSystem::new(seed), seed).expect("opens");
+        let engine = environment.open("engine").expect("opens");
+
+        // A key with a trailing zero is the immediate successor of the key without it.
+        let keys = random.random_range(10..100u8);
+        let key = |random: &mut StdRng| {
+            [random.random_range(0..keys), 0][..random.random_range(1..=2)].to_vec()
+        };
+
+        let views_max = random.random_range(1..60);
+        let mut expiries = BTreeMap::new();
+        let mut views = VecDeque::new();
+        for now in 0..1_000 {
+            let mut batch = WriteBatch::new();
+            batch.advance_clock(Timestamp::from_millis(now));
+            for _ in 0..random.random_range(1..5) {
+                let key = key(&mut random);
+                if random.random_ratio(1, 4) {
+                    let expiry = now + random.random_range(0..200);
+                    batch.put(&[&key], &[], Some(Timestamp::from_millis(expiry)));
+                    expiries.insert(key, expiry);
+                } else {
+                    batch.delete(&[&key]);
+                    expiries.remove(&key);
+                }
+            }
+            engine.write(&batch, Durability::None).expect("writes");
+            expiries.retain(|_, expiry| *expiry > now);
+            views.push_front((engine.view().expect("a view"), expiries.clone()));
+            views.truncate(views_max);
+
+            let (view, model) = &views[random.random_range(0..views.len())];
+            let start = key(&mut random).min(key(&mut random));
+            let end = random.random_bool(0.5).then(|| key(&mut random));
+            let range = KeyRange::new(&start, end.as_deref());
+            let direction = DIRECTIONS[random.random_range(0..DIRECTIONS.len())];
+            let moves: Vec<_> = (0..random.random_range(0..60))
+                .map(|_| match random.random_range(0..20) {
+                    0 => ScanMove::Seek(key(&mut random)),
+                    limit => ScanMove::Step(limit - 1),
+                })
+                .collect();
+            let rows = model.iter().map(|(key, expiry)| (key.clone(), Vec::new(), Some(*expiry)));
+            check_moves(&**view, range, direction, &moves, rows);
+        }
+    });
 }
 
 #[test]
