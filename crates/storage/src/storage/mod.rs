@@ -193,6 +193,11 @@ pub trait Reader: Send + Sync {
     fn approximate_size(&self, range: KeyRange<'_>) -> Result<RangeSize> {
         range_size::estimate(self, range)
     }
+
+    /// True if [`Self::approximate_size`] needs no sampling, and costs only as much as a few seeks.
+    fn has_size_statistics(&self) -> bool {
+        false
+    }
 }
 
 /// An open scan. It blocks garbage collection until it is dropped, so callers should split long

@@ -396,6 +396,10 @@ impl Reader for LsmEngine {
         self.engine.pin().1.clock
     }
 
+    fn has_size_statistics(&self) -> bool {
+        true
+    }
+
     fn approximate_size(&self, range: KeyRange<'_>) -> Result<RangeSize> {
         self.engine
             .tree_owned()
@@ -481,6 +485,10 @@ impl Reader for LsmView {
 
     fn clock(&self) -> Timestamp {
         self.moment.clock
+    }
+
+    fn has_size_statistics(&self) -> bool {
+        true
     }
 
     fn approximate_size(&self, range: KeyRange<'_>) -> Result<RangeSize> {

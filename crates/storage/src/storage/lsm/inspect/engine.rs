@@ -208,6 +208,10 @@ impl Reader for ClosedEngine {
         self.tree.read_point().clock
     }
 
+    fn has_size_statistics(&self) -> bool {
+        true
+    }
+
     fn approximate_size(&self, range: KeyRange<'_>) -> Result<RangeSize> {
         self.tree.approximate_size(range)
     }
