@@ -65,7 +65,7 @@ class Rest:
         """The answer's body and headers. `if_version` is sent as a condition of HTTP."""
         query = {name: str(value).lower() if isinstance(value, bool) else value for name, value in (query or {}).items() if value is not None}
         # `quote` and not `quote_plus`: the server takes both, and a plus must not hide a space that was lost.
-        target = path + ("?" + urlencode(query, quote_via=quote) if query else "")
+        target = path + ("?" + urlencode(query, doseq=True, quote_via=quote) if query else "")
         condition = {"If-None-Match": "*"} if if_version == 0 else {"If-Match": f'"{if_version}"'}
         headers = self.credential | {"Content-Type": media_type} | ({} if if_version is None else condition)
         self.http.request(method, target, None if body is None else body.encode(), headers)
