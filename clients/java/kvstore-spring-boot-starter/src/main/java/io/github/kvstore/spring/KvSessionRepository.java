@@ -54,8 +54,9 @@ public final class KvSessionRepository implements FindByIndexNameSessionReposito
   private static final String INTERVAL = "maxInactiveInterval";
   private static final String ATTRIBUTES = "attributes";
   private static final String PRINCIPAL = "principal";
+  private static final String SECURITY_CONTEXT = "SPRING_SECURITY_CONTEXT";
   private static final List<String> PRINCIPAL_ATTRIBUTES =
-      List.of(PRINCIPAL_NAME_INDEX_NAME, "SPRING_SECURITY_CONTEXT");
+      List.of(PRINCIPAL_NAME_INDEX_NAME, SECURITY_CONTEXT);
   private static final PrincipalNameIndexResolver<KvHttpSession> PRINCIPALS =
       new PrincipalNameIndexResolver<>();
 
@@ -138,16 +139,27 @@ public final class KvSessionRepository implements FindByIndexNameSessionReposito
       return found;
     }
 
-    // Release 0.3.0 did not write the field. Its sessions go first, because a save adds the field.
-    for (String attribute : PRINCIPAL_ATTRIBUTES) {
-      collect(
-          found,
-          user,
-          FieldTest.absent("/" + PRINCIPAL),
-          FieldTest.exists("/" + ATTRIBUTES + "/" + attribute));
+    for (FieldTest[] filter : searchFilters(user)) {
+      collect(found, user, filter);
     }
-    collect(found, user, FieldTest.equal("/" + PRINCIPAL, Keys.sha256(user)));
     return found;
+  }
+
+  /**
+   * Returns the filters that together find a user's sessions. Each selects one range of the index
+   * in docs/spring-boot.md, and none of those ranges contains an anonymous session.
+   */
+  static List<FieldTest[]> searchFilters(String user) {
+    String principal = "/" + PRINCIPAL;
+    String context = "/" + ATTRIBUTES + "/" + SECURITY_CONTEXT;
+    String name = "/" + ATTRIBUTES + "/" + PRINCIPAL_NAME_INDEX_NAME;
+
+    // Release 0.3.0 did not write the field. Its sessions go first, because a save adds the field.
+    FieldTest noPrincipal = FieldTest.absent(principal);
+    return List.of(
+        new FieldTest[] {noPrincipal, FieldTest.absent(context), FieldTest.exists(name)},
+        new FieldTest[] {noPrincipal, FieldTest.exists(context)},
+        new FieldTest[] {FieldTest.equal(principal, Keys.sha256(user))});
   }
 
   private void collect(Map<String, KvHttpSession> found, String user, FieldTest... filter) {

@@ -5,11 +5,19 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.awaitility.Awaitility.await;
 
 import io.github.kvstore.client.Entry;
+import io.github.kvstore.client.FieldTest;
 import io.github.kvstore.client.KeyRange;
 import io.github.kvstore.client.KvClient;
+import io.github.kvstore.client.QueryOptions;
+import io.github.kvstore.client.QueryProfile;
+import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.UUID;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
@@ -177,6 +185,76 @@ class SessionRepositoryTest {
 
     client.putText(prefix + "other-application/" + Keys.sha256("old"), document);
     assertThat(onlySessionOf("ada")).isEqualTo(alias);
+  }
+
+  @Test
+  void theDocumentedIndexMakesSearchesIndependentOfOtherSessions() throws Exception {
+    login(create(), "ada");
+    String name = KvSessionRepository.PRINCIPAL_NAME_INDEX_NAME;
+    storeAsRelease030(Map.of(name, "ada"));
+    storeAsRelease030(Map.of("SPRING_SECURITY_CONTEXT", context("ada")));
+    storeAsRelease030(Map.of(name, "ada", "SPRING_SECURITY_CONTEXT", context("bob")));
+    addOtherSessions(500);
+
+    var expected = sessions.findByPrincipalName("ada").keySet();
+    assertThat(expected).hasSize(4);
+    assertThat(rowsExaminedBySearch("ada")).isGreaterThan(3_000);
+
+    try {
+      createDocumentedIndex();
+      long rows = rowsExaminedBySearch("ada");
+      assertThat(rows).isLessThan(500);
+
+      addOtherSessions(500);
+      // The cost of choosing a plan can vary slightly with the random keys.
+      assertThat(rowsExaminedBySearch("ada")).isLessThan(rows + 100);
+      assertThat(sessions.findByPrincipalName("ada")).containsOnlyKeys(expected);
+    } finally {
+      client.dropIndex("sessions-by-user");
+    }
+  }
+
+  private void storeAsRelease030(Map<String, Object> attributes) {
+    KvHttpSession session = sessions.createSession();
+    attributes.forEach(session::setAttribute);
+    sessions.save(session);
+    client.mergePatchText(prefix + Keys.sha256(session.getId()), "{\"principal\":null}");
+  }
+
+  /** Adds this many copies both of an anonymous session and of another user's session. */
+  private void addOtherSessions(int count) {
+    for (String id : List.of(create(), login(create(), "bob").getId())) {
+      String document = client.get(prefix + Keys.sha256(id)).orElseThrow().text();
+      Map<String, String> copies = new HashMap<>();
+      for (int i = 0; i < count; i++) {
+        copies.put(prefix + Keys.sha256(id + i), document);
+      }
+      client.batchPutText(copies);
+    }
+  }
+
+  /** Runs the manual's command with this test's prefix. */
+  private void createDocumentedIndex() throws Exception {
+    String manual = Files.readString(Path.of("../../../docs/spring-boot.md"));
+    int start = manual.indexOf("kvstore index create");
+    String command = manual.substring(start, manual.indexOf("```", start));
+
+    Process shell =
+        new ProcessBuilder("sh", "-c", command.replace("spring/session/", prefix))
+            .redirectErrorStream(true)
+            .start();
+    String output = new String(shell.getInputStream().readAllBytes(), StandardCharsets.UTF_8);
+    assertThat(shell.waitFor()).as(output).isZero();
+  }
+
+  /** Counts both documents and index entries. */
+  private long rowsExaminedBySearch(String user) {
+    long rows = 0;
+    for (FieldTest[] filter : KvSessionRepository.searchFilters(user)) {
+      QueryProfile profile = client.profile(KeyRange.prefix(prefix), QueryOptions.filter(filter));
+      rows += profile.plan().rowsExamined() + profile.entriesExamined();
+    }
+    return rows;
   }
 
   @Test
