@@ -306,7 +306,7 @@ test("a chosen index is used and counted, or its error is shown", async () => {
     await shows(page, ORDERS.slice(100, 200));
 
     await page.goto(`${cluster.url}#/indexes`);
-    await page.getByRole("row", { name: /by-tag.*Ready [\d.]+ \w*B [1-9]\d* \d{4}-/ }).waitFor();
+    await page.getByRole("row", { name: /by-tag .*Ready [\d.]+ \w*B [1-9]\d* \d{4}-/ }).waitFor();
 
     for (const unusable of ["index=dropped", "index=by-tag&sort=other"]) {
       await page.goto(`${cluster.url}${view}&${unusable}`);
@@ -394,7 +394,7 @@ test("other users see their indexes and the missing command, but cannot change t
   await cluster.visit(
     "#/indexes",
     async (page) => {
-      await page.getByRole("rowheader", { name: "by-status-total" }).waitFor();
+      await page.getByRole("rowheader", { name: "by-status-total", exact: true }).waitFor();
       assert.equal(await page.getByText("by-score").count(), 0);
       assert.equal(await page.getByRole("button", { name: /New index|Drop/ }).count(), 0);
 
