@@ -33,6 +33,7 @@ pub use crate::router::batch::RouterBatchExt;
 pub use crate::router::delete_range::RouterDeleteRangeExt;
 pub use crate::router::etcd::RouterEtcdExt;
 pub use crate::router::get::RouterGetExt;
+pub use crate::router::index_statistics::RouterIndexStatisticsExt;
 pub use crate::router::indexes::RouterIndexesExt;
 pub use crate::router::leases::RouterLeasesExt;
 pub use crate::router::leases::bulk::RouterLeasesBulkExt;

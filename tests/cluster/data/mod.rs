@@ -6,4 +6,5 @@ pub(crate) mod large_writes;
 mod lists;
 mod locks;
 mod patches;
+mod queries;
 pub(crate) mod transfers;

@@ -18,7 +18,7 @@ const SHARDED: [&str; 2] = ["kvstore.hash-ring.shards=4", "kvstore.hash-ring.spl
 
 /// Starts a node with the keys `o/0` to `o/9`. `created` falls as the key rises, and the documents
 /// with an even key are open.
-async fn orders() -> (TestNode, RestClient) {
+pub(super) async fn orders() -> (TestNode, RestClient) {
     let node = TestNode::with(&SHARDED).await;
     let client = RestClient::of(&node);
 
@@ -33,7 +33,7 @@ async fn orders() -> (TestNode, RestClient) {
     (node, client)
 }
 
-fn by_status() -> Value {
+pub(super) fn by_status() -> Value {
     json!({"name": "by-status", "prefix": "o/", "fields": ["/status", "/created"]})
 }
 
@@ -119,8 +119,14 @@ async fn bounds_and_membership_narrow_an_ordered_query() {
     let mut count = open_orders(&bounded("greaterOrEqual", "lessOrEqual"));
     count["countOnly"] = true.into();
     let page = client.query(&count).await.expect("a count");
-    let plan = json!({"indexes": ["by-status"], "shardsRead": 4, "shardsScanned": 0, "scanReason": "", "rowsExamined": "3"});
-    assert_eq!(page, json!({"items": [], "nextPageToken": "", "count": "3", "plan": plan}));
+    let plan = json!({
+        "indexes": ["by-status"], "shardsRead": 4, "shardsScanned": 0, "scanReason": "",
+        "rowsExamined": "0", "entriesExamined": "3", "rowsSkipped": "0",
+    });
+    assert_eq!(
+        page,
+        json!({"items": [], "nextPageToken": "", "count": "3", "plan": plan, "queryVersion": 2})
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -151,7 +157,14 @@ async fn ordered_token_survives_a_rebuild_but_fits_no_other_query() {
 async fn invalid_and_conflicting_definitions_change_nothing() {
     let (node, client) = orders().await;
     client.build(&by_status()).await;
-    let before = client.indexes().await;
+    let definitions = async || {
+        let mut indexes = client.indexes().await;
+        for index in indexes.iter_mut().filter_map(Value::as_object_mut) {
+            index.retain(|name, _| name != "sizeBytes" && name != "reads");
+        }
+        indexes
+    };
+    let before = definitions().await;
 
     for (name, value, reason) in [
         ("name", json!(""), "INVALID_REQUEST"),
@@ -160,6 +173,8 @@ async fn invalid_and_conflicting_definitions_change_nothing() {
         ("fields", json!(["status"]), "INVALID_REQUEST"),
         ("fields", json!(["/a", "/a"]), "INVALID_REQUEST"),
         ("fields", json!(["/a", "/b", "/c", "/d", "/e"]), "INVALID_REQUEST"),
+        ("fields", json!(["-each(/a)"]), "INVALID_REQUEST"),
+        ("fields", json!(["each(/a)", "each(/b)"]), "INVALID_REQUEST"),
         ("segments", json!(17), "INVALID_REQUEST"),
         ("delimiter", json!(":"), "INVALID_REQUEST"),
         ("prefix", json!("p/"), "FAILED_PRECONDITION"),
@@ -191,7 +206,7 @@ async fn invalid_and_conflicting_definitions_change_nothing() {
 
     let repeated = client.send("POST indexes", &by_status()).await.expect("it is idempotent");
     assert_eq!((&repeated["created"], &repeated["index"]), (&json!(false), &before[0]));
-    assert_eq!(client.indexes().await, before);
+    assert_eq!(definitions().await, before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,6 +7,7 @@ mod expiry;
 mod indexes;
 mod interfaces;
 mod query_input;
+mod query_options;
 mod rest;
 mod rest_documents;
 mod session;

@@ -13,6 +13,8 @@ pub struct IndexMetrics {
     rows: IntCounterVec,
     /// The series of `pages` and `rows`, in the order of [`SOURCES`].
     series: [(IntCounter, IntCounter); 2],
+    entries: IntCounter,
+    skipped: IntCounter,
     /// Existing documents that this node has indexed as a shard's leader.
     pub backfilled: IntCounter,
 }
@@ -29,9 +31,14 @@ impl Default for IndexMetrics {
         let series =
             SOURCES.map(|it| (pages.with_label_values(&[it]), rows.with_label_values(&[it])));
 
+        let help = "Index entries that this node has examined for filtered or ordered reads, including those read to choose a plan";
+        let entries = IntCounter::new("kvstore_query_entries_examined_total", help).expect(valid);
+        let help = "Deleted, expired or overwritten rows that this node has skipped in filtered or ordered reads";
+        let skipped = IntCounter::new("kvstore_query_rows_skipped_total", help).expect(valid);
+
         let help = "Existing documents that index builds have processed in the shards that this node leads";
         let backfilled = IntCounter::new("kvstore_index_backfilled_documents_total", help);
-        Self { pages, rows, series, backfilled: backfilled.expect(valid) }
+        Self { pages, rows, series, entries, skipped, backfilled: backfilled.expect(valid) }
     }
 }
 
@@ -43,11 +50,23 @@ impl IndexMetrics {
         rows.inc_by(rows_examined);
     }
 
-    pub(super) fn collectors(&self) -> [Box<dyn Collector>; 3] {
+    pub(super) fn collectors(&self) -> [Box<dyn Collector>; 5] {
         [
             Box::new(self.pages.clone()),
             Box::new(self.rows.clone()),
+            Box::new(self.entries.clone()),
+            Box::new(self.skipped.clone()),
             Box::new(self.backfilled.clone()),
         ]
+    }
+}
+
+/// The methods of `IndexMetrics` that are not released API.
+#[easy_ext::ext(IndexMetricsExt)]
+pub impl IndexMetrics {
+    /// Counts the rows other than documents that a page has read.
+    fn count_overhead(&self, entries_examined: u64, rows_skipped: u64) {
+        self.entries.inc_by(entries_examined);
+        self.skipped.inc_by(rows_skipped);
     }
 }

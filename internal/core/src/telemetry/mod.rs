@@ -28,6 +28,7 @@ pub use engine::EngineCollector;
 pub use episodes::{Episode, EpisodeSummary};
 pub use external::{ExternalCounters, ExternalGauges, ExternalHistogram};
 pub use health::{ComponentHealth, Health, Status};
+pub use indexes::IndexMetricsExt;
 pub use logs::{LogGuard, LogOptions};
 pub use metrics::{Metrics, Op, Outcome};
 pub use observation::{Counts, Observation, RecentRates, quantile};

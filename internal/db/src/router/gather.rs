@@ -278,10 +278,7 @@ impl ScatterGather<'_> {
         // The timeout grows with each round, in case the read is slow on every node.
         let left = self.deadline.saturating_duration_since(Instant::now());
         let mut limit = left.min(route.ask_timeout()? * self.round);
-        let is_statistics = matches!(
-            *self.request,
-            ReadRequest::Figures | ReadRequest::Counts | ReadRequest::Indexes
-        );
+        let is_statistics = self.request.is_statistics();
         if self.round == 1 && is_statistics {
             // Statistics have a short deadline, so leave time for a second replica.
             limit = limit.min(left / 2);

@@ -4,6 +4,7 @@
 //! resumes after the previous page's last key. No state is kept between pages, except for snapshot
 //! reads (`snapshot.rs`).
 
+use std::cell::Cell;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
@@ -15,12 +16,17 @@ use super::select::{self, ScanReport};
 use crate::command::FoundValue;
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
-use crate::shard::{DocumentScan, ReadDocument, ScannedDocument, ShardReader, key_text};
+use crate::shard::{
+    DocumentScan, ReadDocument, ScannedDocument, ScannedRow, ShardReader, key_text,
+};
 use crate::storage::Direction;
 use crate::types::{Key, LeaseId, Value, Version};
 
 /// The most items for which a page allocates space in advance.
 const RESERVED_ITEMS_MAX: usize = 1024;
+
+/// The most dead rows that a plain page steps over on a runtime thread.
+const SHORT_SKIPS_MAX: u64 = 2048;
 
 /// One key that a read returns.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,10 +79,14 @@ pub struct ReadPage {
     /// The last key or common prefix that was examined, or `None` at the end of the range. For a
     /// plain query, this is the key of the last item.
     pub resume_after: Option<Key>,
-    /// The sort keys, if the query is ordered by a field.
+    /// The sort keys, if the query is ordered by fields.
     pub(crate) sort_keys: Option<SortKeys>,
     /// How the page was read, if the query asks for that.
     pub report: Option<ScanReport>,
+    /// The tally of a count: the number of the page's matches that are not in `items`.
+    pub counted: u64,
+    /// True if `counted` may include matches after the page's end. `tally.rs` rereads such a page.
+    pub(crate) is_overcounted: bool,
 }
 
 impl ReadPage {
@@ -94,6 +104,12 @@ impl ReadPage {
             Some(sort_keys) => encode_position(&sort_keys.resume_after, &key),
             None => key.into_string().into_bytes(),
         })
+    }
+
+    /// Returns the sort key, if any, and the key after which the next page resumes.
+    fn end(&self) -> Option<(Option<Vec<u8>>, Key)> {
+        let key = self.resume_after.clone()?;
+        Some((self.sort_keys.as_ref().map(|it| it.resume_after.clone()), key))
     }
 
     /// True if [`Self::plain`] can build this page.
@@ -127,18 +143,44 @@ pub(super) fn is_short(query: &Query, limits: PageLimits) -> bool {
 
 /// The first page of `query`. The page of a selection always has a report.
 pub(super) fn page(readers: &[ShardReader], query: &Query, limits: PageLimits) -> Result<ReadPage> {
-    if query.range().is_empty() {
-        return Ok(ReadPage::default());
-    }
-    if let Some(selection) = query.selection() {
+    if let Some(selection) = query.selection().filter(|_| !query.range().is_empty()) {
         return select::page(readers, query, selection, limits);
     }
 
+    // A plain page must end at an item, so it cannot stop among dead rows.
+    let page = plain_page(readers, query, limits, u64::MAX)?;
+    Ok(page.expect("only a short page is abandoned"))
+}
+
+/// As [`page`], but returns `None` if the page takes too much work for a runtime thread.
+pub(super) fn short_page(
+    readers: &[ShardReader],
+    query: &Query,
+    limits: PageLimits,
+) -> Result<Option<ReadPage>> {
+    match query.selection().filter(|_| !query.range().is_empty()) {
+        Some(selection) => select::short_page(readers, query, selection, limits),
+        None => plain_page(readers, query, limits, SHORT_SKIPS_MAX / readers.len().max(1) as u64),
+    }
+}
+
+/// Returns `None` if a shard has to step over more than `skips_max` dead rows.
+fn plain_page(
+    readers: &[ShardReader],
+    query: &Query,
+    limits: PageLimits,
+    skips_max: u64,
+) -> Result<Option<ReadPage>> {
+    if query.range().is_empty() {
+        return Ok(Some(ReadPage::default()));
+    }
+
+    let limit = SkipLimit { rows_max: skips_max, is_reached: Cell::new(false) };
     let mut items = Vec::with_capacity(limits.items.min(SHORT_MAX));
     let mut sources = BinaryHeap::with_capacity(readers.len());
     for reader in readers {
         let scan = reader.scan(query.range(), query.direction())?;
-        sources.extend(Source::open(Rows::Scanned(scan), query)?);
+        sources.extend(Source::open(Rows::Scanned(scan, &limit), query)?);
         let written = reader.written(query.range(), query.direction())?;
         if !written.is_empty() {
             sources.extend(Source::open(Rows::Written(written.into_iter()), query)?);
@@ -162,7 +204,7 @@ pub(super) fn page(readers: &[ShardReader], query: &Query, limits: PageLimits) -
         });
     }
 
-    Ok(ReadPage::plain(items, !sources.is_empty()))
+    Ok((!limit.is_reached.get()).then(|| ReadPage::plain(items, !sources.is_empty())))
 }
 
 /// Returns the limits for [`join`], given those of each node. A count keeps all keys that the nodes
@@ -190,10 +232,22 @@ pub(super) fn join(mut pages: Vec<ReadPage>, direction: Direction, limits: PageL
         all.add(other);
         all
     });
-    if pages.iter().any(|page| page.sort_keys.is_some()) {
-        return ReadPage { report, ..ordered::join(pages, direction, limits) };
-    }
+    let counted = pages.iter().map(|page| page.counted).fold(0, u64::saturating_add);
+    let tally_ends: Vec<_> = pages.iter().filter(|it| it.counted > 0).map(ReadPage::end).collect();
 
+    let is_ordered = pages.iter().any(|page| page.sort_keys.is_some());
+    let join_items = if is_ordered { ordered::join } else { join_in_key_order };
+    let joined = join_items(pages, direction, limits);
+
+    let is_overcounted = tally_ends.iter().any(|end| *end != joined.end());
+    ReadPage { report, counted, is_overcounted, ..joined }
+}
+
+fn join_in_key_order(
+    mut pages: Vec<ReadPage>,
+    direction: Direction,
+    limits: PageLimits,
+) -> ReadPage {
     let order = |a: &Key, b: &Key| scan_order(direction, a, b);
     let resume_after = pages.iter_mut().filter_map(|page| page.resume_after.take()).min_by(order);
     let mut prefixes: Vec<_> = pages.iter_mut().flat_map(|page| page.prefixes.drain(..)).collect();
@@ -203,7 +257,7 @@ pub(super) fn join(mut pages: Vec<ReadPage>, direction: Direction, limits: PageL
 
     let available: usize = pages.iter().map(|page| page.items.len()).sum();
     let items = Vec::with_capacity(available.min(limits.items));
-    let mut joined = ReadPage { items, resume_after, report, ..ReadPage::default() };
+    let mut joined = ReadPage { items, resume_after, ..ReadPage::default() };
     let mut inputs: Vec<_> = pages.into_iter().map(|page| page.items.into_iter()).collect();
     let mut bytes = 0;
 
@@ -234,10 +288,16 @@ pub(super) fn join(mut pages: Vec<ReadPage>, direction: Direction, limits: PageL
     }
 }
 
+/// The number of dead rows at which a scan ends early, which makes the page invalid.
+struct SkipLimit {
+    rows_max: u64,
+    is_reached: Cell<bool>,
+}
+
 /// A source of documents for the merge, in scan order.
 enum Rows<'a> {
     /// The rows of a shard.
-    Scanned(DocumentScan<'a>),
+    Scanned(DocumentScan<'a>, &'a SkipLimit),
     /// Documents that committed transactions have written, but that the shard has not applied yet.
     Written(std::vec::IntoIter<(Key, ReadDocument)>),
 }
@@ -247,14 +307,19 @@ impl Rows<'_> {
     #[inline]
     fn next(&mut self, with_value: bool) -> Result<Option<ReadItem>> {
         match self {
-            Self::Scanned(scan) => {
-                while let Some(row) = scan.next()? {
-                    if !row.is_gone {
+            Self::Scanned(scan, limit) => loop {
+                match scan.step(limit.rows_max)? {
+                    Some(ScannedRow::Live(row)) if row.is_gone => {}
+                    Some(ScannedRow::Live(row)) => {
                         return ReadItem::scanned(&row, with_value).map(Some);
                     }
+                    Some(ScannedRow::Dead(_)) => {
+                        limit.is_reached.set(true);
+                        return Ok(None);
+                    }
+                    None => return Ok(None),
                 }
-                Ok(None)
-            }
+            },
             Self::Written(documents) => Ok(documents.next().map(|(key, document)| {
                 let mut item = ReadItem::new(key, document);
                 item.value.take_if(|_| !with_value);

@@ -16,6 +16,7 @@
 //!
 //! Used by `api/`.
 
+mod advice;
 pub(crate) mod batch;
 mod cover;
 pub(crate) mod delete_range;
@@ -25,6 +26,7 @@ pub(crate) mod etcd;
 pub mod fuzzing;
 mod gather;
 pub(crate) mod get;
+pub(crate) mod index_statistics;
 pub(crate) mod indexes;
 pub(crate) mod leases;
 pub mod maintenance;
@@ -44,6 +46,7 @@ mod selection;
 mod shard_map;
 pub(crate) mod snapshot;
 pub(crate) mod statistics;
+mod tally;
 #[cfg(test)]
 mod tests;
 mod txn;
@@ -62,6 +65,8 @@ pub use self::delete_range::DeleteCommands;
 use self::etcd::CountCache;
 pub(crate) use self::etcd::EtcdResult;
 pub use self::etcd::{EtcdFailure, RangeReader, ReplicaHash, RevisionBounds};
+pub use self::index_statistics::IndexStatistics;
+use self::index_statistics::IndexUses;
 pub use self::indexes::IndexProgress;
 use self::leases::shares::CensusCache;
 pub use self::leases::shares::LeaseLimit;
@@ -110,6 +115,7 @@ pub struct Router {
     cover: Arc<CoverCache>,
     scan_pacer: Arc<ScanPacer>,
     etcd_counts: Arc<CountCache>,
+    index_uses: Arc<IndexUses>,
     /// One cache for each shard in `all`.
     lease_censuses: Arc<[CensusCache]>,
     /// The client's memory budget account, for background work; see [`Self::charging`].
@@ -176,6 +182,7 @@ impl Router {
             cover: Arc::default(),
             scan_pacer: Arc::default(),
             etcd_counts: Arc::default(),
+            index_uses: Arc::default(),
             account: None,
         }
     }

@@ -1,7 +1,7 @@
-//! Positions in a query that is ordered by a field, and the merge of its pages from several nodes.
+//! Positions in a query that is ordered by fields, and the merge of its pages from several nodes.
 //!
-//! A document's **position** is the sort key of its ordered field, followed by its key. Page
-//! tokens hold a position, so they stay valid through splits and index rebuilds.
+//! A document's **position** is the concatenated sort keys of its ordered fields, followed by its
+//! key. Page tokens hold a position, so they stay valid through splits and index rebuilds.
 
 use super::merge::{ReadPage, scan_order};
 use super::query::PageLimits;

@@ -7,7 +7,7 @@
 //! | version | 1 | `1`, or `2` for a snapshot read |
 //! | query | 8 | xxh64 of the query's fields, little-endian |
 //! | snapshot | 16 | the snapshot id; only in version 2 |
-//! | last | 1 to 4354 | the last key or common prefix that was examined; in an ordered query, its position (`ordered.rs`) |
+//! | last | 1 to 5122 | the last key or common prefix that was examined; in an ordered query, its position (`ordered.rs`) |
 //! | check | 4 | crc32c of the preceding bytes, little-endian |
 //!
 //! A token is valid only for the query that produced it. Because it holds only a position, it
@@ -22,6 +22,7 @@ use uuid::Uuid;
 
 use super::ordered::decode_position;
 use super::selection::Selection;
+use crate::cluster::INDEX_FIELDS_MAX;
 use crate::error::{Error, Reason, Result};
 use crate::storage::{Direction, KeyRange};
 use crate::types::{KEY_BYTES_MAX, beyond_prefix};
@@ -31,7 +32,7 @@ const TOKEN_VERSION: u8 = 1;
 const TOKEN_OF_SNAPSHOT: u8 = 2;
 
 /// Maximum length of an encoded position in an ordered query.
-const POSITION_BYTES_MAX: usize = 2 + SORT_KEY_BYTES_MAX + KEY_BYTES_MAX;
+const POSITION_BYTES_MAX: usize = 2 + INDEX_FIELDS_MAX * SORT_KEY_BYTES_MAX + KEY_BYTES_MAX;
 
 /// Maximum length of a valid token. Longer input is rejected without decoding.
 const TOKEN_TEXT_MAX: usize = (1 + 8 + 16 + POSITION_BYTES_MAX + 4).div_ceil(3) * 4;
@@ -57,6 +58,7 @@ pub struct Query {
     selection: Option<Arc<Selection>>,
     /// The encoded position after which an ordered query resumes. Empty for the first page.
     position: Vec<u8>,
+    is_resumed: bool,
 }
 
 impl Query {
@@ -102,6 +104,7 @@ impl Query {
             snapshot: None,
             selection: None,
             position: Vec::new(),
+            is_resumed: false,
         })
     }
 
@@ -122,6 +125,7 @@ impl Query {
             snapshot: None,
             selection: None,
             position: Vec::new(),
+            is_resumed: false,
         }
     }
 
@@ -130,9 +134,48 @@ impl Query {
         self.selection().is_some_and(|it| it.has_tests() || !it.fields.is_empty())
     }
 
-    /// True if the query is ordered by a field.
+    /// True if the query is ordered by fields.
     pub(super) fn is_ordered(&self) -> bool {
         self.selection().is_some_and(|selection| selection.order.is_some())
+    }
+
+    /// True if `bytes` has the form of a sort key in the query's ordering.
+    pub(super) fn is_sort_key(&self, bytes: &[u8]) -> bool {
+        let order = self.selection().and_then(|selection| selection.order.as_ref());
+        order.is_some_and(|order| order.is_sort_key(bytes))
+    }
+
+    /// True if the query's pages may have a tally.
+    pub(super) fn may_tally(&self) -> bool {
+        self.selection().is_some_and(|selection| selection.may_tally)
+    }
+
+    /// Records that one node is expected to read all shards of the next page.
+    pub(super) fn expect_single_node(&mut self) {
+        if let Some(selection) = &mut self.selection {
+            Arc::make_mut(selection).is_single_node = true;
+        }
+    }
+
+    /// Makes a count return each match as an item.
+    pub(super) fn forbid_tally(&mut self) {
+        if let Some(selection) = &mut self.selection {
+            Arc::make_mut(selection).may_tally = false;
+        }
+    }
+
+    /// True if this node has resumed the query after an earlier page.
+    pub(super) const fn is_resumed(&self) -> bool {
+        self.is_resumed
+    }
+
+    /// True if a token with `fingerprint` belongs to this query. `explain` and `index` give a plain
+    /// query a selection without terms, which changes its fingerprint but not its results.
+    fn accepts(&self, fingerprint: u64) -> bool {
+        let without_terms = |plain| fingerprint_of(&Selection::default(), plain);
+        fingerprint == self.fingerprint
+            || fingerprint == without_terms(self.fingerprint)
+            || without_terms(fingerprint) == self.fingerprint
     }
 
     /// Returns the sort key and the key after which an ordered query resumes, unless this is its
@@ -210,13 +253,18 @@ impl Query {
         let TokenFields { fingerprint, snapshot, last } =
             decode(&bytes).ok_or_else(|| invalid("is malformed"))?;
 
-        if fingerprint != self.fingerprint {
+        if !self.accepts(fingerprint) {
             return Err(invalid(
                 "belongs to a query with other bounds or another order, filter, projection or delimiter",
             ));
         }
 
-        let key = if self.is_ordered() { decode_position(last).map(|it| it.1) } else { Some(last) };
+        let key = if self.is_ordered() {
+            decode_position(last)
+                .and_then(|(sort_key, key)| self.is_sort_key(sort_key).then_some(key))
+        } else {
+            Some(last)
+        };
         if key.is_none_or(|key| key.len() > KEY_BYTES_MAX) {
             return Err(invalid("is malformed"));
         }
@@ -227,6 +275,7 @@ impl Query {
     /// keys with that prefix are skipped. For an ordered query, `last` is an encoded position.
     #[must_use]
     pub fn after(mut self, last: &[u8]) -> Self {
+        self.is_resumed = !last.is_empty();
         if self.is_ordered() {
             return Self { position: last.to_vec(), ..self };
         }
@@ -251,9 +300,7 @@ pub impl Query {
     /// Adds a selection to a plain query, and ties the query's page tokens to that selection.
     fn selecting(mut self, selection: Option<Arc<Selection>>) -> Self {
         if let Some(selection) = &selection {
-            let mut terms = Vec::new();
-            selection.encode_fingerprint(&mut terms);
-            self.fingerprint = xxhash_rust::xxh64::xxh64(&terms, self.fingerprint);
+            self.fingerprint = fingerprint_of(selection, self.fingerprint);
         }
         Self { selection, ..self }
     }
@@ -262,6 +309,13 @@ pub impl Query {
     fn selection(&self) -> Option<&Selection> {
         self.selection.as_deref()
     }
+}
+
+/// Returns the fingerprint of a query with `selection`, given that of the `plain` query.
+fn fingerprint_of(selection: &Selection, plain: u64) -> u64 {
+    let mut terms = Vec::new();
+    selection.encode_fingerprint(&mut terms);
+    xxhash_rust::xxh64::xxh64(&terms, plain)
 }
 
 /// The fields of a token.

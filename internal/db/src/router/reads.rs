@@ -16,7 +16,7 @@ use super::remote::{
     EncounteredLock, KeyBatch, ReadRequest, ReadResponse, ReadResult, ShardChanges, Step,
     UnservedShard,
 };
-use super::select;
+use super::selection::Selection;
 use super::shard_map::ShardMap;
 use super::txn::decisions_of;
 use super::typed_read::Read;
@@ -25,6 +25,7 @@ use crate::prelude::*;
 use crate::shard::leases::{LeaseQuery, LeaseReport};
 use crate::shard::{Freshness, ReadDocument, ReadHandle, Shard, ShardReader};
 use crate::storage::KeyRange;
+use crate::telemetry::IndexMetricsExt as _;
 use crate::types::{Key, ShardId};
 use crate::util::blocking::without_disk;
 
@@ -83,6 +84,32 @@ impl Router {
             .zip(found)
             .filter_map(|(key, document)| Some(ReadItem::new(key, document?)));
         Ok(items.collect())
+    }
+
+    /// As [`Self::read_page`], but the page may be overcounted.
+    pub(super) async fn merged_page(
+        &self,
+        query: Query,
+        limits: PageLimits,
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> Result<ReadPage> {
+        if let Some(id) = query.snapshot() {
+            return Box::pin(self.page_of_snapshot(id, query, limits, deadline)).await;
+        }
+
+        loop {
+            let slices = self.slices();
+            let shards = slices.shards_in([query.range()]);
+            let page = if shards.len() == 1 {
+                self.page_at_one_time((slices, shards), &query, limits, freshness, deadline).await
+            } else {
+                self.page_of((slices, shards), query.clone(), limits, freshness, deadline).await
+            };
+            if !self.raced_with_split(slices, &page) {
+                return page;
+            }
+        }
     }
 
     /// As [`Self::read_page`], but linearizable only per key, which is cheaper under contention.
@@ -145,7 +172,7 @@ impl Router {
         }
 
         // Statistics are served even without a quorum.
-        if !matches!(**request, ReadRequest::Figures | ReadRequest::Counts | ReadRequest::Indexes) {
+        if !request.is_statistics() {
             for id in self.prepare_local(&handles, freshness, deadline).await? {
                 handles.retain(|(other, _)| *other != id);
                 missing.push(self.missing(id));
@@ -183,7 +210,7 @@ impl Router {
                 || read.is_err() && handles.iter().any(|(id, it)| !self.holds(*id, it)) =>
             {
                 missing.extend(handles.iter().map(|(id, _)| self.missing(*id)));
-                (request.empty_result(), Vec::new())
+                (self.result_without_shards(request), Vec::new())
             }
             Err(error) => {
                 // Log the error here, because the caller discards it if the read succeeds on
@@ -260,7 +287,7 @@ impl Router {
         handles: &[(ShardId, ReadHandle)],
     ) -> Result<(ReadResult, Vec<EncounteredLock>)> {
         if handles.is_empty() {
-            return Ok((request.empty_result(), Vec::new()));
+            return Ok((self.result_without_shards(request), Vec::new()));
         }
         if matches!(**request, ReadRequest::Snapshot { .. }) {
             // Taking a view releases a write barrier, so it cannot be repeated on another thread.
@@ -268,13 +295,12 @@ impl Router {
         }
 
         let is_short = request.is_short(handles.iter().map(|(_, handle)| handle.next_change()));
-        let inline = without_disk(|| {
-            if is_short {
-                self.read_now(request, handles).map(Some)
-            } else {
-                self.read_short_indexed(request, handles)
-            }
+        let inline = without_disk(|| match &**request {
+            ReadRequest::Page { query, limits } => self.read_short_page(query, *limits, handles),
+            _ if is_short => self.read_now(request, handles).map(Some),
+            _ => Ok(None),
         });
+        let only_needs_disk = is_short && inline.is_none();
         if let Some(result) = inline.unwrap_or(Ok(None))? {
             return Ok(result);
         }
@@ -285,7 +311,7 @@ impl Router {
         let request = Arc::clone(request);
         let handles = handles.to_vec();
         let read = move || router.read_now(&request, &handles);
-        if is_short { from_disk(read).await } else { blocking(parses, read).await }
+        if only_needs_disk { from_disk(read).await } else { blocking(parses, read).await }
     }
 
     /// Reads from the local storage engines, blocking the calling thread. Also returns the locks of
@@ -355,6 +381,9 @@ impl Router {
                 let catalogs = handles.iter().map(|(_, it)| it.indexes().unwrap_or_default());
                 Ok(ReadResult::Indexes(catalogs.map(Arc::unwrap_or_clone).collect()))
             }
+            ReadRequest::IndexStatistics(ids) => {
+                self.local_index_report(ids, handles).map(ReadResult::IndexStatistics)
+            }
             ReadRequest::Decisions(ids) => {
                 let told = handles.iter().map(|(id, handle)| decisions_of(*id, handle, ids));
                 told.collect::<Result<_>>().map(ReadResult::Decisions)
@@ -368,23 +397,23 @@ impl Router {
         Ok((result?, locks))
     }
 
-    /// Tries to read a page from indexes on this thread, because a typical lookup costs less than
+    /// Tries to read a small or indexed page on this thread, because that typically costs less than
     /// handing it to another thread. Returns `None` if the read takes more work.
-    fn read_short_indexed(
+    fn read_short_page(
         &self,
-        request: &ReadRequest,
+        query: &Query,
+        limits: PageLimits,
         handles: &[(ShardId, ReadHandle)],
     ) -> Result<Option<(ReadResult, Vec<EncounteredLock>)>> {
-        let ReadRequest::Page { query, limits } = request else { return Ok(None) };
-        let Some(selection) = query.selection() else { return Ok(None) };
-        let has_indexes = || handles.iter().all(|(_, handle)| handle.indexes().is_some());
-        if !selection.may_use_index() || query.range().is_empty() || !has_indexes() {
+        let may_use_indexes = query.selection().is_some_and(Selection::may_use_index)
+            && handles.iter().all(|(_, handle)| handle.indexes().is_some());
+        if !may_use_indexes && !merge::is_short(query, limits) {
             return Ok(None);
         }
 
         let mut locks = Vec::new();
         let readers = range_readers(query, handles, &mut locks)?;
-        let Some(page) = select::short_page(&readers, query, selection, *limits)? else {
+        let Some(page) = merge::short_page(&readers, query, limits)? else {
             return Ok(None);
         };
 
@@ -401,11 +430,40 @@ impl Router {
         if let Some(report) = &page.report
             && let Some(settings) = self.all[0].route().node_settings()
         {
-            settings.metrics.indexes.count_page(report.scanned_shards == 0, report.rows_examined);
+            let metrics = &settings.metrics.indexes;
+            metrics.count_page(report.scanned_shards == 0, report.rows_examined);
+            metrics.count_overhead(report.entries_examined, report.rows_skipped);
+            self.count_index_reads(&report.index_ids, settings.clock.now());
         }
 
         page.report.take_if(|_| query.selection().is_none_or(|selection| !selection.explain));
+        if let Some(report) = &mut page.report
+            && !query.selection().is_some_and(Selection::sends_options)
+        {
+            // Release 0.4.0 can neither decode these counters nor contribute to them.
+            report.entries_examined = 0;
+            report.rows_skipped = 0;
+        }
         ReadResult::Page(page)
+    }
+
+    /// Returns the result of a node that serves none of the requested shards.
+    fn result_without_shards(&self, request: &ReadRequest) -> ReadResult {
+        match request {
+            ReadRequest::Documents(_) => ReadResult::Documents(Vec::new()),
+            ReadRequest::Page { .. } => ReadResult::Page(ReadPage::default()),
+            ReadRequest::Figures => ReadResult::Figures(Vec::new()),
+            ReadRequest::Counts => ReadResult::Counts(Vec::new()),
+            ReadRequest::Changes { .. } => ReadResult::Changes(Vec::new()),
+            ReadRequest::Leases(_) => ReadResult::Leases(LeaseReport::default()),
+            ReadRequest::Etcd(_)
+            | ReadRequest::DetachedValues { .. }
+            | ReadRequest::KeyHistory(_) => ReadResult::Etcd(Vec::new()),
+            ReadRequest::Indexes => ReadResult::Indexes(Vec::new()),
+            ReadRequest::IndexStatistics(ids) => ReadResult::IndexStatistics(self.index_uses(ids)),
+            ReadRequest::Decisions(_) => ReadResult::Decisions(Vec::new()),
+            ReadRequest::Snapshot { .. } => ReadResult::Taken(Vec::new()),
+        }
     }
 
     fn holds(&self, id: ShardId, handle: &ReadHandle) -> bool {
@@ -455,26 +513,19 @@ pub impl Router {
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<ReadPage> {
-        if let Some(id) = query.snapshot() {
-            return Box::pin(self.page_of_snapshot(id, query, limits, deadline)).await;
+        if query.may_tally() {
+            return Box::pin(self.tallied_page(query, limits, freshness, deadline)).await;
         }
-
-        loop {
-            let slices = self.slices();
-            let shards = slices.shards_in([query.range()]);
-            let page = if shards.len() == 1 {
-                self.page_at_one_time((slices, shards), &query, limits, freshness, deadline).await
-            } else {
-                self.page_of((slices, shards), query.clone(), limits, freshness, deadline).await
-            };
-            if !self.raced_with_split(slices, &page) {
-                return page;
-            }
-        }
+        self.merged_page(query, limits, freshness, deadline).await
     }
 }
 
 impl ReadRequest {
+    /// True if the request reads no documents, and any replica may serve it.
+    pub(super) const fn is_statistics(&self) -> bool {
+        matches!(self, Self::Figures | Self::Counts | Self::Indexes | Self::IndexStatistics(_))
+    }
+
     /// True if running the read inline is cheaper than handing it to another thread. `next_changes`
     /// yields the next change log sequence number of each shard.
     fn is_short(&self, mut next_changes: impl Iterator<Item = u64>) -> bool {
@@ -486,6 +537,7 @@ impl ReadRequest {
             }
             Self::Figures
             | Self::Counts
+            | Self::IndexStatistics(_)
             | Self::Leases(_)
             | Self::KeyHistory(_)
             | Self::DetachedValues { .. } => false,
@@ -499,24 +551,6 @@ impl ReadRequest {
             Self::Changes { .. } | Self::Decisions(_) | Self::Indexes | Self::Snapshot { .. } => {
                 true
             }
-        }
-    }
-
-    /// Returns the empty result for this kind of request.
-    fn empty_result(&self) -> ReadResult {
-        match self {
-            Self::Documents(_) => ReadResult::Documents(Vec::new()),
-            Self::Page { .. } => ReadResult::Page(ReadPage::default()),
-            Self::Figures => ReadResult::Figures(Vec::new()),
-            Self::Counts => ReadResult::Counts(Vec::new()),
-            Self::Changes { .. } => ReadResult::Changes(Vec::new()),
-            Self::Leases(_) => ReadResult::Leases(LeaseReport::default()),
-            Self::Etcd(_) | Self::DetachedValues { .. } | Self::KeyHistory(_) => {
-                ReadResult::Etcd(Vec::new())
-            }
-            Self::Indexes => ReadResult::Indexes(Vec::new()),
-            Self::Decisions(_) => ReadResult::Decisions(Vec::new()),
-            Self::Snapshot { .. } => ReadResult::Taken(Vec::new()),
         }
     }
 }

@@ -18,6 +18,7 @@
 //! | etcd mode (kind `10`) | see `command/etcd/encoding.rs` |
 //! | key history (kind `20`) | see `state_machine/etcd/key_history.rs` |
 //! | detached values (kind `21`) | revision, number of keys (varints), each a slice |
+//! | index statistics (kind `22`) | see `index_statistics.rs` |
 //! | snapshot step | see `snapshots.rs` |
 //!
 //! # Response
@@ -31,6 +32,7 @@
 //! | document | position of its key in the request (varint), version (varint), ttl in seconds (varint, 0: none), value |
 //! | page | see `pages.rs` |
 //! | index catalog (kind `11`) | its row (slice), see `state_machine/indexes/rows.rs` |
+//! | index statistics (kind `22`) | see `index_statistics.rs` |
 //! | statistics | shard, last version, writes, reads, keys, bytes (varints), leader (slice, empty: none), number of replicas (varint), each a node (slice) |
 //! | counts | as statistics, then whether keys and bytes are exact (1) |
 //! | changes | shard, next sequence number (varint, 0: no change log), first sequence number returned (varint, 0: not retained), number of rows (varint), each a slice |
@@ -43,6 +45,7 @@
 //! Varints are LEB128. Only ids have a fixed width. Tags and versions are never reused. Decoding
 //! rejects malformed input without panicking, and limits what it preallocates from a count.
 
+mod index_statistics;
 mod leases;
 mod locks;
 mod messages;
@@ -92,6 +95,7 @@ const ETCD: u8 = 10;
 const INDEXES: u8 = 11;
 const DETACHED_VALUES: u8 = 21;
 const KEY_HISTORY: u8 = 20;
+const INDEX_STATISTICS: u8 = 22;
 
 /// Flag in the kind byte of a response that lists locks.
 const WITH_LOCKS: u8 = 0x80;
@@ -122,6 +126,7 @@ impl RemoteRead<&ReadRequest> {
             ReadRequest::DetachedValues { .. } => DETACHED_VALUES,
             ReadRequest::KeyHistory(_) => KEY_HISTORY,
             ReadRequest::Indexes => INDEXES,
+            ReadRequest::IndexStatistics(_) => INDEX_STATISTICS,
             ReadRequest::Snapshot { .. } => SNAPSHOT,
         };
         let freshness = match self.freshness {
@@ -158,6 +163,10 @@ impl RemoteRead<&ReadRequest> {
                 put_shards(&mut buffer, &self.shards);
                 put_varint(&mut buffer, from.unwrap_or(0));
                 put_count(&mut buffer, *bytes_max);
+            }
+            ReadRequest::IndexStatistics(ids) => {
+                put_shards(&mut buffer, &self.shards);
+                index_statistics::put_numbers(&mut buffer, ids);
             }
             ReadRequest::Leases(query) => {
                 put_shards(&mut buffer, &self.shards);
@@ -226,6 +235,10 @@ impl RemoteRead<ReadRequest> {
             STATISTICS => (ReadRequest::Figures, read_shards(&mut cursor)?),
             COUNTS => (ReadRequest::Counts, read_shards(&mut cursor)?),
             INDEXES => (ReadRequest::Indexes, read_shards(&mut cursor)?),
+            INDEX_STATISTICS => {
+                let shards = read_shards(&mut cursor)?;
+                (ReadRequest::IndexStatistics(index_statistics::read_numbers(&mut cursor)?), shards)
+            }
             CHANGES => {
                 let shards = read_shards(&mut cursor)?;
                 let from = Some(cursor.varint()?).filter(|from| *from > 0);
@@ -286,6 +299,7 @@ pub(super) fn encode_response(answer: &Result<ReadResponse>) -> Bytes {
                 ReadResult::Leases(_) => LEASES,
                 ReadResult::Etcd(_) => ETCD,
                 ReadResult::Indexes(_) => INDEXES,
+                ReadResult::IndexStatistics(_) => INDEX_STATISTICS,
                 ReadResult::Taken(_) => SNAPSHOT,
                 ReadResult::Exported(_) => EXPORTED,
             };
@@ -393,6 +407,7 @@ fn put_result(buffer: &mut Vec<u8>, result: &ReadResult) {
                 put_slice(buffer, &catalog.encode());
             }
         }
+        ReadResult::IndexStatistics(report) => index_statistics::put_report(buffer, report),
         ReadResult::Decisions(decisions) => put_decisions(buffer, decisions),
         ReadResult::Taken(taken) => put_taken(buffer, taken),
         ReadResult::Exported(pages) => put_exported(buffer, pages),
@@ -435,6 +450,7 @@ fn read_result(kind: u8, bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadR
             ReadResult::Etcd(read_many(cursor, |cursor| EtcdOutcome::read(Some(bytes), cursor))?)
         }
         INDEXES => ReadResult::Indexes(read_many(cursor, |it| ShardCatalog::decode(it.slice()?))?),
+        INDEX_STATISTICS => ReadResult::IndexStatistics(index_statistics::read_report(cursor)?),
         DECISIONS => ReadResult::Decisions(read_decisions(cursor)?),
         SNAPSHOT => ReadResult::Taken(read_taken(cursor)?),
         EXPORTED => ReadResult::Exported(read_exported(bytes, cursor)?),

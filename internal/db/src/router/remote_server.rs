@@ -22,6 +22,7 @@ use super::remote::{ReadRequest, ReadResponse, RemoteRead, Step, encode_response
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::peers::RequestHandler;
+use crate::prelude::*;
 use crate::shard::export;
 use crate::shard::lease_census::OWNERS_MAX;
 use crate::shard::leases::{LISTED_BYTES, LeaseQuery};
@@ -131,13 +132,18 @@ fn size_bytes(request: &ReadRequest, shards: usize) -> usize {
         ReadRequest::Page { query, limits } if is_short(query, *limits) => {
             limits.bytes.min(DOCUMENT_BYTES)
         }
-        ReadRequest::Page { limits, .. }
-        | ReadRequest::Snapshot { step: Step::Page { limits, .. }, .. } => limits.bytes,
+        ReadRequest::Page { query, limits }
+        | ReadRequest::Snapshot { step: Step::Page { query, limits }, .. } => {
+            let sort_keys = query.selection().map_or(0, |it| it.sort_key_bytes(limits.items));
+            limits.bytes.saturating_add(sort_keys)
+        }
         ReadRequest::Snapshot { step: Step::Export(_), .. } => {
             export::page_bytes() + DOCUMENT_BYTES
         }
         ReadRequest::Indexes => shards.saturating_mul(DOCUMENT_BYTES),
-        ReadRequest::Figures | ReadRequest::Counts => shards.saturating_mul(STATISTICS_BYTES),
+        ReadRequest::Figures | ReadRequest::Counts | ReadRequest::IndexStatistics(_) => {
+            shards.saturating_mul(STATISTICS_BYTES)
+        }
         ReadRequest::Leases(query) => match query {
             LeaseQuery::Find(ids) | LeaseQuery::Unreleased(ids) => ids.len() * LISTED_BYTES,
             LeaseQuery::List { limit, .. } => limit.saturating_mul(LISTED_BYTES),

@@ -9,7 +9,7 @@
 //! * Each document belongs to a requested key, and no key appears twice.
 //! * Page items are in range and in order, and have values if and only if values were requested.
 //! * Common prefixes match the delimiter, and a page resumes in range and after all of its results.
-//! * A page is within its limits, unless it has a single item.
+//! * A page is within its limits, unless it has a single item, and has a tally only if allowed.
 //! * Statistics, decisions, views and changes appear once per shard, and changes start at the
 //!   requested sequence number.
 //! * All results belong to shards that were requested and are not reported as unserved.
@@ -18,6 +18,7 @@
 
 use std::collections::BTreeSet;
 
+use super::index_statistics::IndexReport;
 use super::merge::{ReadItem, ReadPage, scan_order};
 use super::ordered::SortKeys;
 use super::query::{PageLimits, Query};
@@ -35,18 +36,7 @@ pub(super) fn validate_response(
     shards: &[ShardId],
     slices: ShardMap,
 ) -> Result<ReadResponse, &'static str> {
-    let mut served: BTreeSet<_> = shards.iter().copied().collect();
-    for missing in &answer.missing {
-        if !served.remove(&missing.shard) {
-            return Err(
-                "the list of shards that the node could not read includes a shard that was not requested",
-            );
-        }
-    }
-    if !answer.locks.iter().all(|lock| served.contains(&lock.shard)) {
-        return Err("a lock belongs to a shard that was not requested or not served");
-    }
-
+    let served = served_shards(&answer, shards)?;
     let serves = |key: &Key| served.contains(&slices.shard_of(key.as_bytes()));
     match (&mut answer.result, request) {
         (ReadResult::Documents(documents), ReadRequest::Documents(wanted)) => {
@@ -133,14 +123,43 @@ pub(super) fn validate_response(
             ReadRequest::Etcd(_) | ReadRequest::DetachedValues { .. } | ReadRequest::KeyHistory(_),
         ) if outcomes.len() == served.len() => {}
         (ReadResult::Indexes(all), ReadRequest::Indexes) if all.len() == served.len() => {}
+        (ReadResult::IndexStatistics(report), ReadRequest::IndexStatistics(ids))
+            if is_complete(report, ids.len(), &served) => {}
         _ => return Err("the result type or count does not match the request"),
     }
 
     Ok(answer)
 }
 
+/// Returns those of the requested `shards` that the node has served.
+fn served_shards(
+    answer: &ReadResponse,
+    shards: &[ShardId],
+) -> Result<BTreeSet<ShardId>, &'static str> {
+    let mut served: BTreeSet<_> = shards.iter().copied().collect();
+    for missing in &answer.missing {
+        if !served.remove(&missing.shard) {
+            return Err(
+                "the list of shards that the node could not read includes a shard that was not requested",
+            );
+        }
+    }
+    if !answer.locks.iter().all(|lock| served.contains(&lock.shard)) {
+        return Err("a lock belongs to a shard that was not requested or not served");
+    }
+
+    Ok(served)
+}
+
 fn is_one_per_shard(ids: impl ExactSizeIterator<Item = ShardId>, all: &BTreeSet<ShardId>) -> bool {
     ids.len() == all.len() && ids.collect::<BTreeSet<_>>() == *all
+}
+
+/// True if `report` describes that many `indexes` in each of the `shards`.
+fn is_complete(report: &IndexReport, indexes: usize, shards: &BTreeSet<ShardId>) -> bool {
+    report.uses.len() == indexes
+        && report.sizes.iter().all(|(_, sizes)| sizes.len() == indexes)
+        && is_one_per_shard(report.sizes.iter().map(|(shard, _)| *shard), shards)
 }
 
 fn check_ordered(page: &ReadPage, query: &Query) -> Result<(), &'static str> {
@@ -151,6 +170,11 @@ fn check_ordered(page: &ReadPage, query: &Query) -> Result<(), &'static str> {
         || !page.prefixes.is_empty()
     {
         return Err("an ordered page lacks sort keys, or has common prefixes");
+    }
+
+    let last = page.resume_after.as_ref().map(|_| &sort_keys.resume_after);
+    if !sort_keys.items.iter().chain(last).all(|sort_key| query.is_sort_key(sort_key)) {
+        return Err("a sort key does not match the requested fields");
     }
     if !page.items.iter().all(|item| query.range().contains(item.key.as_bytes())) {
         return Err("a page item is outside the requested key range");
@@ -220,6 +244,9 @@ fn check_page(page: &ReadPage, query: &Query, limits: PageLimits) -> Result<(), 
     let check_order = if query.is_ordered() { check_ordered } else { check_key_order };
     check_order(page, query)?;
 
+    if page.counted > 0 && !query.may_tally() {
+        return Err("the page has a tally instead of the requested items");
+    }
     if page.items.iter().any(|item| item.value.is_some() == query.keys_only()) {
         return Err("a page item lacks its value, or has a value in a keys-only read");
     }
@@ -230,4 +257,66 @@ fn check_page(page: &ReadPage, query: &Query, limits: PageLimits) -> Result<(), 
         return Err("the page exceeds the requested item or byte limit");
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use kvstore_json::Field;
+
+    use super::*;
+    use crate::router::index_statistics::IndexUse;
+    use crate::router::{Order, Selection};
+    use crate::storage::Direction;
+
+    fn is_valid(result: ReadResult, request: &ReadRequest) -> bool {
+        let response = ReadResponse { result, ..ReadResponse::empty() };
+        validate_response(response, request, &[ShardId(0)], ShardMap::ungrouped(0, 1)).is_ok()
+    }
+
+    fn is_valid_page(page: ReadPage, selection: Selection) -> bool {
+        let query = Query::of_bounds(Vec::new(), None, Direction::Forward, true);
+        let query = query.selecting(Some(Arc::new(selection)));
+        let limits = PageLimits { items: 1, bytes: 1 };
+        is_valid(ReadResult::Page(page), &ReadRequest::Page { query, limits })
+    }
+
+    #[test]
+    fn tally_is_valid_only_if_requested() {
+        for may_tally in [false, true] {
+            let page = ReadPage { counted: 7, ..ReadPage::default() };
+            let selection = Selection { is_count: true, may_tally, ..Selection::default() };
+            assert_eq!(is_valid_page(page, selection), may_tally);
+        }
+    }
+
+    #[test]
+    fn position_needs_one_sort_key_per_field() {
+        let order = |count| Order { fields: vec![Field::parse("").expect("a field"); count] };
+
+        for count in 1..=3 {
+            let resume_after = order(count).sort_key(Some(b"7"));
+            let page = ReadPage {
+                resume_after: Key::new("k".to_owned()).ok(),
+                sort_keys: Some(SortKeys { items: Vec::new(), resume_after }),
+                ..ReadPage::default()
+            };
+            let selection = Selection { order: Some(order(2)), ..Selection::default() };
+            assert_eq!(is_valid_page(page, selection), count == 2);
+        }
+    }
+
+    #[test]
+    fn index_report_must_cover_the_requested_indexes_and_shards() {
+        let request = ReadRequest::IndexStatistics(vec![3, 5]);
+
+        for (uses, shard, sizes, expected) in
+            [(2, 0, 2, true), (1, 0, 2, false), (2, 1, 2, false), (2, 0, 1, false)]
+        {
+            let uses = vec![IndexUse::default(); uses];
+            let report = IndexReport { uses, sizes: vec![(ShardId(shard), vec![0; sizes])] };
+            assert_eq!(is_valid(ReadResult::IndexStatistics(report), &request), expected);
+        }
+    }
 }

@@ -18,9 +18,11 @@ mod change_log;
 pub mod export;
 mod index_build;
 mod index_scan;
+mod index_sizes;
 pub(crate) mod lease_census;
 pub mod leases;
 mod locks;
+mod meter;
 mod read_view;
 #[cfg(test)]
 mod tests;
@@ -31,7 +33,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub use self::change_log::ChangeLogLimits;
-pub(crate) use self::index_scan::{IndexRange, IndexScan};
+pub(crate) use self::index_scan::{DocumentFetcher, MeteredScan, ScannedRow, document_rows};
+pub(crate) use self::meter::{DOCUMENT_COST, Meter, SEEK_COST};
 pub(crate) use self::views::{ViewInfo, decide};
 use crate::command::etcd::{EtcdOutcome, EtcdRead};
 use crate::command::{Change, Command};

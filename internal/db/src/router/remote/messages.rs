@@ -8,6 +8,7 @@ use super::{Decisions, EncounteredLock, Step};
 use crate::cluster::NodeName;
 use crate::command::TxnId;
 use crate::command::etcd::{EtcdOutcome, EtcdRead};
+use crate::router::index_statistics::IndexReport;
 use crate::router::merge::ReadPage;
 use crate::router::query::{PageLimits, Query};
 use crate::shard::export::ExportPage;
@@ -60,6 +61,8 @@ pub(in crate::router) enum ReadRequest {
     KeyHistory(KeyHistoryQuery),
     /// The catalog of secondary indexes. Needs `Capability::Indexes`.
     Indexes,
+    /// The size and use of the indexes with these ids. Needs `Capability::FieldExpressions`.
+    IndexStatistics(Vec<u64>),
     /// One step of the protocol that takes, reads and releases a snapshot.
     Snapshot {
         /// The snapshot id.
@@ -137,6 +140,8 @@ pub(in crate::router) enum ReadResult {
     Etcd(Vec<EtcdOutcome>),
     /// One index catalog per shard.
     Indexes(Vec<ShardCatalog>),
+    /// The node's use of the requested indexes, and their sizes per shard.
+    IndexStatistics(IndexReport),
     /// Metadata of each shard's new point-in-time view. Empty if the snapshot step creates no
     /// views.
     Taken(Vec<(ShardId, ViewInfo)>),

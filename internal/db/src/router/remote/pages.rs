@@ -2,12 +2,15 @@
 //!
 //! | item | bytes |
 //! |---|---|
-//! | query | flags (1): bit 0 reverse, bit 1 keys only, bit 2 has an end, bit 3 has a selection, bit 4 the selection has extensions; start (slice), end (slice), the selection and its extensions if any |
+//! | query | flags (1): bit 0 reverse, bit 1 keys only, bit 2 has an end, bit 3 has a selection, bit 4 the selection has extensions, bit 5 it also has options; start (slice), end (slice), the selection, its extensions and its options if any |
 //! | selection | number of tests (varint), each: pointer (slice), comparison (1), operand (slice); number of fields (varint), each a slice; delimiter (slice), its search offset (varint), is a count (1), maximum rows to examine (varint) |
-//! | extensions | number of membership tests (varint), each: pointer (slice), is "one of" (1), operand (slice); is ordered (1), and if so the pointer (slice) and the length of the readable prefix (varint); explain (1); the position to resume after (slice) |
-//! | page | form (1): `0` last page, `1` resume after the last item, `2` extended, plus 64 with sort keys and 128 with a report; number of items (varint), each: key (slice), version (varint), ttl (varint), value; if extended: number of common prefixes (varint), each a slice, and the key to resume after (slice, empty: last page) |
+//! | extensions | number of membership tests (varint), each: pointer (slice), is "one of" (1), operand (slice); is ordered (1), and if so the last sort field's pointer (slice) and the length of the readable prefix (varint); explain (1); the position to resume after (slice) |
+//! | options | number of sort fields before the last (varint), each: pointer (slice), is descending (1); number of pointers that ignore case (varint), each a slice; index (slice, empty: any), length of the readable prefix (varint), may tally (1), is read by a single node (1) |
+//! | page | form (1): `0` last page, `1` resume after the last item, `2` extended, plus 64 with sort keys, 128 with a report, 32 with the report's counters and 16 with a tally, which follow the page in that order; number of items (varint), each: key (slice), version (varint), ttl (varint), value; if extended: number of common prefixes (varint), each a slice, and the key to resume after (slice, empty: last page) |
 //! | sort keys | their number (varint), each a slice; the sort key to resume after (slice) |
 //! | report | number of indexes (varint), each a name (slice); shards, scanned shards, examined rows (varints), reason for the scan (slice) |
+//! | counters | examined entries, skipped rows (varints) |
+//! | tally | number of matches that are not among the items (varint) |
 
 use std::sync::Arc;
 
@@ -30,6 +33,8 @@ const BOUNDED: u8 = 4;
 const SELECTED: u8 = 8;
 /// Needs `Capability::Indexes`. Earlier releases reject a request with this flag.
 const EXTENSIONS: u8 = 16;
+/// Needs `Capability::FieldExpressions`. Earlier releases reject a request with this flag.
+const OPTIONS: u8 = 32;
 
 const LAST_PAGE: u8 = 0;
 const MORE_ITEMS: u8 = 1;
@@ -40,15 +45,23 @@ const EXTENDED_PAGE: u8 = 2;
 const WITH_SORT_KEYS: u8 = 0x40;
 const WITH_REPORT: u8 = 0x80;
 
+/// Flags in the form of a page, which only a selection with options can produce.
+const WITH_TALLY: u8 = 0x10;
+const WITH_COUNTERS: u8 = 0x20;
+
 pub(super) fn put_page(buffer: &mut Vec<u8>, page: &ReadPage) {
     let form = match page.resume_after {
         _ if !page.is_plain() => EXTENDED_PAGE,
         Some(_) => MORE_ITEMS,
         None => LAST_PAGE,
     };
+    let counters = page.report.as_ref().map(|it| [it.entries_examined, it.rows_skipped]);
+    let counters = counters.filter(|counters| *counters != [0, 0]);
     buffer.push(
         form | flag(page.sort_keys.is_some(), WITH_SORT_KEYS)
-            | flag(page.report.is_some(), WITH_REPORT),
+            | flag(page.report.is_some(), WITH_REPORT)
+            | flag(counters.is_some(), WITH_COUNTERS)
+            | flag(page.counted > 0, WITH_TALLY),
     );
 
     put_count(buffer, page.items.len());
@@ -76,6 +89,12 @@ pub(super) fn put_page(buffer: &mut Vec<u8>, page: &ReadPage) {
     if let Some(report) = &page.report {
         put_report(buffer, report);
     }
+    for counter in counters.into_iter().flatten() {
+        put_varint(buffer, counter);
+    }
+    if page.counted > 0 {
+        put_varint(buffer, page.counted);
+    }
 }
 
 pub(super) fn read_page(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadPage> {
@@ -87,7 +106,7 @@ pub(super) fn read_page(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadPa
         Some(ReadItem { key, value, version, ttl_seconds: ttl(seconds), lease })
     })?;
 
-    let mut page = match form & !(WITH_SORT_KEYS | WITH_REPORT) {
+    let mut page = match form & !(WITH_SORT_KEYS | WITH_REPORT | WITH_COUNTERS | WITH_TALLY) {
         LAST_PAGE => ReadPage::plain(items, false),
         MORE_ITEMS if !items.is_empty() => ReadPage::plain(items, true),
         EXTENDED_PAGE => {
@@ -107,6 +126,14 @@ pub(super) fn read_page(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadPa
     }
     if form & WITH_REPORT != 0 {
         page.report = Some(read_report(cursor)?);
+    }
+    if form & WITH_COUNTERS != 0 {
+        let report = page.report.as_mut()?;
+        report.entries_examined = cursor.varint()?;
+        report.rows_skipped = cursor.varint()?;
+    }
+    if form & WITH_TALLY != 0 {
+        page.counted = cursor.varint()?;
     }
     Some(page)
 }
@@ -131,18 +158,21 @@ fn read_report(cursor: &mut Cursor<'_>) -> Option<ScanReport> {
         scanned_shards: cursor.varint()?.try_into().ok()?,
         rows_examined: cursor.varint()?,
         scan_reason: read_text(cursor)?.to_owned(),
+        ..ScanReport::default()
     })
 }
 
 pub(super) fn put_query(buffer: &mut Vec<u8>, query: &Query) {
     let range = query.range();
-    let extended = query.selection().filter(|selection| selection.is_extended());
+    let with_options = query.selection().filter(|selection| selection.sends_options());
+    let extended = with_options.or(query.selection().filter(|selection| selection.is_extended()));
     buffer.push(
         flag(query.direction() == Direction::Reverse, REVERSE)
             | flag(query.keys_only(), KEYS_ONLY)
             | flag(range.end.is_some(), BOUNDED)
             | flag(query.selection().is_some(), SELECTED)
-            | flag(extended.is_some(), EXTENSIONS),
+            | flag(extended.is_some(), EXTENSIONS)
+            | flag(with_options.is_some(), OPTIONS),
     );
     put_slice(buffer, range.start);
     put_slice(buffer, range.end.unwrap_or_default());
@@ -153,11 +183,14 @@ pub(super) fn put_query(buffer: &mut Vec<u8>, query: &Query) {
         selection.encode_extensions(buffer);
         put_slice(buffer, query.position());
     }
+    if let Some(selection) = with_options {
+        selection.encode_options(buffer);
+    }
 }
 
 pub(super) fn read_query(cursor: &mut Cursor<'_>) -> Option<Query> {
     let flags = cursor.u8()?;
-    if flags > (REVERSE | KEYS_ONLY | BOUNDED | SELECTED | EXTENSIONS) {
+    if flags > (REVERSE | KEYS_ONLY | BOUNDED | SELECTED | EXTENSIONS | OPTIONS) {
         return None;
     }
 
@@ -170,11 +203,16 @@ pub(super) fn read_query(cursor: &mut Cursor<'_>) -> Option<Query> {
 
     let selection = if has(SELECTED) { Some(Selection::decode(cursor)?) } else { None };
     if !has(EXTENSIONS) {
-        return Some(query.selecting(selection.map(Arc::new)));
+        return (!has(OPTIONS)).then(|| query.selecting(selection.map(Arc::new)));
     }
 
-    let query = query.selecting(Some(Arc::new(selection?.decode_extensions(cursor)?)));
+    let mut selection = selection?.decode_extensions(cursor)?;
     let position = cursor.slice()?;
+    if has(OPTIONS) {
+        selection = selection.decode_options(cursor)?;
+    }
+
+    let query = query.selecting(Some(Arc::new(selection)));
     Some(if query.is_ordered() { query.after(position) } else { query })
 }
 

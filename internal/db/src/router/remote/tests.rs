@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kvstore_json::{FieldTest, MembershipTest, Pointer, Test};
+use kvstore_json::{Field, FieldTest, MembershipTest, Pointer, Test};
 use kvstore_storage::fuzzing::seeds::run_sample;
 use proptest::prelude::*;
 use uuid::Uuid;
@@ -11,6 +11,7 @@ use super::*;
 use crate::command::TxnId;
 use crate::prelude::*;
 use crate::router::fuzzing::{read_request, read_response};
+use crate::router::index_statistics::{IndexReport, IndexUse};
 use crate::router::ordered::SortKeys;
 use crate::router::{Order, Query, ReadItem, ReadPage, ScanReport, Selection};
 use crate::shard::ViewInfo;
@@ -54,7 +55,8 @@ fn ordered_query() -> Query {
         [MembershipTest::contains(field(), "1"), MembershipTest::one_of(field(), "[1]")];
     let selection = Selection {
         memberships: memberships.map(|test| test.expect("a test")).into(),
-        order: Some(Order { field: field(), readable_from: 3 }),
+        order: Some(Order { fields: vec![field().into()] }),
+        readable_from: 3,
         explain: true,
         ..Selection::default()
     };
@@ -66,10 +68,71 @@ fn ordered_query() -> Query {
 fn ordered_page(items: Vec<Vec<u8>>, resume_after: Vec<u8>, rows_examined: u64) -> ReadResult {
     let indexes = ["by-a".to_owned()].into();
     let scan_reason = "why".to_owned();
-    let report = ScanReport { indexes, shards: 2, scanned_shards: 1, scan_reason, rows_examined };
+    let report = ScanReport {
+        indexes,
+        shards: 2,
+        scanned_shards: 1,
+        scan_reason,
+        rows_examined,
+        ..ScanReport::default()
+    };
 
     let sort_keys = Some(SortKeys { items, resume_after });
     ReadResult::Page(ReadPage { sort_keys, report: Some(report), ..ReadPage::default() })
+}
+
+fn query_with_options() -> Query {
+    let field = |text| Field::parse(text).expect("a field");
+    let selection = Selection {
+        order: Some(Order { fields: vec![field("-/b"), field("/a")] }),
+        index: Some("i".to_owned()),
+        is_count: true,
+        may_tally: true,
+        has_options: true,
+        ..ordered_query().selection().expect("a selection").clone()
+    };
+    let selection = selection.ignoring_case(vec![field("/a").pointer().clone()]);
+
+    let query = Query::of_bounds(b"a".into(), None, Direction::Forward, true);
+    query.selecting(Some(Arc::new(selection)))
+}
+
+fn tallied_page([counted, entries_examined, rows_skipped]: [u64; 3]) -> ReadPage {
+    let report = Some(ScanReport { entries_examined, rows_skipped, ..ScanReport::default() });
+    ReadPage { report, counted, ..ReadPage::default() }
+}
+
+fn index_report([reads, last_read_ms, bytes]: [u64; 3]) -> ReadResult {
+    let uses = vec![IndexUse { reads, last_read_ms }];
+    ReadResult::IndexStatistics(IndexReport { uses, sizes: vec![(ShardId(1), vec![bytes])] })
+}
+
+#[test]
+fn queries_keep_their_encoding_with_and_without_options() {
+    let released: &[u8] = b"\x19\x01a\0\0\0\0\0\0\xa0\x8d\x06\
+        \x02\x02/a\0\x011\x02/a\x01\x03[1]\x01\x02/a\x03\x01\x05\x01\x02key";
+    let with_options: &[u8] = b"\x3a\x01a\0\0\0\0\0\x01\xa0\x8d\x06\
+        \x02\x02/a\0\x011\x02/a\x01\x03[1]\x01\x02/a\x03\x01\0\
+        \x01\x02/b\x01\x01\x02/a\x01i\x03\x01\0";
+
+    for (query, expected) in [(ordered_query(), released), (query_with_options(), with_options)] {
+        let mut bytes = Vec::new();
+        put_query(&mut bytes, &query);
+        assert_eq!(bytes, expected);
+        assert_eq!(read_query(&mut Cursor::new(expected)), Some(query));
+    }
+}
+
+#[test]
+fn tally_and_counters_are_encoded_only_if_present() {
+    let cases: [(_, &[u8]); 2] =
+        [([0; 3], b"\x80\0\0\0\0\0\0"), ([1, 2, 3], b"\xb0\0\0\0\0\0\0\x02\x03\x01")];
+
+    for (numbers, expected) in cases {
+        let mut bytes = Vec::new();
+        put_page(&mut bytes, &tallied_page(numbers));
+        assert_eq!(bytes, expected);
+    }
 }
 
 #[test]
@@ -129,6 +192,8 @@ fn result() -> impl Strategy<Value = ReadResult> {
         ),
         (proptest::collection::vec(vec![any::<u8>(); 3], 0..3), vec![any::<u8>()], any::<u64>())
             .prop_map(|(items, resume_after, rows)| ordered_page(items, resume_after, rows)),
+        any::<[u64; 3]>().prop_map(|numbers| ReadResult::Page(tallied_page(numbers))),
+        any::<[u64; 3]>().prop_map(index_report),
         Just(ReadResult::Indexes(vec![ShardCatalog { generation: 7, indexes: Vec::new() }])),
         proptest::collection::vec(figures, 0..4).prop_map(ReadResult::Figures),
         proptest::collection::vec(counts, 0..4).prop_map(ReadResult::Counts),
@@ -227,7 +292,9 @@ proptest! {
         let key = Key::new("k".to_owned()).expect("a key");
         let history = ReadRequest::KeyHistory(KeyHistoryQuery { key, max_revision: millis, limit: 7, omits_values: true });
         let indexed = [ordered, ReadRequest::Indexes, history].map(|request| (request, shards.clone()));
-        let questions = questions.into_iter().chain(steps).chain(indexed).chain([detached]);
+        let with_options = ReadRequest::Page { query: query_with_options(), limits: PageLimits { items: 1, bytes: 1 } };
+        let planned = [with_options, ReadRequest::IndexStatistics(vec![1, millis])].map(|request| (request, shards.clone()));
+        let questions = questions.into_iter().chain(steps).chain(indexed).chain([detached]).chain(planned);
         for (number, (request, shards)) in (1..).zip(questions) {
             let left = Duration::from_millis(millis);
             let bytes = RemoteRead { request: &request, shards: shards.clone(), freshness, left }.encode();

@@ -17,7 +17,7 @@ use crate::state_machine::indexes::ShardIndex;
 const DOCUMENTS: u64 = 60;
 
 /// Stores the documents, and returns their keys in the order of the field `rank`.
-async fn store_ranked(nodes: &Nodes) -> Vec<Key> {
+pub(super) async fn store_ranked(nodes: &Nodes) -> Vec<Key> {
     let keys: Vec<_> =
         (0..DOCUMENTS).map(|rank| key(&format!("d/{}", rank * 7 % DOCUMENTS))).collect();
     let documents = (0..DOCUMENTS).map(|rank| json(&format!(r#"{{"rank":{rank}}}"#)));
@@ -26,7 +26,7 @@ async fn store_ranked(nodes: &Nodes) -> Vec<Key> {
 }
 
 /// Defines an index on `rank`, and starts each node's index maintenance.
-async fn start_build(nodes: &Nodes) {
+pub(super) async fn start_build(nodes: &Nodes) {
     let definition =
         IndexDefinition::new("by-rank", "", &["/rank".to_owned()], None).expect("valid");
     let first = nodes.cluster.running(0).expect("up");
@@ -44,7 +44,7 @@ fn index_on(nodes: &Nodes, node: NodeIndex) -> Option<ShardIndex> {
 }
 
 async fn read_by_rank(router: &Router) -> Vec<Key> {
-    let order = Order { field: Pointer::parse("/rank").expect("a pointer"), readable_from: 0 };
+    let order = Order { fields: vec![Pointer::parse("/rank").expect("a pointer").into()] };
     let query = all_keys(Selection { order: Some(order), ..Selection::default() });
     let limits = PageLimits { items: 100, bytes: 1 << 20 };
 

@@ -3,7 +3,7 @@
 //! On one node, with the reference engine: operations on keys and batches (`keys`), pages
 //! (`pages`), range deletion (`delete_range`), serving other nodes' reads (`remote_server`),
 //! transactions (`txn`), snapshots (`snapshot`, `snapshot_memory`), and watches (`watch`). With the
-//! LSM engine: reads that wait for the disk (`cold_reads`).
+//! LSM engine: reads that wait for the disk (`cold_reads`), or step over tombstones (`dead_rows`).
 //!
 //! On several nodes (`nodes`):
 //!
@@ -30,6 +30,7 @@ mod causality;
 mod cold_reads;
 mod corruption;
 mod covering_reads;
+mod dead_rows;
 mod delete_range;
 mod harness;
 mod index_builds;
@@ -51,6 +52,7 @@ mod split;
 mod split_races;
 mod stages;
 mod statistics;
+mod tallies;
 mod torn;
 mod txn;
 mod txn_clusters;

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use futures::future::join;
 use kvstore_internal_core::operations::Rpc;
 use tokio::time::{Instant, timeout_at};
 
@@ -18,6 +19,7 @@ use crate::api::kv::validate;
 use crate::api::middleware::admin_call::{change_committed, describe_change};
 use crate::cluster::{
     Capability, ClusterState, IndexCatalog, IndexDefinition, KeyGroups, TransitionError,
+    VersionGate as _,
 };
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
@@ -81,13 +83,25 @@ impl Api {
 
             let mut catalog = state.indexes().clone();
             catalog.indexes.retain(|_, index| may_read_some(&call.caller, index.prefix()));
-            let progress = router.index_progress(&catalog, shard_deadline(&call)).await?;
+
+            let measured = measurable(&state, &call.caller);
+            let members: Vec<_> = state.members.keys().cloned().collect();
+            let deadline = shard_deadline(&call);
+            let progress = router.index_progress(&catalog, deadline);
+            let statistics = router.index_statistics(&measured, &members, deadline);
+            let (progress, statistics) = join(progress, statistics).await;
+            let progress = progress?;
 
             let mut response = ListIndexesResponse::default();
             for (id, definition) in &catalog.indexes {
                 let mut index = describe(definition, progress.get(id), router);
                 if !may_read_prefix(&call.caller, definition.prefix().as_bytes()) {
                     index.documents_backfilled = 0;
+                }
+                if let Some(statistics) = statistics.get(id) {
+                    index.size_bytes = statistics.bytes;
+                    index.reads = statistics.reads;
+                    index.last_read_ms = statistics.last_read_ms;
                 }
                 response.indexes.push(index);
             }
@@ -190,6 +204,18 @@ fn shard_deadline(call: &Call) -> Instant {
     now + SHARD_WAIT_MAX.min(call.deadline.saturating_duration_since(now) / 2)
 }
 
+/// Returns the ids of the indexes whose size and use the cluster can report to `caller`. The totals
+/// of a shared index would reveal the data and the activity of other users.
+fn measurable(state: &ClusterState, caller: &Caller) -> Vec<u64> {
+    if !state.has_capability(Capability::FieldExpressions) {
+        return Vec::new();
+    }
+
+    let indexes = state.indexes().indexes.iter();
+    let readable = indexes.filter(|(_, index)| may_read_prefix(caller, index.prefix().as_bytes()));
+    readable.map(|(id, _)| *id).collect()
+}
+
 /// True if `caller` may read some key that starts with `prefix`.
 fn may_read_some(caller: &Caller, prefix: &str) -> bool {
     let overlaps = |own: &String| own.starts_with(prefix) || prefix.starts_with(own.as_str());
@@ -205,7 +231,7 @@ fn describe(
     let mut index = Index::default();
     definition.name().clone_into(&mut index.name);
     definition.prefix().clone_into(&mut index.prefix);
-    index.fields = definition.fields().iter().map(|field| field.as_str().to_owned()).collect();
+    index.fields = definition.expressions().iter().map(ToString::to_string).collect();
     if let Some(partition) = definition.partition() {
         index.segments = partition.segments.into();
         index.delimiter = partition.delimiter.into();

@@ -1,8 +1,8 @@
 //! The `Count` operation.
 //!
-//! Replicas return the matching keys instead of a number, because each node stops at a different
-//! key, and only the keys up to the earliest stop may be counted. A page token is therefore a single
-//! key, which stays valid when shards move or split.
+//! A page token is a single key, which stays valid when shards move or split. Nodes stop at different
+//! keys, and only the matches up to the earliest stop may be counted. A node therefore returns its
+//! matching keys unless a number is likely to suffice (`router/tally.rs`).
 
 use kvstore_internal_core::operations::Rpc;
 use tokio::time::Instant;
@@ -13,7 +13,6 @@ use crate::api::Api;
 use crate::api::call::Call;
 use crate::api::memory::ELEMENT_BYTES;
 use crate::error::Result;
-use crate::prelude::*;
 use crate::proto::v1::{CountRequest, CountResponse};
 use crate::router::{PageLimits, ReadPage, Selection};
 use crate::telemetry::Subject;
@@ -37,7 +36,7 @@ impl Api {
                 request;
             let query = self.key_query(&start_key, &end_key, prefix.as_deref(), false, true)?;
             let selection = Selection { is_count: true, ..selection::parse(filter, &[], true)? };
-            let query = query.selecting(self.supported(selection)?);
+            let query = self.with_selection(query, selection, &call.caller)?;
 
             let mut read = self.paged_read(query, &page_token, consistency, &call).await?;
             let count = read.count(&call, |_| {}).await?;
@@ -58,13 +57,15 @@ impl PagedRead<'_> {
         let now = Instant::now();
         let until = now + call.deadline.saturating_duration_since(now) / 4;
 
-        let most = STEP.bytes + STEP.items * ELEMENT_BYTES + self.sort_key_bytes(STEP);
+        // A step has fewer keys if each has several sort keys, so that it needs no more memory.
+        let step = PageLimits { items: STEP.items / self.sort_fields().max(1), ..STEP };
+        let most = step.bytes + step.items * ELEMENT_BYTES + self.sort_key_bytes(step);
         call.memory.reserve_response(most, call.deadline).await?;
 
         let mut count = 0;
         for _ in 0..STEPS_MAX {
-            let mut page = self.next_page(STEP, call).await?;
-            count += page.items.len() as u64;
+            let mut page = self.next_page(step, call).await?;
+            count += page.counted + page.items.len() as u64;
             inspect(&mut page);
             if !self.has_more() || Instant::now() >= until {
                 break;

@@ -14,6 +14,7 @@ pub(super) mod delete_record;
 pub(super) mod leases;
 mod operation_errors;
 pub(super) mod query;
+mod query_options;
 mod range;
 pub(super) mod scan;
 pub(super) mod selection;

@@ -1,20 +1,26 @@
-//! The `Query` operation: a range read or count that may also be ordered by a field, test
-//! membership and report its plan. The replicas choose the index.
+//! The `Query` operation: a range read or count that may also be ordered by fields, test
+//! membership, ignore case, name its index and report its plan.
 
 use kvstore_internal_core::operations::Rpc;
 
-use super::{selection, validate};
+use super::{query_options, selection, validate};
 use crate::access::{Caller, Permission, allow};
 use crate::api::Api;
 use crate::api::call::Call;
 use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
-use crate::prelude::*;
 use crate::proto::v1::{self, QueryPlan, QueryRequest, QueryResponse};
-use crate::router::{Order, Query, ReadPage, Selection};
+use crate::router::{Query, ReadPage, Selection};
 use crate::storage::KeyRange;
 use crate::telemetry::Subject;
 use crate::types::beyond_prefix;
+
+/// The `query_version` of responses, from which clients learn that no request field was ignored.
+const QUERY_VERSION: u32 = 2;
+
+/// Maximum number of items in a page that is ordered by several fields, so that their sort keys fit
+/// into a message between nodes whatever the configured page limit.
+const SORTED_ITEMS_MAX: usize = 10_000;
 
 impl Api {
     /// Reads or counts one page of a query.
@@ -29,7 +35,11 @@ impl Api {
 
     async fn query_page(&self, mut request: QueryRequest, call: Call) -> Result<QueryResponse> {
         check_count_options(&request)?;
-        let limits = validate::page_limits(request.limit, &self.0.limits)?;
+        let mut limits = validate::page_limits(request.limit, &self.0.limits)?;
+        if request.sort.len() > 1 {
+            limits.items = limits.items.min(SORTED_ITEMS_MAX);
+        }
+
         let query = self.authorized_query(&mut request, &call.caller)?;
         let is_empty = query.range().is_empty();
         let mut read =
@@ -49,6 +59,7 @@ impl Api {
             response.items = page.items.into_iter().map(v1::Item::from).collect();
         }
 
+        response.query_version = QUERY_VERSION;
         response.plan = request.explain.then_some(plan);
         response.next_page_token = read.finish();
         Ok(call.memory.settle(response))
@@ -57,32 +68,34 @@ impl Api {
     /// Validates and authorizes the query of `request`, and takes the tests out of the request.
     fn authorized_query(&self, request: &mut QueryRequest, caller: &Caller) -> Result<Query> {
         let keys_only = request.keys_only || request.count_only;
-        let QueryRequest { start_key, end_key, prefix, reverse, .. } = &*request;
-        let query = self.key_query(start_key, end_key, Some(prefix), *reverse, keys_only)?;
+        let (order, reverse) = query_options::order(request)?;
+        let QueryRequest { start_key, end_key, prefix, .. } = &*request;
+        let query = self.key_query(start_key, end_key, Some(prefix), reverse, keys_only)?;
 
         let filter = std::mem::take(&mut request.filter);
         let membership = std::mem::take(&mut request.membership);
-        let basic = selection::parse(filter, &request.fields, keys_only)?;
-        selection::check_extended_size(&basic, &membership, request.order_by.as_deref())?;
+        let basic = Selection { order, ..selection::parse(filter, &request.fields, keys_only)? };
+        selection::check_extended_size(&basic, &membership)?;
 
-        let ordered_field = request.order_by.as_deref().map(validate::pointer).transpose()?;
-        let order =
-            |field| Order { field, readable_from: readable_from(caller, query.range().start) };
         let selection = Selection {
             memberships: membership
                 .iter()
                 .map(selection::membership_test)
                 .collect::<Result<_>>()?,
-            order: ordered_field.map(order),
+            index: query_options::index(&request.index)?,
             explain: request.explain,
             is_count: request.count_only,
             ..basic
         };
+        let selection = query_options::ignore_case(selection, &request.ignore_case)?;
 
         // Authorize the range before a page token narrows it, because the plan depends on its bounds.
         allow(caller, Permission::ReadRange(query.range())).map(drop)?;
+        if query_options::are_used(request) {
+            self.0.cluster.check_capability(Capability::FieldExpressions)?;
+        }
         self.0.cluster.check_capability(Capability::Indexes)?;
-        Ok(query.selecting(self.supported(selection)?))
+        self.with_selection(query, selection, caller)
     }
 }
 
@@ -101,9 +114,16 @@ fn check_count_options(request: &QueryRequest) -> Result<()> {
     Err(Error::new(Reason::InvalidRequest, message).with("field", name))
 }
 
-/// Returns the length of the shortest prefix of `start` under which `caller` may read all keys, or
-/// `usize::MAX` if there is no such prefix.
-fn readable_from(caller: &Caller, start: &[u8]) -> usize {
+/// Returns the length of the shortest prefix of the range's start under which `caller` may read all
+/// keys. Returns `usize::MAX` if there is no such prefix, or if a page token could move the start
+/// past keys that `caller` may not read.
+pub(super) fn readable_from(caller: &Caller, range: KeyRange<'_>) -> usize {
+    let Some(rights) = caller.rights() else { return 0 };
+    if !rights.read.covers(range) {
+        return usize::MAX;
+    }
+
+    let start = range.start;
     // A binary search applies, because a longer prefix has a subset of the keys.
     let (mut low, mut high) = (0, start.len() + 1);
     while low < high {
@@ -137,6 +157,8 @@ fn add_to_plan(plan: &mut QueryPlan, page: &mut ReadPage) {
     plan.shards_read = plan.shards_read.max(report.shards);
     plan.shards_scanned = plan.shards_scanned.max(report.scanned_shards);
     plan.rows_examined += report.rows_examined;
+    plan.entries_examined += report.entries_examined;
+    plan.rows_skipped += report.rows_skipped;
     if plan.scan_reason.is_empty() {
         plan.scan_reason = report.scan_reason;
     }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use kvstore_internal_core::operations::Rpc;
-use kvstore_json::SORT_KEY_BYTES_MAX;
 
 use super::{selection, snapshots, validate};
 use crate::access::{Permission, allow};
@@ -65,7 +64,7 @@ impl Api {
                 validate::bound(&delimiter, "delimiter", &self.0.limits)?;
                 (selection.delimiter, selection.delimiter_from) = (delimiter, prefix.len());
             }
-            let query = query.selecting(self.supported(selection)?);
+            let query = self.with_selection(query, selection, &call.caller)?;
             let mut read = self.paged_read(query, &page_token, consistency, &call).await?;
             let watch_token = read.watch_token(&start_key, &end_key, prefix)?;
             let page = read.only_page(limits, &call).await?;
@@ -133,8 +132,12 @@ impl PagedRead<'_> {
 
     /// Returns the most memory that the sort keys of a page can take.
     pub(super) fn sort_key_bytes(&self, limits: PageLimits) -> usize {
-        let is_ordered = self.query.selection().is_some_and(|it| it.order.is_some());
-        if is_ordered { limits.items * SORT_KEY_BYTES_MAX } else { 0 }
+        self.query.selection().map_or(0, |selection| selection.sort_key_bytes(limits.items))
+    }
+
+    /// Returns the number of fields by which the read is ordered.
+    pub(super) fn sort_fields(&self) -> usize {
+        self.query.selection().map_or(0, |selection| selection.sort_fields().len())
     }
 
     /// Reads the call's first page, or the next page if [`Self::has_more`] is true.

@@ -87,8 +87,8 @@ impl Api {
         } = request;
 
         let query = self.key_query(&start_key, &end_key, prefix.as_deref(), reverse, keys_only)?;
-        let selection = self.supported(selection::parse(filter, &fields, keys_only)?)?;
-        let query = query.selecting(selection);
+        let selection = selection::parse(filter, &fields, keys_only)?;
+        let query = self.with_selection(query, selection, &call.caller)?;
         if limit == Some(0) {
             let message = "limit is 0; it must be at least 1, or omitted for no limit";
             return Err(Error::new(Reason::InvalidLimit, message));

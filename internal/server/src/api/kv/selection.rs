@@ -4,32 +4,58 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvstore_json::{MembershipTest, Pointer, select};
+use kvstore_json::{Field, MembershipTest, Pointer, select};
 
+use super::query::readable_from;
 use super::validate;
+use crate::access::Caller;
 use crate::api::Api;
 use crate::api::memory::{CallMemory, ELEMENT_BYTES};
 use crate::budget::Charge;
 use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
 use crate::proto::v1::{self, FieldTest, membership_test};
-use crate::router::Selection;
+use crate::router::{Query, Selection};
+use crate::storage::KeyRange;
 use crate::types::Value;
 
 /// Maximum number of tests in `filter` and `membership` together, and of pointers in `fields`. Each
 /// is a pass over a document.
-const TERMS_MAX: usize = 32;
+pub(super) const TERMS_MAX: usize = 32;
 
 /// Maximum total size of the pointers and operands of a selection.
 const TEXT_BYTES_MAX: usize = 16 << 10;
 
 impl Api {
-    /// Checks that the cluster can evaluate `selection`. Returns `None` for a plain read.
-    pub(super) fn supported(&self, selection: Selection) -> Result<Option<Arc<Selection>>> {
+    /// Adds `selection` to a plain query of `caller`, if the cluster can evaluate it.
+    pub(super) fn with_selection(
+        &self,
+        query: Query,
+        selection: Selection,
+        caller: &Caller,
+    ) -> Result<Query> {
+        let selection = self.supported(selection, query.range(), caller)?;
+        Ok(query.selecting(selection))
+    }
+
+    /// Checks that the cluster can evaluate `selection`, and sets what the plans for `caller` may do
+    /// within `range`. Returns `None` for a plain read.
+    pub(super) fn supported(
+        &self,
+        mut selection: Selection,
+        range: KeyRange<'_>,
+        caller: &Caller,
+    ) -> Result<Option<Arc<Selection>>> {
         if selection == Selection::default() {
             return Ok(None);
         }
         self.0.cluster.check_capability(Capability::Documents)?;
+
+        selection.readable_from = readable_from(caller, range);
+        selection.has_options =
+            self.0.cluster.check_capability(Capability::FieldExpressions).is_ok();
+        selection.may_tally = selection.is_count && selection.has_options;
         Ok(Some(Arc::new(selection)))
     }
 
@@ -71,12 +97,11 @@ pub(super) fn parse(
     Ok(selection)
 }
 
-/// Checks that `membership` and `order_by` fit into the limits beside `basic`. Call this before
-/// parsing them, because a parsed operand is many times larger than its text.
+/// Checks that `basic`, with its ordering, and `membership` fit into the limits. Call this before
+/// parsing `membership`, because a parsed operand is many times larger than its text.
 pub(super) fn check_extended_size(
     basic: &Selection,
     membership: &[v1::MembershipTest],
-    order_by: Option<&str>,
 ) -> Result<()> {
     let tests = basic.tests.len() + membership.len();
     if tests > TERMS_MAX {
@@ -91,9 +116,9 @@ pub(super) fn check_extended_size(
         _ => 0,
     };
     let added: usize = membership.iter().map(|it| it.pointer.len() + operand_bytes(it)).sum();
-    let bytes = basic.text_bytes() + added + order_by.map_or(0, str::len);
+    let bytes = basic.text_bytes() + added;
     if bytes > TEXT_BYTES_MAX {
-        let what = "the text of filter, membership, order_by and fields";
+        let what = "the text of filter, membership, order_by, sort and fields";
         return Err(Error::limit("size of a query", what, TEXT_BYTES_MAX, bytes, "bytes"));
     }
     Ok(())
@@ -142,7 +167,8 @@ pub(super) fn memory_bytes(selection: &Selection) -> usize {
     // Each element of a `one_of` operand has its own allocation, for as little as two bytes of text.
     let memberships = selection.memberships.iter();
     let memberships = memberships.map(|it| pointer_bytes(it.pointer()) + 32 * it.operand().len());
-    let pointers = selection.fields.iter().chain(selection.order.as_ref().map(|it| &it.field));
+    let sorted = selection.sort_fields().iter().map(Field::pointer);
+    let pointers = selection.fields.iter().chain(sorted).chain(&selection.ignore_case);
 
     tests.chain(memberships).chain(pointers.map(pointer_bytes)).sum()
 }

@@ -38,6 +38,7 @@ use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::proto::v1::{PollRequest, PollResponse, WatchRequest, WatchResponse};
 use crate::router::{ChangeBatch, Filter, Start, WatchMessage, WatchUpdate, Watcher};
+use crate::storage::KeyRange;
 use crate::telemetry::{OpenResourceGuard, Subject};
 
 /// Bytes of keys and values after which a response is split.
@@ -189,7 +190,8 @@ impl Api {
                 return Err(Error::new(Reason::InvalidRequest, message));
             }
         };
-        let selection = self.supported(selection::parse(filter, &fields, keys_only)?)?;
+        let selection = selection::parse(filter, &fields, keys_only)?;
+        let selection = self.supported(selection, KeyRange::ALL, &call.caller)?;
         let format = EventFormat { keys_only, selection };
         let filter = self.filter(WatchedKeys { keys, prefixes, start_key, end_key })?;
 
@@ -219,7 +221,8 @@ impl Api {
             let until = Instant::now() + wait.min(self.0.limits.deadline_max);
             let until = if call.has_client_deadline { until.min(call.deadline) } else { until };
             let start = if token.is_empty() { Start::Now } else { Start::Token(&token) };
-            let selection = self.supported(selection::parse(filter, &fields, keys_only)?)?;
+            let selection = selection::parse(filter, &fields, keys_only)?;
+let selection = self.supported(selection, KeyRange::ALL, &call.caller)?;
             let format = EventFormat { keys_only, selection };
             let filter = self.filter(WatchedKeys { keys, prefixes, start_key, end_key })?;
             let mut subscription =

@@ -119,7 +119,8 @@ pub(in crate::api) fn into_query<'a>(query: &'a str, content: &[u8]) -> Result<C
             continue;
         }
         if text.starts_with(['{', '[']) {
-            let advice = if ["filter", "membership", "fields"].contains(&&*name) {
+            let lists = ["filter", "membership", "fields", "sort", "ignoreCase"];
+            let advice = if lists.iter().any(|list| is_same_name(&name, list)) {
                 "; to send a list, use POST with /api/v1/range, scan, count, query, watch or poll"
             } else {
                 ""

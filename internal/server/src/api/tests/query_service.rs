@@ -152,6 +152,23 @@ async fn empty_range_reveals_nothing_about_indexes() {
 }
 
 #[tokio::test]
+async fn options_need_version_5_but_every_response_has_the_query_version() {
+    let bench = orders().await;
+    let filter = [json!({"pointer": "/status", "equal": "\"OPEN\""})];
+    let folded = json!({"filter": filter, "ignoreCase": ["/status"]});
+
+    assert_eq!(query(&bench, &json!({})).await.expect("a page").query_version, 2);
+    for request in [&json!({"sort": ["/n"]}), &json!({"index": "i"}), &folded] {
+        let status = query(&bench, request).await.expect_err("the cluster version is 4");
+        assert_eq!(status.code(), tonic::Code::FailedPrecondition);
+        assert!(status.message().contains("version 5"), "{request}: {status}");
+    }
+
+    bench.cluster.change(|ring| ring.cluster_version = 5);
+    assert_eq!(keys(&query(&bench, &folded).await.expect("a page")), "o/1");
+}
+
+#[tokio::test]
 async fn older_cluster_version_is_named_in_the_error() {
     let bench = orders().await;
     bench.cluster.change(|ring| ring.cluster_version = 3);

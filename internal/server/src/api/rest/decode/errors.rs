@@ -62,6 +62,14 @@ pub(in crate::api::rest) fn undecodable(name: &str, value: &str) -> Error {
     Error::new(Reason::InvalidRequest, message)
 }
 
+/// `/a,/b` is a valid pointer, but as the value of the list parameter `name` it is probably a mistake.
+pub(super) fn ambiguous_list(name: &str) -> Error {
+    let message = format!(
+        "the parameter {name:?} contains a comma; repeat the parameter for each field, as in {name}=/a&{name}=/b, or send the list in the body of a POST"
+    );
+    Error::new(Reason::InvalidRequest, message).with("field", name)
+}
+
 /// If only a body can carry the field `name`, returns a description and an example of the field.
 pub(super) fn body_example(route: &Route, name: &str) -> Option<(&'static str, &'static str)> {
     let example = match name {

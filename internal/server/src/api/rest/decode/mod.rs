@@ -119,6 +119,9 @@ impl Input<'_> {
                     return Err(unknown());
                 }
                 _ if field.name == "fields" => pointers.push(value.into_owned()),
+                _ if matches!(field.name, "sort" | "ignoreCase") && value.contains(',') => {
+                    return Err(errors::ambiguous_list(&name));
+                }
                 _ if !field.is_list && has(&set, field.name) => {
                     return Err(errors::duplicate(&name));
                 }
