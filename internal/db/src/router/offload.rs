@@ -2,8 +2,11 @@
 
 use tokio::task::JoinError;
 
+use super::merge::{self, ReadPage};
+use super::query::{PageLimits, Query};
 use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::{compute, offload, read_from_disk};
+use crate::shard::ShardReader;
 use crate::util::blocking::without_disk;
 
 /// Runs `work`, which reads at most one page of results from storage, on the blocking thread pool.
@@ -32,6 +35,27 @@ pub(super) async fn from_disk<T: Send + 'static>(
 ) -> Result<T> {
     let result = Box::pin(read_from_disk(read)).await;
     result.unwrap_or_else(|error| Err(read_failed(&error)))
+}
+
+/// Reads a page on this thread if it is short and cached, and otherwise on another thread.
+pub(super) async fn local_page(
+    readers: Vec<ShardReader>,
+    query: &Query,
+    limits: PageLimits,
+) -> Result<ReadPage> {
+    let mut only_needs_disk = false;
+    if merge::is_short(query, limits) {
+        match without_disk(|| merge::short_page(&readers, query, limits)).transpose()? {
+            Some(Some(page)) => return Ok(page),
+            Some(None) => {}
+            None => only_needs_disk = true,
+        }
+    }
+
+    let parses = query.parses_documents();
+    let query = query.clone();
+    let read = move || merge::page(&readers, &query, limits);
+    if only_needs_disk { from_disk(read).await } else { blocking(parses, read).await }
 }
 
 fn read_failed(error: &JoinError) -> Error {

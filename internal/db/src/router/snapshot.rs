@@ -32,7 +32,7 @@ use uuid::Uuid;
 use super::Router;
 use super::gather::PAGE_BYTES_MAX;
 use super::merge::{self, ReadItem, ReadPage};
-use super::offload::{blocking, short_read};
+use super::offload::{local_page, short_read};
 use super::query::{PageLimits, Query};
 use super::remote::{Decisions, ReadRequest, ReadResponse, ReadResult, RemoteRead, Step};
 use super::shard_map::ShardMap;
@@ -460,14 +460,7 @@ impl Router {
                     .into_iter()
                     .map(|(shard, view)| Ok(self.shard_of_id(shard)?.reader_of(view)));
                 let readers = readers.collect::<Result<Vec<_>>>()?;
-                let limits = *limits;
-                let owned_query = query.clone();
-                let read = move || merge::page(&readers, &owned_query, limits);
-                let page = if merge::is_short(query, limits) {
-                    short_read(read).await?
-                } else {
-                    blocking(query.parses_documents(), read).await?
-                };
+                let page = local_page(readers, query, *limits).await?;
                 answer.result = self.page_result(page, query);
             }
             Step::Export(request) => answer.result = export::read_local(views, request).await?,

@@ -12,7 +12,7 @@ use crate::raft::stalling_disk::Disk;
 use crate::storage::Direction;
 
 /// Returns a router over one shard, whose LSM engine is on `disk` and has no block cache.
-fn bench_on(disk: &Disk) -> Bench {
+pub(super) fn bench_on(disk: &Disk) -> Bench {
     let clock = ManualClock::new(NOON);
     let files = Files::default();
     let shared_clock = Arc::new(clock.clone());

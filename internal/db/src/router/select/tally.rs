@@ -1,0 +1,164 @@
+//! Index-only counts. A count needs no order, so it reads each range once and merges nothing.
+//!
+//! Such a count cannot stop halfway, because a page token is a position in result order. It is
+//! therefore attempted only if it is likely to be the cheapest plan, and to finish within its
+//! budget. Otherwise the merge counts page by page.
+
+use super::candidate::Position;
+use super::competition::HEAD_START;
+use super::context::Context;
+use super::entries::PathScan;
+use super::{PAGE_BYTES_MAX, UsedPaths};
+use crate::error::Result;
+use crate::prelude::*;
+use crate::router::plan::AccessPath;
+use crate::shard::{DOCUMENT_COST, DocumentFetcher, ScannedRow, document_rows};
+use crate::storage::Direction;
+
+/// The most that the estimated cost of all shards may be, as a multiple of a page's budget.
+const PAGE_BUDGETS_MAX: u64 = 5;
+
+/// A shard gives up once it has spent this multiple of its estimate.
+const OVERRUN_MAX: u64 = 2;
+
+/// The result of [`count`].
+pub(super) enum Outcome<'a> {
+    /// The number of all matches, and the path of each shard.
+    Counted(u64, UsedPaths<'a>),
+    /// The count is too long for a short page.
+    Abandoned,
+    /// The merge must count.
+    Declined,
+}
+
+/// The count of one shard.
+struct Tally<'a> {
+    context: &'a Context<'a>,
+    entries: PathScan<'a>,
+    matches: u64,
+    expected_cost: u64,
+}
+
+/// Tries to count all matches of the query in `shards`, of which there is at least one.
+pub(super) fn count<'a>(shards: &'a [Context<'a>]) -> Result<Outcome<'a>> {
+    let page = &shards[0];
+    if !page.is_count() || !page.selection.may_tally || page.query.ordered_after().is_some() {
+        return Ok(Outcome::Declined);
+    }
+
+    let mut tallies = Vec::with_capacity(shards.len());
+    for context in shards {
+        let Some(path) = context.paths.iter().find(|path| path.covers_filter()) else {
+            return Ok(Outcome::Declined);
+        };
+
+        // Estimates are made only after the count has already cost more than they do.
+        let estimate_cost = context.reader.estimate_cost();
+        let has_rivals = context.paths.len() > 1 || scan_may_win(context, path);
+        let head_start = if has_rivals { HEAD_START } else { HEAD_START + 4 * estimate_cost };
+
+        let mut tally = Tally::new(context, path);
+        let is_finished = tally.run(head_start)?;
+        if page.must_abandon() {
+            return Ok(Outcome::Abandoned);
+        }
+        if !is_finished && (estimate_cost > head_start || !tally.choose_path()?) {
+            return Ok(Outcome::Declined);
+        }
+        tallies.push(tally);
+    }
+
+    let expected_cost = tallies.iter().map(|tally| tally.expected_cost).sum();
+    if !page.can_afford(expected_cost) {
+        return Ok(Outcome::Abandoned);
+    }
+    if expected_cost > PAGE_BUDGETS_MAX * page.page_cost_max() {
+        return Ok(Outcome::Declined);
+    }
+
+    let mut matches = 0;
+    for tally in &mut tallies {
+        if !tally.run(OVERRUN_MAX * (tally.expected_cost + HEAD_START))? {
+            return Ok(if page.is_short { Outcome::Abandoned } else { Outcome::Declined });
+        }
+        matches += tally.matches + count_intents(tally.context)?;
+    }
+    Ok(Outcome::Counted(matches, tallies.iter().map(|it| Some(it.entries.path)).collect()))
+}
+
+/// False if `path` reads at most one entry for each document of the key range, or must be used.
+fn scan_may_win(context: &Context<'_>, path: &AccessPath<'_>) -> bool {
+    context.selection.index.is_none() && (!path.stays_in_range() || path.seek_cost() > HEAD_START)
+}
+
+/// Counts the matches that committed transactions have written, but that are in no index yet.
+fn count_intents(context: &Context<'_>) -> Result<u64> {
+    let mut matches = 0;
+    for (_, document) in context.reader.written(context.query.range(), Direction::Forward)? {
+        context.meter.count_document(document.value.bytes().len());
+        matches += u64::from(context.selection.matches(&document.value));
+    }
+    Ok(matches)
+}
+
+impl<'a> Tally<'a> {
+    fn new(context: &'a Context<'a>, path: &'a AccessPath<'a>) -> Self {
+        Self { context, entries: PathScan::new(context, path), matches: 0, expected_cost: 0 }
+    }
+
+    /// Switches to the path with the lowest estimate. Returns false if a plan that reads documents
+    /// is likely to be cheaper.
+    fn choose_path(&mut self) -> Result<bool> {
+        let Context { reader, paths, query, .. } = self.context;
+
+        let mut best = self.entries.path;
+        let mut best_cost = u64::MAX;
+        for path in *paths {
+            let entry_cost = if path.covers_filter() { 1 } else { 1 + DOCUMENT_COST };
+            let cost = path.seek_cost() + path.estimate_entries(reader)? * entry_cost;
+            if cost < best_cost {
+                best = path;
+                best_cost = cost;
+            }
+        }
+
+        if !std::ptr::eq(best, self.entries.path) {
+            *self = Self::new(self.context, best);
+        }
+        self.expected_cost = best_cost;
+
+        let scan_wins = scan_may_win(self.context, best)
+            && reader.estimate_rows(&document_rows(query.range()))? * DOCUMENT_COST < best_cost;
+        Ok(best.covers_filter() && !scan_wins)
+    }
+
+    /// Continues to count for the cost `budget`. Returns true at the end of the path.
+    fn run(&mut self, budget: u64) -> Result<bool> {
+        let context = self.context;
+        let Context { reader, selection, meter, .. } = context;
+        let path = self.entries.path;
+        let has_intents = reader.has_intents();
+        let mut fetcher = DocumentFetcher::new(reader, None, meter);
+        let mut cost_max = meter.cost() + budget;
+
+        while !self.entries.is_finished() && meter.cost() < cost_max && !context.must_abandon() {
+            self.entries.step(|rest, is_exact| {
+                let position = || Position::new(&[], path.scope, rest);
+                if is_exact {
+                    self.matches += u64::from(!has_intents || !reader.is_gone(position().key()));
+                    return Ok(());
+                }
+
+                let row = fetcher.fetch(position().key())?.ok_or_else(|| path.corruption())?;
+                if let ScannedRow::Live(document) = row {
+                    self.matches += u64::from(selection.matches_text(document.json()));
+                }
+                if context.work().bytes >= PAGE_BYTES_MAX {
+                    cost_max = 0;
+                }
+                Ok(())
+            })?;
+        }
+        Ok(self.entries.is_finished())
+    }
+}
