@@ -168,6 +168,14 @@ pub enum Bug {
     ImmortalIndexEntry,
     /// A backfill step advances its cursor past a key that it has not indexed.
     SkippedBackfillKey,
+    /// An array with too many elements has entries for its first elements, and no overflow entry.
+    MissingOverflowEntry,
+    /// A document with an array or an object in an indexed field has no hashed entry.
+    MissingHashedEntry,
+    /// A write that removes an element from an array does not delete the element's entry.
+    StaleElementEntry,
+    /// A query takes the sort key of an array, an object or a long string as proof of a match.
+    TrustedInexactKey,
     /// An ordered page of a snapshot omits the write intents of committed transactions.
     UnorderedIntents,
 }

@@ -1,13 +1,17 @@
-//! An index must survive the split of its shard.
+//! An index must survive the split of its shard, and a rolling upgrade.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use kvstore::proto::v1::query_service_client::QueryServiceClient;
-use kvstore::proto::v1::{BatchPutRequest, CreateIndexRequest, ListIndexesRequest, QueryRequest};
+use kvstore::proto::v1::{
+    BatchPutRequest, CreateIndexRequest, FieldTest, ListIndexesRequest, QueryRequest, field_test,
+};
 use tonic::transport::Channel;
 
 use crate::WAIT_TIMEOUT;
 use crate::data::large_writes::answered;
+use crate::operations::upgrade::{at_version, swap_binary, upgrade_test};
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::process::channel;
 use crate::support::scenario::TURN;
@@ -105,3 +109,55 @@ async fn ordered_query_continues_on_every_node_after_the_split() {
         assert_eq!(read(&client, token.clone(), 100).await.0, expected[200..], "node {node}");
     }
 }
+
+/// Stores 100 documents whose field `rank` is an object, starting with the number `first`.
+async fn store_objects(cluster: &Cluster, first: usize) {
+    let entry = |id| (format!("d/{id}"), format!(r#"{{"rank":{{"id":{id}}}}}"#));
+    let batch = BatchPutRequest {
+        entries: (first..first + 100).map(entry).collect(),
+        ..BatchPutRequest::default()
+    };
+    cluster.client(0).batch_put(batch).await.expect("stored");
+}
+
+/// Looks up one of those objects, and returns the number of examined documents.
+async fn look_up_object(client: &QueryServiceClient<Channel>) -> u64 {
+    let test = Some(field_test::Test::Equal(r#"{"id":7}"#.into()));
+    let mut request = QueryRequest::default();
+    request.filter = vec![FieldTest { pointer: "/rank".to_owned(), test }];
+    request.explain = true;
+
+    let page = answered(async || client.clone().query(request.clone()).await).await;
+    let page = page.expect("the query is valid").into_inner();
+    assert_eq!(page.items.iter().map(|item| &item.key).collect::<Vec<_>>(), ["d/7"]);
+    page.plan.expect("a plan").rows_examined
+}
+
+async fn index_gains_hashed_entries_after_an_upgrade(older: PathBuf) {
+    let _turn = TURN.lock().await;
+    let mut cluster = Cluster::start(&at_version(older, "4")).await;
+    cluster.kvstore_until_ok(&["index", "create", "by-rank", "--fields", "rank"]).await;
+    store_objects(&cluster, 0).await;
+
+    // Both releases must write the same rows.
+    swap_binary(&mut cluster, 0, None).await;
+    store_objects(&cluster, 100).await;
+    cluster.kvstore_until_ok(&["cluster", "check"]).await;
+
+    swap_binary(&mut cluster, 1, None).await;
+    swap_binary(&mut cluster, 2, None).await;
+    let client = connect(&cluster, 0).await;
+    assert!(look_up_object(&client).await >= 200);
+
+    cluster.kvstore_until_ok(&["cluster", "upgrade", "--now"]).await;
+    let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
+    while look_up_object(&client).await > 1 {
+        assert_eq!(read(&client, String::new(), 100).await.0.len(), 200);
+        assert!(Instant::now() < deadline, "the index has no hashed entries");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+
+    create(&client).await;
+    cluster.kvstore_until_ok(&["cluster", "check"]).await;
+}
+upgrade_test!(index_gains_hashed_entries_after_an_upgrade);

@@ -64,7 +64,7 @@ async fn full_restore_recreates_the_indexes_that_the_cluster_accepts() {
     add_index(&source);
     succeed(
         &source,
-        "index create by-tenant --prefix t: --fields a,/b/0 --segments 2 --delimiter :",
+        "index create by-tenant --prefix t: --fields a,nocase(each(/b/0)),-c --segments 2 --delimiter :",
     );
     succeed(&source, &format!("backup create {target} --name b"));
     succeed(&source, &format!("backup verify {target} --deep"));
@@ -91,6 +91,11 @@ async fn full_restore_recreates_the_indexes_that_the_cluster_accepts() {
     succeed(&split, "delete ranked/a");
     succeed(&split, &format!("{restore} --all --existing keep"));
     assert_indexed(&split).await;
+
+    let previous = TestNode::with(&["kvstore.cluster.version-max=4"]).await;
+    let err = cli(&previous, &restore).err;
+    assert!(err.contains("not restored: index by-tenant") && err.contains("version 5"), "{err}");
+    assert_indexed(&previous).await;
 
     let conflicting = TestNode::start().await;
     succeed(&conflicting, "index create by-rank --prefix ranked/ --fields other");

@@ -97,6 +97,8 @@ pub enum Capability {
     LargeRevisions,
     /// A migration replays the history of etcd.
     HistoryReplay,
+    /// Descending, case-insensitive and element fields in indexes and queries, and hashed entries.
+    FieldExpressions,
 }
 
 impl Capability {
@@ -139,6 +141,7 @@ impl Capability {
             | Self::KeyHistory
             | Self::EtcdCredentials
             | Self::LeaseScopes
+            | Self::FieldExpressions
             | Self::HistoryReplay => 5,
         }
     }
@@ -182,6 +185,7 @@ impl Capability {
             Self::SplitPostponement => "postponed splits",
             Self::EtcdMode => "clusters in etcd mode",
             Self::Indexes => "indexes and queries",
+            Self::FieldExpressions => "field expressions and query options",
             Self::LinkHealth => "link health reports",
         }
     }

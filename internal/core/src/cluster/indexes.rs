@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kvstore_json::Pointer;
+use kvstore_json::{Case, Field, Pointer};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::KeyGroups;
@@ -28,7 +28,9 @@ const POINTER_BYTES_MAX: usize = 256;
 pub struct IndexDefinition {
     name: String,
     prefix: String,
-    fields: Vec<Pointer>,
+    fields: Vec<Field>,
+    stored_fields: Vec<Field>,
+    pointers: Vec<Pointer>,
     partition: Option<KeyGroups>,
 }
 
@@ -64,7 +66,7 @@ fn deserialize_shared<'de, D: Deserializer<'de>>(from: D) -> Result<SharedDefini
 }
 
 impl IndexDefinition {
-    /// Validates a definition. `fields` are JSON Pointers.
+    /// Validates a definition. `fields` are JSON Pointers, or other expressions of a [`Field`].
     ///
     /// # Errors
     ///
@@ -93,7 +95,21 @@ impl IndexDefinition {
         }
 
         let fields = parse_fields(fields)?;
-        Ok(Self { name: name.to_owned(), prefix: prefix.to_owned(), fields, partition })
+        let pointers = fields.iter().map(|field| field.pointer().clone()).collect();
+        let stored_fields = if fields.last().is_some_and(Field::is_descending) {
+            fields.iter().cloned().map(Field::reversed).collect()
+        } else {
+            fields.clone()
+        };
+
+        Ok(Self {
+            name: name.to_owned(),
+            prefix: prefix.to_owned(),
+            fields,
+            stored_fields,
+            pointers,
+            partition,
+        })
     }
 
     /// Returns the name.
@@ -106,9 +122,20 @@ impl IndexDefinition {
         &self.prefix
     }
 
-    /// Returns the indexed fields, in sort order.
+    /// Returns the pointers of the indexed fields, in sort order.
     pub fn fields(&self) -> &[Pointer] {
+        &self.pointers
+    }
+
+    /// Returns the indexed fields as they were declared.
+    pub fn expressions(&self) -> &[Field] {
         &self.fields
+    }
+
+    /// Returns the fields as the entries encode them. All directions are reversed if the last field
+    /// is descending, because ties follow that field and the entries of ties are in key order.
+    pub fn stored_fields(&self) -> &[Field] {
+        &self.stored_fields
     }
 
     /// Returns the rule that assigns keys to partitions, if the index has partitions.
@@ -136,13 +163,13 @@ impl IndexDefinition {
             words.push(shell_option("prefix", &self.prefix));
         }
 
-        let pointers = self.fields.iter().map(Pointer::as_str);
+        let mut pointers = self.pointers.iter().map(Pointer::as_str);
         // In a list of fields, these characters end a pointer.
-        let ends_field = |it: char| it.is_whitespace() || "=!<>,)".contains(it);
-        if pointers.clone().any(|pointer| pointer.is_empty() || pointer.contains(ends_field)) {
-            words.extend(pointers.map(|pointer| shell_option("field", pointer)));
+        let ends_field = |it: char| it.is_whitespace() || "=!<>,()".contains(it);
+        if pointers.any(|pointer| pointer.is_empty() || pointer.contains(ends_field)) {
+            words.extend(self.fields.iter().map(|field| shell_option("field", &field.to_string())));
         } else {
-            let names: Vec<_> = pointers.map(field_name).collect();
+            let names: Vec<_> = self.fields.iter().map(short_expression).collect();
             words.push(shell_option("fields", &names.join(",")));
         }
 
@@ -160,7 +187,7 @@ impl IndexDefinition {
         put_slice(buffer, self.prefix.as_bytes());
         put_varint(buffer, self.fields.len() as u64);
         for field in &self.fields {
-            put_slice(buffer, field.as_str().as_bytes());
+            put_slice(buffer, field.to_string().as_bytes());
         }
 
         match self.partition {
@@ -206,8 +233,8 @@ impl TryFrom<DefinitionJson> for IndexDefinition {
 }
 
 impl From<IndexDefinition> for DefinitionJson {
-    fn from(IndexDefinition { name, prefix, fields, partition }: IndexDefinition) -> Self {
-        Self { name, prefix, fields: fields.iter().map(Pointer::to_string).collect(), partition }
+    fn from(IndexDefinition { name, prefix, fields, partition, .. }: IndexDefinition) -> Self {
+        Self { name, prefix, fields: fields.iter().map(Field::to_string).collect(), partition }
     }
 }
 
@@ -226,24 +253,51 @@ fn check_name(name: &str) -> Result<(), String> {
     ))
 }
 
-fn parse_fields(fields: &[String]) -> Result<Vec<Pointer>, String> {
+fn parse_fields(fields: &[String]) -> Result<Vec<Field>, String> {
     if !(1..=INDEX_FIELDS_MAX).contains(&fields.len()) {
         return Err(format!("an index has 1 to {INDEX_FIELDS_MAX} fields, not {}", fields.len()));
     }
 
-    let parse = |(position, field): (usize, &String)| {
-        if field.len() > POINTER_BYTES_MAX {
-            let bytes = field.len();
+    let mut parsed = Vec::<Field>::with_capacity(fields.len());
+    for text in fields {
+        let field = parse_field(text)?;
+        if parsed.contains(&field) || parsed.contains(&field.clone().reversed()) {
+            return Err(format!("the field {text:?} is listed twice"));
+        }
+        if field.is_each() && parsed.iter().any(Field::is_each) {
             return Err(format!(
-                "the pointer of an indexed field has at most {POINTER_BYTES_MAX} bytes, not {bytes}"
+                "an index has at most one field with each(); create another index for {text:?}"
             ));
         }
-        if fields[..position].contains(field) {
-            return Err(format!("the field {field:?} is listed twice"));
-        }
-        Pointer::parse(field).map_err(|error| format!("the field {field:?} is invalid: {error}"))
-    };
-    fields.iter().enumerate().map(parse).collect()
+        parsed.push(field);
+    }
+    Ok(parsed)
+}
+
+fn parse_field(text: &str) -> Result<Field, String> {
+    let field = Field::parse(text);
+    let bytes = field.as_ref().map_or(text.len(), |field| field.pointer().as_str().len());
+    if bytes > POINTER_BYTES_MAX {
+        return Err(format!(
+            "the pointer of an indexed field has at most {POINTER_BYTES_MAX} bytes, not {bytes}"
+        ));
+    }
+    field.map_err(|error| format!("the field {text:?} is invalid: {error}"))
+}
+
+/// Returns `field` as it is written in the option `--fields`.
+fn short_expression(field: &Field) -> String {
+    let mut text = field_name(field.pointer().as_str()).to_owned();
+    if field.is_each() {
+        text = format!("each({text})");
+    }
+    if field.case() == Case::Insensitive {
+        text = format!("nocase({text})");
+    }
+    if field.is_descending() {
+        text.insert(0, '-');
+    }
+    text
 }
 
 /// Returns the plain name of a simple top-level member, or else the pointer.
@@ -282,7 +336,9 @@ mod tests {
             (define("", &[], 0), "1 to 4 fields"),
             (define("", &["/a", "/b", "/c", "/d", "/e"], 0), "not 5"),
             (define("", &["/a", "/a"], 0), "twice"),
-            (define("", &["a"], 0), "start with"),
+            (define("", &["/a", "-/a"], 0), "twice"),
+            (define("", &["each(/a)", "each(/b)"], 0), "at most one"),
+            (define("", &["a"], 0), "JSON Pointer"),
             (define("", &[&long], 0), "at most 256"),
             (define(&long, &["/a"], 0), "at most 1024"),
             (define("a/b/", &["/a"], 2), "one partition"),
@@ -313,6 +369,10 @@ mod tests {
         assert_eq!(
             command("order/", &["/status", "/a/b"], 0),
             "kvstore index create i --prefix order/ --fields status,/a/b"
+        );
+        assert_eq!(
+            command("", &["-/a", "nocase(each(/b/c))", "-nocase(/d)"], 0),
+            "kvstore index create i --fields='-a,nocase(each(/b/c)),-nocase(d)'"
         );
         assert_eq!(
             command("-it's $x", &["", "/a,b"], 1),

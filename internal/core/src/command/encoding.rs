@@ -4,7 +4,7 @@
 //!
 //! | bytes | what |
 //! |---|---|
-//! | 0 | version: `1`; `2` if its transactions follow the rules of cluster version 4; `3` in etcd mode; `4` in etcd mode from cluster version 5 |
+//! | 0 | version: `1`; `2` if its transactions follow the rules of cluster version 4; `3` in etcd mode; `4` in etcd mode from cluster version 5; `5` if its index commands follow the rules of cluster version 5 |
 //! | 1..9 | stamp: the leader's time when it proposed, in milliseconds since 1970 |
 //! | varint | number of commands, at least 1 |
 //! | rest | the commands, one after the other |
@@ -64,6 +64,7 @@ const VERSION: u8 = 1;
 const VERSION_WITH_RULES_4: u8 = 2;
 const VERSION_IN_ETCD_MODE: u8 = 3;
 const VERSION_IN_ETCD_MODE_5: u8 = 4;
+const VERSION_WITH_RULES_5: u8 = 5;
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -117,9 +118,9 @@ const OUTCOME_SUBTAGGED: u8 = 16;
 #[error("cannot decode {0} bytes: invalid data or unsupported encoding version")]
 pub struct DecodeError(pub(crate) usize);
 
-/// The cluster version whose rules apply to the transactions and two-phase commit steps of a log
-/// entry. The entry records this, because replicas learn the cluster version at different times.
-/// Outside etcd mode, the results of other commands must not depend on it.
+/// The cluster version whose rules apply to the transactions, two-phase commit steps and index
+/// commands of a log entry. The entry records this, because replicas learn the cluster version at
+/// different times. Outside etcd mode, the results of other commands must not depend on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EntryRules {
     /// Only updates, field conditions and lease conditions count against the work budget.
@@ -127,10 +128,12 @@ pub enum EntryRules {
     /// Every document that a transaction reads counts against the work budget, and an update of the
     /// change log makes it record touches.
     Version4,
+    /// As `Version4`, and setting the index catalog upgrades the format of the shard's indexes.
+    Version5,
     /// As `Version4`, and the entry puts a shard that has never been written into etcd mode. No
     /// write can therefore precede the mode.
     Etcd,
-    /// As `Etcd`, from cluster version 5. Ranges skip deleted keys, and a large change stores its
+    /// As `Etcd` and `Version5`. Ranges skip deleted keys, and a large change stores its
     /// previous values in separate rows.
     Etcd5,
 }
@@ -141,9 +144,15 @@ impl EntryRules {
         match proposal.0.first() {
             Some(&VERSION_IN_ETCD_MODE_5) => Self::Etcd5,
             Some(&VERSION_IN_ETCD_MODE) => Self::Etcd,
+            Some(&VERSION_WITH_RULES_5) => Self::Version5,
             Some(&VERSION_WITH_RULES_4) => Self::Version4,
             _ => Self::Version3,
         }
+    }
+
+    /// True if these are rules of cluster version 5, in either mode.
+    pub const fn is_version_5(self) -> bool {
+        matches!(self, Self::Version5 | Self::Etcd5)
     }
 
     /// True if these are rules of etcd mode.
@@ -169,7 +178,7 @@ impl Proposal {
 
     fn read(&self) -> Option<(Timestamp, Vec<Command>)> {
         let mut cursor = Cursor::new(&self.0);
-        if !matches!(cursor.u8()?, VERSION..=VERSION_IN_ETCD_MODE_5) {
+        if !matches!(cursor.u8()?, VERSION..=VERSION_WITH_RULES_5) {
             return None;
         }
         let stamp = Timestamp::from_millis(cursor.u64()?);
@@ -282,7 +291,7 @@ pub fn encode_proposal_with<'a>(
     rules: EntryRules,
     commands: impl Iterator<Item = &'a Command> + Clone,
 ) -> Proposal {
-    let is_marked = rules == EntryRules::Version4
+    let is_marked = rules >= EntryRules::Version4
         && commands.clone().any(|command| {
             matches!(command.change, Change::Txn(_) | Change::TxnStep(_) | Change::History(_))
         });
@@ -293,6 +302,11 @@ pub fn encode_proposal_with<'a>(
     buffer.push(match rules {
         EntryRules::Etcd5 => VERSION_IN_ETCD_MODE_5,
         EntryRules::Etcd => VERSION_IN_ETCD_MODE,
+        EntryRules::Version5
+            if commands.clone().any(|it| matches!(it.change, Change::Index(_))) =>
+        {
+            VERSION_WITH_RULES_5
+        }
         _ if is_marked => VERSION_WITH_RULES_4,
         _ => VERSION,
     });

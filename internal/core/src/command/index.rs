@@ -33,7 +33,8 @@ pub enum IndexCommand {
 pub struct Backfill {
     /// The index.
     pub id: u64,
-    /// The cursor at which the leader listed the keys. The step is ignored if the cursor has moved.
+    /// The cursor at which the leader listed the keys, after the byte `ff` if the index has the format
+    /// of cluster version 5. The step is ignored if the cursor or the format has changed.
     pub cursor: Vec<u8>,
     /// The next keys with the index's prefix, in order.
     pub keys: Vec<Key>,

@@ -211,6 +211,7 @@ impl Node {
 
             route.barrier().set_mixed(!state.has_capability(Capability::SharedBarriers));
             route.set_token_checksums(state.has_capability(Capability::TokenChecksums));
+            route.set_indexes(state.indexes());
             route.set_names_limits(state.has_capability(Capability::NamedLimits));
             if let Some(replica) = self.replica(id) {
                 replica.state().set_version_4_rules(self.has_version_4_rules());

@@ -82,7 +82,7 @@ struct ClockFile {
     /// write intents that expired during the downtime.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_version_4_rules: bool,
-    /// Likewise for the entry rules of cluster version 5, which exist only in etcd mode.
+    /// Likewise for the entry rules of cluster version 5.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_version_5_rules: bool,
     /// The wall clock's time when `shards` were read.
@@ -252,7 +252,7 @@ impl Node {
 
     /// As [`Self::has_version_4_rules`], for cluster version 5.
     pub(super) fn has_version_5_rules(&self) -> bool {
-        (self.has_entered_etcd_mode() && self.has_capability(Capability::LargeRevisions))
+        self.has_capability(Capability::LargeRevisions)
             || self.saved_clocks.lock().file.has_version_5_rules
     }
 

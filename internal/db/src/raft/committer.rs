@@ -40,6 +40,7 @@ use tokio::time::Instant;
 
 use crate::raft::queued::QueuedCommands;
 use crate::raft::replica::{PendingEntry, StandaloneState, StandaloneWriter};
+use crate::raft::types::GroupId;
 use crate::state_machine::indexes::cost::BATCHED_BYTES_MAX;
 
 /// Maximum number of committers (group commit threads) per node. More committers would mean more
@@ -271,6 +272,15 @@ impl Queue {
 
 impl QueueState {
     fn round(&mut self) -> Vec<Item> {
+        // All shards follow the same catalog.
+        let catalog = self.items.iter().find_map(|item| match item {
+            Item::Commands(replica, _) if replica.group() != GroupId::META => {
+                Some(replica.index_catalog())
+            }
+            _ => None,
+        });
+        let catalog = catalog.unwrap_or_default();
+
         let mut bytes = 0;
         let mut index_bytes = 0;
         let mut count = 0;
@@ -278,7 +288,7 @@ impl QueueState {
             let mut has_many_keys = false;
             if let Item::Commands(replica, queued) = item {
                 bytes += queued.size_bytes();
-                index_bytes += queued.index_bytes_max();
+                index_bytes += queued.index_bytes_max(&catalog);
                 has_many_keys = index_bytes > BATCHED_BYTES_MAX && replica.may_have_indexes();
             }
             if count > 0 && (bytes > ROUND_BYTES_MAX || has_many_keys) {

@@ -209,6 +209,13 @@ impl DiskSpace {
         }
         Err(Error::new(Reason::DiskFull, message))
     }
+
+    /// True if `bytes` are at most a quarter of the space that [`Self::check`] would accept.
+    pub(super) fn easily_fits(&self, bytes: u64) -> bool {
+        let recent = self.last_sample.lock().filter(|(at, _)| at.elapsed() < CACHE_TTL);
+        let free = recent.map_or_else(|| self.free_bytes(), |(_, free)| free);
+        bytes <= free.saturating_sub(self.reservations.bytes()).saturating_sub(self.free_min) / 4
+    }
 }
 
 #[easy_ext::ext(DiskSpaceExt)]

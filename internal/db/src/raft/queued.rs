@@ -15,8 +15,10 @@ use tokio::time::Instant;
 
 use super::disk_space::DiskSpace;
 use super::message::{Rejection, Reply, rejection_for};
+use crate::cluster::IndexCatalog;
 use crate::command::{Change, Command, Commit, LeaseCommand, Outcome, Prepare, TxnStep};
 use crate::error::{Error, Reason, Result};
+use crate::raft::blocking::blocking;
 use crate::state_machine::indexes::{self, ShardCatalog};
 use crate::state_machine::{EntryLimit, disk_cost, write_too_large};
 use crate::telemetry::traces::{TraceContext, current};
@@ -191,13 +193,13 @@ impl QueuedCommands {
     }
 
     /// Returns the disk space that the commands need, excluding rewrites of stored documents.
-    pub(crate) fn disk_bytes(&self, indexes: Option<&ShardCatalog>) -> u64 {
+    fn disk_bytes(&self, indexes: Option<&ShardCatalog>) -> u64 {
         self.commands().iter().map(|command| disk_bytes(command, indexes)).sum()
     }
 
-    /// Bounds the index rows that the commands write, whichever indexes their shard has.
-    pub(crate) fn index_bytes_max(&self) -> usize {
-        self.commands().iter().map(indexes::cost::worst_case).sum()
+    /// Bounds the index rows that the commands write.
+    pub(crate) fn index_bytes_max(&self, catalog: &IndexCatalog) -> usize {
+        self.commands().iter().map(|command| indexes::cost::worst_case(command, catalog)).sum()
     }
 
     /// Removes one of several forwarded commands, which gets the outcome [`Outcome::Deferred`]. The
@@ -353,10 +355,25 @@ pub(crate) fn reject_if_disk_full(
     indexes: Option<&ShardCatalog>,
     commands: Vec<QueuedCommands>,
 ) -> Vec<QueuedCommands> {
-    match room.check(commands.iter().map(|queued| queued.disk_bytes(indexes)).sum()) {
+    match room.check(disk_charge(room, indexes, &commands)) {
         Ok(()) => commands,
         Err(full) => keep_deletes(commands, &full),
     }
+}
+
+/// Returns the disk space to charge for `commands`. The bound on index rows is far above their usual
+/// size, so they are measured before the bound could cause a rejection.
+pub(crate) fn disk_charge(
+    disk: &DiskSpace,
+    indexes: Option<&ShardCatalog>,
+    commands: &[QueuedCommands],
+) -> u64 {
+    let bound = commands.iter().map(|queued| queued.disk_bytes(indexes)).sum();
+    let Some(catalog) = indexes.filter(|_| !disk.easily_fits(bound)) else { return bound };
+
+    let measure =
+        |command| disk_bytes(command, None) + indexes::cost::measure(command, catalog) as u64;
+    blocking(|| commands.iter().flat_map(QueuedCommands::commands).map(measure).sum())
 }
 
 /// Returns the deletes among `commands`, and rejects the other commands with the error `full`.

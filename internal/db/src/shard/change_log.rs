@@ -60,7 +60,7 @@ impl Shard {
             Some(marks) if marks.is_etcd() => self.trim_revisions(&replica, &marks, limits).await,
             Some(marks) if !marks.is_whole => self.backfill_expiry_index(&replica).await,
             Some(marks)
-                if !marks.has_touches && replica.state().rules() == EntryRules::Version4 =>
+                if !marks.has_touches && replica.state().rules() >= EntryRules::Version4 =>
             {
                 self.change_history(ChangeLogUpdate::default()).await
             }

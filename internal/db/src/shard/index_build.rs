@@ -30,11 +30,11 @@ impl ReadHandle {
 
 impl Shard {
     /// True if this node leads the shard, and the shard's indexes differ from the cluster's `catalog`
-    /// or are still building.
+    /// or need a build or an upgrade.
     pub(crate) fn has_index_work(&self, catalog: &IndexCatalog) -> bool {
         let Some(replica) = self.route.local_replica() else { return false };
         let is_complete = replica.state().indexes().map_or(catalog.is_unused(), |own| {
-            own.indexes.iter().all(ShardIndex::is_ready) && own.definitions() == *catalog
+            own.indexes.iter().all(ShardIndex::is_backfilled) && is_current(&replica, &own, catalog)
         });
         !is_complete && replica.is_leader()
     }
@@ -56,13 +56,16 @@ impl Shard {
         let Some(replica) = replica else { return Ok(false) };
 
         let own = replica.state().indexes().unwrap_or_default();
-        if own.generation <= catalog.generation && own.definitions() != *catalog {
+        if own.generation <= catalog.generation && !is_current(&replica, &own, catalog) {
             self.propose_command(IndexCommand::SetCatalog(catalog.clone()).into())?.await?;
-            return Ok(true);
+
+            // The shard ignores a new element index while a very large transaction is prepared.
+            return Ok(replica.state().indexes().is_some_and(|new| new != own));
         }
 
-        // A build leaves the last free space to the clients' writes.
-        match own.indexes.iter().find(|index| !index.is_ready()) {
+        // A build leaves the last free space to the clients' writes. Upgrades come last.
+        let unfinished = own.indexes.iter().filter(|index| !index.is_backfilled());
+        match unfinished.min_by_key(|index| index.is_ready()) {
             Some(index) if !replica.lacks_disk_space() => {
                 self.backfill(&replica, index).await.map(|()| true)
             }
@@ -91,10 +94,17 @@ impl Shard {
     }
 }
 
+/// True if `own` has the indexes of `catalog`, in the newest format that all nodes support.
+fn is_current(replica: &Replica, own: &ShardCatalog, catalog: &IndexCatalog) -> bool {
+    let is_upgraded = own.indexes.is_empty() || own.needs_version_5();
+    own.definitions() == *catalog && (is_upgraded || !replica.state().rules().is_version_5())
+}
+
 /// Lists the keys after the cursor of `index`, about as many as one step processes.
 fn next_step(engine: &dyn Reader, index: &ShardIndex) -> Result<Backfill> {
-    let cursor = index.cursor.clone().expect("the index is building");
-    let start = document_key(&cursor);
+    let (key, cursor) =
+        index.cursor.as_ref().zip(index.step_cursor()).expect("the index is building");
+    let start = document_key(key);
     let end = beyond_prefix(index.definition.prefix().as_bytes()).map(|end| document_key(&end));
     let range = KeyRange::new(&start, Some(end.as_deref().unwrap_or(&DOCUMENTS_END)));
 

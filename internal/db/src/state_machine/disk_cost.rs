@@ -3,7 +3,7 @@
 //! | commands | charge |
 //! |---|---|
 //! | all | [`estimate`], which depends only on the command |
-//! | those that write indexed keys | also `indexes::cost::estimate` |
+//! | those that write indexed keys | also `indexes::cost::estimate`, or `measure` if space is scarce |
 //! | those that rewrite stored documents ([`may_rewrite`]) | also [`rewrite_cost`], from executing the command without writing its batch |
 //!
 //! Work that must not be rejected is paid in advance. A Prepare pays for its Finish, a Commit for

@@ -6,6 +6,7 @@
 //! a shard before it receives a copy.
 
 use super::indexes::IndexedContent;
+use super::indexes::cost::json_text;
 use super::record::{self, StoredDocument};
 use super::{CommandBatch, Lifetime, PendingRow, RowOverlay};
 use crate::command::etcd::Record;
@@ -81,10 +82,7 @@ impl CommandBatch<'_> {
         };
 
         let content = row.as_ref().map(|row| IndexedContent {
-            json: match &row.value {
-                Some(Value::Json(text)) => Some(text),
-                Some(Value::Raw(_)) | None => None,
-            },
+            json: row.value.as_ref().and_then(json_text),
             expires_at: row.expires_at,
         });
         self.update_indexes(key, content)?;

@@ -14,8 +14,9 @@
 //! | is the first, and ends a prepared transaction | it is applied, because a decided transaction must not fail; the limit on its prepare step bounds its size |
 //!
 //! Index rows count like any other rows, except that the rows of a split or restore are always
-//! indexed. A command that parses too much for indexes is treated like one that writes too much. So
-//! is a command of etcd mode whose events do not fit into one change row.
+//! indexed, and that plain writes are exempt from cluster version 5. A command that parses too much
+//! for indexes is treated like one that writes too much. So is a command of etcd mode whose events
+//! do not fit into one change row.
 //!
 //! All later commands of the entry are deferred too. The limit is compatible with replicas of
 //! cluster version 2, which stop with an error on a batch above the same size: every entry that
@@ -120,6 +121,8 @@ pub(crate) fn apply_entry<'c>(
             applying.work.meters_reads =
                 (rules >= EntryRules::Version4 && command.txn().is_some()) || is_etcd_txn(command);
             applying.index_work.is_mandatory = position == 0 && is_mandatory(command, head);
+            applying.index_work.is_plain_write =
+                matches!(command.change, Change::Put { .. } | Change::Delete { .. });
             let had_full_budget = applying.work.is_unused();
             let bytes_before = applying.batch.size_bytes();
             let failed = |error| ReadFailure { command: Some(position), error };
@@ -172,6 +175,8 @@ fn is_mandatory(command: &Command, head: &ShardHeader) -> bool {
     match &command.change {
         Change::TxnStep(step) => matches!(**step, TxnStep::Finish { .. }),
         Change::Split(Split::Rows { rows, .. }) => head.indexes.is_some() && !is_replay(rows),
+        // A backfill step bounds its own work, and must get past any single document.
+        Change::Index(_) => head.indexes().is_some_and(|catalog| catalog.needs_version_5()),
         _ => false,
     }
 }
@@ -184,7 +189,8 @@ impl CommandBatch<'_> {
     }
 
     fn exceeded_limit(&self) -> Option<EntryLimit> {
-        let written = self.batch.size_bytes() + self.index_work.reserved_bytes;
+        let written =
+            self.batch.size_bytes() + self.index_work.reserved_bytes - self.index_work.exempt_bytes;
         if self.work.is_exceeded() {
             self.work.exceeded_limit()
         } else if self.etcd.is_oversized {

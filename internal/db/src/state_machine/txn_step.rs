@@ -105,7 +105,7 @@ impl CommandBatch<'_> {
             }
         }
 
-        self.reserve_index_work(writes.iter().flatten());
+        self.reserve_index_work(writes.iter().flatten())?;
 
         let written: BTreeSet<&Key> = writes.iter().flatten().map(|write| &write.key).collect();
         let keys: BTreeSet<&Key> = part.keys().collect();

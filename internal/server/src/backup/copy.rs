@@ -22,6 +22,7 @@
 //! | `key_groups` | the key group rule, omitted if there is none; releases without key groups reject a backup that has it |
 //! | `has_leases` | `true`, or omitted; releases without leases reject a backup that has it |
 //! | `has_indexes` | `true`, or omitted; releases without secondary indexes reject a backup that has it, because their writes would leave the index rows stale |
+//! | `index_version` | the cluster version that the index rows need, omitted below 5; release 0.4.0 rejects a backup that has it |
 //! | `etcd` | `true`, or omitted; releases without etcd mode reject a backup that has it |
 //! | `files` | array of `{"path", "bytes", "crc32c"}`, sorted by path; paths are relative and use `/` |
 //!
@@ -44,7 +45,7 @@ use serde::{Deserialize, Serialize};
 use super::manifest::{MAGIC, seal, unseal};
 use super::target::{check_name, free_name};
 use crate::access::Document;
-use crate::cluster::KeyGroups;
+use crate::cluster::{Capability, KeyGroups};
 use crate::config::Engine;
 use crate::error::{Error, Reason, Result};
 use crate::node::RESTORE;
@@ -106,6 +107,9 @@ pub struct Manifest {
     /// True if the shards may have secondary indexes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_indexes: bool,
+    /// The cluster version that the index rows need, if it is above 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) index_version: Option<u32>,
     /// True if the cluster is in etcd mode.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) etcd: bool,
@@ -245,16 +249,16 @@ fn write(
 ) -> Result<CopySummary> {
     check_all_here(shards)?;
     let (mut keys, mut has_leases) = (0, false);
-    let mut has_indexes = false;
+    let mut index_version = None;
     let mut etcd = false;
     for (number, shard) in (0..).zip(shards) {
         let engine = shard.engine()?;
         // Check before and after, because a lease or an index may be added or removed in between.
         has_leases |= copied_leases::has_leases(&*engine)?;
-        has_indexes |= is_indexed(&*engine)?;
+        index_version = index_version.max(version_of_indexes(&*engine)?);
         engine.checkpoint(&path.join(shard_directory(number)))?;
         has_leases |= copied_leases::has_leases(&*engine)?;
-        has_indexes |= is_indexed(&*engine)?;
+        index_version = index_version.max(version_of_indexes(&*engine)?);
         etcd |= ChangeLogBounds::read(&*engine)?.is_some_and(|bounds| bounds.is_etcd());
         keys += super::key_count::count_keys(&*engine, shards.len());
     }
@@ -271,7 +275,8 @@ fn write(
         // The rule does not apply to the unsplit shard, even if the split has ended meanwhile.
         key_groups: shards.get(1).and_then(|shard| shard.route().key_groups()),
         has_leases,
-        has_indexes,
+        has_indexes: index_version.is_some(),
+        index_version: index_version.filter(|version| *version > Capability::Indexes.since()),
         etcd,
         files,
     };
@@ -310,9 +315,12 @@ fn source_error(path: &Path, node: &str, error: storage::Error) -> Error {
     Error::new(Reason::Corruption, message)
 }
 
-/// True if the shard in `engine` has a secondary index.
-fn is_indexed(engine: &dyn storage::Reader) -> Result<bool> {
-    Ok(ShardCatalog::read(engine)?.is_some_and(|catalog| !catalog.indexes.is_empty()))
+/// Returns the cluster version that the shard's indexes need, or `None` if it has no index.
+fn version_of_indexes(engine: &dyn storage::Reader) -> Result<Option<u32>> {
+    let catalog = ShardCatalog::read(engine)?.unwrap_or_default();
+    let needed =
+        if catalog.needs_version_5() { Capability::FieldExpressions } else { Capability::Indexes };
+    Ok((!catalog.indexes.is_empty()).then_some(needed.since()))
 }
 
 /// Lists the files under `directory/prefix` with their checksums, and syncs the directories.

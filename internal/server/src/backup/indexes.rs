@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::prepared::VerifiedBackup;
 use super::{BackupError, Progress};
-use crate::cluster::IndexDefinition;
+use crate::cluster::{IndexCatalog, IndexDefinition};
 use crate::error::{Error, Reason, Result};
 use crate::net::Client;
 use crate::proto::v1::CreateIndexRequest;
@@ -28,12 +28,17 @@ pub struct RestoredIndexes {
     pub left_out: u64,
 }
 
-/// Returns the definitions in the backup's newest catalog. The catalogs of the shards differ if an
-/// index was created or dropped during the backup. Blocks on disk reads.
+/// Returns the definitions in the backup's [`catalog`].
 pub(super) fn definitions(
     prepared: &VerifiedBackup,
     progress: &dyn Progress,
 ) -> Result<Vec<IndexDefinition>> {
+    Ok(catalog(prepared, progress)?.indexes.into_values().map(Arc::unwrap_or_clone).collect())
+}
+
+/// Returns the backup's newest catalog. The catalogs of the shards differ if an index was created or
+/// dropped during the backup. Blocks on disk reads.
+pub(super) fn catalog(prepared: &VerifiedBackup, progress: &dyn Progress) -> Result<IndexCatalog> {
     let mut newest = prepared.point_indexes.clone();
     for (shard, rows) in prepared.contents.shards.iter().zip(&prepared.shards) {
         rows.read(KeyRange::new(&CATALOG, Some(&ENTRY)), |entry: EntryRef<'_>| {
@@ -51,7 +56,7 @@ pub(super) fn definitions(
             Ok::<_, Error>(())
         })?;
     }
-    Ok(newest.indexes.into_values().map(Arc::unwrap_or_clone).collect())
+    Ok(newest)
 }
 
 /// Creates the backup's indexes, and warns about each index that the cluster rejects.
@@ -69,7 +74,11 @@ pub(super) async fn recreate(
         match client.create_index(create_request(&definition)).await {
             Ok(_) => restored.created += 1,
             // The cluster is too old, has too many indexes, or has another index with this name.
-            Err(failure) if failure.reason == Reason::FailedPrecondition.as_str() => {
+            // Release 0.4.0 rejects a field expression as an invalid pointer.
+            Err(failure)
+                if failure.reason == Reason::FailedPrecondition.as_str()
+                    || failure.reason == Reason::InvalidRequest.as_str() =>
+            {
                 restored.left_out += 1;
                 progress.warn(&format!(
                     "not restored: index {} ({}); the restore continues without it, and you can create it later with `{}`",
@@ -88,7 +97,7 @@ fn create_request(definition: &IndexDefinition) -> CreateIndexRequest {
     let mut request = CreateIndexRequest::default();
     definition.name().clone_into(&mut request.name);
     definition.prefix().clone_into(&mut request.prefix);
-    request.fields = definition.fields().iter().map(|field| field.as_str().to_owned()).collect();
+    request.fields = definition.expressions().iter().map(ToString::to_string).collect();
 
     if let Some(partition) = definition.partition() {
         request.segments = partition.segments.into();

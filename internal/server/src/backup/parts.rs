@@ -26,16 +26,18 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use kvstore_json::Field;
 
-use super::leases;
 use super::prepared::VerifiedBackup;
 use super::restore::{Row, read};
+use super::{indexes, leases};
 use crate::cluster::{ShardLayout, slice_of};
 use crate::command::etcd::RecordMeta;
 use crate::command::lease_hash;
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::loaded_row::Value as LoadedValue;
 use crate::proto::admin::{LoadedEtcdRow, LoadedLease, LoadedRequestId, LoadedRow};
+use crate::state_machine::indexes::cost::copy_surcharge;
 use crate::state_machine::request_rows;
 use crate::state_machine::split::{RowDestination, copied};
 use crate::storage::{EntryRef, KeyRange};
@@ -45,7 +47,7 @@ use crate::util::time::Timestamp;
 /// The version of the algorithm that divides a backup into numbered parts. Change it whenever any
 /// part would get different rows. It is included in the restore's fingerprint, so that an
 /// interrupted restore starts over if the algorithm has changed.
-pub(super) const SCHEME: u32 = 1;
+const SCHEME: u32 = 1;
 
 /// The target size in bytes of one part, the batch of rows that one restore request carries.
 const PART_BYTES: usize = 1 << 20;
@@ -81,6 +83,14 @@ pub(super) enum PartRows {
     EtcdDocuments(Vec<LoadedEtcdRow>),
     Leases(Vec<LoadedLease>),
     RequestIds(Vec<LoadedRequestId>),
+}
+
+/// Returns the [`SCHEME`] for this backup. Element indexes make its parts smaller than those of
+/// release 0.4.0. Blocks on disk reads.
+pub(super) fn scheme(prepared: &VerifiedBackup) -> Result<u32> {
+    let catalog = indexes::catalog(prepared, &())?;
+    let has_elements = catalog.indexes.values().flat_map(|it| it.expressions()).any(Field::is_each);
+    Ok(SCHEME + (u32::from(has_elements) << 16))
 }
 
 /// Divides the backup into batches of rows for a cluster with this `layout`, and calls `emit`
@@ -124,10 +134,14 @@ fn documents(
     layout: ShardLayout,
     emit: impl FnMut(u32, Vec<LoadedRow>) -> Result<()>,
 ) -> Result<u64> {
+    let catalog = indexes::catalog(prepared, &())?;
     let mut batcher = Batcher::new(layout.shards, emit);
     let mut keys = 0;
     read(prepared, KeyRange::ALL, |Row { key, value, meta, lives_ms }| {
-        let bytes = key.len() + value.bytes().len() + meta.lease.map_or(0, |_| LEASE_BYTES);
+        let bytes = key.len()
+            + value.bytes().len()
+            + meta.lease.map_or(0, |_| LEASE_BYTES)
+            + copy_surcharge(key.as_bytes(), &catalog);
         keys += 1;
         let row = LoadedRow { lives_ms, ..loaded_row(key.to_owned(), value, &meta) };
         batcher.push(layout.slice_of(key.as_bytes()), row, bytes)
@@ -140,10 +154,14 @@ fn etcd_documents(
     prepared: &VerifiedBackup,
     emit: impl FnMut(u32, Vec<LoadedEtcdRow>) -> Result<()>,
 ) -> Result<u64> {
+    let catalog = indexes::catalog(prepared, &())?;
     let mut batcher = Batcher::new(1, emit);
     let mut keys = 0;
     read(prepared, KeyRange::ALL, |Row { key, value, meta, .. }| {
-        let bytes = key.len() + value.bytes().len() + REVISION_BYTES;
+        let bytes = key.len()
+            + value.bytes().len()
+            + REVISION_BYTES
+            + copy_surcharge(key.as_bytes(), &catalog);
         keys += 1;
         batcher.push(0, loaded_etcd_row(key.to_owned(), value, &meta), bytes)
     })?;

@@ -17,7 +17,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use super::aging::Aging;
 use super::in_doubt::Decisions;
 use super::indexes::{self, RestoredIndexes};
-use super::parts::{PartRows, RestorePart, SCHEME, partition};
+use super::parts::{PartRows, RestorePart, partition, scheme};
 use super::prepared::VerifiedBackup;
 use super::{BackupError, Progress, etcd_mode, key_group_rule, leases};
 use crate::cluster::{ShardLayout, describe_key_groups};
@@ -29,6 +29,7 @@ use crate::proto::admin::{
     LoadRequestIdsRequest, LoadRowsRequest, RestoredSlice,
 };
 use crate::proto::v1::RangeRequest;
+use crate::raft::blocking::blocking;
 use crate::raft::state::version_floor;
 use crate::state_machine::StoredRow;
 use crate::state_machine::locks::ResolvedIntent;
@@ -297,8 +298,9 @@ async fn begin(
     prepared: &VerifiedBackup,
     counts_age: bool,
 ) -> Result<(BeginRestoreResponse, TargetRelease), BackupError> {
+    let scheme = blocking(|| scheme(prepared))?;
     // A restore that treats TTLs differently starts over.
-    let fingerprint = prepared.checksum.wrapping_add(SCHEME) ^ u32::from(counts_age) << 31;
+    let fingerprint = prepared.checksum.wrapping_add(scheme) ^ u32::from(counts_age) << 31;
     let begun = client
         .begin_restore(BeginRestoreRequest { fingerprint, supports_key_groups: true })
         .await?;

@@ -74,7 +74,7 @@ pub fn restore_node(path: &Path, settings: &NodeSettings) -> Result<Manifest, Er
         )));
     }
 
-    let needed = Capability::Indexes.since();
+    let needed = manifest.index_version.unwrap_or(Capability::Indexes.since());
     if manifest.has_indexes && config.cluster.version_max.is_some_and(|version| version < needed) {
         return Err(Error::Foreign(format!(
             "the backup has indexes, which need cluster version {needed}; unset kvstore.cluster.version-max"

@@ -188,6 +188,8 @@ fn is_too_large(failure: &Failure, sizes: &Sizes) -> bool {
         Some("kvstore.limits.batch-size") => keep(&sizes.bytes, 1),
         // Leave a margin, because the node's limit also counts the encoding overhead of each entry.
         Some("kvstore.limits.request-size") => keep(&sizes.bytes, 2),
+        // These depend on the indexes that cover the keys, so they imply no size for later batches.
+        Some("bytes written to one shard" | "bytes parsed for indexes in one shard") => true,
         _ => false,
     }
 }

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use kvstore_json::Field;
+
 use super::{ClusterState, TransitionError, refuse};
 use crate::cluster::{
     Capability, INDEXES_MAX, INDEXES_PER_KEY_MAX, IndexCatalog, IndexDefinition, VersionGate as _,
@@ -18,12 +20,19 @@ impl ClusterState {
     ///
     /// # Errors
     ///
-    /// Fails below cluster version 4, if another definition has the name, or at a limit.
+    /// Fails if the cluster version is too old, if another definition has the name, or at a limit.
     pub fn create_index(&mut self, definition: &IndexDefinition) -> Result<bool, TransitionError> {
         if !self.has_capability(Capability::Indexes) {
             return refuse(format!(
                 "indexes need version {} of the cluster; run `kvstore cluster upgrade` to find nodes with an older release",
                 Capability::Indexes.since()
+            ));
+        }
+
+        if let Some(field) = self.unsupported_field(definition) {
+            return refuse(format!(
+                "the field {field} needs version {} of the cluster; run `kvstore cluster upgrade` to find nodes with an older release",
+                Capability::FieldExpressions.since()
             ));
         }
 
@@ -55,10 +64,18 @@ impl ClusterState {
     /// Replaces the catalog with a shard's if that is newer, which happens only if the shard's data
     /// comes from another cluster, as after a recovery.
     pub fn adopt_indexes(&mut self, catalog: &IndexCatalog) {
-        if catalog.generation > self.indexes.generation && self.has_capability(Capability::Indexes)
+        if catalog.generation > self.indexes.generation
+            && self.has_capability(Capability::Indexes)
+            && catalog.indexes.values().all(|it| self.unsupported_field(it).is_none())
         {
             self.indexes = catalog.clone();
         }
+    }
+
+    /// Returns a field of `definition` that some node may be unable to decode.
+    fn unsupported_field<'a>(&self, definition: &'a IndexDefinition) -> Option<&'a Field> {
+        let field = definition.expressions().iter().find(|field| !field.is_plain());
+        field.filter(|_| !self.has_capability(Capability::FieldExpressions))
     }
 
     fn check_index_limits(&self, new: &IndexDefinition) -> Result<(), TransitionError> {
@@ -110,6 +127,19 @@ mod tests {
         assert_eq!(state.create_index(&index("a", "")), Ok(true));
         assert_eq!(state.indexes().indexes.keys().collect::<Vec<_>>(), [&3]);
         assert_eq!(ClusterState::from_json(&state.to_json()), Ok(state));
+    }
+
+    #[test]
+    fn field_expressions_need_version_5() {
+        let descending = IndexDefinition::new("d", "", &["-/a".to_owned()], None).expect("valid");
+        let mut new = state(5);
+        assert_eq!(new.create_index(&descending), Ok(true));
+
+        let mut old = state(4);
+        assert!(old.create_index(&descending).expect_err("rejected").0.contains("version 5"));
+        old.adopt_indexes(new.indexes());
+        assert!(old.indexes().is_unused());
+        assert_eq!(ClusterState::from_json(&new.to_json()), Ok(new));
     }
 
     #[test]

@@ -17,12 +17,12 @@ use crate::util::time::Timestamp;
 
 impl Proposal {
     /// Returns the rules with which the commands must be applied. All rules of etcd mode are
-    /// reported as [`EntryRules::Etcd`].
+    /// reported as [`EntryRules::Etcd`], and other newer rules as [`EntryRules::Version4`].
     #[doc(hidden)]
     pub fn rules(&self) -> EntryRules {
         match working::EntryRules::of(self) {
             working::EntryRules::Version3 => EntryRules::Version3,
-            working::EntryRules::Version4 => EntryRules::Version4,
+            working::EntryRules::Version4 | working::EntryRules::Version5 => EntryRules::Version4,
             working::EntryRules::Etcd | working::EntryRules::Etcd5 => EntryRules::Etcd,
         }
     }

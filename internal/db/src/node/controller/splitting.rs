@@ -58,7 +58,9 @@ use crate::raft::blocking::blocking;
 use crate::raft::replica::{RETRY_PAUSE, Replica};
 use crate::raft::state::changes::TrackingGuard;
 use crate::state_machine::copied_leases;
+use crate::state_machine::indexes::cost::copy_surcharge;
 use crate::state_machine::indexes::rows as index_rows;
+use crate::state_machine::record::DOCUMENT;
 use crate::state_machine::split::{RowDestination, copied, needed_by_key};
 use crate::storage::{Direction, KeyRange, StorageEngine};
 use crate::util::time::Timestamp;
@@ -420,7 +422,7 @@ impl<'a> Attempt<'a> {
                     && let Some(key) = keys.next()
                 {
                     let row = self.look_up(&key)?;
-                    bytes += row.as_ref().map_or(0, |(_, row)| row.size_bytes());
+                    bytes += row.as_ref().map_or(0, |(_, row)| self.weight(row));
                     rows.extend(row);
                 }
                 Ok::<_, Error>(rows)
@@ -454,7 +456,7 @@ impl<'a> Attempt<'a> {
                 }
 
                 let row = self.row(entry.key, entry.value, entry.expires_at)?;
-                bytes += row.as_ref().map_or(0, |(_, row)| row.size_bytes());
+                bytes += row.as_ref().map_or(0, |(_, row)| self.weight(row));
                 rows.extend(row);
             }
             Ok((rows, None))
@@ -493,9 +495,15 @@ impl<'a> Attempt<'a> {
         Ok(Some((needed, CopiedRow { key, value: Some(value), lives_ms })))
     }
 
+    /// Returns the bytes that `row` counts towards the size of a chunk.
+    fn weight(&self, row: &CopiedRow) -> usize {
+        let key = row.key.strip_prefix(&[DOCUMENT]);
+        row.size_bytes() + key.map_or(0, |key| copy_surcharge(key, &self.source.indexes()))
+    }
+
     /// Sends rows to their destination shards, and waits until they are applied.
     async fn send(&mut self, rows: Vec<NeededRow>) -> Result<()> {
-        let chunk_bytes = rows.iter().map(|(_, row)| row.size_bytes()).sum();
+        let chunk_bytes = rows.iter().map(|(_, row)| self.weight(row)).sum();
         let mut of_shards = vec![Vec::new(); self.shards.len()];
         let slices = u32::try_from(self.shards.len()).expect("the shard count fits in a u32");
         for (needed, row) in rows {

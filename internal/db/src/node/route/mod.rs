@@ -54,7 +54,7 @@ use self::leader_hint::LeaderHint;
 pub(super) use self::pacer::Pacers;
 use self::queue::{CommandQueue, IN_FLIGHT_MAX};
 use super::shared_barrier::SharedBarrier;
-use crate::cluster::{KeyGroups, ShardLayout};
+use crate::cluster::{IndexCatalog, KeyGroups, ShardLayout};
 use crate::command::Command;
 use crate::error::{Error, Reason, Result};
 use crate::peers::transport::Lane;
@@ -91,6 +91,8 @@ pub struct ShardRoute {
     token_checksums: AtomicBool,
     /// True if every node can decode a reply that names an exceeded limit.
     names_limits: AtomicBool,
+    /// The cluster's secondary indexes, which limit the number of keys in a batch.
+    indexes: ArcSwap<IndexCatalog>,
 }
 
 /// The parts of a route that exist once the node has joined its cluster.
@@ -130,6 +132,7 @@ impl ShardRoute {
             barrier: SharedBarrier::default(),
             token_checksums: AtomicBool::new(false),
             names_limits: AtomicBool::new(false),
+            indexes: ArcSwap::default(),
         })
     }
 
@@ -225,6 +228,17 @@ impl ShardRoute {
     /// True if every node of the cluster can read watch tokens with checksums.
     pub(crate) fn allows_token_checksums(&self) -> bool {
         self.token_checksums.load(Ordering::Relaxed)
+    }
+
+    /// Returns the cluster's secondary indexes, as far as this node knows them.
+    pub(super) fn indexes(&self) -> Arc<IndexCatalog> {
+        self.indexes.load_full()
+    }
+
+    pub(super) fn set_indexes(&self, catalog: &IndexCatalog) {
+        if self.indexes.load().generation != catalog.generation {
+            self.indexes.store(Arc::new(catalog.clone()));
+        }
     }
 
     pub(crate) fn set_token_checksums(&self, is_allowed: bool) {

@@ -38,6 +38,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::child_routes::ChildRoutes;
 use super::window::Allowance;
+use crate::cluster::IndexCatalog;
 use crate::command::{Change, Command, encode_proposal};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
@@ -247,6 +248,7 @@ impl CommandQueue {
     pub(super) fn take_within(
         &self,
         mut allowance: Allowance<'_>,
+        indexes: &IndexCatalog,
         leads: bool,
     ) -> Vec<QueuedCommands> {
         let mut waiting = self.waiting.lock();
@@ -278,7 +280,7 @@ impl CommandQueue {
             }
 
             bytes += size;
-            index_bytes += next.index_bytes_max();
+            index_bytes += next.index_bytes_max(indexes);
             if !taken.is_empty() && (bytes > ENTRY_BYTES_MAX || index_bytes > BATCHED_BYTES_MAX) {
                 waiting.queue.push_front(next);
                 break;

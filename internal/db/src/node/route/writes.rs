@@ -112,7 +112,8 @@ impl ShardRoute {
 
             let pacer = active.pacer(&leader);
             let allowance = pacer.windows.allowance(self.id);
-            let commands = active.queue.take_within(allowance, matches!(leader, Target::Here(_)));
+            let leads = matches!(leader, Target::Here(_));
+            let commands = active.queue.take_within(allowance, &self.indexes.load(), leads);
             // Commands that did not fit into this batch belong to the same round.
             has_backlog = active.queue.has_candidates();
             match leader {

@@ -1,4 +1,4 @@
-//! Tests that leaders use the rules of cluster version 4 only if every node can apply them.
+//! Tests that leaders use the rules of a cluster version only if every node can apply them.
 
 use std::time::Duration;
 
@@ -11,7 +11,11 @@ use crate::command::EntryRules;
 
 #[test]
 fn entry_rules_follow_the_cluster_version() {
-    for (version_max, expected) in [(Some(3), EntryRules::Version3), (None, EntryRules::Version4)] {
+    for (version_max, expected) in [
+        (Some(3), EntryRules::Version3),
+        (Some(4), EntryRules::Version4),
+        (None, EntryRules::Version5),
+    ] {
         simulate(1, async || {
             let cluster = Cluster::new(Shape { version_max, ..shape() }, 1);
             cluster.start_all().await.expect("empty disks that work");

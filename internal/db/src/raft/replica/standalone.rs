@@ -37,6 +37,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::{Consensus, Metrics, Replica, ServerMetrics, Settings};
+use crate::cluster::IndexCatalog;
 use crate::command::encode_proposal_with;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
@@ -45,7 +46,7 @@ use crate::raft::disk_reservation::Reservation;
 use crate::raft::encoding::entry_bytes;
 use crate::raft::lock_queue::LockWaitQueue;
 use crate::raft::log::GroupLog;
-use crate::raft::queued::{QueuedCommands, count_stages, reject_if_disk_full};
+use crate::raft::queued::{QueuedCommands, count_stages, disk_charge, reject_if_disk_full};
 use crate::raft::state::{ReplicaState, StagedBatch};
 use crate::raft::types::{
     Entry, GroupId, LeaderId, LogId, Membership, Outcomes, ReplicaId, StoredMembership, Vote,
@@ -289,6 +290,11 @@ impl StandaloneWriter {
         self.replica.group
     }
 
+    /// Returns the shard's secondary indexes.
+    pub(crate) fn index_catalog(&self) -> IndexCatalog {
+        self.replica.state.indexes().map(|catalog| catalog.definitions()).unwrap_or_default()
+    }
+
     /// True if the shard has ever had a secondary index.
     pub(crate) fn may_have_indexes(&self) -> bool {
         self.replica.state.indexes().is_some()
@@ -370,7 +376,7 @@ impl StandaloneWriter {
         };
 
         let indexes = self.replica.state.indexes();
-        let bytes = commands.iter().map(|queued| queued.disk_bytes(indexes.as_deref())).sum();
+        let bytes = disk_charge(&self.replica.settings.room, indexes.as_deref(), &commands);
         if self.replica.settings.room.check(bytes).is_err() {
             return Err(commands);
         }

@@ -116,6 +116,8 @@ impl ReplicaState {
             EntryRules::Etcd5
         } else if is_etcd {
             EntryRules::Etcd
+        } else if self.has_version_5_rules.load(Ordering::Relaxed) {
+            EntryRules::Version5
         } else if self.has_version_4_rules.load(Ordering::Relaxed) {
             EntryRules::Version4
         } else {
@@ -128,7 +130,7 @@ impl ReplicaState {
         self.has_version_4_rules.store(is_supported, Ordering::Relaxed);
     }
 
-    /// Sets whether every node can apply entries with [`EntryRules::Etcd5`].
+    /// Sets whether every node can apply [`EntryRules::Version5`] and [`EntryRules::Etcd5`].
     pub(crate) fn set_version_5_rules(&self, is_supported: bool) {
         self.has_version_5_rules.store(is_supported, Ordering::Relaxed);
     }

@@ -188,7 +188,7 @@ impl ReplicaState {
 mod tests {
     use super::*;
     use crate::cluster::IndexDefinition;
-    use crate::state_machine::indexes::rows::{CATALOG, ShardCatalog, ShardIndex};
+    use crate::state_machine::indexes::rows::{CATALOG, IndexFormat, ShardCatalog, ShardIndex};
     use crate::state_machine::record::document_row;
     use crate::storage::memory::MemoryEnvironment;
     use crate::storage::{Durability, Environment as _, WriteBatch};
@@ -259,7 +259,13 @@ mod tests {
     fn index_audit_shortens_steps_and_does_not_change_the_hash() {
         let definition = IndexDefinition::new("by-age", "", &["/age".to_owned()], None);
         let definition = definition.expect("it is valid").into();
-        let index = ShardIndex { id: 1, definition, cursor: None, documents: 0 };
+        let index = ShardIndex {
+            id: 1,
+            definition,
+            cursor: None,
+            documents: 0,
+            format: IndexFormat::Version5,
+        };
         let catalog = ShardCatalog { generation: 1, indexes: vec![index] }.encode();
 
         let json = Value::Json(format!("\"{}\"", "x".repeat(300 << 10)).into());

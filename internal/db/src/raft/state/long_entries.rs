@@ -57,7 +57,7 @@ fn looks_short<'c>(
     let mut bytes = 0;
     commands.all(|command| {
         bytes += command.change.size_bytes();
-        bytes += head.indexes().map_or(0, |catalog| indexes::cost::estimate(command, catalog));
+        bytes += head.indexes().map_or(0, |catalog| indexes::cost::typical(command, catalog));
         let may_scan = match &command.change {
             Change::Etcd(etcd) => matches!(&**etcd, EtcdCommand::Txn { txn, .. } if txn.may_scan()),
             Change::History(_) => rules.is_etcd(),

@@ -1,7 +1,7 @@
 //! Verifies a shard's secondary indexes against its documents, for the consistency check.
 //!
 //! Comparing replicas cannot find a fault on a single node, or a bug that all replicas share. The
-//! audit therefore derives the rows that each ready index must have from the documents, and compares
+//! audit therefore derives the rows that each complete index must have from the documents, and compares
 //! them with the stored rows. The two sets are visited in different orders, so each is summarized by
 //! an additive multiset hash. That needs one scan, no lookups and constant memory for each index,
 //! but does not identify the faulty row.
@@ -58,9 +58,9 @@ struct AuditedIndex {
 }
 
 impl AuditedIndex {
-    /// Compares the hashes. An index that is still being built is incomplete, and has no fault.
+    /// Compares the hashes. An index that is being built or upgraded is incomplete, and has no fault.
     fn fault(&self) -> Option<IndexFault> {
-        if !self.index.is_ready() || self.stored == self.expected {
+        if !self.index.is_backfilled() || self.stored == self.expected {
             return None;
         }
 
@@ -141,7 +141,7 @@ impl IndexAudit {
         let json = StoredDocument::decode(document.value).and_then(|stored| stored.json_text());
 
         let mut bytes = 0;
-        for audited in self.indexes.values_mut().filter(|audited| audited.index.is_ready()) {
+        for audited in self.indexes.values_mut().filter(|audited| audited.index.is_backfilled()) {
             let Some(index_rows) = audited.index.rows_of(key, json) else { continue };
             bytes += json.map_or(0, <[u8]>::len);
             for (key, value) in &index_rows {
@@ -188,7 +188,13 @@ mod tests {
         let index = |id, name: &str, field: &str, cursor: Option<&[u8]>| {
             let definition = IndexDefinition::new(name, "user/", &[field.to_owned()], None);
             let definition = Arc::new(definition.expect("it is valid"));
-            ShardIndex { id, definition, cursor: cursor.map(<[u8]>::to_vec), documents: 0 }
+            ShardIndex {
+                id,
+                definition,
+                cursor: cursor.map(<[u8]>::to_vec),
+                documents: 0,
+                format: rows::IndexFormat::Version5,
+            }
         };
         let indexes = vec![index(1, "by-age", "/age", cursor), index(2, "by-name", "/name", None)];
         let catalog = ShardCatalog { generation: 2, indexes };

@@ -1,24 +1,32 @@
 //! Maintains a shard's local secondary indexes, and applies the steps of their online builds.
 //! `docs/internals/indexes.md` describes the design.
 //!
-//! * A document that was written after its index entered the shard's catalog has exactly one entry
-//!   and one reverse row. So does a document whose key is before the index's backfill cursor.
-//! * No other entries exist, and both rows have the expiry time of their document.
+//! * A document that was written after its index entered the shard's catalog has the rows that
+//!   `entries.rs` derives. So does a document whose key is before the index's backfill cursor.
+//! * No other rows exist, except for those of the previous format after the cursor.
+//! * All rows have the expiry time of their document.
 //!
 //! All replicas must stop at the same key, so changing a constant here needs a new cluster version.
 
 pub(crate) mod audit;
-pub(crate) mod cost;
+pub mod cost;
+mod entries;
+mod prepared;
 pub mod rows;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+use kvstore_json::Field;
+
+pub use self::entries::ELEMENTS_MAX;
+use self::entries::{DocumentEntries, has_elements, split_terms};
 use self::rows::{END, ENTRY, REVERSE, row_prefix};
-pub(crate) use self::rows::{ShardCatalog, ShardIndex};
+pub(crate) use self::rows::{IndexFormat, ShardCatalog, ShardIndex};
 use super::CommandBatch;
-use super::locks::Write;
+use super::record::RowKey;
 use super::update::json_of;
 use crate::cluster::IndexCatalog;
 use crate::command::{Backfill, IndexCommand};
@@ -27,10 +35,11 @@ use crate::injected_bugs::{self, Bug};
 use crate::util::time::Timestamp;
 
 /// The bytes of documents that one log entry may parse for indexes. A document counts once for each
-/// indexed field.
+/// indexed field, and arrays and objects in those fields count again (`entries.rs`).
 pub(super) const ENTRY_PARSED_BYTES_MAX: usize = 256 << 20;
 
-/// A backfill step stops after parsing this many bytes, so that it delays later writes only briefly.
+/// A backfill step stops after parsing and writing this many bytes, so that it delays later writes
+/// only briefly.
 pub(crate) const BACKFILL_BYTES_MAX: usize = 1 << 20;
 
 /// The work that a log entry has done for indexes.
@@ -43,9 +52,21 @@ pub(super) struct IndexWork {
     pub(super) reserved_bytes: usize,
     /// True if the current command is applied even if it exceeds the entry's limits.
     pub(super) is_mandatory: bool,
+    /// True if the current command is a plain put or delete. From cluster version 5, its index rows
+    /// and hashes do not count against the entry's limits, because deferring it would reorder a
+    /// session's writes. Batching bounds them instead ([`cost::worst_case`]).
+    pub(super) is_plain_write: bool,
+    /// The part of `written_bytes` that does not count for that reason.
+    pub(super) exempt_bytes: usize,
     /// The indexes whose stored rows the batch deletes. After a recovery, the new cluster may use
     /// one of these ids for another index.
     dropped: Vec<u64>,
+}
+
+impl IndexWork {
+    const fn total_bytes(&self) -> usize {
+        self.parsed_bytes + self.written_bytes
+    }
 }
 
 /// The properties of a document that determine its index rows.
@@ -59,10 +80,7 @@ pub(super) struct IndexedContent<'a> {
 impl CommandBatch<'_> {
     pub(super) fn index_command(&mut self, command: &IndexCommand) -> Result<()> {
         match command {
-            IndexCommand::SetCatalog(catalog) => {
-                self.set_catalog(catalog);
-                Ok(())
-            }
+            IndexCommand::SetCatalog(catalog) => self.set_catalog(catalog),
             IndexCommand::Backfill(step) => self.backfill(step),
         }
     }
@@ -87,30 +105,25 @@ impl CommandBatch<'_> {
         catalog.covering(key).try_for_each(|index| self.update_index(index, key, content))
     }
 
-    /// Counts the work that a prepared transaction will cause against the current entry's limits,
-    /// because its Finish step must not fail.
-    pub(super) fn reserve_index_work<'w>(&mut self, writes: impl Iterator<Item = &'w Write>) {
-        let Some(catalog) = &self.head.indexes else { return };
-
-        for Write { key, value, .. } in writes {
-            let bytes = value.as_ref().map_or(0, |value| value.bytes().len());
-            for index in catalog.covering(key.as_bytes()) {
-                let fields = index.definition.fields().len();
-                self.index_work.parsed_bytes += bytes * fields;
-                self.index_work.reserved_bytes += cost::row_bytes(key.as_bytes(), fields);
-            }
-        }
-    }
-
     /// Empties all indexes, which completes their builds because the shard has no documents. The
     /// caller also clears the batch's overlay.
     pub(super) fn forget_index_rows(&mut self) {
         let Some(catalog) = &mut self.head.indexes else { return };
 
         for index in &mut Arc::make_mut(catalog).indexes {
-            index.cursor = None;
+            index.complete_backfill();
         }
         self.batch.delete_range(&ENTRY, &END);
+    }
+
+    fn reverse_row(
+        &self,
+        index: &ShardIndex,
+        row_key: &RowKey,
+    ) -> Result<Option<(Bytes, Option<Timestamp>)>> {
+        let was_dropped =
+            self.index_work.dropped.contains(&index.id) && !self.rows.contains_key(row_key);
+        if was_dropped { Ok(None) } else { self.row_with_expiry(row_key) }
     }
 
     fn update_index(
@@ -120,42 +133,67 @@ impl CommandBatch<'_> {
         content: Option<IndexedContent<'_>>,
     ) -> Result<()> {
         let reverse_key = index.reverse_key(key);
-        let was_dropped =
-            self.index_work.dropped.contains(&index.id) && !self.rows.contains_key(&reverse_key);
-        let old = if was_dropped { None } else { self.row_with_expiry(&reverse_key)? };
-        let new = content.map(|content| index.sort_keys(content.json));
+        let (old, old_expiry) = self.reverse_row(index, &reverse_key)?.unwrap_or_default();
+        let new = content.map(|it| DocumentEntries::new(index, key, it.json)).unwrap_or_default();
         let expires_at = content.and_then(|content| content.expires_at);
         let expires_at = expires_at.filter(|_| !injected_bugs::is(Bug::ImmortalIndexEntry));
 
         let json_bytes = content.and_then(|content| content.json).map_or(0, <[u8]>::len);
         self.index_work.parsed_bytes += json_bytes * index.definition.fields().len();
+        if !self.index_work.is_plain_write {
+            self.index_work.parsed_bytes += new.container_bytes;
+        }
+
+        let has_same_expiry = old_expiry == expires_at;
+        if new.terms == old && (has_same_expiry || old.is_empty()) {
+            return Ok(());
+        }
 
         let bytes_before = self.batch.size_bytes();
-        if let Some((old_keys, old_expiry)) = &old {
-            let has_same_entry = new.as_ref().is_some_and(|new| new.bytes == old_keys[..]);
-            if has_same_entry && *old_expiry == expires_at {
-                return Ok(());
+        let old_terms = split_terms(index, &old);
+        let new_terms = split_terms(index, &new.terms);
+        debug_assert!(new_terms.is_sorted_by(|a, b| a < b), "a document's terms ascend");
+
+        let keeps_stale_entries = injected_bugs::is(Bug::StaleIndexEntry)
+            || (injected_bugs::is(Bug::StaleElementEntry)
+                && content.is_some()
+                && has_elements(&index.definition));
+        for term in &old_terms {
+            if new_terms.binary_search(term).is_err() && !keeps_stale_entries {
+                self.batch.delete(&[&index.entry_key(key, term)]);
             }
-            if !has_same_entry && !injected_bugs::is(Bug::StaleIndexEntry) {
-                self.batch.delete(&[&index.entry_key(key, old_keys)]);
+        }
+        for term in new_terms {
+            if !has_same_expiry || old_terms.binary_search(&term).is_err() {
+                self.batch.put(&[&index.entry_key(key, term)], &[&new.value(term)], expires_at);
             }
         }
 
-        if let Some(new) = new {
-            self.batch.put(&[&index.entry_key(key, &new.bytes)], &[&new.entry_value()], expires_at);
-            self.put_row(reverse_key, new.bytes, expires_at);
-        } else if old.is_some() {
+        if new.terms.is_empty() {
             self.delete_row(reverse_key);
+        } else {
+            self.put_row(reverse_key, new.terms, expires_at);
         }
 
-        self.index_work.written_bytes += self.batch.size_bytes() - bytes_before;
+        let written = self.batch.size_bytes() - bytes_before;
+        self.index_work.written_bytes += written;
+        if self.index_work.is_plain_write && index.format != IndexFormat::Version4 {
+            self.index_work.exempt_bytes += written;
+        }
         Ok(())
     }
 
-    fn set_catalog(&mut self, catalog: &IndexCatalog) {
+    fn set_catalog(&mut self, catalog: &IndexCatalog) -> Result<()> {
         let old = self.head.indexes.clone().unwrap_or_default();
         if catalog.generation < old.generation {
-            return;
+            return Ok(());
+        }
+
+        // The leader proposes the catalog again until the transaction has finished.
+        let adds_elements =
+            catalog.indexes.iter().any(|(&id, it)| has_elements(it) && old.find(id, it).is_none());
+        if adds_elements && self.has_oversized_txn(catalog)? {
+            return Ok(());
         }
 
         let is_kept =
@@ -169,16 +207,27 @@ impl CommandBatch<'_> {
 
         // A shard that waits for the first rows of a split or restore has nothing to backfill.
         let is_empty = self.head.copying().is_some_and(|copying| copying.parts == Some(0));
+        // The leader may not have learned the cluster version yet, but a field expression implies it.
+        let is_version_5 = self.rules.is_version_5()
+            || old.needs_version_5()
+            || !catalog.indexes.values().flat_map(|it| it.expressions()).all(Field::is_plain);
+
         let indexes = catalog.indexes.iter().map(|(&id, definition)| {
-            old.find(id, definition).cloned().unwrap_or_else(|| ShardIndex {
+            let mut index = old.find(id, definition).cloned().unwrap_or_else(|| ShardIndex {
                 id,
                 definition: Arc::clone(definition),
                 cursor: (!is_empty).then(|| definition.prefix().into()),
                 documents: 0,
-            })
+                format: if is_version_5 { IndexFormat::Version5 } else { IndexFormat::Version4 },
+            });
+            if is_version_5 {
+                index.upgrade();
+            }
+            index
         });
         let new = ShardCatalog { generation: catalog.generation, indexes: indexes.collect() };
         self.head.indexes = Some(Arc::new(new));
+        Ok(())
     }
 
     /// Deletes the rows of all ids but the ascending `kept`, which also removes stray rows.
@@ -198,7 +247,8 @@ impl CommandBatch<'_> {
     /// written after the index entered the catalog, and is therefore indexed already.
     fn backfill(&mut self, step: &Backfill) -> Result<()> {
         let catalog = self.head.indexes.clone().unwrap_or_default();
-        let is_due = |it: &ShardIndex| it.id == step.id && it.cursor.as_ref() == Some(&step.cursor);
+        let is_due =
+            |it: &ShardIndex| it.id == step.id && it.step_cursor().as_ref() == Some(&step.cursor);
         let Some(position) = catalog.indexes.iter().position(is_due) else { return Ok(()) };
 
         let mut index = catalog.indexes[position].clone();
@@ -214,16 +264,19 @@ impl CommandBatch<'_> {
             {
                 let content =
                     IndexedContent { json: json_of(&document), expires_at: document.expires_at };
+                let work_before = self.index_work.total_bytes();
                 self.update_index(&index, key.as_bytes(), Some(content))?;
 
-                bytes += document.value.bytes().len() * index.definition.fields().len();
+                let read = document.value.bytes().len() * index.definition.fields().len();
+                let work = self.index_work.total_bytes() - work_before;
+                bytes += if index.format == IndexFormat::Version4 { read } else { read.max(work) };
                 index.documents += 1;
             }
             index.cursor = Some([key.as_bytes(), &[0]].concat());
         }
 
         if step.is_last && keys.len() == 0 {
-            index.cursor = None;
+            index.complete_backfill();
         }
         Arc::make_mut(self.head.indexes.insert(catalog)).indexes[position] = index;
         Ok(())

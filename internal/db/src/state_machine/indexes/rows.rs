@@ -2,18 +2,20 @@
 //!
 //! | Row | Key | Value |
 //! |---|---|---|
-//! | catalog | `00 77` | generation, number of indexes, each: id, definition (`IndexDefinition::put`), backfilled documents (varints), is building (1), and if so its cursor (slice) |
-//! | entry | `00 78`, id (8, big-endian), partition, the sort key of each field, the key without its scope | length of the last sort key (varint) |
-//! | reverse | `00 79`, id (8, big-endian), the key without the index's prefix | the sort key of each field |
+//! | catalog | `00 77` | generation, number of indexes, each: id, definition (`IndexDefinition::put`), backfilled documents plus the [`IndexFormat`] times 2^62 (varints), is building (1), and if so its cursor (slice) |
+//! | entry | `00 78`, id (8, big-endian), partition, term (`entries.rs`), the key without its scope | length of the last sort key (varint); empty for a hashed or an element entry |
+//! | reverse | `00 79`, id (8, big-endian), the key without the index's prefix | the terms of the document's entries |
 //!
 //! The partition is the key's scope (`IndexDefinition::scope`) without the index's prefix. Entries
-//! and reverse rows expire with their document. The reverse row locates the entry, so that a write
+//! and reverse rows expire with their document. The reverse row locates the entries, so that a write
 //! need not read the document that it replaces.
 
+use std::ops::Range;
 use std::sync::Arc;
 
-use kvstore_json::{push_sort_key, select};
+use kvstore_json::{SORT_KEY_END, sort_key_len};
 
+use super::entries::{DocumentEntries, split_terms};
 use crate::cluster::{IndexCatalog, IndexDefinition};
 use crate::command::fields::{read_bool, read_many};
 use crate::error::{Error, Reason, Result};
@@ -27,6 +29,25 @@ pub(crate) const REVERSE: [u8; 2] = [RESERVED_PREFIX, b'y'];
 
 /// The exclusive end of all index rows.
 pub(crate) const END: [u8; 2] = [RESERVED_PREFIX, b'z'];
+
+/// Starts the terms of the hashed section, which follows the ordinary entries of its partition.
+pub(super) const HASHED: u8 = SORT_KEY_END;
+
+/// The format shares a number with the count of backfilled documents, so that release 0.4.0 can
+/// still read the definitions in a backup.
+const FORMAT_SHIFT: u32 = 62;
+
+/// The rows that an index has, and the rules for writing them. The discriminants are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IndexFormat {
+    /// As in release 0.4.0, with exactly one entry for each document.
+    Version4 = 0,
+    /// With hashed entries and field expressions.
+    Version5 = 1,
+    /// A complete index of `Version4` whose backfill adds the hashed entries. Writes treat it as
+    /// `Version5`.
+    Upgrading = 2,
+}
 
 /// The indexes of one shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -46,12 +67,7 @@ pub struct ShardIndex {
     pub(crate) cursor: Option<Vec<u8>>,
     /// The number of documents that the backfill has indexed.
     pub(crate) documents: u64,
-}
-
-/// The concatenated sort keys of a document's indexed fields.
-pub(super) struct SortKeys {
-    pub(super) bytes: Vec<u8>,
-    last_start: usize,
+    pub(crate) format: IndexFormat,
 }
 
 impl ShardCatalog {
@@ -75,10 +91,10 @@ impl ShardCatalog {
         put_varint(&mut row, self.generation);
         put_varint(&mut row, self.indexes.len() as u64);
 
-        for ShardIndex { id, definition, cursor, documents } in &self.indexes {
+        for ShardIndex { id, definition, cursor, documents, format } in &self.indexes {
             put_varint(&mut row, *id);
             definition.put(&mut row);
-            put_varint(&mut row, *documents);
+            put_varint(&mut row, documents | ((*format as u64) << FORMAT_SHIFT));
             row.push(cursor.is_some().into());
             if let Some(cursor) = cursor {
                 put_slice(&mut row, cursor);
@@ -91,12 +107,19 @@ impl ShardCatalog {
         let mut row = Cursor::new(row);
         let generation = row.varint()?;
         let indexes = read_many(&mut row, |row| {
-            Some(ShardIndex {
-                id: row.varint()?,
-                definition: Arc::new(IndexDefinition::read(row)?),
-                documents: row.varint()?,
-                cursor: if read_bool(row)? { Some(row.slice()?.to_vec()) } else { None },
-            })
+            let id = row.varint()?;
+            let definition = Arc::new(IndexDefinition::read(row)?);
+            let progress = row.varint()?;
+            let cursor = if read_bool(row)? { Some(row.slice()?.to_vec()) } else { None };
+
+            let documents = progress & ((1 << FORMAT_SHIFT) - 1);
+            let format = match progress >> FORMAT_SHIFT {
+                0 => IndexFormat::Version4,
+                1 => IndexFormat::Version5,
+                2 => IndexFormat::Upgrading,
+                _ => return None,
+            };
+            Some(ShardIndex { id, definition, cursor, documents, format })
         })?;
         row.is_empty().then_some(Self { generation, indexes })
     }
@@ -113,6 +136,12 @@ impl ShardCatalog {
         self.indexes.iter().find(|index| index.id == id && *index.definition == *definition)
     }
 
+    /// True if the shard has indexes in the format of cluster version 5. All indexes of a shard are
+    /// upgraded together.
+    pub fn needs_version_5(&self) -> bool {
+        self.indexes.iter().any(|index| index.format != IndexFormat::Version4)
+    }
+
     /// Returns the indexes that cover `key`.
     pub(super) fn covering(&self, key: &[u8]) -> impl Iterator<Item = &ShardIndex> {
         self.indexes.iter().filter(move |index| index.definition.scope(key).is_some())
@@ -120,37 +149,88 @@ impl ShardCatalog {
 }
 
 impl ShardIndex {
-    /// True if the index has an entry for every document that it covers.
+    /// True if the ordinary section is complete.
     pub(crate) const fn is_ready(&self) -> bool {
+        self.is_backfilled() || matches!(self.format, IndexFormat::Upgrading)
+    }
+
+    /// True if the hashed section is complete too.
+    pub(crate) const fn has_hashes(&self) -> bool {
+        self.is_backfilled() && matches!(self.format, IndexFormat::Version5)
+    }
+
+    /// True if the index has all rows of its format.
+    pub(crate) const fn is_backfilled(&self) -> bool {
         self.cursor.is_none()
     }
 
-    /// Returns the entry and the reverse row that a document must have, if the index covers its key.
+    /// Returns the cursor that the next backfill step must name. It depends on the format, because a
+    /// step from before an upgrade omits keys that were then written without hashed entries.
+    pub(crate) fn step_cursor(&self) -> Option<Vec<u8>> {
+        let marker: &[u8] = if self.format == IndexFormat::Version4 { &[] } else { &[HASHED] };
+        Some([marker, self.cursor.as_ref()?].concat())
+    }
+
+    /// Switches an index of cluster version 4 to the current format, and restarts its backfill.
+    pub(super) fn upgrade(&mut self) {
+        if self.format == IndexFormat::Version4 {
+            self.format =
+                if self.is_ready() { IndexFormat::Upgrading } else { IndexFormat::Version5 };
+            self.cursor = Some(self.definition.prefix().into());
+            self.documents = 0;
+        }
+    }
+
+    pub(super) fn complete_backfill(&mut self) {
+        self.cursor = None;
+        if self.format == IndexFormat::Upgrading {
+            self.format = IndexFormat::Version5;
+        }
+    }
+
+    /// Returns the entries and the reverse row that a document must have, if the index covers its key.
     /// `json` is `None` for a raw value.
     pub(crate) fn rows_of(
         &self,
         key: &[u8],
         json: Option<&[u8]>,
-    ) -> Option<[(RowKey, Vec<u8>); 2]> {
+    ) -> Option<Vec<(RowKey, Vec<u8>)>> {
         self.definition.scope(key)?;
 
-        let sort_keys = self.sort_keys(json);
-        let entry = (self.entry_key(key, &sort_keys.bytes), sort_keys.entry_value());
-        Some([entry, (self.reverse_key(key), sort_keys.bytes)])
+        let entries = DocumentEntries::new(self, key, json);
+        let row = |term| (self.entry_key(key, term), entries.value(term));
+        let mut rows: Vec<_> = split_terms(self, &entries.terms).into_iter().map(row).collect();
+        if !rows.is_empty() {
+            rows.push((self.reverse_key(key), entries.terms));
+        }
+        Some(rows)
     }
 
-    /// Returns the prefix of the entries of all keys in `scope`.
+    /// Returns the key ranges of all entries and of all reverse rows.
+    pub(crate) fn row_ranges(&self) -> [Range<RowKey>; 2] {
+        [ENTRY, REVERSE].map(|kind| row_prefix(kind, self.id)..row_prefix(kind, self.id + 1))
+    }
+
+    /// Returns the prefix of the hashed entries of all keys in `scope`.
+    pub(crate) fn hashed_prefix(&self, scope: &[u8]) -> RowKey {
+        let mut row = self.entry_prefix(scope);
+        row.push(HASHED);
+        row
+    }
+
+    /// Returns the prefix of the entries of all keys in `scope`. The ordinary section ends at
+    /// [`Self::hashed_prefix`].
     pub(crate) fn entry_prefix(&self, scope: &[u8]) -> RowKey {
         let mut row = row_prefix(ENTRY, self.id);
         row.extend_from_slice(&scope[self.definition.prefix().len()..]);
         row
     }
 
-    pub(super) fn entry_key(&self, key: &[u8], sort_keys: &[u8]) -> RowKey {
+    pub(super) fn entry_key(&self, key: &[u8], term: &[u8]) -> RowKey {
         let scope = self.definition.scope(key).expect("the index covers the key");
 
         let mut row = self.entry_prefix(scope);
-        row.extend_from_slice(sort_keys);
+        row.extend_from_slice(term);
         row.extend_from_slice(&key[scope.len()..]);
         row
     }
@@ -160,23 +240,12 @@ impl ShardIndex {
         row.extend_from_slice(&key[self.definition.prefix().len()..]);
         row
     }
-
-    pub(super) fn sort_keys(&self, json: Option<&[u8]>) -> SortKeys {
-        let mut keys = SortKeys { bytes: Vec::with_capacity(64), last_start: 0 };
-        for field in self.definition.fields() {
-            keys.last_start = keys.bytes.len();
-            push_sort_key(json.and_then(|json| select(json, field)), &mut keys.bytes);
-        }
-        keys
-    }
 }
 
-impl SortKeys {
-    pub(super) fn entry_value(&self) -> Vec<u8> {
-        let mut value = Vec::new();
-        put_varint(&mut value, (self.bytes.len() - self.last_start) as u64);
-        value
-    }
+/// Splits `bytes` after `count` sort keys. Returns `None` if they are malformed.
+pub(crate) fn split_sort_keys(bytes: &[u8], count: usize) -> Option<(&[u8], &[u8])> {
+    let end = (0..count).try_fold(0, |end, _| Some(end + sort_key_len(&bytes[end..])?))?;
+    Some(bytes.split_at(end))
 }
 
 /// Returns the prefix of the entries or of the reverse rows of the index `id`.

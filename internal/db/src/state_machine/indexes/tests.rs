@@ -1,6 +1,8 @@
 //! Tests the stored format of indexes, and the limits on their work. The determinism test audits the
 //! rows after random commands of every kind.
 
+mod version_5;
+
 use super::audit::IndexAudit;
 use super::*;
 use crate::cluster::{IndexDefinition, KeyGroups};
@@ -13,11 +15,11 @@ use crate::storage::memory::MemoryEnvironment;
 use crate::storage::{Direction, Durability, Environment as _, KeyRange, StorageEngine};
 use crate::types::{Key, ShardId, Value};
 
-struct Shard(Arc<dyn StorageEngine>);
+struct Shard(Arc<dyn StorageEngine>, EntryRules);
 
 impl Shard {
     fn new() -> Self {
-        Self(MemoryEnvironment::new().open("shard").expect("succeeds"))
+        Self(MemoryEnvironment::new().open("shard").expect("succeeds"), EntryRules::Version4)
     }
 
     fn apply_all(&self, commands: &[Command]) -> Vec<Outcome> {
@@ -27,7 +29,7 @@ impl Shard {
     fn write_entry(&self, commands: &[Command]) -> EntryEffect {
         let head = ShardHeader::read(&*self.0).expect("succeeds");
         let now = Timestamp::from_millis(1_000);
-        let effect = apply_entry(&*self.0, &head, now, EntryRules::Version4, commands.iter());
+        let effect = apply_entry(&*self.0, &head, now, self.1, commands.iter());
         let effect = effect.expect("succeeds");
         self.0.write(&effect.batch, Durability::None).expect("succeeds");
         effect
@@ -206,7 +208,7 @@ fn largest_batch_of_plain_writes_is_not_deferred() {
         let mut bytes = 0;
         let puts = (0..).map(|number| Command::from(put(&format!("{number:0900}"), &json)));
         let batch = puts.take_while(|command| {
-            bytes += cost::worst_case(command);
+            bytes += cost::worst_case(command, &IndexCatalog::default());
             bytes <= cost::BATCHED_BYTES_MAX
         });
 

@@ -34,7 +34,11 @@ impl CommandQueue {
 
     /// Takes a batch as the meta group does, which never waits for admission.
     fn take(&self, leads: bool) -> Vec<QueuedCommands> {
-        self.take_within(WriteWindows::default().allowance(GroupId::META), leads)
+        self.take_within(
+            WriteWindows::default().allowance(GroupId::META),
+            &IndexCatalog::default(),
+            leads,
+        )
     }
 }
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{Rng as _, RngCore as _, SeedableRng as _};
+use serde_json::json;
 
 use super::updates;
 use super::*;
@@ -19,7 +20,7 @@ use crate::command::{
 };
 use crate::state_machine::etcd::replay::{ReplayedWrite, replay_rows};
 use crate::state_machine::etcd::tests::EtcdGenerator;
-use crate::state_machine::indexes::ShardCatalog;
+use crate::state_machine::indexes::{ELEMENTS_MAX, ShardCatalog, ShardIndex};
 use crate::state_machine::leases::rows::scan_timers;
 use crate::state_machine::record::{document_key, document_row};
 use crate::types::{LeaseId, RequestLimits, ShardId};
@@ -296,6 +297,10 @@ impl Generator {
         for id in 1..=3 {
             let fields =
                 [&[""][..], &["/n", ""]][usize::from(self.random.random_ratio(1, 8) != (id == 2))];
+            let fields = match id {
+                1 if self.indexes.needs_version_5() => &["nocase(each(/tags))", "-/n"],
+                _ => fields,
+            };
             let fields: Vec<_> = fields.iter().map(ToString::to_string).collect();
             let prefix = if id == 3 { key(1).into_string() } else { String::new() };
             let definition = IndexDefinition::new("index", &prefix, &fields, None).expect("valid");
@@ -311,7 +316,7 @@ impl Generator {
 
     /// Returns the next step of a build. It lists all possible keys, and not only existing ones.
     fn backfill(&mut self) -> Backfill {
-        let building = self.indexes.indexes.iter().find(|index| !index.is_ready());
+        let building = self.indexes.indexes.iter().find(|index| !index.is_backfilled());
         let id = building.map_or(1, |index| index.id);
         let cursor = building.and_then(|index| index.cursor.clone()).unwrap_or_default();
 
@@ -324,6 +329,7 @@ impl Generator {
         let count = self.random.random_range(1..=2 * self.workload.keys);
         let is_last = count >= keys.len();
         keys.truncate(count);
+        let cursor = building.and_then(ShardIndex::step_cursor).unwrap_or_default();
         Backfill { id, cursor, keys, is_last }
     }
 
@@ -478,7 +484,14 @@ impl Generator {
 
     fn value(&mut self) -> Value {
         if !self.random.random_bool(self.workload.large_values) {
-            return Value::Json(self.random.random_range(0..3).to_string().into());
+            let json = match self.random.random_range(0..12) {
+                0 => json!({ "n": 1, "tags": ["a", "A", "b"] }),
+                1 => json!({ "n": 1, "tags": ["b", { "c": 1 }] }),
+                2 => json!({ "n": [1], "tags": ["a", "b"] }),
+                3 => json!({ "n": {}, "tags": (0..=ELEMENTS_MAX).collect::<Vec<_>>() }),
+                number => json!(number % 3),
+            };
+            return Value::Json(json.to_string().into());
         }
         let most = self.noise.len();
         // Every third large value has exactly the maximum size.

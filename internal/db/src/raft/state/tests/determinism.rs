@@ -74,7 +74,13 @@ impl Log {
             // A new leader's clock may be behind.
             let stamp =
                 if generator.random.random_ratio(1, 20) { NOON } else { generator.now.as_millis() };
-            let rules = [EntryRules::Version3, EntryRules::Version4][index % 2];
+            // Version 5 starts late, so that there are indexes to upgrade.
+            let newest = if index > filled + count / 3 {
+                EntryRules::Version5
+            } else {
+                EntryRules::Version4
+            };
+            let rules = [EntryRules::Version3, newest][index % 2];
             let etcd_rules = if index % 3 == 0 { EntryRules::Etcd } else { EntryRules::Etcd5 };
             let rules = if workload.is_etcd { etcd_rules } else { rules };
             let proposal =
@@ -218,7 +224,7 @@ impl Log {
 
 fn set_rules(state: &ReplicaState, rules: EntryRules) {
     state.set_version_4_rules(rules >= EntryRules::Version4);
-    state.set_version_5_rules(rules >= EntryRules::Etcd5);
+    state.set_version_5_rules(rules.is_version_5());
     if rules.is_etcd() {
         state.require_etcd_mode();
     }

@@ -9,7 +9,7 @@ use rand::Rng as _;
 use super::commands::{COMMAND_KINDS, CommandKind, Generator, Workload};
 use super::determinism::{apply_now, for_seeds};
 use super::*;
-use crate::command::{ChangeLogUpdate, TxnId, TxnStep, encode_proposal};
+use crate::command::{ChangeLogUpdate, TxnId, TxnStep, encode_proposal_with};
 use crate::raft::queued::disk_bytes;
 use crate::state_machine::apply_entry;
 
@@ -39,7 +39,7 @@ impl Ledger {
         let rewrites: u64 = state.dry_run(now, commands()).iter().map(|cost| cost.bytes).sum();
         let charged = disk_bytes(command, state.indexes().as_deref()) + rewrites;
 
-        let proposal = encode_proposal(now, commands());
+        let proposal = encode_proposal_with(now, state.rules(), commands());
         let effect = apply_entry(&*state.engine(), &state.head(), now, state.rules(), commands())
             .expect("reads");
         let written = (proposal.bytes().len() + effect.batch.size_bytes()) as u64;
@@ -82,6 +82,7 @@ fn charged_cost_covers_the_written_bytes() {
         let mut generator =
             Generator::new(seed, Workload { keys: 8, large_values, ttl_max: 5, is_etcd: false });
         let mut ledger = Ledger::new();
+        ledger.state.set_version_5_rules(seed % 4 >= 2);
 
         for _ in 0..1_000 {
             let pause = Duration::from_millis(generator.random.random_range(0..200));

@@ -30,7 +30,7 @@ impl Shard {
     }
 
     fn take(&self) -> Vec<QueuedCommands> {
-        self.queue.take_within(self.windows.allowance(self.group), true)
+        self.queue.take_within(self.windows.allowance(self.group), &IndexCatalog::default(), true)
     }
 
     /// Proposes everything that the windows admit, and returns the number of commands.
