@@ -12,6 +12,7 @@ mod etcd;
 mod harness;
 mod limits;
 mod monitoring;
+mod planner;
 mod security;
 mod server;
 mod support;

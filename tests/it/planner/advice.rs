@@ -1,0 +1,175 @@
+//! Follows the commands that errors recommend, through a shell, and checks that the queries then work.
+
+use std::path::Path;
+use std::process::Command;
+
+use reqwest::Method;
+use serde_json::{Value, json};
+use tonic_types::StatusExt as _;
+
+use super::generator::Generator;
+use super::seeds;
+use super::store::Store;
+use crate::harness::PROGRAM;
+use crate::support::cli::run;
+use crate::support::greedy::{SharedNode, User};
+use crate::support::indexes::RestClient;
+use crate::support::node::TestNode;
+
+fn follow(endpoint: &str, command: &str) {
+    let mut shell = Command::new("/bin/bash");
+    shell.env_clear().env("KVSTORE_ENDPOINTS", endpoint);
+    shell.env("PATH", Path::new(PROGRAM).parent().expect("a directory"));
+
+    let ended = run(shell.args(["-c", command]), b"");
+    assert_eq!(ended.code, 0, "{command}: {}", ended.err);
+}
+
+fn command(error: &Value) -> &str {
+    error["metadata"]["command"].as_str().unwrap_or_else(|| panic!("no advice: {error}"))
+}
+
+/// Returns a query of a prefix, or of the range `START..END`, by the descending `field`.
+fn ordered(range: &str, field: &str) -> Value {
+    let sort = [format!("-/{field}")];
+    match range.split_once("..") {
+        Some((start, end)) => json!({"startKey": start, "endKey": end, "sort": sort}),
+        None => json!({"prefix": range, "sort": sort}),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_index_serves_a_hundred_tenants() {
+    let node = TestNode::start().await;
+    let client = RestClient::of(&node);
+
+    // `@` is the tenant. If it is the first segment, only the second tenant reveals that.
+    for (field, stem, range, commands, definition) in [
+        ("a", "a/@/", "a/@/", 1, json!(["a/", 2])),
+        ("b", "b:@:", "b:@:", 1, json!(["b:", 2])),
+        ("c", "/c/@/orders/", "/c/@/orders/", 1, json!(["/c/", 4])),
+        ("d", "d/@/order-", "d/@/ord", 1, json!(["d/", 2])),
+        ("e", "e/@/10:1", "e/@/10:10..e/@/10:19", 1, json!(["e/", 2])),
+        ("f", "f/@/", "f/@", 1, json!(["f/", 0])),
+        ("g", "g.@.", "g.@.", 1, json!(["g.", 2])),
+        ("h", "h@/orders/", "h@/orders/", 2, json!(["", 2])),
+        ("i", "i@/", "i@/", 2, json!(["", 1])),
+    ] {
+        let tenants = || (100..200).map(|number| format!("ü{number}"));
+        let key = |tenant: &str, rank: u8| format!("{}{rank}", stem.replace('@', tenant));
+        let documents = tenants().flat_map(|it| [1, 2].map(|n| (key(&it, n), json!({field: n}))));
+        client.store(&documents.collect()).await;
+
+        let mut followed = Vec::new();
+        for tenant in tenants() {
+            let query = ordered(&range.replace('@', &tenant), field);
+            if let Err(error) = client.query(&query).await {
+                follow(&node.grpc_url(), command(&error));
+                followed.push(error);
+            }
+            assert_eq!(client.keys(&query).await, [key(&tenant, 2), key(&tenant, 1)].join(" "));
+        }
+
+        let newest = client.indexes().await.pop().expect("the names ascend");
+        assert_eq!(followed.len(), commands, "{followed:?}");
+        assert_eq!(json!([newest["prefix"], newest["segments"]]), definition, "{range}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn advice_makes_random_queries_work() {
+    for seed in seeds(4) {
+        let mut generator = Generator::new(seed, 200);
+        let mut store = Store::start(1).await;
+        store.put((0..200).map(|it| (generator.key(it), generator.document(it))).collect()).await;
+
+        let shapes: Vec<_> = (0..8).map(|number| generator.index(number)).collect();
+        for _ in 0..20 {
+            let query = generator.query(&shapes, true);
+            let Err(status) = store.run(&query).await else { continue };
+            let metadata = status.get_details_error_info().expect("details").metadata;
+            assert!(status.message().ends_with(&metadata["command"]), "{status}");
+
+            if metadata.contains_key("limit") {
+                let first = &store.rest.indexes().await[0];
+                store.drop_index(first["name"].as_str().expect("a name")).await;
+            }
+            follow(&store.node.grpc_url(), &metadata["command"]);
+            store.run(&query).await.unwrap_or_else(|it| panic!("{query:?}: {status}, then {it}"));
+        }
+        store.node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn advice_has_the_tested_fields_that_the_cluster_version_allows() {
+    let mut query = json!({
+        "filter": [{"pointer": "/".repeat(300), "equal": 1}],
+        "membership": [{"pointer": "/s", "oneOf": [1, 2]}, {"pointer": "/tags", "contains": "x"}],
+        "orderBy": "/n",
+    });
+    let check = async |node: TestNode, query: &Value, fields: Value| {
+        let client = RestClient::of(&node);
+        follow(&node.grpc_url(), command(&client.query(query).await.expect_err("no index")));
+        client.query(query).await.expect("the index fits");
+        assert_eq!(client.indexes().await[0]["fields"], fields);
+    };
+    check(TestNode::with(&["kvstore.cluster.version-max=4"]).await, &query, json!(["/n"])).await;
+
+    query["orderBy"] = Value::Null;
+    query["sort"] = json!(["-/n", "/name"]);
+    query["ignoreCase"] = json!(["/tags", "/name"]);
+    let fields = json!(["nocase(each(/tags))", "/s", "-/n", "nocase(/name)"]);
+    check(TestNode::start().await, &query, fields).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn advice_stays_within_the_read_permission() {
+    let node = SharedNode::start(&[]).await;
+    let admin = RestClient::new(&node.program.http, None);
+    let user = RestClient::new(&node.program.http, Some(User::Roleless.authorization()));
+    let readable = ["t/acme/", "t/globex-", "t/initech", "t/1", "t/2"];
+    node.administer(Method::PUT, "roles/some", json!({"read": readable})).await;
+    node.administer(Method::PATCH, "users/roleless", json!({"roles": {"names": ["some"]}})).await;
+    admin.build(&json!({"name": "all", "prefix": "t/", "fields": ["/n"]})).await;
+
+    for range in ["t/acme/or", "t/globex-1..t/globex-5", "t/initech"] {
+        let query = ordered(range, "n");
+        let error = user.query(&query).await.expect_err("the index spans other keys");
+        assert_eq!(error["reason"], "NOT_ALLOWED");
+        follow(&node.program.grpc, command(&error));
+        user.query(&query).await.expect("the new index is readable");
+    }
+
+    let error = user.query(&ordered("t/1..t/3", "m")).await.expect_err("no prefix is readable");
+    assert_eq!(error["metadata"]["command"], Value::Null, "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn advice_avoids_or_names_the_limits() {
+    let node = TestNode::start().await;
+    let client = RestClient::of(&node);
+    let index = |number: usize| {
+        let prefix = format!("t/{}/", number / 8);
+        json!({"name": format!("i{number}"), "prefix": prefix, "fields": ["/other"]})
+    };
+    for number in 0..62 {
+        client.send("POST indexes", &index(number)).await.expect("within the limits");
+    }
+    client.build(&index(62)).await;
+
+    // An index for all tenants would be the ninth for some keys.
+    for (prefix, max, dropped) in
+        [("t/x/", None, None), ("t/0/", Some("8"), Some("i0")), ("u/", Some("64"), Some("i8"))]
+    {
+        let query = ordered(prefix, "n");
+        let error = client.query(&query).await.expect_err("no index fits");
+        assert_eq!(error["metadata"]["max"].as_str(), max, "{error}");
+
+        if let Some(name) = dropped {
+            client.send(&format!("DELETE indexes/{name}"), &Value::Null).await.expect("dropped");
+        }
+        follow(&node.grpc_url(), command(&error));
+        client.query(&query).await.expect("the index fits");
+    }
+}

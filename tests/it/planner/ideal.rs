@@ -1,0 +1,149 @@
+//! The cost of ideal plans, in index entries. It comes from the model alone, so it
+//! also exposes an executor that is equally slow with every index.
+
+use super::model::{
+    Documents, Field, Index, Json, Operator, Part, Query, Row, SORTED_STRING_BYTES, Test,
+};
+
+/// An array with more distinct elements has an overflow entry, which every lookup examines.
+pub(super) const ELEMENTS_MAX: usize = 128;
+
+/// The cost of examining a document, in index entries.
+pub(super) const DOCUMENT_COST: usize = 4;
+
+/// The most combinations of values whose entries the store merges.
+const MERGED_RANGES_MAX: usize = 64;
+
+/// The part of a query's results that a client reads.
+pub(super) struct Demand<'a> {
+    query: &'a Query,
+    documents: &'a Documents,
+    /// The last result, unless the client reads to the end.
+    last: Option<Row<'a>>,
+    /// The number of pages that the results fill.
+    pub(super) pages: usize,
+}
+
+impl<'a> Demand<'a> {
+    pub(super) fn new(query: &'a Query, documents: &'a Documents, results: &[Row<'a>]) -> Self {
+        let last = query.wanted.and_then(|wanted| results.get(wanted - 1)).copied();
+        let read = query.wanted.unwrap_or(usize::MAX).min(results.len() + 1);
+        Self { query, documents, last, pages: query.limit.map_or(1, |limit| read.div_ceil(limit)) }
+    }
+
+    /// Returns the cost without an index, or `None` if the query needs one.
+    pub(super) fn scan_cost(&self) -> Option<usize> {
+        let rows = self.documents.iter().filter(|row| self.query.covers(row.0));
+        self.query
+            .sort
+            .is_empty()
+            .then(|| DOCUMENT_COST * rows.filter(|row| self.reaches(*row)).count())
+    }
+
+    /// Returns the cost with `index`, or `None` if the store need not be able to use the index.
+    pub(super) fn index_cost(&self, index: &Index) -> Option<usize> {
+        let query = self.query;
+        let scope = scope(index, &query.prefix)?;
+
+        let leading = &index.fields[..index.fields.len().checked_sub(query.sort.len())?];
+        let mut tests: Vec<_> = leading.iter().map_while(|it| self.lookup(it)).collect();
+        let rest = &index.fields[tests.len()..];
+        if let Some(next) = rest.first() {
+            tests.extend(self.tests_of(next).filter(|it| Operator::BOUNDS.contains(&it.operator)));
+        }
+
+        let fits = if query.sort.is_empty() { !tests.is_empty() } else { self.is_sorted_by(rest) };
+        let ranges: usize = tests.iter().copied().map(ranges).product();
+        if !fits || ranges > MERGED_RANGES_MAX || rest.iter().any(|field| field.is_each) {
+            return None;
+        }
+
+        let has_entry = |(key, document): &Row<'_>| {
+            key.starts_with(scope) && tests.iter().all(|test| self.is_candidate(test, document))
+        };
+        let entries: Vec<_> = self.documents.iter().filter(has_entry).collect();
+        let reached: Vec<_> = entries.iter().filter(|row| self.reaches(**row)).collect();
+        let fetched = reached.iter().filter(|row| query.covers(row.0)).count();
+
+        let examined = match (query.sort.is_empty(), rest.is_empty()) {
+            (false, _) => reached.len(),
+            (true, true) => fetched,
+            // The entries are not in key order, so each page needs all of them.
+            (true, false) => entries.len() * self.pages,
+        };
+        Some(examined + DOCUMENT_COST * fetched)
+    }
+
+    fn reaches(&self, row: Row<'_>) -> bool {
+        self.last.is_none_or(|last| self.query.order(row, last).is_le())
+    }
+
+    fn tests_of(&self, field: &Field) -> impl Iterator<Item = &'a Test> {
+        let has_same_case = self.query.folds(field.name) == field.folds;
+        self.query.tests.iter().filter(move |test| has_same_case && test.name == field.name)
+    }
+
+    /// Returns a test that limits `field` to a set of values.
+    fn lookup(&self, field: &Field) -> Option<&'a Test> {
+        self.tests_of(field).find(|test| match test.operator {
+            Operator::Contains => field.is_each,
+            Operator::Equal | Operator::Missing | Operator::OneOf => !field.is_each,
+            _ => false,
+        })
+    }
+
+    /// True if `fields` are the query's ordering or its opposite.
+    fn is_sorted_by(&self, fields: &[Field]) -> bool {
+        let sort = &self.query.sort;
+        let is_flipped = |at: usize| fields[at].is_descending != sort[at].is_descending;
+        let agrees = |at: usize| {
+            fields[at].name == sort[at].name
+                && fields[at].folds == self.query.folds(sort[at].name)
+                && is_flipped(at) == is_flipped(0)
+        };
+        fields.len() == sort.len() && (0..sort.len()).all(agrees)
+    }
+
+    /// True if the index entries of `document` do not show that it fails `test`.
+    fn is_candidate(&self, test: &Test, document: &Json) -> bool {
+        let folds = self.query.folds(test.name);
+        let part = document.member(test.name, folds);
+        let operand = test.operand.value(folds);
+
+        // Hashes distinguish arrays and objects, but only a query without an ordering must use them.
+        let is_tie = |left: &Part, right: &Part| {
+            (matches!(left, Part::Text(_)) || !self.query.sort.is_empty())
+                && left != right
+                && left.sort_order(right).is_eq()
+        };
+        test.passes(document, folds)
+            || match test.operator {
+                Operator::Missing => false,
+                Operator::OneOf => operand.elements().iter().any(|it| is_tie(part, it)),
+                Operator::Contains if part.elements().len() > ELEMENTS_MAX => true,
+                Operator::Contains => part.elements().iter().any(|it| is_tie(it, operand)),
+                _ => is_tie(part, operand) || (part == operand && is_truncated(part)),
+            }
+    }
+}
+
+fn ranges(test: &Test) -> usize {
+    match test.operator {
+        Operator::OneOf => test.operand.value(false).elements().len().max(1),
+        Operator::Contains => 2,
+        _ => 1,
+    }
+}
+
+const fn is_truncated(part: &Part) -> bool {
+    matches!(part, Part::Text(text) if text.len() >= SORTED_STRING_BYTES)
+}
+
+/// Returns the prefix of the index, or of its partition, that contains all keys with `prefix`.
+fn scope<'a>(index: &Index, prefix: &'a str) -> Option<&'a str> {
+    let bytes = match index.segments {
+        0 => index.prefix.len(),
+        segments => prefix.match_indices('/').nth(segments - 1)?.0 + 1,
+    };
+    prefix.starts_with(&index.prefix).then(|| &prefix[..bytes])
+}
