@@ -174,7 +174,36 @@ fn index_backfill_that_skips_a_key_is_found() {
 #[test]
 #[ignore = "long"]
 fn index_order_without_committed_intents_is_found() {
-    assert_found_by(Bug::UnorderedIntents, run_indexes, 1, &["differs from its scan"]);
+    assert_found_by(Bug::UnorderedIntents, run_indexes, 2, &["differs from its scan"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn index_without_overflow_entries_is_found() {
+    assert_found_by(Bug::MissingOverflowEntry, run_indexes, 0, &["differs from its scan"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn index_without_hashed_entries_is_found() {
+    assert_found_by(Bug::MissingHashedEntry, run_indexes, 0, &["differs from its scan"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn stale_index_entry_of_an_element_is_found() {
+    assert_found_by(
+        Bug::StaleElementEntry,
+        run_indexes,
+        0,
+        &["differs from its scan", "matches no document"],
+    );
+}
+
+#[test]
+#[ignore = "long"]
+fn query_that_trusts_an_inexact_index_key_is_found() {
+    assert_found_by(Bug::TrustedInexactKey, run_indexes, 0, &["differs from its scan"]);
 }
 
 fn run_etcd(seed: u64) -> Report {

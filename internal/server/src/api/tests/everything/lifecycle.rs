@@ -18,6 +18,8 @@ use crate::raft::types::GroupId;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Extent {
     Full,
+    /// Like `Full`, but the cluster starts at version 4 instead of 2.
+    FromVersion4,
     /// The run ends after the shard split, which makes searching for bugs in splits much faster.
     UntilSplit,
     /// Like `UntilSplit`, but all nodes restart with wrong clocks after every phase.
@@ -97,8 +99,12 @@ impl<'a> Operator<'a> {
         }
 
         let mut phases = vec![Standalone, GrowToThree, Split, GrowToFive, Shrink, Renew];
-        // Two of three runs upgrade before the split. A split with key groups requires that.
-        let is_late = self.client.deployment.manual_split.get().is_none() && self.world.one_in(3);
+        // From version 2, most runs upgrade before the split. A split with key groups requires that.
+        let is_late = if extent == Extent::FromVersion4 {
+            !self.world.one_in(3)
+        } else {
+            self.client.deployment.manual_split.get().is_none() && self.world.one_in(3)
+        };
         let position = if is_late { self.world.random(3..=6) } else { 2 };
         phases.insert(position, Upgrade);
         phases.insert(self.world.random(position.max(3) + 1..=phases.len()), GrayFailure);
@@ -111,7 +117,7 @@ impl<'a> Operator<'a> {
                 Box::pin(self.restart_with_wrong_clocks()).await?;
             }
             if phase == Split {
-                if extent != Extent::Full {
+                if !matches!(extent, Extent::Full | Extent::FromVersion4) {
                     break;
                 }
                 // Slow the clients down, because cross-shard writes take several times as much CPU
@@ -190,7 +196,7 @@ impl<'a> Operator<'a> {
 
     /// Registers a node with its current disk and binary, and starts it unless it is running.
     pub(super) async fn admit(&mut self, node: NodeIndex) -> Check {
-        if self.cluster_version() > 2 {
+        if self.cluster.shape.version_max.is_some_and(|first| self.cluster_version() > first) {
             self.cluster.upgrade(node);
         }
         let (client, newcomer) = (self.client, &self.cluster.newcomer(node));

@@ -97,7 +97,9 @@ const RARE_EVENTS: &[&str] = &[
 ];
 const RARE_INDEX_EVENTS: &[&str] = &[
     "index: dropped",
-    "index: equality query",
+    "index: unordered query",
+    "index: named",
+    "index: count in a snapshot",
     "index: count after a write",
     "index: building at the split",
     "index: ready at the split",
@@ -194,8 +196,10 @@ fn documents_work_under_faults() {
 #[test]
 #[ignore = "long"]
 fn indexes_work_under_faults() {
-    let run = |seed| run_with(seed, Extent::Full, workloads::of_indexes);
-    run_seeds("everything::indexes_work", run, RARE_INDEX_EVENTS);
+    let extent = |seed: u64| if seed % 2 == 1 { Extent::FromVersion4 } else { Extent::Full };
+    let run = |seed| run_with(seed, extent(seed), workloads::of_indexes);
+    let upgrade_events = ["index: query at version 4", "index: options rejected at version 4"];
+    run_seeds("everything::indexes_work", run, &[RARE_INDEX_EVENTS, &upgrade_events].concat());
 }
 
 #[test]

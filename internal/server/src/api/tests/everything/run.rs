@@ -56,7 +56,7 @@ pub(super) fn run_with(
         let (mut world, panics_before) = (World::new(seed), panics());
         world.workloads = select();
         let deployment =
-            if extent.is_etcd() { deploy_etcd(&world, seed) } else { deploy(&world, seed) };
+            if extent.is_etcd() { deploy_etcd(&world, seed) } else { deploy(&world, seed, extent) };
         deployment.cluster.start_all().await.expect("empty disks that work");
         let invariants = RefCell::new(Invariants::new(&deployment.cluster, &world.record));
         let client = Client::new(&world, &deployment, 0);
@@ -89,14 +89,15 @@ pub(super) fn has_key_groups(seed: u64) -> bool {
 
 /// Creates the cluster. In every third seed, the operator splits it with key groups, and into fewer
 /// shards than configured.
-fn deploy(world: &World, seed: u64) -> Arc<Deployment> {
+fn deploy(world: &World, seed: u64, extent: Extent) -> Arc<Deployment> {
     let history = ChangeLogLimits {
         // Some runs keep the change log for only 2 seconds, so that watchers fall behind and are
         // reset.
         time: Duration::from_secs(world.pick(&[2, 600, 600])),
         bytes: 1 << 20,
     };
-    let shape = random_shape(world);
+    let version_max = Some(if extent == Extent::FromVersion4 { 4 } else { 2 });
+    let shape = Shape { version_max, ..random_shape(world) };
     if !has_key_groups(seed) {
         return Deployment::new(shape, history, seed);
     }
@@ -131,7 +132,6 @@ fn random_shape(world: &World) -> Shape {
         cache_bytes: 64 << 10,
         large_memtables: true,
         follower_reads: !world.one_in(4),
-        version_max: Some(2),
         ..shape()
     }
 }

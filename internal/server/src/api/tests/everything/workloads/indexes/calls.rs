@@ -45,8 +45,13 @@ pub(super) fn query_request(search: &Search, level: Consistency) -> QueryRequest
     search.prefix.clone_into(&mut request.prefix);
     search.start.clone_into(&mut request.start_key);
     request.filter = filter(search);
-    request.membership.extend(search.membership.clone().map(membership));
-    request.order_by = search.order_by.map(str::to_owned);
+    request.membership.extend(search.memberships.iter().cloned().map(membership));
+    match search.sort[..] {
+        [(field, false)] => request.order_by = Some(field.to_owned()),
+        _ => request.sort.extend(search.sort_expressions()),
+    }
+    request.ignore_case.extend(search.ignore_case.iter().map(|field| (*field).to_owned()));
+    search.index.unwrap_or_default().clone_into(&mut request.index);
     request.reverse = search.reverse;
     request.consistency = level.into();
     request
@@ -54,7 +59,10 @@ pub(super) fn query_request(search: &Search, level: Consistency) -> QueryRequest
 
 /// True if Range and Count can express `search`.
 const fn is_plain(search: &Search) -> bool {
-    search.order_by.is_none() && search.membership.is_none()
+    !search.is_ordered()
+        && search.memberships.is_empty()
+        && search.ignore_case.is_empty()
+        && search.index.is_none()
 }
 
 /// Reads all pages of `search`, with Range if possible.

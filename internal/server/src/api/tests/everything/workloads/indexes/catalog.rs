@@ -22,8 +22,12 @@ pub(super) struct Index {
 pub(super) const PERMANENT: Index =
     Index { name: "by-n", prefix: PREFIX, fields: &["/n"], segments: 0, scopes: &[PREFIX] };
 
-/// All indexes: a simple one, a compound one, a partitioned one, and one on part of the keys.
-pub(super) const INDEXES: [Index; 4] = [
+/// The number of leading [`INDEXES`] that cluster version 4 supports.
+pub(super) const PLAIN_INDEXES: usize = 4;
+
+/// All indexes: a simple one, a compound one, a partitioned one, one on part of the keys, and then
+/// those with field expressions.
+pub(super) const INDEXES: [Index; 7] = [
     PERMANENT,
     Index {
         name: "by-kind-and-n",
@@ -45,6 +49,27 @@ pub(super) const INDEXES: [Index; 4] = [
         fields: &["/tags/0"],
         segments: 0,
         scopes: &["index/a/"],
+    },
+    Index {
+        name: "by-tag",
+        prefix: PREFIX,
+        fields: &["each(/tags)"],
+        segments: 0,
+        scopes: &[PREFIX],
+    },
+    Index {
+        name: "by-folded-kind-and-falling-n",
+        prefix: PREFIX,
+        fields: &["nocase(/kind)", "-/n"],
+        segments: 0,
+        scopes: &[PREFIX, PREFIX, "index/a/"],
+    },
+    Index {
+        name: "partitions-by-folded-tag",
+        prefix: PREFIX,
+        fields: &["nocase(each(/tags))", "-nocase(/n)", "/kind"],
+        segments: 2,
+        scopes: &["index/a/", "index/b/"],
     },
 ];
 

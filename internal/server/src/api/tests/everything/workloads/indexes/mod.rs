@@ -19,7 +19,7 @@ use std::cell::Cell;
 
 use futures::future::join;
 
-use self::catalog::{INDEXES, Index, PERMANENT, await_ready};
+use self::catalog::{INDEXES, Index, PERMANENT, PLAIN_INDEXES, await_ready};
 use self::model::Search;
 use self::snapshot::ScannedSnapshot;
 use self::writes::{OWNED_PREFIX, owned_keys, random_batch, shared_keys};
@@ -34,8 +34,9 @@ use crate::router::ScanReport;
 
 const PREFIX: &str = "index/";
 
-/// Maximum number of pages of a query. Each page must examine at least one of about 20 documents.
-const PAGES_MAX: usize = 100;
+/// Maximum number of pages of a query. Each page must pass at least one of about 20 documents, or one
+/// of their dead index entries.
+const PAGES_MAX: usize = 2_000;
 
 /// Number of queries in each snapshot under load.
 const QUERIES_PER_SNAPSHOT: usize = 3;
@@ -52,7 +53,51 @@ fn is_supported(client: &Client<'_>) -> bool {
     client.deployment.cluster.state().is_some_and(|state| state.has_capability(Capability::Indexes))
 }
 
-/// True if `error` is the rejection of an ordered query that has the metadata entry `name`.
+/// True if the cluster version allows field expressions and query options.
+fn has_options(client: &Client<'_>) -> bool {
+    let state = client.deployment.cluster.state();
+    state.is_some_and(|state| state.has_capability(Capability::FieldExpressions))
+}
+
+/// Returns the indexes that the cluster version allows.
+fn allowed_indexes(client: &Client<'_>) -> &'static [Index] {
+    if has_options(client) { &INDEXES } else { &INDEXES[..PLAIN_INDEXES] }
+}
+
+fn random_search(client: &Client<'_>, index: &Index, is_ordered: bool) -> Search {
+    Search::random(client.world, index, is_ordered, has_options(client))
+}
+
+/// Checks that a field expression or a query option is rejected before the upgrade.
+async fn check_options_are_rejected(client: &Client<'_>) -> Check {
+    let world = client.world;
+    let mut search = Search { sort: vec![(PERMANENT.fields[0], false)], ..Search::all(PREFIX) };
+    match world.random(0..3) {
+        0 => search.sort[0].1 = true,
+        1 => search.ignore_case.push(PERMANENT.fields[0]),
+        _ => search.index = Some(PERMANENT.name),
+    }
+
+    let index = world.pick(&INDEXES[PLAIN_INDEXES..]);
+    let created = client.send(index.create_request()).await.map(drop);
+    let queried = calls::count(client, &search, Consistency::Linearizable).await.map(drop);
+
+    let cluster = &client.deployment.cluster;
+    let needed = Capability::FieldExpressions.since();
+    let is_old = |node| cluster.newcomer(node).program.is_some_and(|it| it.newest < needed);
+    match created.or(queried) {
+        Ok(()) if (0..cluster.shape.nodes()).all(is_old) => {
+            return Err(format!("{index:?} or {search:?} is accepted before the upgrade"));
+        }
+        Err(error) if error.reason() == Reason::FailedPrecondition => {
+            world.count("index: options rejected at version 4");
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// True if `error` is the rejection of a query that has the metadata entry `name`.
 fn is_rejection(error: &Error, name: &str) -> bool {
     error.reason() == Reason::FailedPrecondition && error.metadata().iter().any(|it| it.0 == name)
 }
@@ -60,15 +105,22 @@ fn is_rejection(error: &Error, name: &str) -> bool {
 /// Counts what a snapshot query has covered. An ordered query must use an index in every shard.
 fn observe_report(world: &World, search: &Search, report: &ScanReport) -> Check {
     let is_indexed = !report.indexes.is_empty();
-    if search.order_by.is_some() && (!is_indexed || report.scanned_shards > 0) {
+    if search.is_ordered() && (!is_indexed || report.scanned_shards > 0) {
         return Err(format!("{search:?} was ordered without an index: {report:?}"));
     }
 
-    world.count(match (search.order_by, is_indexed, report.scanned_shards) {
-        (Some(_), ..) => "index: ordered query",
-        (None, true, 0) => "index: equality query",
-        (None, true, _) => "index: query in which some shards scan",
-        (None, false, _) => "index: query without an index",
+    if let Some(name) = search.index {
+        if report.scanned_shards > 0 || !report.indexes.iter().eq([name]) {
+            return Err(format!("{search:?} ignores the index that it names: {report:?}"));
+        }
+        world.count("index: named");
+    }
+
+    world.count(match (search.is_ordered(), is_indexed, report.scanned_shards) {
+        (true, ..) => "index: ordered query",
+        (false, true, 0) => "index: unordered query",
+        (false, true, _) => "index: query in which some shards scan",
+        (false, false, _) => "index: query without an index",
     });
     if is_indexed && world.split.get().is_some_and(|split| split.ended.is_some()) {
         world.count("index: query after the split");
@@ -81,9 +133,13 @@ async fn check_ready(client: &Client<'_>, indexes: &[Index]) -> Check {
     let world = client.world;
     let mut searches = Vec::new();
     for index in indexes {
-        searches.extend([false, true].map(|it| Search::random(world, index, it)));
-        if let [field] = *index.fields {
-            searches.push(Search { order_by: Some(field), ..Search::all(index.scopes[0]) });
+        let name = has_options(client).then_some(index.name);
+        searches.push(Search { index: name, ..random_search(client, index, false) });
+        searches.push(random_search(client, index, true));
+        if let [field] = *index.fields
+            && field.starts_with('/')
+        {
+            searches.push(Search { sort: vec![(field, false)], ..Search::all(index.scopes[0]) });
         }
     }
 
@@ -99,9 +155,7 @@ async fn check_ready(client: &Client<'_>, indexes: &[Index]) -> Check {
 
     for (search, (found, report)) in searches.iter().zip(results) {
         search.check(&found, &snapshot.entries)?;
-        if report.indexes.is_empty() || report.scanned_shards > 0 {
-            return Err(format!("{search:?} ignores a ready index: {report:?}"));
-        }
+        observe_report(world, search, &report)?;
     }
     snapshot.release(client).await;
     Ok(())
@@ -109,7 +163,7 @@ async fn check_ready(client: &Client<'_>, indexes: &[Index]) -> Check {
 
 /// Checks through the API that an unfiltered query examines one index entry for each document.
 async fn check_plan(client: &Client<'_>) -> Check {
-    let search = Search { order_by: Some(PERMANENT.fields[0]), ..Search::all(PREFIX) };
+    let search = Search { sort: vec![(PERMANENT.fields[0], false)], ..Search::all(PREFIX) };
     let mut request = calls::query_request(&search, Consistency::Linearizable);
     request.explain = true;
 
@@ -132,8 +186,14 @@ impl Indexes {
         }
 
         let was_ready = self.ready.get().is_some_and(|ready| ready < sent);
-        if search.order_by.is_none() || (was_ready && search.order_by == Some(PERMANENT.fields[0]))
-        {
+        let field = PERMANENT.fields[0];
+        let is_served = match (search.index, &search.sort[..]) {
+            (Some(name), _) => was_ready && name == PERMANENT.name,
+            (None, []) => true,
+            (None, [only]) => was_ready && only.0 == field && !search.ignore_case.contains(&field),
+            (None, _) => false,
+        };
+        if is_served {
             return Err(format!("{search:?} is rejected without cause: {error}"));
         }
         world.count(if is_building { "index: still building" } else { "index: missing" });
@@ -154,15 +214,15 @@ impl Indexes {
 
         let has_intents = snapshot.has_intents(client);
         for number in 0..QUERIES_PER_SNAPSHOT {
-            let index = if number == 0 { first } else { world.pick(&INDEXES) };
-            let mut search = Search::random(world, &index, number < 2);
+            let index = if number == 0 { first } else { world.pick(allowed_indexes(client)) };
+            let mut search = random_search(client, &index, number == 0 || world.one_in(3));
 
             let mut result = snapshot.query(client, &search).await;
             if let Err(error) = &result {
                 self.observe_error(world, &search, sent, error)?;
                 if is_rejection(error, "index") {
-                    // Shards must not use the incomplete index for an equality query either.
-                    search = Search::random(world, &index, false);
+                    // Shards must not use the incomplete index for an unordered query either.
+                    search = Search { index: None, ..random_search(client, &index, false) };
                     result = snapshot.query(client, &search).await;
                     if result.is_ok() {
                         world.count("index: query during a build");
@@ -176,6 +236,16 @@ impl Indexes {
             if has_intents && !report.indexes.is_empty() {
                 world.count("index: query with intents");
             }
+            if !has_options(client) {
+                world.count("index: query at version 4");
+            }
+
+            if world.one_in(2)
+                && let Ok(count) = snapshot.count(client, &search).await
+            {
+                search.check_count(count, &snapshot.entries)?;
+                world.count("index: count in a snapshot");
+            }
         }
 
         snapshot.release(client).await;
@@ -188,8 +258,8 @@ impl Indexes {
         let world = client.world;
         writes::write_owned(client).await?;
 
-        let index = if world.one_in(2) { PERMANENT } else { world.pick(&INDEXES) };
-        let mut search = Search::random(world, &index, !world.one_in(3));
+        let index = if world.one_in(2) { PERMANENT } else { world.pick(allowed_indexes(client)) };
+        let mut search = random_search(client, &index, !world.one_in(3));
         let level = if world.one_in(5) { Consistency::Snapshot } else { Consistency::Linearizable };
         let owned = owned_keys();
         let sent = world.now();
@@ -201,12 +271,8 @@ impl Indexes {
                 Err(error) => return self.observe_error(world, &search, sent, &error),
             };
 
-            let expected = search.expected(&client.read_keys(&owned).await?);
-            if count != expected.len() as u64 {
-                return Err(format!("{search:?} counts {count} instead of {expected:?}"));
-            }
             world.count("index: count after a write");
-            return Ok(());
+            return search.check_count(count, &client.read_keys(&owned).await?);
         }
 
         let mut found = match calls::documents(client, &search, level).await {
@@ -249,7 +315,11 @@ impl Indexes {
             });
         }
 
-        let index = world.pick(&INDEXES[1..]);
+        if !has_options(client) && world.one_in(3) {
+            Box::pin(check_options_are_rejected(client)).await?;
+        }
+
+        let index = world.pick(&allowed_indexes(client)[1..]);
         if find(&index).is_none() {
             if client.send(index.create_request()).await.is_ok() {
                 world.count("index: created");
@@ -271,7 +341,7 @@ impl Workload for Indexes {
         Profile { clients: 4, think_ms: 1_500, required }
     }
 
-    /// The simulation upgrades from version 2 to the newest version, which enables indexes too.
+    /// The simulation skips version 3, so a cluster with this capability has indexes too.
     fn capability(&self) -> Option<Capability> {
         Some(Capability::Documents)
     }

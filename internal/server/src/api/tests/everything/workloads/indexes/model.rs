@@ -11,19 +11,22 @@ use serde_json::Value;
 use super::super::super::Check;
 use super::super::super::world::{Entries, Entry, World};
 use super::catalog::Index;
+use crate::state_machine::indexes::ELEMENTS_MAX;
 
 /// Strings that agree in this many leading bytes sort as ties.
 const SORTED_STRING_BYTES: usize = 255;
 
 /// The values of `/kind`. They are few, so that an equality test selects several documents.
-const KINDS: [&str; 5] = [r#""open""#, r#""\u006fpen""#, "1", "1.0", "[1]"];
+const KINDS: [&str; 7] =
+    [r#""open""#, r#""\u006fpen""#, r#""OPEN""#, "1", "1.0", r#"["a"]"#, r#"["A"]"#];
 
-/// The values of `/tags`.
-const TAGS: [&str; 5] = ["[]", r#"["x"]"#, r#"["x",1]"#, r#"[1.0,"y"]"#, r#""x""#];
+/// The values of `/tags` other than large arrays.
+const TAGS: [&str; 6] =
+    ["[]", r#"["x"]"#, r#"["x",1,"X"]"#, r#"[1.0,1,{"a":1}]"#, r#"["X",{"a":2}]"#, r#""x""#];
 
 /// The values of `/n` other than long strings. They include every type, different spellings of one
 /// value, and integers that differ only beyond the precision of a double.
-const VALUES: [&str; 20] = [
+const VALUES: [&str; 22] = [
     "null",
     "false",
     "true",
@@ -40,11 +43,15 @@ const VALUES: [&str; 20] = [
     r#""a""#,
     r#""\u0061""#,
     r#""a\u0000""#,
+    r#""B""#,
     r#""é""#,
+    r#""É""#,
     "[]",
     "[1]",
     r#"{"a":1}"#,
 ];
+
+const BOUNDS: [Test; 4] = [Test::Less, Test::LessOrEqual, Test::Greater, Test::GreaterOrEqual];
 
 /// Documents in the order of a query's result.
 pub(super) type Documents = Vec<(String, Entry)>;
@@ -53,8 +60,13 @@ pub(super) type Documents = Vec<(String, Entry)>;
 pub(super) fn random_value(world: &World, pointer: &str) -> String {
     match pointer {
         "/kind" => world.pick(&KINDS).to_owned(),
+        "/tags" if world.one_in(10) => {
+            // Queries look for the last element, which is beyond the limit.
+            let numbers = (0..=ELEMENTS_MAX).map(Value::from);
+            numbers.chain(["x".into()]).collect::<Value>().to_string()
+        }
         "/tags" => world.pick(&TAGS).to_owned(),
-        "/tags/0" => world.pick(&[r#""x""#, "1"]).to_owned(),
+        "/tags/0" => world.pick(&[r#""x""#, r#""X""#, "1", "1.0", r#"{"a":1}"#]).to_owned(),
         _ if world.one_in(10) => {
             format!(r#""{}{}""#, "b".repeat(SORTED_STRING_BYTES + 5), world.random(0..3))
         }
@@ -87,8 +99,11 @@ pub(super) struct Search {
     pub(super) start: &'static str,
     /// The pointer, comparison and JSON operand of each field test.
     pub(super) tests: Vec<(&'static str, Test, String)>,
-    pub(super) membership: Option<Membership>,
-    pub(super) order_by: Option<&'static str>,
+    pub(super) memberships: Vec<Membership>,
+    /// The pointer of each sort field, and whether it is descending.
+    pub(super) sort: Vec<(&'static str, bool)>,
+    pub(super) ignore_case: Vec<&'static str>,
+    pub(super) index: Option<&'static str>,
     pub(super) reverse: bool,
 }
 
@@ -99,67 +114,170 @@ impl Search {
             prefix,
             start: "",
             tests: Vec::new(),
-            membership: None,
-            order_by: None,
+            memberships: Vec::new(),
+            sort: Vec::new(),
+            ignore_case: Vec::new(),
+            index: None,
             reverse: false,
         }
     }
 
-    /// Returns a random query that `index` can serve.
-    pub(super) fn random(world: &World, index: &Index, is_ordered: bool) -> Self {
+    /// Returns a random query that `index` can serve. Unless `has_options`, it is a query that the
+    /// index serves at cluster version 4.
+    pub(super) fn random(
+        world: &World,
+        index: &Index,
+        is_ordered: bool,
+        has_options: bool,
+    ) -> Self {
         let mut search = Self::all(world.pick(index.scopes));
         search.reverse = world.one_in(2);
         if search.prefix != "index/b/" && world.one_in(5) {
             search.start = "index/a/any3";
         }
 
-        let (&last, leading) = index.fields.split_last().expect("an index has a field");
-        for &field in if is_ordered { leading } else { index.fields } {
-            search.tests.push((field, Test::Equal, random_value(world, field)));
-        }
+        // An element field comes first, and always needs a test.
+        let count = index.fields.len();
+        let fewest = usize::from(index.fields[0].contains("each"));
+        let most = count - usize::from(is_ordered && fewest < count);
+        let tested =
+            if has_options && world.one_in(2) { world.random(fewest..=most) } else { most };
 
+        let (leading, rest) = index.fields.split_at(tested);
+        for field in leading {
+            search.add_lookup(world, field, has_options);
+        }
         if is_ordered {
-            search.order_by = Some(last);
-            for _ in 0..world.pick(&[0, 0, 1, 1, 2]) {
-                search.tests.push(random_bound(world, last));
-            }
+            search.add_ordering(world, rest, has_options);
+        } else if let Some(field) = rest.first().filter(|_| tested == 0 || world.one_in(2)) {
+            let pointer = search.use_field(field);
+            search.tests.push((pointer, world.pick(&BOUNDS), random_value(world, pointer)));
         }
 
-        search.membership = match world.random(0..8) {
-            0 => Some(Membership::Contains("/tags", random_value(world, "/tags/0"))),
-            1 => {
-                let choices = [(); 2].map(|()| random_value(world, "/kind"));
-                Some(Membership::OneOf("/kind", format!("[{}]", choices.join(","))))
-            }
-            _ => None,
-        };
+        match world.random(0..8) {
+            0 => search.add_lookup(world, "each(/tags)", has_options),
+            1 => search.memberships.push(random_set(world, "/kind")),
+            _ => {}
+        }
+
+        // The documents are so few that the planner would rarely choose some indexes.
+        search.index = (has_options && world.one_in(2)).then_some(index.name);
         search
+    }
+
+    /// Returns the pointer of the field `expression`, and adopts the field's case.
+    fn use_field(&mut self, expression: &'static str) -> &'static str {
+        let pointer = expression.trim_start_matches(|it| it != '/').trim_end_matches(')');
+        if expression.contains("nocase") && !self.ignore_case.contains(&pointer) {
+            self.ignore_case.push(pointer);
+        }
+        pointer
+    }
+
+    /// Limits the field `expression` to one or two values.
+    fn add_lookup(&mut self, world: &World, expression: &'static str, has_options: bool) {
+        let pointer = self.use_field(expression);
+        match world.random(0..8) {
+            _ if expression.contains("each") => {
+                self.memberships
+                    .push(Membership::Contains(pointer, random_value(world, "/tags/0")));
+            }
+            0 if has_options => self.tests.push((pointer, Test::Missing, String::new())),
+            1 | 2 if has_options => self.memberships.push(random_set(world, pointer)),
+            _ => self.tests.push((pointer, Test::Equal, random_value(world, pointer))),
+        }
+    }
+
+    /// Orders by `fields` or by their opposite, with random bounds.
+    fn add_ordering(&mut self, world: &World, fields: &[&'static str], has_options: bool) {
+        let is_flipped = has_options && world.one_in(3);
+        for field in fields {
+            let pointer = self.use_field(field);
+            self.sort.push((pointer, field.starts_with('-') != is_flipped));
+        }
+
+        if let Some(&(first, _)) = self.sort.first() {
+            for _ in 0..world.pick(&[0, 0, 1, 1, 2]) {
+                self.tests.push(random_bound(world, first));
+            }
+        }
+    }
+
+    pub(super) const fn is_ordered(&self) -> bool {
+        !self.sort.is_empty()
+    }
+
+    /// Returns the sort fields as the API spells them.
+    pub(super) fn sort_expressions(&self) -> impl Iterator<Item = String> {
+        let sign = |is_descending: bool| if is_descending { "-" } else { "" };
+        self.sort.iter().map(move |field| format!("{}{}", sign(field.1), field.0))
+    }
+
+    /// Folds the case of the JSON text of a part or an operand, if the query ignores it. Member names
+    /// are in lower case already.
+    fn parse_for(&self, pointer: &str, text: &str) -> Option<Value> {
+        let folds = self.ignore_case.contains(&pointer);
+        serde_json::from_str(&if folds { text.to_lowercase() } else { text.to_owned() }).ok()
+    }
+
+    fn part(&self, entry: &Entry, pointer: &str) -> Option<Value> {
+        // The only raw value is empty, and therefore not valid JSON.
+        self.parse_for(pointer, &entry.value)?.pointer_mut(pointer).map(Value::take)
+    }
+
+    fn matches(&self, entry: &Entry) -> bool {
+        let passes_test = |(pointer, test, operand): &(&str, Test, String)| {
+            let operand = self.parse_for(pointer, operand).unwrap_or_default();
+            passes(self.part(entry, pointer).as_ref(), *test, &operand)
+        };
+        let is_member = |test: &Membership| {
+            let (Membership::Contains(pointer, operand) | Membership::OneOf(pointer, operand)) =
+                test;
+            let operand = self.parse_for(pointer, operand).expect("operands are valid JSON");
+            self.part(entry, pointer).is_some_and(|part| match test {
+                Membership::Contains(..) => contains(&part, &operand),
+                Membership::OneOf(..) => contains(&operand, &part),
+            })
+        };
+        self.tests.iter().all(passes_test) && self.memberships.iter().all(is_member)
     }
 
     /// Filters and sorts `entries`.
     pub(super) fn expected(&self, entries: &Entries) -> Documents {
-        let mut selected = Vec::new();
-        for (key, entry) in entries {
-            // The only raw value is empty, and therefore not valid JSON.
-            let document = serde_json::from_str::<Value>(&entry.value).ok();
-            let part = |pointer: &str| document.as_ref()?.pointer(pointer);
+        let is_in_range = |key: &str| key.starts_with(self.prefix) && key >= self.start;
+        let selected =
+            entries.iter().filter(|(key, entry)| is_in_range(key) && self.matches(entry));
+        let mut selected: Vec<_> = selected.map(|(key, entry)| (None, key, entry)).collect();
 
-            let is_in_range = key.starts_with(self.prefix) && key.as_str() >= self.start;
-            let mut tests = self.tests.iter();
-            if is_in_range
-                && tests.all(|(pointer, test, operand)| passes(part(pointer), *test, operand))
-                && self.membership.as_ref().is_none_or(|test| is_member(test, part))
-            {
-                selected.push((self.order_by.and_then(part).cloned(), key, entry));
+        // Each sort is stable, so the least significant order comes first.
+        if matches!(self.sort.last(), Some((_, true))) {
+            selected.reverse();
+        }
+        for &(pointer, is_descending) in self.sort.iter().rev() {
+            for (part, _, entry) in &mut selected {
+                *part = self.part(entry, pointer);
             }
+            selected.sort_by(|left, right| {
+                let order = sort_order(left.0.as_ref(), right.0.as_ref());
+                if is_descending { order.reverse() } else { order }
+            });
         }
 
-        // The sort is stable, so ties stay in key order.
-        selected.sort_by(|left, right| sort_order(left.0.as_ref(), right.0.as_ref()));
         if self.reverse {
             selected.reverse();
         }
         selected.into_iter().map(|(_, key, entry)| (key.clone(), entry.clone())).collect()
+    }
+
+    /// Checks that this query has `count` results on `entries`.
+    pub(super) fn check_count(&self, count: u64, entries: &Entries) -> Check {
+        let expected = self.expected(entries).len() as u64;
+        if count == expected {
+            return Ok(());
+        }
+        Err(format!(
+            "a count differs from its scan: {self:?} counts {count} instead of {expected} of {entries:?}"
+        ))
     }
 
     /// Checks that `found` is the result of this query on `entries`.
@@ -181,16 +299,16 @@ impl Search {
 }
 
 fn random_bound(world: &World, field: &'static str) -> (&'static str, Test, String) {
-    let ranges = [Test::Less, Test::LessOrEqual, Test::Greater, Test::GreaterOrEqual];
     let others = [Test::Equal, Test::NotEqual, Test::Exists, Test::Missing];
-    let test = world.pick(if world.one_in(4) { &others } else { &ranges });
+    let test = world.pick(if world.one_in(4) { &others } else { &BOUNDS });
 
     let has_operand = !matches!(test, Test::Exists | Test::Missing);
     (field, test, if has_operand { random_value(world, field) } else { String::new() })
 }
 
-fn parse(operand: &str) -> Value {
-    serde_json::from_str(operand).expect("operands are valid JSON")
+fn random_set(world: &World, field: &'static str) -> Membership {
+    let choices = [(); 2].map(|()| random_value(world, field));
+    Membership::OneOf(field, format!("[{}]", choices.join(",")))
 }
 
 /// Compares two numbers or two strings. Other values have no order in a filter.
@@ -208,14 +326,14 @@ fn is_equal(left: &Value, right: &Value) -> bool {
     compare(left, right).map_or_else(|| left == right, Ordering::is_eq)
 }
 
-fn passes(part: Option<&Value>, test: Test, operand: &str) -> bool {
+fn passes(part: Option<&Value>, test: Test, operand: &Value) -> bool {
     let Some(part) = part else { return test == Test::Missing };
-    let is = |accept: fn(Ordering) -> bool| compare(part, &parse(operand)).is_some_and(accept);
+    let is = |accept: fn(Ordering) -> bool| compare(part, operand).is_some_and(accept);
     match test {
         Test::Exists => true,
         Test::Missing => false,
-        Test::Equal => is_equal(part, &parse(operand)),
-        Test::NotEqual => !is_equal(part, &parse(operand)),
+        Test::Equal => is_equal(part, operand),
+        Test::NotEqual => !is_equal(part, operand),
         Test::Less => is(Ordering::is_lt),
         Test::LessOrEqual => is(Ordering::is_le),
         Test::Greater => is(Ordering::is_gt),
@@ -223,18 +341,8 @@ fn passes(part: Option<&Value>, test: Test, operand: &str) -> bool {
     }
 }
 
-fn is_member<'a>(test: &Membership, part: impl Fn(&str) -> Option<&'a Value>) -> bool {
-    let contains = |array: &Value, value: &Value| {
-        array.as_array().is_some_and(|array| array.iter().any(|it| is_equal(it, value)))
-    };
-    match test {
-        Membership::Contains(pointer, operand) => {
-            part(pointer).is_some_and(|part| contains(part, &parse(operand)))
-        }
-        Membership::OneOf(pointer, operand) => {
-            part(pointer).is_some_and(|part| contains(&parse(operand), part))
-        }
-    }
+fn contains(array: &Value, value: &Value) -> bool {
+    array.as_array().is_some_and(|array| array.iter().any(|it| is_equal(it, value)))
 }
 
 /// The order that `QueryRequest.order_by` documents.

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvstore_json::{FieldTest, MembershipTest, Pointer};
+use kvstore_json::{Field, FieldTest, MembershipTest, Pointer};
 use uuid::Uuid;
 
 use super::super::super::client::Client;
 use super::super::super::world::Entries;
 use super::model::{Documents, Membership, Search};
-use super::{PAGES_MAX, PREFIX};
+use super::{PAGES_MAX, PREFIX, has_options};
 use crate::error::Result;
 use crate::prelude::*;
 use crate::proto::v1::Item;
@@ -24,14 +24,23 @@ pub(super) struct ScannedSnapshot {
     pub(super) entries: Entries,
 }
 
+/// What the pages of a query have returned.
+#[derive(Default)]
+struct Pages {
+    documents: Documents,
+    count: u64,
+    /// The report of the first page.
+    report: Option<ScanReport>,
+}
+
 impl ScannedSnapshot {
     pub(super) async fn take(client: &Client<'_>) -> Result<Self> {
         let id = client.call(async |at, call| at.router.snapshot(call.deadline).await).await?.id;
         let mut snapshot = Self { id, entries: Entries::new() };
 
         let scan = Query::new("", "", PREFIX, Direction::Forward, false)?;
-        let (documents, _) = snapshot.read(client, scan, 100).await?;
-        snapshot.entries.extend(documents);
+        let pages = snapshot.read(client, scan, 100).await?;
+        snapshot.entries.extend(pages.documents);
         Ok(snapshot)
     }
 
@@ -56,31 +65,24 @@ impl ScannedSnapshot {
         client: &Client<'_>,
         search: &Search,
     ) -> Result<(Documents, ScanReport)> {
-        let world = client.world;
-        let mut selection = selection(search);
-        if world.one_in(4) {
-            selection.rows_max = world.random(2..8);
-        }
-
-        let direction = if search.reverse { Direction::Reverse } else { Direction::Forward };
-        let query = Query::new(search.start, "", search.prefix, direction, false)?;
-        self.read(client, query.selecting(Some(Arc::new(selection))), world.random(2..12)).await
+        let pages =
+            self.read(client, query(client, search, false)?, client.world.random(2..12)).await?;
+        Ok((pages.documents, pages.report.unwrap_or_default()))
     }
 
-    /// Reads all pages of `query`, each at a random node. Returns the report of the first page.
-    async fn read(
-        &self,
-        client: &Client<'_>,
-        query: Query,
-        items: usize,
-    ) -> Result<(Documents, ScanReport)> {
+    /// Like [`Self::query`], for the number of results.
+    pub(super) async fn count(&self, client: &Client<'_>, search: &Search) -> Result<u64> {
+        Ok(self.read(client, query(client, search, true)?, 100).await?.count)
+    }
+
+    /// Reads all pages of `query`, each at a random node.
+    async fn read(&self, client: &Client<'_>, query: Query, items: usize) -> Result<Pages> {
         let world = client.world;
         let limits = PageLimits { items, bytes: 1 << 20 };
         let query = query.within(self.id);
 
         let mut rest = query.clone();
-        let mut documents = Documents::new();
-        let mut report = None;
+        let mut pages = Pages::default();
         for _ in 0..PAGES_MAX {
             let page = client.call(async |at, call| {
                 at.router.read_page(rest, limits, Freshness::Linearizable, call.deadline).await
@@ -88,12 +90,12 @@ impl ScannedSnapshot {
             let mut page = Box::pin(page).await?;
 
             let position = page.take_position();
-            report = report.or(page.report);
-            documents.extend(page.items.into_iter().map(|item| world.observe(Item::from(item))));
+            pages.report = pages.report.or(page.report);
+            pages.count += page.counted + page.items.len() as u64;
+            let with_values = page.items.into_iter().filter(|item| item.value.is_some());
+            pages.documents.extend(with_values.map(|item| world.observe(Item::from(item))));
 
-            let Some(position) = position else {
-                return Ok((documents, report.unwrap_or_default()));
-            };
+            let Some(position) = position else { return Ok(pages) };
             rest = query.clone().resume(&query.token(&position)).expect("the query's own token");
         }
         panic!("{query:?} has more than {PAGES_MAX} pages");
@@ -109,24 +111,45 @@ impl ScannedSnapshot {
     }
 }
 
+fn query(client: &Client<'_>, search: &Search, is_count: bool) -> Result<Query> {
+    let world = client.world;
+    let mut selection = selection(search);
+    selection.is_count = is_count;
+    selection.has_options = has_options(client);
+    selection.may_tally = is_count && selection.has_options;
+    if world.one_in(4) {
+        selection.rows_max = world.random(2..8);
+    }
+
+    // An `Order` ends with an ascending field.
+    let is_flipped = matches!(search.sort.last(), Some((_, true)));
+    let direction =
+        if search.reverse == is_flipped { Direction::Forward } else { Direction::Reverse };
+    let query = Query::new(search.start, "", search.prefix, direction, is_count)?;
+    Ok(query.selecting(Some(Arc::new(selection))))
+}
+
 fn selection(search: &Search) -> Selection {
     let pointer = |text: &str| Pointer::parse(text).expect("a valid pointer");
     let tests = search.tests.iter().map(|(field, test, operand)| {
         FieldTest::new(pointer(field), *test, operand).expect("a valid field test")
     });
-    let memberships = search.membership.iter().map(|test| {
+    let memberships = search.memberships.iter().map(|test| {
         let parsed = match test {
             Membership::Contains(field, value) => MembershipTest::contains(pointer(field), value),
             Membership::OneOf(field, values) => MembershipTest::one_of(pointer(field), values),
         };
         parsed.expect("a valid membership test")
     });
+    let sort = search.sort_expressions().map(|text| Field::parse(&text).expect("a valid field"));
 
-    Selection {
+    let selection = Selection {
         tests: tests.collect(),
         memberships: memberships.collect(),
-        order: search.order_by.map(|field| Order { field: pointer(field), readable_from: 0 }),
+        order: search.is_ordered().then(|| Order::normalized(sort.collect()).0),
+        index: search.index.map(str::to_owned),
         explain: true,
         ..Selection::default()
-    }
+    };
+    selection.ignoring_case(search.ignore_case.iter().copied().map(pointer).collect())
 }
