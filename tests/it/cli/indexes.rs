@@ -24,6 +24,20 @@ async fn node_with_orders() -> TestNode {
     node
 }
 
+/// Runs the command that the error of `query` advises in a shell, and repeats the query.
+fn follow_advice(node: &TestNode, query: &[&str]) -> String {
+    let error = kvstore(node, query, b"").failed(1);
+    let start = error.find("kvstore index create").unwrap_or_else(|| panic!("{error}"));
+
+    let mut shell = Command::new("/bin/bash");
+    shell.env_clear().env("KVSTORE_ENDPOINTS", node.grpc_url());
+    shell.env("PATH", Path::new(PROGRAM).parent().expect("a directory"));
+    let created = run(shell.args(["-c", &error[start..]]), b"");
+    assert!(created.code == 0 && !created.err.contains("warning"), "{error}{}", created.err);
+
+    kvstore(node, query, b"").done()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn indexes_are_created_listed_and_dropped() {
     let node = node_with_orders().await;
@@ -110,9 +124,9 @@ async fn explain_keeps_standard_output_unchanged() {
 
     assert_eq!(cli(&node, "index create by-status --prefix o/ --fields status").code, 0);
     for command in ["scan", "range", "ls", "count"] {
-        let plan =
-            "kvstore: plan: index by-status; 1 shard read, 2 documents examined, 2 returned\n";
-        assert_eq!(explain(command), plan, "{command}");
+        let plan = explain(&format!("{command} --index by-status"));
+        assert!(plan.starts_with("kvstore: plan: index by-status; 1 shard read, "), "{plan}");
+        assert!(plan.contains("2 returned; ") && plan.contains("index entries examined"), "{plan}");
     }
 }
 
@@ -126,6 +140,15 @@ async fn options_are_rejected_where_they_cannot_work() {
         (&["range", "--delimiter", "/", "--order-by", "n"], "--delimiter cannot"),
         (&["ls", "--delimiter", "/", "--where", "n in [1]"], "--delimiter cannot"),
         (&["ls", "--delimiter", "/", "--explain"], "--delimiter cannot"),
+        (&["ls", "--delimiter", "/", "--index", "i"], "--delimiter cannot"),
+        (&["range", "--delimiter", "/", "--ignore-case", "a"], "--delimiter cannot"),
+        (&["watch", "--ignore-case", "a"], "works only in range"),
+        (&["scan", "--index", ""], "a value is required"),
+        (&["scan", "--where", "nocase(email)=x"], "--ignore-case FIELD"),
+        (&["scan", "--where", "each(tags)=x"], "FIELD contains VALUE"),
+        (&["scan", "--order-by", "nocase(name)"], "--ignore-case FIELD"),
+        (&["scan", "--order-by", "each(tags)"], "no order"),
+        (&["scan", "--order-by", "n desc"], "-FIELD"),
         (&["scan", "--where", "n in 1"], "a JSON array"),
         (&["index", "create", "i"], "--fields"),
         (&["index", "create", "i", "--fields", "a", "--field", "b"], "cannot be used with"),
@@ -160,17 +183,105 @@ async fn command_of_a_missing_index_error_makes_the_query_work() {
             &format!("--order-by={}", json!(ordered)),
         ];
 
-        let error = kvstore(&node, &query, b"").failed(1);
-        let start = error.find("kvstore index create").unwrap_or_else(|| panic!("{error}"));
-        let mut shell = Command::new("/bin/bash");
-        shell.env_clear().env("KVSTORE_ENDPOINTS", node.grpc_url());
-        shell.env("PATH", Path::new(PROGRAM).parent().expect("a directory"));
-        let created = run(shell.args(["-c", &error[start..]]), b"");
-        assert_eq!(created.code, 0, "{error}{}", created.err);
-
-        let lines = kvstore(&node, &query, b"").done();
+        let lines = follow_advice(&node, &query);
         let items = lines.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
         let keys: Vec<_> = items.map(|item| item["key"].clone()).collect();
-        assert_eq!(keys, [format!("{prefix}b"), format!("{prefix}a")], "{error}");
+        assert_eq!(keys, [format!("{prefix}b"), format!("{prefix}a")]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn advice_covers_directions_case_and_elements() {
+    let node = TestNode::start().await;
+    for (number, (first, second, array)) in
+        [("total", "name", "tags"), ("-total", "-", "--x"), ("a,b", "(it's) ", "each(x)")]
+            .into_iter()
+            .enumerate()
+    {
+        let prefix = format!("p{number}/");
+        for (key, total, name, tag) in [("a", 1, "x", "T"), ("b", 2, "Z", "t"), ("c", 2, "y", "u")]
+        {
+            let document = json!({ first: total, second: name, array: [tag] }).to_string();
+            kvstore(&node, &["put", &format!("{prefix}{key}"), &document], b"").done();
+        }
+
+        let [first, second, array] = [first, second, array].map(|name| json!(name).to_string());
+        let descending = format!("-{first}");
+        let both = format!("-{first},{second}");
+        let contains = format!("{array} contains t");
+        for (options, expected) in [
+            (&[both.as_str(), "--where", &contains, "--ignore-case", &array][..], "ba"),
+            (&[&descending], "cba"),
+            (&[&both], "bca"),
+            (&[&both, "--ignore-case", &second, "--reverse"], "abc"),
+        ] {
+            let keys = follow_advice(&node, &[&["ls", &prefix, "--order-by"], options].concat());
+            assert_eq!(keys.replace(&prefix, "").replace('\n', ""), expected, "{options:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn expressions_are_indexed_and_their_use_is_listed() {
+    let node = node_with_orders().await;
+    let run = |line: &str| cli(&node, line);
+
+    assert_eq!(run("index create i --fields -nocase(status),n").code, 0);
+    for fields in ["--fields=-nocase(/status),/n", "--field -nocase(status) --field n"] {
+        let repeated = run(&format!("index create i {fields}"));
+        assert_eq!(repeated.done(), "index i already exists: ready\n");
+    }
+    let unused = run("index list -o json").json();
+    assert_eq!(unused["fields"], json!(["-nocase(/status)", "/n"]));
+    assert_eq!((&unused["reads"], &unused["lastReadMs"]), (&json!(0), &Value::Null));
+
+    let open = "o/ --where status=OPEN --ignore-case status";
+    assert_eq!(run(&format!("ls {open} --index i")).done(), "o/a\no/c\n");
+    assert_eq!(run(&format!("ls {open} --order-by=-n --reverse")).done(), "o/c\no/a\n");
+    assert_eq!(run(&format!("count {open} --order-by=-n")).done(), "2\n");
+    let sorted = run("ls o/ --order-by status --order-by -n --ignore-case status");
+    assert_eq!(sorted.done(), "o/a\no/c\no/b\no/d\n");
+    assert!(run(&format!("ls {open} --index other")).failed(1).contains("other"));
+    assert!(run("ls o/ --ignore-case status").failed(1).contains("/status"));
+
+    let used = run("index list -o json").json();
+    assert_eq!(used["reads"], 4);
+    assert!(used["sizeBytes"].is_u64() && used["lastReadMs"].is_u64(), "{used}");
+    assert!(run("index list").done().ends_with(" ago\n"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn valid_fields_that_are_probably_mistakes_get_a_warning() {
+    let node = TestNode::start().await;
+    cli(&node, r#"put k {"n":1,"-id":1,"a":{"desc":""},"tags":[],"items":[{"sku":1}]}"#).done();
+    let create = |fields: &str| {
+        let line = ["index", "create", "i", "--no-wait", "--fields", fields];
+        let created = kvstore(&node, &line, b"");
+        assert_eq!(cli(&node, "index drop i").done(), "dropped\n");
+        created.err
+    };
+
+    for (fields, hint) in [
+        ("n,desc", "-FIELD"),
+        ("n.desc", "-FIELD"),
+        ("/n DESC", "-FIELD"),
+        ("/-n", "-FIELD"),
+        ("/tags/*", "each(FIELD)"),
+        ("tags", "each(FIELD)"),
+        ("each(n)", "only arrays"),
+        ("each(items.sku)", "inside the array"),
+        ("-id", "\"/-id\""),
+        ("id", "\"/-id\""),
+    ] {
+        let warning = create(fields);
+        assert!(warning.contains("warning: ") && warning.contains(hint), "{fields}: {warning}");
+    }
+    assert_eq!(create("/-id,a.desc,each(tags),absent"), "");
+
+    for (ordering, hint) in
+        [("n,desc", "-FIELD"), ("/n,/a", "repeat the option"), ("--reverse", "needs a field")]
+    {
+        let failed = kvstore(&node, &["ls", "--order-by", ordering], b"");
+        assert!(failed.code == 1 && failed.err.contains(hint), "{ordering}: {}", failed.err);
     }
 }

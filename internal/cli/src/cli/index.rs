@@ -1,17 +1,21 @@
 //! `index`: creates, lists and drops secondary indexes.
 
 use std::io::{self, IsTerminal as _};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use kvstore_json::Field;
 use serde_json::{Value, json};
+use tonic::Code;
 
 use super::admin::row;
 use super::args::{Connection, OutputArgs};
 use super::error::{Error, Result};
-use super::filter::{Pointers, field, field_list};
-use super::output::{Output, count, print_message, visible};
+use super::filter::{Expressions, check_index, expression, expression_list};
+use super::output::{Output, age, count, print_message, size, visible};
 use crate::net::{Client, Failure};
-use crate::proto::v1::{CreateIndexRequest, DropIndexRequest, Index, ListIndexesRequest};
+use crate::proto::v1::{
+    CreateIndexRequest, DropIndexRequest, GetRingRequest, Index, ListIndexesRequest,
+};
 
 /// The time between progress messages on a terminal.
 const PROGRESS_INTERVAL_TERMINAL: Duration = Duration::from_secs(2);
@@ -19,12 +23,16 @@ const PROGRESS_INTERVAL_TERMINAL: Duration = Duration::from_secs(2);
 /// The time between progress messages in a log.
 const PROGRESS_INTERVAL_LOG: Duration = Duration::from_secs(10);
 
-const CREATE_HELP: &str = "Examples:
-  kvstore index create by-email --prefix user/ --fields email
-  kvstore index create by-status --prefix order/ --fields status,created
+/// The cluster version that added field expressions.
+const EXPRESSIONS_VERSION: u32 = 5;
 
-A filter uses the index if it tests all of its fields with `=`. --order-by needs an index whose last
-field is the ordered one, and whose other fields are all tested with `=`.
+const CREATE_HELP: &str = "Examples:
+  kvstore index create by-email --prefix user/ --fields 'nocase(email)'
+  kvstore index create by-status --prefix order/ --fields status,-total,created
+  kvstore index create by-tag --prefix post/ --fields 'each(tags)'
+
+A filter can use the index if it tests the first field. --order-by needs an index that ends with the
+ordered fields, and whose other fields are tested with `=`, `in`, `contains` or `!exists`.
 Reads and writes continue during the build. Ctrl-C stops only the wait; repeat the command to resume it.";
 
 /// `kvstore index`.
@@ -33,7 +41,7 @@ pub(super) enum Command {
     /// Create an index, and wait until it is built
     #[command(after_help = CREATE_HELP)]
     Create(Create),
-    /// List the indexes and the progress of their builds
+    /// List the indexes with their state, size and use
     List {
         #[command(flatten)]
         form: OutputArgs,
@@ -84,18 +92,19 @@ pub(super) struct Create {
     /// Index only keys with this prefix; all keys by default
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     prefix: Option<String>,
-    /// One to four fields, named as in --where, such as status,address.city
+    /// One to four fields, named as in --where; -FIELD is descending, nocase(FIELD) serves
+    /// --ignore-case, and each(FIELD) indexes the elements of an array
     #[arg(
         long,
         value_name = "FIELD,...",
-        value_parser = field_list,
+        value_parser = expression_list,
         allow_hyphen_values = true,
         required_unless_present = "field"
     )]
-    fields: Vec<Pointers>,
+    fields: Vec<Expressions>,
     /// One field, whose JSON Pointer may contain any character; may be repeated instead of --fields
-    #[arg(long, value_name = "FIELD", value_parser = field, conflicts_with = "fields")]
-    field: Vec<String>,
+    #[arg(long, value_name = "FIELD", value_parser = expression, allow_hyphen_values = true, conflicts_with = "fields")]
+    field: Vec<Field>,
     /// Partition the index by this many leading key segments, such as 2 for tenants/NAME/
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     segments: Option<u32>,
@@ -113,18 +122,28 @@ pub(super) struct Create {
 
 impl Create {
     async fn run(self, output: &mut Output) -> Result<()> {
+        let fields: Vec<_> = self.fields.into_iter().flatten().chain(self.field).collect();
         let mut request = CreateIndexRequest::default();
         request.name = self.name;
         request.prefix = self.prefix.unwrap_or_default();
-        request.fields = self.fields.into_iter().flatten().chain(self.field).collect();
+        request.fields = fields.iter().map(Field::to_string).collect();
         request.segments = self.segments.unwrap_or(0);
         request.delimiter = self.delimiter.map(String::from).unwrap_or_default();
 
         let client = self.connection.client();
-        let response = client.create_index(request).await?;
+        let response = client.create_index(request).await;
+        let is_invalid = response.as_ref().is_err_and(|it| it.code == Code::InvalidArgument);
+        if is_invalid && !fields.iter().all(Field::is_plain) {
+            note_old_cluster(&client).await;
+        }
+
+        let response = response?;
         let Some(mut index) = response.index else {
             return Err(Error::Failed("the node's response has no index".to_owned()));
         };
+        if response.created {
+            check_index(&client, &index.prefix, &fields).await;
+        }
         if !self.no_wait {
             index = client.wait_for_index(index, progress_reporter()).await?;
         }
@@ -134,6 +153,16 @@ impl Create {
         let mut object = to_json(&index);
         object["created"] = response.created.into();
         self.form.done(output, &text, &object)
+    }
+}
+
+/// Explains the error of release 0.4.0, which rejects a field expression as a malformed pointer.
+async fn note_old_cluster(client: &Client) {
+    let ring = client.get_ring(GetRingRequest {}).await;
+    if ring.is_ok_and(|ring| ring.cluster_version < EXPRESSIONS_VERSION) {
+        print_message(&format!(
+            "-FIELD, nocase() and each() need cluster version {EXPRESSIONS_VERSION}; upgrade all nodes, then run `kvstore cluster upgrade`"
+        ));
     }
 }
 
@@ -161,11 +190,12 @@ async fn list(client: &Client, form: &OutputArgs, output: &mut Output) -> Result
         return indexes.iter().try_for_each(|index| output.json(&to_json(index)));
     }
 
-    let mut rows = vec![row(["NAME", "PREFIX", "FIELDS", "PARTITION", "STATE"])];
+    let mut rows =
+        vec![row(["NAME", "PREFIX", "FIELDS", "PARTITION", "STATE", "SIZE", "READS", "LAST READ"])];
     for index in &indexes {
         let prefix = if index.prefix.is_empty() { "(all keys)" } else { &index.prefix };
-        let fields = index.fields.iter().map(|field| if field.is_empty() { "." } else { field });
-        let fields = fields.collect::<Vec<_>>().join(",");
+        let fields: Vec<_> = index.fields.iter().map(|field| shown_field(field)).collect();
+        let fields = fields.join(",");
         let partition = match index.segments {
             0 => "-".to_owned(),
             segments => {
@@ -174,9 +204,31 @@ async fn list(client: &Client, form: &OutputArgs, output: &mut Output) -> Result
         };
         let prefix = output.notation.key(prefix);
         let fields = visible(&fields, false);
-        rows.push(row([&index.name, &prefix, &fields, &partition, &state(index)]));
+
+        let mut cells = row([&index.name, &prefix, &fields, &partition, &state(index)]);
+        cells.extend(usage(index));
+        rows.push(cells);
     }
     output.table(&rows)
+}
+
+/// Writes the empty pointer in an expression as `.`, like `--fields`.
+fn shown_field(expression: &str) -> String {
+    let mut shown = expression.to_owned();
+    if !shown.contains('/') {
+        shown.insert(expression.trim_end_matches(')').len(), '.');
+    }
+    shown
+}
+
+/// Formats the size, the number of reads and the time of the last read.
+fn usage(index: &Index) -> [String; 3] {
+    let last_read = index.last_read_ms.map(|time_ms| {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        format!("{} ago", age(now.saturating_sub(Duration::from_millis(time_ms)).as_secs_f64()))
+    });
+    let cells = [index.size_bytes.map(size), index.reads.map(|reads| reads.to_string()), last_read];
+    cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
 }
 
 /// Describes the progress of the build.
@@ -207,6 +259,9 @@ fn to_json(index: &Index) -> Value {
         "shardsReady": index.shards_ready,
         "shardsUnavailable": index.shards_unavailable,
         "documentsBackfilled": index.documents_backfilled,
+        "sizeBytes": index.size_bytes,
+        "reads": index.reads,
+        "lastReadMs": index.last_read_ms,
     })
 }
 

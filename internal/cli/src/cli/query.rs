@@ -1,6 +1,6 @@
 //! Reads the pages of a Query for `range`, `scan`, `ls` and `count`, and describes its plan.
 //!
-//! These commands use Query only for `--order-by`, `--explain` and membership tests, so that all
+//! These commands use Query only for the options that need it, such as `--order-by`, so that all
 //! other command lines keep working with clusters that do not have it.
 
 use std::collections::BTreeSet;
@@ -74,6 +74,8 @@ struct Plan {
     shards_scanned: u32,
     scan_reason: String,
     rows_examined: u64,
+    entries_examined: u64,
+    rows_skipped: u64,
     matches: u64,
 }
 
@@ -83,6 +85,8 @@ impl Plan {
         self.shards_read = self.shards_read.max(page.shards_read);
         self.shards_scanned = self.shards_scanned.max(page.shards_scanned);
         self.rows_examined += page.rows_examined;
+        self.entries_examined += page.entries_examined;
+        self.rows_skipped += page.rows_skipped;
         if self.scan_reason.is_empty() {
             self.scan_reason = page.scan_reason;
         }
@@ -104,7 +108,21 @@ impl fmt::Display for Plan {
         let sources = sources.join(", ");
         let shards = count(self.shards_read.into(), "shard", "shards");
         let examined = count(self.rows_examined, "document", "documents");
-        write!(f, "plan: {sources}; {shards} read, {examined} examined, {} returned", self.matches)
+        write!(
+            f,
+            "plan: {sources}; {shards} read, {examined} examined, {} returned",
+            self.matches
+        )?;
+
+        // A zero is not printed, because release 0.4.0 does not report these counts.
+        if self.entries_examined > 0 {
+            let entries = count(self.entries_examined, "index entry", "index entries");
+            write!(f, "; {entries} examined")?;
+        }
+        if self.rows_skipped > 0 {
+            write!(f, "; {} skipped", count(self.rows_skipped, "dead row", "dead rows"))?;
+        }
+        Ok(())
     }
 }
 
@@ -119,17 +137,20 @@ mod tests {
         first.shards_scanned = 3;
         first.scan_reason = "building".to_owned();
         first.rows_examined = 90;
+        first.rows_skipped = 2;
         let mut second = QueryPlan::default();
         second.indexes = vec!["by-age".to_owned()];
         second.shards_read = 2;
         second.rows_examined = 10;
+        second.entries_examined = 12;
+        second.rows_skipped = 3;
 
         let mut plan = Plan { matches: 7, ..Plan::default() };
         plan.add(first);
         plan.add(second);
         assert_eq!(
             plan.to_string(),
-            "plan: index by-age, scan of 3 shards (building); 4 shards read, 100 documents examined, 7 returned"
+            "plan: index by-age, scan of 3 shards (building); 4 shards read, 100 documents examined, 7 returned; 12 index entries examined; 5 dead rows skipped"
         );
     }
 }

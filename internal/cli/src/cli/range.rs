@@ -1,10 +1,14 @@
 //! `range`, `scan`, `ls` and `count`: read a range of keys.
 
+use kvstore_json::Field;
 use serde_json::{Value, json};
 
 use super::args::{Connection, ConsistencyArgs, OutputArgs, OutputFormat};
 use super::error::{Error, Result};
-use super::filter::{DocumentTest, ProjectionArgs, document_test, field, warn_of_other_types};
+use super::filter::{
+    DocumentTest, Expressions, Pointers, ProjectionArgs, check_ordering, document_test, field_list,
+    ordering, warn_of_other_types,
+};
 use super::notation::Notation;
 use super::output::{Content, Item, Output, print_message};
 use super::query::Pages;
@@ -33,10 +37,17 @@ struct SelectionArgs {
     #[allow(rustdoc::broken_intra_doc_links, reason = "the brackets are part of the help text")]
     #[arg(long = "where", value_name = "TEST", value_parser = document_test)]
     tests: Vec<DocumentTest>,
-    /// Read in the order of this field instead of the key; needs an index (see `kvstore index`)
-    #[arg(long, value_name = "FIELD", value_parser = field)]
-    order_by: Option<String>,
-    /// Also print on standard error which index was used, and how many documents were examined
+    /// Order by up to four fields instead of the key, such as -total,name, where - means descending;
+    /// needs an index (see `kvstore index`)
+    #[arg(long, value_name = "FIELD,...", value_parser = ordering, allow_hyphen_values = true)]
+    order_by: Vec<Expressions>,
+    /// Ignore the case of these fields' strings in --where and --order-by
+    #[arg(long, value_name = "FIELD,...", value_parser = field_list)]
+    ignore_case: Vec<Pointers>,
+    /// Use this index instead of the cheapest plan, and fail if it cannot serve the query
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    index: Option<String>,
+    /// Also print on standard error which index was used, and how much data was examined
     #[arg(long)]
     explain: bool,
 }
@@ -71,13 +82,17 @@ impl SelectionArgs {
 
     /// True if an option exists only in the Query call.
     fn needs_query(&self) -> bool {
-        self.order_by.is_some() || self.explain || self.tests_membership()
+        !self.order_by.is_empty()
+            || !self.ignore_case.is_empty()
+            || self.index.is_some()
+            || self.explain
+            || self.tests_membership()
     }
 
     /// Fails if the options cannot be used with a delimiter, which the Query call does not have.
     fn check_for_delimiter(&self) -> Result<()> {
         if self.needs_query() {
-            let message = "--delimiter cannot be combined with --order-by, --explain, or the tests `contains` and `in`";
+            let message = "--delimiter cannot be combined with --order-by, --ignore-case, --index, --explain, or the tests `contains` and `in`";
             return Err(Error::Usage(message.to_owned()));
         }
         Ok(())
@@ -97,7 +112,8 @@ impl SelectionArgs {
         request.prefix = range.prefix.unwrap_or_default();
         request.filter = range.filter;
         request.membership = self.split_tests().1;
-        request.order_by.clone_from(&self.order_by);
+        request.ignore_case = self.ignore_case.concat();
+        request.index = self.index.clone().unwrap_or_default();
         request.reverse = range.reverse;
         request.limit = range.limit;
         request.page_token = range.page_token;
@@ -105,7 +121,20 @@ impl SelectionArgs {
         request.keys_only = range.keys_only;
         request.fields = range.fields;
         request.explain = self.explain;
+
+        match self.order_by.concat().as_slice() {
+            // Release 0.4.0 has `order_by`, but not `sort`.
+            [field] => {
+                request.order_by = Some(field.pointer().to_string());
+                request.reverse ^= field.is_descending();
+            }
+            fields => request.sort = fields.iter().map(Field::to_string).collect(),
+        }
         Some(request)
+    }
+
+    async fn check_ordering(&self, client: &Client) {
+        check_ordering(client, self.query(), &self.order_by.concat()).await;
     }
 
     /// After an empty result, warns if operands of another type would match. The probe cannot test
@@ -177,6 +206,7 @@ impl Range {
             ..self.which.query()
         };
         let client = self.connection.client();
+        self.which.check_ordering(&client).await;
         let mut query = self.which.extend(&request).map(|query| Pages::new(&client, query, None));
         // Skip the empty pages that a filter can produce, because they look like "no match".
         let page = loop {
@@ -300,6 +330,7 @@ impl Scan {
             ..self.which.query()
         };
         let client = self.connection.client();
+        self.which.check_ordering(&client).await;
         if let Some(query) = self.which.extend(&range) {
             return self.run_query(&client, query, output).await;
         }
@@ -456,6 +487,7 @@ impl Count {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let range = RangeRequest { consistency: self.reading.consistency(), ..self.which.query() };
         let client = self.connection.client();
+        self.which.check_ordering(&client).await;
         if let Some(mut query) = self.which.extend(&range) {
             query.count_only = true;
             let mut pages = Pages::new(&client, query, None);
@@ -493,6 +525,24 @@ mod tests {
 
     use super::*;
 
+    fn query(argument: &str) -> Option<QueryRequest> {
+        let command = SelectionArgs::augment_args(clap::Command::new("scan"));
+        let matches = command.try_get_matches_from(["scan", argument]).expect("valid syntax");
+        let selection = SelectionArgs::from_arg_matches(&matches).expect("valid arguments");
+        selection.extend(&selection.query())
+    }
+
+    /// Clusters of release 0.4.0 have no `sort`.
+    #[test]
+    fn only_several_fields_use_sort() {
+        let one = query("--order-by=-a").expect("a query");
+        assert_eq!((one.order_by.as_deref(), one.reverse, one.sort.len()), (Some("/a"), true, 0));
+
+        let two = query("--order-by=a,-b").expect("a query");
+        assert_eq!((two.order_by, two.reverse), (None, false));
+        assert_eq!(two.sort, ["/a", "-/b"]);
+    }
+
     /// Clusters of release 0.3.0 have no Query call.
     #[test]
     fn only_the_options_of_query_select_that_call() {
@@ -502,11 +552,10 @@ mod tests {
             ("--where=tags contains new", true),
             ("--order-by=age", true),
             ("--explain", true),
+            ("--ignore-case=name", true),
+            ("--index=by-age", true),
         ] {
-            let command = SelectionArgs::augment_args(clap::Command::new("scan"));
-            let matches = command.try_get_matches_from(["scan", argument]).expect("valid syntax");
-            let selection = SelectionArgs::from_arg_matches(&matches).expect("valid arguments");
-            assert_eq!(selection.extend(&selection.query()).is_some(), uses_query, "{argument}");
+            assert_eq!(query(argument).is_some(), uses_query, "{argument}");
         }
     }
 }

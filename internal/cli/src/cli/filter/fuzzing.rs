@@ -1,8 +1,12 @@
-//! The fuzz target for field tests, field lists and the notation of etcd keys.
+//! The fuzz target for field tests, field lists, field expressions and the notation of etcd keys.
 
+use kvstore_json::Field;
 use serde::de::IgnoredAny;
 
-use super::{DocumentTest, Test, comparison_test, document_test, field, field_list, field_test};
+use super::{
+    DocumentTest, Test, comparison_test, document_test, expression, expression_list, field,
+    field_list, field_test, ordering,
+};
 use crate::cli::notation::check_round_trip;
 use crate::proto::v1::membership_test::Test as Membership;
 
@@ -13,6 +17,14 @@ pub fn field_syntax(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let mut pointers = field_list(&text).unwrap_or_default();
     pointers.extend(field(&text));
+
+    if let Ok(parsed) = Field::parse(&text) {
+        assert_eq!(parsed.to_string(), text);
+    }
+    let lists = [expression_list(&text), ordering(&text)];
+    for parsed in lists.into_iter().flatten().flatten().chain(expression(&text)) {
+        assert_eq!(Field::parse(&parsed.to_string()), Ok(parsed));
+    }
 
     if let Ok(parsed) = field_test(&text) {
         pointers.push(parsed.pointer);

@@ -12,17 +12,22 @@
 //! Words are narrow on purpose. The syntax of other query languages, such as `a=1 and b=2` or
 //! `tags[*]`, must be an error instead of a test that matches nothing.
 
+mod expression;
 #[cfg(any(test, feature = "testing"))]
 pub(super) mod fuzzing;
 mod membership;
 mod mismatch;
+mod mistakes;
 #[cfg(test)]
 mod tests;
 
 use serde::de::IgnoredAny;
 
+pub(super) use self::expression::{Expressions, expression, expression_list, ordering};
 use self::membership::membership_test;
 pub(super) use self::mismatch::warn_of_other_types;
+use self::mistakes::test_hint;
+pub(super) use self::mistakes::{check_index, check_ordering};
 use crate::proto::v1::field_test::Test;
 use crate::proto::v1::{FieldTest, MembershipTest};
 
@@ -69,7 +74,10 @@ pub(super) enum DocumentTest {
 pub(super) fn document_test(text: &str) -> Result<DocumentTest, String> {
     match comparison_test(text) {
         Ok(test) => Ok(DocumentTest::Field(test)),
-        Err(error) => membership_test(text).ok_or(error)?.map(DocumentTest::Membership),
+        Err(error) => match membership_test(text) {
+            Some(test) => test.map(DocumentTest::Membership),
+            None => Err(test_hint(text).map_or(error, str::to_owned)),
+        },
     }
 }
 
@@ -125,13 +133,21 @@ pub(super) fn field(text: &str) -> Result<String, String> {
     }
 }
 
-pub(super) fn field_list(mut text: &str) -> Result<Pointers, String> {
-    let mut pointers = Vec::new();
+pub(super) fn field_list(text: &str) -> Result<Pointers, String> {
+    list(text, leading_field)
+}
+
+/// Parses comma-separated items. `leading` returns the first item and the remaining text.
+fn list<T>(
+    mut text: &str,
+    leading: impl Fn(&str) -> Result<(T, &str), String>,
+) -> Result<Vec<T>, String> {
+    let mut items = Vec::new();
     loop {
-        let (pointer, rest) = leading_field(text)?;
-        pointers.push(pointer);
+        let (item, rest) = leading(text)?;
+        items.push(item);
         if rest.is_empty() {
-            return Ok(pointers);
+            return Ok(items);
         }
         text = rest.strip_prefix(',').ok_or_else(|| unexpected(rest))?;
     }

@@ -1,4 +1,4 @@
-//! Tests the syntax of field tests and field lists.
+//! Tests the syntax of field tests, field lists and field expressions.
 
 use kvstore_storage::fuzzing::seeds::{run_mutations, run_seeds};
 use proptest::prelude::*;
@@ -132,6 +132,44 @@ fn syntax_of_other_languages_is_rejected() {
     }
 }
 
+fn spelled(fields: Result<Expressions, String>) -> Vec<String> {
+    fields.expect("valid syntax").iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn expressions_get_the_spelling_of_the_api() {
+    for (text, expected) in [
+        ("a.b, -c ,-.", &["/a/b", "-/c", "-"][..]),
+        ("nocase( each( a ) ) , -nocase(/b)", &["nocase(each(/a))", "-nocase(/b)"]),
+        (r#"/-a,"-a",.-a,-"-a",-,--a"#, &["/-a", "/-a", "/-a", "-/-a", "/-", "/--a"]),
+        (r#"each,nocase,each("a,)")"#, &["/each", "/nocase", "each(/a,))"]),
+    ] {
+        assert_eq!(spelled(expression_list(text)), expected);
+    }
+
+    assert_eq!(spelled(ordering("-/a,b")), ["-/a", "/b"]);
+    assert_eq!(spelled(ordering("/a,b ")), ["/a,b "]);
+    assert_eq!(spelled(ordering("")), [""]);
+}
+
+#[test]
+fn malformed_expressions_get_a_hint() {
+    for (texts, hint) in [
+        (&["a desc", "a DESC, b", "a:desc", "+a", "a:-1", "desc(a)", "a=asc"][..], "-FIELD"),
+        (&["a[]", "a.*", "a[*].b"], "each(FIELD)"),
+        (&["lower(a)", "b,UPPER(a)", "a collate nocase"], "--ignore-case"),
+        (&["each(nocase(a))", "nocase(-a)", "each(each(a))"], "combine modifiers"),
+        (&["-each(a)", "-nocase(each(a))"], "cannot be descending"),
+        (&["each(a", "nocase(each(a)"], "expected \")\""),
+        (&["each(a,b)", "each(a).b", "each()", "a)"], "unexpected"),
+    ] {
+        for text in texts {
+            assert!(expression_list(text).expect_err(text).contains(hint), "{text}");
+            assert!(ordering(text).expect_err(text).contains(hint), "{text}");
+        }
+    }
+}
+
 #[test]
 fn seeds_and_their_mutations_are_parsed_safely() {
     run_seeds(&[("field_syntax", fuzzing::field_syntax)]);
@@ -145,6 +183,11 @@ proptest! {
     fn lenient_numbers_keep_their_value(text in "[-+]?[019.e]{0,5}") {
         let converted = lenient_number(&text).map(|json| json.parse::<f64>().expect("a number"));
         assert_eq!(converted, text.parse().ok());
+    }
+
+    #[test]
+    fn expressions_survive_printing(text in r"-?(nocase\(|each\(){0,2}/?[-aé/.,~0( ]{0,3}\){0,2}") {
+        fuzzing::field_syntax(text.as_bytes());
     }
 
     #[test]
@@ -162,6 +205,10 @@ proptest! {
         let Ok(DocumentTest::Membership(membership)) = membership else { panic!("{membership:?}") };
         assert_eq!(membership.pointer, parsed.pointer);
         assert_eq!(membership.test, Some(Membership::Contains(leaf.to_string())));
+        assert_eq!(
+            spelled(expression_list(&format!("-{path},nocase(each({path}))"))),
+            [format!("-{}", parsed.pointer), format!("nocase(each({}))", parsed.pointer)]
+        );
         assert_eq!(field_list(&format!("{path}, {path}")), Ok(vec![parsed.pointer; 2]));
     }
 }
