@@ -192,12 +192,8 @@ fn index_without_hashed_entries_is_found() {
 #[test]
 #[ignore = "long"]
 fn stale_index_entry_of_an_element_is_found() {
-    assert_found_by(
-        Bug::StaleElementEntry,
-        run_indexes,
-        0,
-        &["differs from its scan", "matches no document"],
-    );
+    let symptoms = ["differs from its scan", "matches no document", "IndexMismatch"];
+    assert_found_by(Bug::StaleElementEntry, run_indexes, 3, &symptoms);
 }
 
 #[test]
