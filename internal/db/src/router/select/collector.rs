@@ -112,11 +112,16 @@ impl<'a> Collector<'a> {
         Ok(())
     }
 
-    /// Returns the probable total cost. It grows once the estimate has proven too low.
+    /// Returns the probable total cost. Until rows have been read, each counts as a document.
     pub(super) fn expected_cost(&self) -> u64 {
         let seeks = self.path().map_or(SEEK_COST, AccessPath::seek_cost);
-        let rows = self.estimated_rows.saturating_mul(self.row_cost.max(1)) / self.rows.max(1);
-        self.spent.max(rows.saturating_add(seeks))
+        let scaled = self.estimated_rows.saturating_mul(self.row_cost + DOCUMENT_COST);
+        seeks.saturating_add(scaled / (self.rows + 1))
+    }
+
+    /// Returns the probable cost of finishing. It grows again once the estimate has proven too low.
+    pub(super) fn remaining_cost(&self) -> u64 {
+        self.expected_cost().abs_diff(self.spent)
     }
 
     pub(super) fn into_stream(self) -> Stream<'a> {

@@ -265,9 +265,10 @@ impl<'a> Competition<'a> {
             self.spent += collector.spent - before;
         }
 
-        // Without estimates, this is the collector that has spent the least.
-        let favorite = self.collectors.iter_mut().min_by_key(|it| it.expected_cost());
+        // Ignoring sunk costs keeps similar collectors from taking turns. Without estimates they do.
+        let favorite = self.collectors.iter_mut().min_by_key(|it| it.remaining_cost());
         let favorite = favorite.expect("there is a collector");
+
         let before = favorite.spent;
         let total = before + self.waste.saturating_sub(self.spent);
         if favorite.expected_cost() <= total + total / 2 {
