@@ -20,7 +20,7 @@ use std::cell::Cell;
 use futures::future::join;
 
 use self::catalog::{INDEXES, Index, PERMANENT, PLAIN_INDEXES, await_ready};
-use self::model::Search;
+use self::model::{Membership, Search, overflowing_tags};
 use self::snapshot::ScannedSnapshot;
 use self::writes::{OWNED_PREFIX, owned_keys, random_batch, shared_keys};
 use super::super::Check;
@@ -136,6 +136,10 @@ async fn check_ready(client: &Client<'_>, indexes: &[Index]) -> Check {
         let name = has_options(client).then_some(index.name);
         searches.push(Search { index: name, ..random_search(client, index, false) });
         searches.push(random_search(client, index, true));
+        if index.fields[0].contains("each") {
+            let memberships = vec![Membership::Contains("/tags", r#""x""#.to_owned())];
+            searches.push(Search { memberships, index: name, ..Search::all(index.scopes[0]) });
+        }
         if let [field] = *index.fields
             && field.starts_with('/')
         {
@@ -369,6 +373,12 @@ impl Workload for Indexes {
             if !is_supported(client) {
                 return Ok(());
             }
+
+            // Random queries rarely depend on an overflow entry.
+            let mut batch = random_batch(client.world, &[]);
+            let document = format!(r#"{{"tags":{}}}"#, overflowing_tags());
+            batch.entries.extend([(owned_keys().remove(0), document)]);
+            client.send_until_ok(batch).await?;
 
             for index in INDEXES {
                 client.send_until_ok(index.create_request()).await?;

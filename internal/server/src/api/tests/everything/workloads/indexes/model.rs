@@ -60,11 +60,7 @@ pub(super) type Documents = Vec<(String, Entry)>;
 pub(super) fn random_value(world: &World, pointer: &str) -> String {
     match pointer {
         "/kind" => world.pick(&KINDS).to_owned(),
-        "/tags" if world.one_in(10) => {
-            // Queries look for the last element, which is beyond the limit.
-            let numbers = (0..=ELEMENTS_MAX).map(Value::from);
-            numbers.chain(["x".into()]).collect::<Value>().to_string()
-        }
+        "/tags" if world.one_in(10) => overflowing_tags(),
         "/tags" => world.pick(&TAGS).to_owned(),
         "/tags/0" => world.pick(&[r#""x""#, r#""X""#, "1", "1.0", r#"{"a":1}"#]).to_owned(),
         _ if world.one_in(10) => {
@@ -72,6 +68,12 @@ pub(super) fn random_value(world: &World, pointer: &str) -> String {
         }
         _ => world.pick(&VALUES).to_owned(),
     }
+}
+
+/// Returns an array whose element `"x"` is beyond the limit of an element index.
+pub(super) fn overflowing_tags() -> String {
+    let numbers = (0..=ELEMENTS_MAX).map(Value::from);
+    numbers.chain(["x".into()]).collect::<Value>().to_string()
 }
 
 /// Returns a JSON object in which each field may be missing.
