@@ -163,7 +163,7 @@ impl Engine {
         outcome
     }
 
-    fn merge_budget(&self) -> u64 {
+    pub(super) fn merge_budget(&self) -> u64 {
         self.shared.disk_space.merge_budget(&*self.shared.fs, &self.shared.directory)
     }
 

@@ -28,6 +28,7 @@ use super::compaction::picker::{RunningCompactions, debt_bytes};
 use super::files::TableDirectory;
 use super::manifest::Manifest;
 use super::memtable::{Memtable, ReadPoint};
+use super::read_compaction::SkippedRanges;
 use super::reclaim::CompletedPass;
 use super::shared::{Failure, Shared, is_safe_to_retry};
 use super::status::EngineCounters;
@@ -60,6 +61,8 @@ pub(super) struct Engine {
     pub(super) pacer: Pacer,
     // Locks, in the order given in the module documentation.
     pub(super) reclaiming: Mutex<Option<CompletedPass>>,
+    /// No other lock is taken while this one is held.
+    pub(super) skipped_ranges: Mutex<SkippedRanges>,
     pub(super) flushing: Mutex<()>,
     /// The running compactions.
     pub(super) running: Mutex<RunningCompactions>,
@@ -130,6 +133,7 @@ impl Engine {
             counters: EngineCounters::default(),
             pacer,
             reclaiming: Mutex::new(None),
+            skipped_ranges: Mutex::default(),
             flushing: Mutex::new(()),
             running: Mutex::default(),
             writer: Mutex::new(Writer { last: flushed.seqno, position: None }),

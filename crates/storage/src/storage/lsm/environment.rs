@@ -30,6 +30,7 @@ use super::engine::{Engine, FirstCorruption};
 use super::manifest::Manifest;
 use super::memtable::ReadPoint;
 use super::quarantine::set_aside;
+use super::read_compaction::SKIPPED_ROWS_MIN;
 use super::recovery::{CorruptEngines, engine_directory, erase, open_catalogue, open_engines};
 use super::scan::TreeScan;
 use super::scrub::TableScrub;
@@ -251,7 +252,7 @@ impl Environment for LsmEnvironment {
         let name = self.node.names.claim(name)?;
         let engine = self.node.engine(name.name())?;
         let damage = Arc::clone(&engine.corruption);
-        let open = OpenGuard { damage, _name: name, _node: Arc::clone(&self.node) };
+        let open = OpenGuard { id: engine.id(), damage, _name: name, node: Arc::clone(&self.node) };
         Ok(Arc::new(LsmEngine { engine, open: Arc::new(open) }))
     }
 
@@ -326,9 +327,10 @@ impl Environment for LsmEnvironment {
 /// Marks an engine's name as in use, and keeps the environment open. On drop, the name is released
 /// first, while the environment is still open, so that the engine can be opened again.
 struct OpenGuard {
+    id: EngineId,
     damage: Arc<FirstCorruption>,
     _name: NameGuard,
-    _node: Arc<EnvironmentState>,
+    node: Arc<EnvironmentState>,
 }
 
 /// A scan of an open engine.
@@ -348,6 +350,17 @@ impl OpenScan {
         let scan = TreeScan::new(tree, moment, range, direction, Arc::clone(open))
             .inspect_err(|error| open.damage.note(error))?;
         Ok(Self { scan, damage: Arc::clone(&open.damage) })
+    }
+}
+
+impl Drop for OpenScan {
+    fn drop(&mut self) {
+        let scan = &self.scan;
+        if scan.skipped() >= SKIPPED_ROWS_MIN
+            && let Some(engine) = scan.guard.node.shared.queue.engine(scan.guard.id)
+        {
+            engine.charge_skipped_rows(&scan.tree, scan.range(), scan.skipped());
+        }
     }
 }
 

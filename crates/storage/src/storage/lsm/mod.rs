@@ -11,7 +11,7 @@
 //! | table files and their handles, levels, versions, the manifest | `files`, `open_files`, `level`, `version`, `manifest` |
 //! | compaction policy, merging and write stalls | `compaction` |
 //! | point reads and scans | `tree`, `read`, `merge`, `scan` |
-//! | skipping deleted and expired keys | `sparse_ranges`, `sparse_run`, `recent_puts`, `key_list` |
+//! | skipping deleted and expired keys | `sparse_ranges`, `sparse_run`, `recent_puts`, `key_list`, `read_compaction` |
 //! | operations of one engine | `engine`, `write`, `flush`, `flush_space`, `compact`, `reclaim`, `checkpoint`, `recovery`, `status` |
 //! | all engines of a node | `environment`, `catalogue`, `quarantine`, `shared`, `disk_space`, `settings`, `worker` |
 //! | checksum verification of an open engine | `scrub` |
@@ -46,6 +46,7 @@ pub(crate) mod open_files;
 pub(crate) mod options;
 mod quarantine;
 mod read;
+mod read_compaction;
 mod recent_puts;
 mod reclaim;
 mod recovery;

@@ -72,6 +72,8 @@ pub(super) struct TreeScan<G> {
     /// The bounds of the scan, narrowed by each seek and after each sparse range.
     start: Vec<u8>,
     end: Option<Vec<u8>>,
+    /// The bounds with which the scan started, once they have been narrowed.
+    original: Option<(Vec<u8>, Option<Vec<u8>>)>,
     /// The merge iterator of the current piece.
     merge: Option<Merge>,
     deletions: Vec<Deletions>,
@@ -89,8 +91,8 @@ pub(super) struct TreeScan<G> {
     /// The number of dead keys in this piece since the last live key.
     consecutive_dead: usize,
     run: SparseRun,
-    tree: Arc<Tree>,
-    _guard: G,
+    pub(super) tree: Arc<Tree>,
+    pub(super) guard: G,
 }
 
 impl<G> TreeScan<G> {
@@ -105,6 +107,7 @@ impl<G> TreeScan<G> {
         let mut scan = Self {
             start: range.start.to_vec(),
             end: range.end.map(<[u8]>::to_vec),
+            original: None,
             merge: None,
             deletions: Vec::new(),
             sparse: None,
@@ -118,11 +121,19 @@ impl<G> TreeScan<G> {
             consecutive_dead: 0,
             run: SparseRun::new(direction, moment.seqno),
             tree,
-            _guard: guard,
+            guard,
         };
 
         scan.open_piece()?;
         Ok(scan)
+    }
+
+    /// Returns the range with which the scan started.
+    pub(super) fn range(&self) -> KeyRange<'_> {
+        match &self.original {
+            Some((start, end)) => KeyRange::new(start, end.as_deref()),
+            None => KeyRange::new(&self.start, self.end.as_deref()),
+        }
     }
 
     /// Opens the piece that extends from the scan's near bound to the first sparse range.
@@ -169,6 +180,7 @@ impl<G> TreeScan<G> {
 
     /// Moves the scan's near bound to `bound`, unless it is already further.
     fn narrow(&mut self, bound: &[u8]) {
+        self.original.get_or_insert_with(|| (self.start.clone(), self.end.clone()));
         match self.direction {
             Direction::Forward if *self.start < *bound => bound.clone_into(&mut self.start),
             Direction::Reverse if self.end.as_deref().is_none_or(|end| bound < end) => {

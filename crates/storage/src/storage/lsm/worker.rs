@@ -6,7 +6,7 @@
 //! | `lsm-flush` | flushes, whose backlog is the first to stall writers |
 //! | `lsm-level-0` | level 0 compactions, whose backlog is the next to stall writers |
 //! | `lsm-work-N` | the most urgent job of any kind |
-//! | `lsm-reclaim` | garbage collection (`reclaim.rs`), one engine at a time |
+//! | `lsm-reclaim` | garbage collection (`reclaim.rs`) and read-triggered compactions, one engine at a time |
 //! | `lsm-space` | periodically schedules space-reclaiming compactions, and retries of failed jobs |
 //!
 //! As in SILK (Balmau et al., ATC '19), the dedicated threads keep flushes and level 0 compactions
@@ -38,6 +38,7 @@ enum Job {
     Compact,
     /// Rewrites the tables that have at least this percentage of garbage.
     Reclaim(u8),
+    ReadCompaction,
 }
 
 /// The kinds of job that a background thread runs.
@@ -66,6 +67,7 @@ struct State {
     compactions: VecDeque<EngineId>,
     /// The engines that are queued for garbage collection, each with its garbage percentage.
     reclaims: VecDeque<(EngineId, u8)>,
+    read_compactions: VecDeque<EngineId>,
     /// The engine of each running job.
     running: Vec<EngineId>,
     stopping: bool,
@@ -77,9 +79,10 @@ impl State {
         let (job, id) = match duty {
             WorkerRole::Flushes => flush()?,
             WorkerRole::LevelZero => (Job::CompactLevelZero, self.level_zero.pop_front()?),
-            WorkerRole::Reclaim => {
-                self.reclaims.pop_front().map(|(id, percent)| (Job::Reclaim(percent), id))?
-            }
+            WorkerRole::Reclaim => match self.reclaims.pop_front() {
+                Some((id, percent)) => (Job::Reclaim(percent), id),
+                None => (Job::ReadCompaction, self.read_compactions.pop_front()?),
+            },
             WorkerRole::All => {
                 flush().or_else(|| Some((Job::Compact, self.compactions.pop_front()?)))?
             }
@@ -106,6 +109,7 @@ impl Queue {
         state.level_zero.retain(|other| *other != id);
         state.compactions.retain(|other| *other != id);
         state.reclaims.retain(|(other, _)| *other != id);
+        state.read_compactions.retain(|other| *other != id);
         drop(state);
         if let Some(engine) = engine {
             engine.abort();
@@ -148,6 +152,15 @@ impl Queue {
             }
         }
         self.changed.notify_all();
+    }
+
+    /// Queues the compaction of a range in which scans have skipped many rows.
+    pub(super) fn read_compaction_due(&self, id: EngineId) {
+        let mut state = self.state.lock();
+        if state.engines.contains_key(&id) && !state.read_compactions.contains(&id) {
+            state.read_compactions.push_back(id);
+            self.changed.notify_all();
+        }
     }
 
     /// Queues a search for space-reclaiming compactions in all engines. Also requeues sealed
@@ -208,6 +221,7 @@ impl Queue {
             Job::CompactLevelZero => engine.compact_in_background(true),
             Job::Compact => engine.compact_in_background(false),
             Job::Reclaim(garbage_percent) => engine.reclaim_in_background(garbage_percent),
+            Job::ReadCompaction => engine.compact_skipped_range(),
         }));
         if done.is_err() {
             engine.poison("a background thread panicked");
