@@ -1,5 +1,5 @@
 //! Random data, indexes and queries. Results must equal the model's. Apart from a constant for each
-//! shard and page, a query may cost
+//! shard, page and usable index, a query may cost
 //!
 //! * twice as much as a scan, or as the same query with fewer indexes, and
 //! * three times as much as the best named index or ideal plan, which pay nothing for their choice.
@@ -11,6 +11,9 @@ use super::store::{Cursor, Store};
 use super::{scaled, seeds};
 
 const QUERIES: usize = 50;
+
+/// The cost that probing one index may add to each page of a shard before its size is estimated.
+const PROBE_COST: usize = 160;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_shard_stays_close_to_the_best_plan() {
@@ -171,7 +174,7 @@ impl<'a> Case<'a> {
 
         let cost = cursor.cost();
         if let Some((best, plan)) = self.plans.iter().min()
-            && cost > best + self.store.cost_max(*best, self.demand.pages)
+            && cost > best + self.cost_max(*best)
         {
             self.violations
                 .push(format!("cost {cost}, but {best} with {plan}: {query:?}, {cursor:?}"));
@@ -191,8 +194,13 @@ impl<'a> Case<'a> {
         self.costs.push(cursor.cost());
     }
 
+    const fn cost_max(&self, best: usize) -> usize {
+        let probes = self.usable.len() * self.store.shards * self.demand.pages;
+        self.store.cost_max(best, self.demand.pages) + probes * PROBE_COST
+    }
+
     fn check_doubling(&mut self, cost: usize, other: usize, when: &str) {
-        if cost > self.store.cost_max(other, self.demand.pages) {
+        if cost > self.cost_max(other) {
             self.violations.push(format!("cost {cost}, but {other} {when}: {:?}", self.query));
         }
     }

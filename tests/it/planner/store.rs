@@ -18,7 +18,7 @@ pub(super) struct Store {
     pub(super) node: TestNode,
     pub(super) rest: RestClient,
     pub(super) documents: Documents,
-    shards: usize,
+    pub(super) shards: usize,
     channel: Channel,
 }
 
