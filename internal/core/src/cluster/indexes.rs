@@ -187,7 +187,12 @@ impl IndexDefinition {
         put_slice(buffer, self.prefix.as_bytes());
         put_varint(buffer, self.fields.len() as u64);
         for field in &self.fields {
-            put_slice(buffer, field.to_string().as_bytes());
+            // Every query encodes its shard's catalog, so the common case avoids an allocation.
+            if field.is_plain() {
+                put_slice(buffer, field.pointer().as_str().as_bytes());
+            } else {
+                put_slice(buffer, field.to_string().as_bytes());
+            }
         }
 
         match self.partition {
