@@ -67,7 +67,7 @@ impl EntryLimit {
             Self::Indexing => (
                 "bytes parsed for indexes in one shard",
                 ENTRY_PARSED_BYTES_MAX,
-                "write fewer documents per request or drop an index, because a document counts once for each indexed field, and an indexed array or object three more times",
+                "write fewer documents per request or drop an index, because a document counts once for each indexed field, and an array or object in an index with each() three more times",
             ),
             Self::Revision => (
                 "bytes of events in one revision",

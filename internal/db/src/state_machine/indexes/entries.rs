@@ -30,7 +30,8 @@ const CONTAINER_PASSES: usize = 3;
 pub(super) struct DocumentEntries {
     /// The concatenated terms. A document without terms has no reverse row.
     pub(super) terms: Vec<u8>,
-    /// The work for hashes and elements, in parsed bytes.
+    /// The work of an element index for hashes and elements, in parsed bytes. Other indexes are not
+    /// charged for hashes, because an upgrade must not make them reject a write that they accepted.
     pub(super) container_bytes: usize,
     /// The length of the ordinary entry's last sort key, or `None` in an element index.
     last_key_bytes: Option<usize>,
@@ -81,7 +82,7 @@ impl DocumentEntries {
         let last_key_bytes = Some(ordinary.bytes.len() - ordinary.last_start);
         let mut terms = ordinary.bytes;
         terms.extend(hashed.unwrap_or_default().bytes);
-        Self { terms, container_bytes, last_key_bytes }
+        Self { terms, container_bytes: 0, last_key_bytes }
     }
 
     /// Returns the value of the entry with `term`, which only release 0.4.0 reads.

@@ -35,7 +35,7 @@ use crate::injected_bugs::{self, Bug};
 use crate::util::time::Timestamp;
 
 /// The bytes of documents that one log entry may parse for indexes. A document counts once for each
-/// indexed field, and arrays and objects in those fields count again (`entries.rs`).
+/// indexed field, and the arrays and objects of an element index count again (`entries.rs`).
 pub(super) const ENTRY_PARSED_BYTES_MAX: usize = 256 << 20;
 
 /// A backfill step stops after parsing and writing this many bytes, so that it delays later writes
