@@ -54,6 +54,11 @@ impl ReadItem {
     }
 
     /// Copies a row out of its scan.
+    #[expect(
+        clippy::inline_always,
+        reason = "a call for each row makes long ranges measurably slower"
+    )]
+    #[inline(always)]
     pub(super) fn scanned(row: &ScannedDocument<'_>, with_value: bool) -> Result<Self> {
         Ok(Self {
             key: stored_key(row.key)?,

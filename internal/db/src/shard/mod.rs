@@ -519,7 +519,8 @@ impl DocumentScan<'_> {
 }
 
 /// Decodes a document's row, as of the resolved write intents `fates` and the time `now`.
-#[inline]
+#[expect(clippy::inline_always, reason = "a call for each row makes long ranges measurably slower")]
+#[inline(always)]
 fn scanned<'a>(
     entry: EntryRef<'a>,
     fates: Option<&BTreeMap<String, ResolvedIntent>>,
