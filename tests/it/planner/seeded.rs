@@ -29,6 +29,12 @@ async fn several_shards_stay_close_to_the_best_plan() {
     }
 }
 
+/// With this seed, three indexes have ranges of one size, and only one can test a second field.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn index_that_rejects_more_entries_is_collected_first() {
+    run(5_791_664_216_977_835_989, 1, 1_500).await;
+}
+
 async fn run(seed: u64, shards: usize, keys: usize) {
     let mut generator = Generator::new(seed, keys);
     let mut store = Store::start(shards).await;

@@ -51,6 +51,8 @@ struct IndexInput<'a> {
     /// The keys of the documents that must be read for their sort keys. Deferring that is cheaper,
     /// because most collectors never finish.
     deferred: Vec<Position>,
+    /// The number of entries of an unordered query whose documents may still fail the filter.
+    undecided: u64,
 }
 
 impl<'a> Collector<'a> {
@@ -61,6 +63,7 @@ impl<'a> Collector<'a> {
                 entries: PathScan::new(context, path),
                 fetcher: DocumentFetcher::new(context.reader, None, context.meter),
                 deferred: Vec::new(),
+                undecided: 0,
             }))
         });
 
@@ -120,8 +123,14 @@ impl<'a> Collector<'a> {
     }
 
     /// Returns the probable cost of finishing. It grows again once the estimate has proven too low.
+    ///
+    /// Undecided entries cost extra, so that of two similar paths the one that rejects more entries
+    /// wins. They are not charged a whole lookup, because a page may need only a few of them.
     pub(super) fn remaining_cost(&self) -> u64 {
-        self.expected_cost().abs_diff(self.spent)
+        let undecided = if let Input::Index(input) = &self.input { input.undecided } else { 0 };
+        let remaining = self.expected_cost().abs_diff(self.spent);
+
+        remaining.saturating_add(remaining.saturating_mul(undecided) / (2 * self.rows + 1))
     }
 
     pub(super) fn into_stream(self) -> Stream<'a> {
@@ -182,6 +191,8 @@ impl IndexInput<'_> {
         let direction = context.query.direction();
         self.entries.step(|key, is_exact| {
             let position = Position::new(&[], path.scope, key);
+            self.undecided += u64::from(!is_exact && context.selection.order.is_none());
+
             if context.selection.order.is_some() {
                 self.deferred.push(position);
             } else if position.follows(after, direction) {
