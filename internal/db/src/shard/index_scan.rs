@@ -190,7 +190,7 @@ impl MeteredScan<'_> {
         })
     }
 
-    /// Counts the dead rows of the previous step, whose result has borrowed the scan until now.
+    /// Counts the dead rows of the previous step, which cannot do so because its result borrows the scan.
     #[inline]
     fn count_skipped(&mut self) {
         let skipped = self.rows.skipped();

@@ -9,7 +9,7 @@
 //! # Why no live key is skipped
 //!
 //! A dead key stays dead until it is put again. At any later read point, the live keys of a range
-//! are therefore among those that the recording scan returned and those that were put since.
+//! were therefore either returned by the recording scan or put after it.
 //!
 //! * The puts between the scan's read point and the recording come from [`RecentPuts`]. If that log
 //!   does not reach back far enough, nothing is recorded.

@@ -90,7 +90,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Returns the paths of all indexes, even those that are building or not permitted.
+    /// Returns the paths of all indexes, including unfinished and unauthorized indexes.
     fn all_paths(self) -> Vec<AccessPath<'a>> {
         let mut paths = Vec::new();
         for (index, scope) in self.covering() {
