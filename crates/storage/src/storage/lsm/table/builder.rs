@@ -8,6 +8,7 @@
 //! The builder keeps in memory one data block, a write buffer, the index separators and one hash
 //! per distinct key.
 
+use std::cmp::Ordering;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -115,7 +116,12 @@ impl TableBuilder {
     pub(crate) fn add(&mut self, entry: &InternalEntry<'_>, hash: KeyHash) -> Result<()> {
         debug_assert_eq!(hash, KeyHash::of(entry.key), "the hash must match the key");
         self.check(entry)?;
-        let is_new_key = self.last_key() != Some(entry.key);
+        let key_order = self.last_key().map_or(Ordering::Less, |last| last.cmp(entry.key));
+        if key_order.then(self.last_ordinal.cmp(&entry.ordinal())).is_ge() {
+            return Err(self.invalid_input("entries must be added in internal key order"));
+        }
+
+        let is_new_key = key_order.is_lt();
         if !self.block.is_empty() && self.block.size_with(entry) > self.options.block_bytes {
             self.finish_block()?;
         }
@@ -216,10 +222,6 @@ impl TableBuilder {
         };
         if !consistent {
             return Err(self.invalid_input(&format!("malformed entry of kind {:?}", entry.kind)));
-        }
-        let last = self.last_key().map(|key| (key, self.last_ordinal));
-        if last.is_some_and(|last| last >= (entry.key, entry.ordinal())) {
-            return Err(self.invalid_input("entries must be added in internal key order"));
         }
         Ok(())
     }

@@ -181,21 +181,22 @@ impl Sealer {
     pub(crate) fn seal(&mut self, payload: &[u8], uid: TableUid, offset: u32, out: &mut Vec<u8>) {
         assert!(payload.len() <= PAYLOAD_BYTES_MAX, "a payload is bounded by its builder");
         match self.compress(payload) {
-            Some(kind) => seal_kind(&self.buffer, kind, uid, offset, out),
+            Some((kind, packed)) => seal_kind(packed, kind, uid, offset, out),
             None => seal_raw(payload, uid, offset, out),
         }
     }
 
-    /// Compresses the payload into the buffer and returns the block kind. Returns `None` if the
-    /// payload should be stored uncompressed.
-    fn compress(&mut self, payload: &[u8]) -> Option<u8> {
+    /// Returns the block kind and the compressed payload, or `None` if the payload should be stored
+    /// uncompressed.
+    fn compress(&mut self, payload: &[u8]) -> Option<(u8, &[u8])> {
         let size = u32::try_from(payload.len()).ok()?;
         let bound = match self.compression {
             Compression::None => return None,
             Compression::Lz4 => lz4_flex::block::get_maximum_output_size(payload.len()),
             Compression::Zstd(_) => zstd::zstd_safe::compress_bound(payload.len()),
         };
-        self.buffer.resize(4 + bound, 0);
+        // The buffer never shrinks, because growing it again would zero it for every block.
+        self.buffer.resize(self.buffer.len().max(4 + bound), 0);
         let (head, body) = self.buffer.split_at_mut(4);
         head.copy_from_slice(&size.to_le_bytes());
         let (kind, packed) = match self.compression {
@@ -205,8 +206,8 @@ impl Sealer {
                 (KIND_ZSTD, self.zstd.as_mut()?.compress_to_buffer(payload, body).ok()?)
             }
         };
-        self.buffer.truncate(4 + packed);
-        (self.buffer.len() + payload.len() / SAVING_PARTS <= payload.len()).then_some(kind)
+        let packed = &self.buffer[..4 + packed];
+        (packed.len() + payload.len() / SAVING_PARTS <= payload.len()).then_some((kind, packed))
     }
 }
 
