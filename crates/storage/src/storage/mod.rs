@@ -55,6 +55,11 @@ use crate::wal;
 /// not counted in [`EngineStatus`].
 pub const RESERVED_PREFIX: u8 = 0;
 
+/// The prefix for a log among the reserved keys. The LSM engine avoids compacting the keys that
+/// extend this prefix, as long as they are written in ascending order and removed from the front
+/// by range deletions. Other writes are correct too, and have the usual cost.
+pub const APPEND_ONLY_PREFIX: [u8; 2] = [RESERVED_PREFIX, b'h'];
+
 /// Maximum key length in bytes. Longer keys are rejected with [`Error::Invalid`].
 pub const KEY_BYTES_MAX: usize = 8 * 1024;
 

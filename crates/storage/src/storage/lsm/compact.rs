@@ -17,7 +17,7 @@ use super::compaction::job::Job;
 use super::compaction::picker::{
     CompactionPlan, CompactionReason, Input, JobNumber, ManualCompaction, ManualStep,
     PickerContext, RunningCompactions, Scope, choose, choose_manual, choose_manual_within,
-    choose_within,
+    choose_within, table_bytes,
 };
 use super::compaction::range_deletions;
 use super::compaction::rules::Readers;
@@ -174,7 +174,7 @@ impl Engine {
     }
 
     fn pick(&self, scope: Scope) -> Result<Option<PickedCompaction<'_>>> {
-        let options = &self.shared.options.picker;
+        let options = &self.base_limit.options();
         let mut level_zero_lacks_space = false;
         let picked = self.pick_by(scope, |version, hints, running| {
             let choice = choose(version, options, hints);
@@ -194,7 +194,7 @@ impl Engine {
     fn pick_manual(&self, manual: &ManualCompaction) -> Result<ManualAction<'_>> {
         let mut step = ManualAction::Done;
         let picked = self.pick_by(Scope::Space, |version, hints, running| {
-            let options = &self.shared.options.picker;
+            let options = &self.base_limit.options();
             match choose_manual(version, options, hints, manual) {
                 ManualStep::Do(choice) => {
                     let fitting = match self.exceeded_budget(&choice) {
@@ -271,6 +271,7 @@ impl Engine {
         let edit = match choice {
             CompactionPlan::Merge { inputs, to } => {
                 let options = &self.shared.options;
+                let table_bytes = table_bytes(version, &self.base_limit.options(), *to);
                 let job = Job {
                     directory: &self.directory,
                     version,
@@ -278,7 +279,7 @@ impl Engine {
                     to: *to,
                     readers: &latest_readers(version),
                     layout: options.table_options(*to),
-                    table_bytes: options.picker.table_bytes.min(options.table_bytes_max),
+                    table_bytes: table_bytes.min(options.table_bytes_max),
                     table_bytes_max: options.table_bytes_max,
                     abort: self.aborted(),
                 };
@@ -286,7 +287,7 @@ impl Engine {
                     // Never split the table, because level 0 tables need disjoint seqno ranges.
                     let unlimited = u64::from(u32::MAX);
                     let job = Job { table_bytes: unlimited, table_bytes_max: unlimited, ..job };
-                    job.run_below(&NewerTables::of(version, *to, &inputs[0].tables[0]))?
+                    job.run_below(&mut NewerTables::of(version, *to, &inputs[0].tables[0]))?
                 } else {
                     job.run()?
                 }
@@ -297,6 +298,7 @@ impl Engine {
 
         let written = edit.added.iter().filter(|_| matches!(choice, CompactionPlan::Merge { .. }));
         let written = written.map(|added| added.metadata.size_bytes).sum();
+        self.base_limit.record(choice, &edit);
         let committed = self.commit_edit(&edit);
         if committed.is_err()
             && self.manifest_is_healthy()

@@ -24,7 +24,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::catalogue::EngineId;
 use super::compaction::pacer::{Load, Pacer};
-use super::compaction::picker::{RunningCompactions, debt_bytes};
+use super::compaction::picker::{BaseLimit, RunningCompactions, debt_bytes};
 use super::files::TableDirectory;
 use super::manifest::Manifest;
 use super::memtable::{Memtable, ReadPoint};
@@ -59,6 +59,7 @@ pub(super) struct Engine {
     flush_lacks_space: AtomicBool,
     pub(super) counters: EngineCounters,
     pub(super) pacer: Pacer,
+    pub(super) base_limit: BaseLimit,
     // Locks, in the order given in the module documentation.
     pub(super) reclaiming: Mutex<Option<CompletedPass>>,
     /// No other lock is taken while this one is held.
@@ -117,6 +118,7 @@ impl Engine {
         let moment = ReadPoint { seqno: flushed.seqno, clock: flushed.clock };
         let active = Arc::new(Memtable::new(moment, shared.options.memtable_bytes));
         let pacer = Pacer::new(shared.options.pacer.clone());
+        let base_limit = BaseLimit::new(&version, shared.options.picker.clone());
 
         let engine = Arc::new(Self {
             id,
@@ -132,6 +134,7 @@ impl Engine {
             level_zero_lacks_space: AtomicBool::new(false),
             counters: EngineCounters::default(),
             pacer,
+            base_limit,
             reclaiming: Mutex::new(None),
             skipped_ranges: Mutex::default(),
             flushing: Mutex::new(()),
@@ -242,7 +245,7 @@ impl Engine {
         // stalled writer may be the only thread that would run a manual compaction.
         if self.shared.options.compaction && !self.level_zero_lacks_space.load(Ordering::Acquire) {
             load.l0_tables = tree.version.level(0).tables().len();
-            load.debt_bytes = debt_bytes(&tree.version, &self.shared.options.picker);
+            load.debt_bytes = debt_bytes(&tree.version, &self.base_limit.options());
         }
         interleave::at("load");
         self.pacer.report(load);
@@ -257,6 +260,8 @@ impl Engine {
     /// writer lock, and all writes in the active memtable must already be visible to readers.
     pub(super) fn seal(&self, _writer: &mut Writer, log_end: Position) {
         self.replace_tree(|tree| tree.with_active(Arc::new(tree.active.next()), log_end));
+        // A pending request was for the sealed memtable, and would flush a nearly empty successor.
+        self.wants_flush.store(false, Ordering::Release);
     }
 
     /// Records that everything up to `seqno` is durable.

@@ -1,5 +1,5 @@
 //! Flushes sealed memtables to level 0 tables, oldest first. They are flushed one at a time unless
-//! disk space is short (`flush_space.rs`).
+//! disk space is short (`flush_space.rs`). Append-only keys may bypass level 0 (`append_only.rs`).
 //!
 //! 1. Write and sync the table.
 //! 2. Commit a manifest edit that records the table, its last seqno and clock, and the position up
@@ -11,12 +11,15 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::append_only;
 use super::engine::Engine;
+use super::files::FileNumber;
 use super::key::{InternalEntry, KeyHash};
 use super::memtable::{Memtable, MemtableCursor, ReadPoint};
-use super::table::{TableBuilder, TableMetadata, TableUid};
+use super::options::TableOptions;
+use super::table::TableBuilder;
 use super::tree::SealedMemtable;
-use super::version::{AddedTable, FlushPoint, Version, VersionEdit};
+use super::version::{AddedTable, FlushPoint, LAST_LEVEL, Version, VersionEdit};
 use crate::storage::{Error, KeyRange, Result, Seqno};
 
 impl Engine {
@@ -95,7 +98,7 @@ impl Engine {
 
             let flushed = self
                 .select_for_flush(&due)
-                .and_then(|group| self.flush_group(group, &tree.version.flushed()))
+                .and_then(|group| self.flush_group(group, &tree.version))
                 .map_err(|error| self.poison_if_fatal(error));
             let lacks_space = matches!(flushed, Err(Error::DiskFull { .. }));
             self.set_flush_lacks_space(lacks_space && self.shared.log().is_none());
@@ -104,36 +107,26 @@ impl Engine {
     }
 
     /// Atomically flushes the oldest sealed memtables, which `group` lists newest first.
-    fn flush_group(&self, group: &[&SealedMemtable], before: &FlushPoint) -> Result<()> {
+    fn flush_group(&self, group: &[&SealedMemtable], before: &Version) -> Result<()> {
         let ReadPoint { seqno, clock } = group[0].memtable.read_point();
-        let log = group[0].log_end.max(before.log);
-        let mut edit = VersionEdit {
-            flushed: Some(FlushPoint { seqno, clock, log }),
-            ..VersionEdit::default()
-        };
+        let log = group[0].log_end.max(before.flushed().log);
 
         let memtables: Vec<_> = group.iter().map(|sealed| &*sealed.memtable).collect();
-        let mut paths = Vec::new();
-        let written = memtables.iter().enumerate().rev().try_for_each(|(position, memtable)| {
-            let newer = &memtables[..position];
-            let has_entries = visit_live(memtable, newer, |_| Err(())).is_err();
-            if has_entries || memtable.counts().range_deletions > 0 {
-                let (number, uid) = self.directory.allocate();
-                let path = self.directory.table_path(number);
-                paths.push(path.clone());
-                let metadata = self.write_table(&path, uid, memtable, newer)?;
-                self.counters.count_flush(metadata.size_bytes);
-                edit.added.push(AddedTable { level: 0, number, metadata });
-            }
-            Ok(())
-        });
+        let mut outputs = FlushOutputs::new(self);
+        let written = outputs.write(&memtables, before);
+        let FlushOutputs { numbers, added, .. } = outputs;
+        if !added.is_empty() {
+            self.counters.count_flush(added.iter().map(|table| table.metadata.size_bytes).sum());
+        }
 
+        let flushed = Some(FlushPoint { seqno, clock, log });
+        let edit = VersionEdit { added, removed: Vec::new(), flushed };
         if let Err(error) = written.and_then(|()| self.commit_edit(&edit)) {
             // After a failed commit, the manifest may reference the tables. In that case keep the
             // files, and let recovery decide.
             if self.manifest_is_healthy() {
-                for path in paths {
-                    let _ = self.shared.fs.remove(&path);
+                for number in numbers {
+                    let _ = self.shared.fs.remove(&self.directory.table_path(number));
                 }
             }
             return Err(error);
@@ -149,26 +142,6 @@ impl Engine {
         Ok(())
     }
 
-    /// Writes the live entries and the range deletions. Views do not need older versions in the
-    /// table, because they pin the memtable itself.
-    fn write_table(
-        &self,
-        path: &std::path::Path,
-        uid: TableUid,
-        memtable: &Memtable,
-        newer: &[&Memtable],
-    ) -> Result<TableMetadata> {
-        let options = self.shared.options.table_options(0);
-        let mut builder = TableBuilder::create(&*self.shared.fs, path, uid, options)?;
-        visit_live(memtable, newer, |entry| builder.add(entry, KeyHash::of(entry.key)))?;
-        for run in memtable.range_deletions().iter() {
-            for (start, end, seqno) in &run.deletions {
-                builder.add_range_deletion(start, end, *seqno)?;
-            }
-        }
-        builder.finish()
-    }
-
     /// Records the result of a background job, and wakes waiting threads.
     pub(super) fn note_outcome(&self, outcome: Result<()>) {
         let outcome = outcome.inspect_err(|error| self.corruption.note(error));
@@ -180,11 +153,104 @@ impl Engine {
     }
 }
 
-/// Visits the newest version of each key in `memtable`, until `visit` fails. Omits the keys that a
-/// later range deletion covers, and the keys that one of the `newer` memtables has changed.
+/// Writes the tables of one flush.
+struct FlushOutputs<'a> {
+    engine: &'a Engine,
+    /// The file numbers of all tables, including an unfinished table.
+    numbers: Vec<FileNumber>,
+    added: Vec<AddedTable>,
+    builder: Option<TableBuilder>,
+}
+
+impl<'a> FlushOutputs<'a> {
+    const fn new(engine: &'a Engine) -> Self {
+        Self { engine, numbers: Vec::new(), added: Vec::new(), builder: None }
+    }
+
+    /// Writes `memtables`, which are newest first. Views do not need older versions of a key in the
+    /// tables, because they pin the memtable itself.
+    fn write(&mut self, memtables: &[&Memtable], before: &Version) -> Result<()> {
+        let bytes_min = append_only::table_bytes_min(self.engine.shared.options.table_bytes_max);
+        if let [memtable] = memtables
+            && append_only::can_append(memtable, before, bytes_min)
+        {
+            self.write_append_only(memtable)?;
+            return self.write_level_zero(memtable, &[], &append_only::OTHER_KEYS);
+        }
+
+        for (position, memtable) in memtables.iter().enumerate().rev() {
+            self.write_level_zero(memtable, &memtables[..position], &[KeyRange::ALL])?;
+        }
+        Ok(())
+    }
+
+    /// Writes the live entries in `ranges`, and all range deletions, to one table.
+    fn write_level_zero(
+        &mut self,
+        memtable: &Memtable,
+        newer: &[&Memtable],
+        ranges: &[KeyRange<'_>],
+    ) -> Result<()> {
+        let layout = self.engine.shared.options.table_options(0);
+        for &range in ranges {
+            visit_live(memtable, newer, range, |entry| {
+                self.builder(&layout)?.add(entry, KeyHash::of(entry.key))
+            })?;
+        }
+
+        for run in memtable.range_deletions().iter() {
+            for (start, end, seqno) in &run.deletions {
+                self.builder(&layout)?.add_range_deletion(start, end, *seqno)?;
+            }
+        }
+        self.finish_table(0)
+    }
+
+    /// Writes the live append-only entries to tables of the last level.
+    fn write_append_only(&mut self, memtable: &Memtable) -> Result<()> {
+        let options = &self.engine.shared.options;
+        let layout = options.append_only_table_options();
+        let bytes_max = options.picker.table_bytes.min(options.table_bytes_max);
+
+        visit_live(memtable, &[], append_only::KEYS, |entry| {
+            let bytes = (entry.key.len() + entry.value.len()) as u64;
+            if self.builder.as_ref().is_some_and(|table| table.size_bytes() + bytes > bytes_max) {
+                self.finish_table(LAST_LEVEL)?;
+            }
+            self.builder(&layout)?.add(entry, KeyHash::of(entry.key))
+        })?;
+        self.finish_table(LAST_LEVEL)
+    }
+
+    /// Returns the unfinished table, or starts a table with the given layout.
+    fn builder(&mut self, layout: &TableOptions) -> Result<&mut TableBuilder> {
+        match &mut self.builder {
+            Some(builder) => Ok(builder),
+            empty => {
+                let Engine { directory, shared, .. } = self.engine;
+                let (number, uid) = directory.allocate();
+                self.numbers.push(number);
+                let path = directory.table_path(number);
+                Ok(empty.insert(TableBuilder::create(&*shared.fs, &path, uid, layout.clone())?))
+            }
+        }
+    }
+
+    fn finish_table(&mut self, level: usize) -> Result<()> {
+        let Some(builder) = self.builder.take() else { return Ok(()) };
+        let number = *self.numbers.last().expect("every builder has a file number");
+        self.added.push(AddedTable { level, number, metadata: builder.finish()? });
+        Ok(())
+    }
+}
+
+/// Visits the newest version of each key of `memtable` in `range`, until `visit` fails. Omits the
+/// keys that a later range deletion covers, and the keys that one of the `newer` memtables has
+/// changed.
 pub(super) fn visit_live<E>(
     memtable: &Memtable,
     newer: &[&Memtable],
+    range: KeyRange<'_>,
     mut visit: impl FnMut(&InternalEntry<'_>) -> std::result::Result<(), E>,
 ) -> std::result::Result<(), E> {
     let is_shadowed = |key: &[u8]| {
@@ -194,19 +260,19 @@ pub(super) fn visit_live<E>(
         })
     };
 
-    let mut cursor = MemtableCursor::new(memtable, KeyRange::ALL);
-    let mut last: Option<Vec<u8>> = None;
     let newest = memtable.read_point().seqno;
+    let runs = memtable.range_deletions();
+    let mut deletions: Vec<_> = runs.iter().map(|run| &run.fragments).collect();
+
+    let mut cursor = MemtableCursor::new(memtable, range).visible_at(Some(newest));
     let mut there = cursor.seek_to_first();
     while there && let Some(entry) = cursor.entry() {
-        if last.as_deref() != Some(entry.key) {
-            let key = last.get_or_insert_default();
-            key.clear();
-            key.extend_from_slice(entry.key);
-            let covered = memtable.newest_covering(entry.key, newest);
-            if covered.is_none_or(|deletion| deletion < entry.seqno) && !is_shadowed(entry.key) {
-                visit(&entry)?;
-            }
+        // Stop searching the runs that the cursor has passed. Most delete only metadata keys.
+        deletions.retain(|run| run.fragments().last().is_some_and(|last| *entry.key < *last.end));
+        let is_deleted =
+            deletions.iter().any(|run| run.newest_covering(entry.key, newest) > Some(entry.seqno));
+        if !is_deleted && !is_shadowed(entry.key) {
+            visit(&entry)?;
         }
         there = cursor.next();
     }

@@ -12,7 +12,7 @@ use super::engine::Engine;
 use super::flush::visit_live;
 use super::memtable::Memtable;
 use super::tree::SealedMemtable;
-use crate::storage::{BATCH_BYTES_MAX, Error, Result, WriteBatch};
+use crate::storage::{BATCH_BYTES_MAX, Error, KeyRange, Result, WriteBatch};
 
 /// While flushes lack space, the memtables of all engines may exceed their limit by this much.
 const OVERFLOW_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
@@ -87,7 +87,7 @@ impl Engine {
 
         let mut previous = Vec::new();
         memtables.iter().enumerate().all(|(position, memtable)| {
-            let counted = visit_live(memtable, &memtables[..position], |entry| {
+            let counted = visit_live(memtable, &memtables[..position], KeyRange::ALL, |entry| {
                 let prefix = entry.key.iter().zip(&previous).take_while(|(a, b)| a == b).count();
                 entry.key.clone_into(&mut previous);
                 let bytes = entry.key.len() - prefix + entry.value.len() + ENTRY_OVERHEAD_BYTES;

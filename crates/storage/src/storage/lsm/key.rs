@@ -58,9 +58,6 @@ impl Ordinal {
     /// Sorts before every version of a user key. Equal to [`Self::seek`] at the largest seqno.
     pub(crate) const FIRST: Self = Self(0);
 
-    /// Sorts after every version of a user key.
-    pub(crate) const LAST: Self = Self(u64::MAX);
-
     /// Packs a write's seqno and kind into a value that sorts newer writes first.
     pub(crate) const fn new(seqno: Seqno, kind: Kind) -> Self {
         assert!(seqno.0 <= SEQNO_MAX.0, "a sequence number has 56 bits");
@@ -106,7 +103,9 @@ impl Ordinal {
 
 /// Returns the length of the common prefix of `a` and `b`.
 pub(crate) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
-    a.iter().zip(b).take_while(|(a, b)| a == b).count()
+    let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);
+    let shared = 8 * words.take_while(|(a, b)| a == b).count();
+    shared + a[shared..].iter().zip(&b[shared..]).take_while(|(a, b)| a == b).count()
 }
 
 /// The hash of a user key. Filters and blocks use different bits of it.

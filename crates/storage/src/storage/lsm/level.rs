@@ -7,8 +7,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::files::TableFile;
-use super::table::UpperBound;
-use crate::storage::KeyRange;
+use super::table::{Access, Fragment, Table, UpperBound};
+use crate::storage::{Error, KeyRange};
 
 /// A range of user keys. Unlike in `KeyRange`, the end may be inclusive, like the largest key of a
 /// table. The end may also be unbounded.
@@ -41,6 +41,28 @@ impl<'a> Span<'a> {
     /// True if a key may lie in both spans.
     pub(crate) fn overlaps(&self, other: Span<'_>) -> bool {
         !self.is_before(other.start) && !other.is_before(self.start)
+    }
+
+    /// True if the span overlaps one of the sorted `fragments`.
+    pub(crate) fn overlaps_any(&self, fragments: &[Fragment]) -> bool {
+        let next = fragments.partition_point(|fragment| *fragment.end <= *self.start);
+        fragments.get(next).is_some_and(|fragment| !self.is_before(&fragment.start))
+    }
+
+    /// True if `file` has an entry or a range deletion within the span. May read from the file.
+    pub(crate) fn has_writes_in(&self, file: &TableFile) -> Result<bool, Error> {
+        if !self.overlaps(Span::of(file)) {
+            return Ok(false);
+        }
+
+        let table = file.table()?;
+        if self.overlaps_any(table.range_deletions().fragments()) {
+            return Ok(true);
+        }
+
+        let mut cursor = Table::cursor(&**table, Access::Hidden, KeyRange::new(self.start, None));
+        cursor.seek_to_first()?;
+        Ok(cursor.key().is_some_and(|key| !self.is_before(key)))
     }
 }
 

@@ -9,11 +9,11 @@
 //! | immutable sorted tables (SSTables), and the shared block cache | `table`, `options`, `cache` |
 //! | memtables | `memtable` |
 //! | table files and their handles, levels, versions, the manifest | `files`, `open_files`, `level`, `version`, `manifest` |
-//! | compaction policy, merging and write stalls | `compaction` |
+//! | compaction policy, merging and write stalls | `compaction`, `append_only` |
 //! | point reads and scans | `tree`, `read`, `merge`, `scan` |
 //! | skipping deleted and expired keys | `sparse_ranges`, `sparse_run`, `recent_puts`, `key_list`, `read_compaction` |
 //! | operations of one engine | `engine`, `write`, `flush`, `flush_space`, `compact`, `reclaim`, `checkpoint`, `recovery`, `status` |
-//! | all engines of a node | `environment`, `catalogue`, `quarantine`, `shared`, `disk_space`, `settings`, `worker` |
+//! | all engines of a node | `environment`, `catalogue`, `quarantine`, `shared`, `budgets`, `disk_space`, `settings`, `worker` |
 //! | checksum verification of an open engine | `scrub` |
 //! | offline inspection, for operators | `inspect` |
 //!
@@ -22,6 +22,8 @@
 //! Invariants: all code is synchronous, all file access goes through [`util::fs`](crate::util::fs),
 //! and timestamps and random seeds come from the caller.
 
+mod append_only;
+mod budgets;
 pub(crate) mod cache;
 mod catalogue;
 mod checkpoint;

@@ -20,7 +20,8 @@ pub struct LsmOptions {
     pub memtable_bytes: usize,
     /// Limit on the memtables of all engines combined. Above this limit, the largest memtable is
     /// flushed. A flush is also triggered when overwritten entries and reserved keys (the caller's
-    /// metadata) together exceed a twelfth of the limit. Default four times `memtable_bytes`.
+    /// metadata) together exceed a twelfth of the limit, not counting memtables that receive mostly
+    /// distinct keys. Default four times `memtable_bytes`.
     pub memtables_bytes_max: usize,
     /// Size of the block cache. Default 256 MiB.
     pub cache_bytes: usize,
@@ -143,6 +144,13 @@ impl LsmOptions {
             options.compression = Compression::Zstd(zstd);
         }
         options
+    }
+
+    /// The layout of a flushed append-only table. By default it has no filter, because a log is not
+    /// searched for missing keys.
+    pub(super) fn append_only_table_options(&self) -> TableOptions {
+        let unfiltered = TableOptions { filter_bits_per_key: 0, ..self.table_options(LAST_LEVEL) };
+        self.table.clone().unwrap_or(unfiltered)
     }
 
     pub(super) fn log_options(&self) -> wal::Options {

@@ -120,7 +120,7 @@ impl Engine {
             figures.insert(SPACE_AMPLIFICATION, amplification);
         }
 
-        let debt = debt_bytes(&tree.version, &self.shared.options.picker);
+        let debt = debt_bytes(&tree.version, &self.base_limit.options());
         figures.insert("compaction_debt_bytes", debt as f64);
         figures.insert("compacting_tables", self.running.lock().tables() as f64);
         figures.insert("sealed_memtables", tree.sealed.len() as f64);

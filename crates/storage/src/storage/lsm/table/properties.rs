@@ -78,6 +78,11 @@ impl Properties {
         Self { seqno_min: SEQNO_MAX, ..Self::default() }
     }
 
+    /// Returns the uncompressed size of all keys and values.
+    pub(crate) const fn raw_bytes(&self) -> u64 {
+        self.raw_key_bytes.saturating_add(self.raw_value_bytes)
+    }
+
     /// Accounts for the next entry. `is_new_key` is true if its user key differs from the previous
     /// entry's.
     pub(crate) fn add_entry(&mut self, entry: &InternalEntry<'_>, is_new_key: bool) {

@@ -3,6 +3,7 @@
 //! and one test each in `crash`, `handles` and `sparse_ranges` use threads. `fixtures`, `kill` and
 //! one test in `handles` use the real file system.
 
+mod append_only;
 mod background;
 mod budgets;
 mod cached_reads;
@@ -18,6 +19,7 @@ mod lifecycle;
 mod reclaim;
 mod soak;
 mod sparse_ranges;
+mod write_amplification;
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -9,6 +9,7 @@ mod inputs;
 mod outputs;
 #[cfg(test)]
 mod tests;
+mod untouched;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -17,7 +18,7 @@ use self::outputs::Outputs;
 use super::garbage::NewerTables;
 use super::picker::Input;
 use super::rules::{KeyRules, Readers};
-use crate::storage::lsm::files::TableDirectory;
+use crate::storage::lsm::files::{TableDirectory, TableFile};
 use crate::storage::lsm::key::KeyHash;
 use crate::storage::lsm::options::TableOptions;
 use crate::storage::lsm::table::{Fragment, RangeDeletions};
@@ -52,18 +53,29 @@ impl Job<'_> {
     /// Writes and syncs the output tables. Returns the edit that replaces the inputs with them, or
     /// `None` if the merge was aborted. After an abort or an error, the output tables are deleted.
     pub(crate) fn run(&self) -> Result<Option<VersionEdit>> {
-        self.run_below(&NewerTables::default())
+        self.run_below(&mut NewerTables::default())
     }
 
     /// Like [`Self::run`], but also drops the keys that the `newer` tables shadow. Every reader
     /// must see all of those tables.
-    pub(crate) fn run_below(&self, newer: &NewerTables<'_>) -> Result<Option<VersionEdit>> {
+    pub(crate) fn run_below(&self, newer: &mut NewerTables<'_>) -> Result<Option<VersionEdit>> {
         let flushed = self.version.flushed().clock;
         assert!(
             self.readers.present().clock <= flushed,
             "compaction must not use a clock later than the last flushed write's"
         );
-        let mut outputs = Outputs::new(self);
+
+        let (inputs, untouched) = self.split_inputs()?;
+        Job { inputs: &inputs, layout: self.layout.clone(), ..*self }.run_around(&untouched, newer)
+    }
+
+    /// Merges all inputs into tables that do not overlap the `untouched` tables.
+    fn run_around(
+        &self,
+        untouched: &[&TableFile],
+        newer: &mut NewerTables<'_>,
+    ) -> Result<Option<VersionEdit>> {
+        let mut outputs = Outputs::new(self, untouched);
         match self.merge(&mut outputs, newer) {
             Ok(true) => Ok(Some(self.edit(outputs))),
             Ok(false) => {
@@ -90,7 +102,7 @@ impl Job<'_> {
     }
 
     /// Returns false if the merge was aborted.
-    fn merge(&self, outputs: &mut Outputs<'_>, newer: &NewerTables<'_>) -> Result<bool> {
+    fn merge(&self, outputs: &mut Outputs<'_>, newer: &mut NewerTables<'_>) -> Result<bool> {
         let deletions = self.range_deletions()?;
         outputs.set_range_deletions(self.kept_deletions(&deletions));
 
@@ -127,7 +139,7 @@ impl Job<'_> {
             }
         }
 
-        outputs.cut(None)?;
+        outputs.finish()?;
         Ok(true)
     }
 

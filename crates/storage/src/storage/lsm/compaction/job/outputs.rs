@@ -10,6 +10,8 @@
 //!   overlaps.
 //! * The key crosses a grandparent boundary, and the table already overlaps too many grandparent
 //!   bytes for a cheap merge.
+//! * The key is past a fence, which no output may cross. Fences are at the tables that the merge
+//!   leaves untouched, and in the last level at the bounds of the append-only keys.
 
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -17,11 +19,12 @@ use std::vec;
 
 use super::Job;
 use crate::storage::Result;
+use crate::storage::lsm::append_only;
 use crate::storage::lsm::files::{FileNumber, TableFile};
 use crate::storage::lsm::key::{InternalEntry, KeyHash};
 use crate::storage::lsm::level::Span;
 use crate::storage::lsm::table::{Fragment, TableBuilder};
-use crate::storage::lsm::version::AddedTable;
+use crate::storage::lsm::version::{AddedTable, LAST_LEVEL};
 
 /// Limits how many bytes of the next deeper level one output table may overlap. The limit is this
 /// number times the target table size.
@@ -38,6 +41,8 @@ pub(super) struct Outputs<'a> {
     finished: Vec<AddedTable>,
     builder: Option<TableBuilder>,
     // Progress through the key space.
+    /// The fences that have not been passed yet, in key order.
+    fences: Peekable<vec::IntoIter<&'a [u8]>>,
     /// Range deletions that have not been written yet.
     deletions: Peekable<vec::IntoIter<Fragment>>,
     /// Index of the first grandparent (a table one level below the output level) that ends at or
@@ -49,7 +54,17 @@ pub(super) struct Outputs<'a> {
 }
 
 impl<'a> Outputs<'a> {
-    pub(super) fn new(job: &'a Job<'a>) -> Self {
+    pub(super) fn new(job: &'a Job<'a>, untouched: &[&'a TableFile]) -> Self {
+        let mut fences: Vec<_> = untouched.iter().map(|table| Span::of(table).start).collect();
+        if job.to == LAST_LEVEL {
+            fences.push(append_only::END);
+            // Keep the rest of a partly deleted table separate, so that it can be dropped later.
+            if append_only::size_bytes(job.version) > 0 {
+                fences.push(append_only::START);
+            }
+        }
+        fences.sort_unstable();
+
         let grandparents = job.version.levels().get(job.to + 1).map_or(&[][..], |l| l.tables());
         Self {
             job,
@@ -57,6 +72,7 @@ impl<'a> Outputs<'a> {
             numbers: Vec::new(),
             finished: Vec::new(),
             builder: None,
+            fences: fences.into_iter().peekable(),
             deletions: Vec::new().into_iter().peekable(),
             ahead: 0,
             passed_bytes: 0,
@@ -71,6 +87,10 @@ impl<'a> Outputs<'a> {
     /// Starts a new user key, whose newest entry is `entry`. A new output table may only start
     /// here, so that all versions of a key stay in one table.
     pub(super) fn begin_key(&mut self, entry: &InternalEntry<'_>) -> Result<()> {
+        while let Some(fence) = self.fences.next_if(|fence| *fence <= entry.key) {
+            self.cut(Some(fence))?;
+        }
+
         let passed = self.pass_grandparents(entry.key);
         let Some(builder) = &self.builder else {
             // Reset the overlap count, because the next output table starts after the deeper-level
@@ -93,9 +113,17 @@ impl<'a> Outputs<'a> {
         self.builder()?.add(entry, hash)
     }
 
+    /// Finishes the last output table, and writes the remaining range deletions.
+    pub(super) fn finish(&mut self) -> Result<()> {
+        while let Some(fence) = self.fences.next() {
+            self.cut(Some(fence))?;
+        }
+        self.cut(None)
+    }
+
     /// Finishes the current output table, including the range deletions before `key`. If `key` is
     /// `None`, this is the last table and gets all remaining range deletions.
-    pub(super) fn cut(&mut self, key: Option<&[u8]>) -> Result<()> {
+    fn cut(&mut self, key: Option<&[u8]>) -> Result<()> {
         while let Some(fragment) = self.next_deletion(key) {
             let builder = self.builder()?;
             for &seqno in &fragment.seqnos {

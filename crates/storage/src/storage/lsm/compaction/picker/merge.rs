@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use super::shape::Shape;
 use super::{CompactionPlan, Input, Picker};
+use crate::storage::lsm::append_only;
 use crate::storage::lsm::files::TableFile;
 use crate::storage::lsm::level::Span;
 use crate::storage::lsm::version::LAST_LEVEL;
 
 /// A table is moved down without rewriting only if it overlaps little data in the level below its
-/// destination. The limit is this number times the target table size. A table with more overlap is
-/// rewritten and split, because its next compaction would be too expensive.
+/// destination: at most this many tables, and this number times the configured table size. A table
+/// with more overlap is rewritten and split, because its next compaction would be too expensive.
 const GRANDPARENT_TABLES_MAX: u64 = 10;
 
 /// Limits the total input size when a compaction is expanded with more tables from its source
@@ -60,11 +61,14 @@ impl Picker<'_> {
 
     /// True if a table covering `span` can be moved to level `to` without rewriting.
     fn fits_below(self, span: Span<'_>, to: usize) -> bool {
-        let grandparents = self.version.levels().get(to + 1).map_or(0, |level| {
-            level.overlapping(span).iter().map(|table| table.size_bytes()).sum()
-        });
+        let below = self.version.levels().get(to + 1);
+        let grandparents = below.map_or(&[][..], |level| level.overlapping(span));
+        let grandparent_bytes: u64 = grandparents.iter().map(|table| table.size_bytes()).sum();
+
         self.version.level(to).range(span).is_empty()
-            && grandparents <= GRANDPARENT_TABLES_MAX * self.options.table_bytes
+            && !append_only::crosses_end(span)
+            && grandparents.len() as u64 <= GRANDPARENT_TABLES_MAX
+            && grandparent_bytes <= GRANDPARENT_TABLES_MAX * self.options.table_bytes
             && !self.hints.running.has_output_overlapping(to, span)
     }
 

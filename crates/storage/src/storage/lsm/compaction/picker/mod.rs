@@ -4,7 +4,8 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | [`shape`] | target size of each level |
+//! | [`shape`] | target size of each level and of its tables |
+//! | [`base_limit`] | fits the number of levels to the size of the flushes |
 //! | [`merge`] | expands a table, or level 0, into a complete set of inputs |
 //! | [`running`] | tracks running compactions |
 //! | [`space`] | compactions that only reclaim space |
@@ -40,7 +41,8 @@
 //!
 //! * **J's edit applies whenever it is committed.** Its inputs still exist by rule 1. Any table in
 //!   `to` that overlaps J's hull and was in V is an input, because `merge.rs` includes all such
-//!   tables, and by rule 2 no such table is added later.
+//!   tables, and by rule 2 no such table is added later. The exception is an append-only table
+//!   from a flush, which never overlaps J's outputs (`lsm/append_only.rs`).
 //! * **All older entries of J's keys are in its inputs or below `to`.** This holds in V: tables
 //!   within a level do not overlap, and from level 0, J takes the oldest tables or only tables that
 //!   overlap nothing older there. The levels between level 0 and the base level are empty and stay
@@ -71,6 +73,7 @@
 //! covers about one table's worth of that level. It never waits for a compaction between deeper
 //! levels.
 
+mod base_limit;
 mod merge;
 mod running;
 mod shape;
@@ -81,10 +84,13 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use self::base_limit::BaseLimit;
 pub(crate) use self::running::{JobNumber, RunningCompactions};
 use self::shape::Shape;
-pub(crate) use self::shape::debt_bytes;
-pub(crate) use self::space::{ManualCompaction, ManualStep, choose_manual, choose_manual_within};
+pub(crate) use self::shape::{debt_bytes, table_bytes};
+pub(crate) use self::space::{
+    ManualCompaction, ManualStep, choose_manual, choose_manual_within, has_garbage,
+};
 use super::rules::Readers;
 use crate::storage::lsm::files::TableFile;
 use crate::storage::lsm::level::Span;
@@ -105,11 +111,12 @@ pub struct PickerOptions {
     /// Number of tables in level 0 at which they are compacted. Default 4.
     pub l0_tables: usize,
     /// Maximum target size of the base level, the level that level 0 is compacted into. Default 256
-    /// MiB.
+    /// MiB. An engine with small flushes lowers this limit, to no less than an eighth.
     pub base_bytes: u64,
     /// Ratio between the sizes of a level and the one above it; at least 2. Default 10.
     pub growth: u64,
-    /// Target size of a table. Default 64 MiB.
+    /// Target size of a table. Default 64 MiB. A level that would have only a few such tables gets
+    /// smaller tables, of at least a sixteenth of this size.
     pub table_bytes: u64,
     /// A table is rewritten when this percentage of its data blocks is tombstone-dense. Default 10.
     pub dense_percent: u64,

@@ -6,7 +6,19 @@
 //! any database size, which keeps space amplification near 1.1 (Dong et al., CIDR '17).
 
 use super::PickerOptions;
+use crate::storage::lsm::append_only;
 use crate::storage::lsm::version::{LAST_LEVEL, LEVELS, Version};
+
+/// The number of tables to aim for in a small upper level and in a small last level. With several
+/// tables, a compaction can pick the densest part of a level, and rewrites little beyond its bounds.
+const UPPER_LEVEL_TABLES: u64 = 4;
+const LAST_LEVEL_TABLES: u64 = 16;
+
+/// The configured table size divided by this number is the smallest target size of a table.
+const SMALLEST_TABLE_DIVISOR: u64 = 16;
+
+/// Tables are smaller than this only if so configured, because each file costs a sync.
+const TABLE_BYTES_MIN: u64 = 16 << 10;
 
 /// The base level and the target size of each level.
 pub(super) struct Shape {
@@ -18,7 +30,9 @@ impl Shape {
     /// Computes the targets for `version`.
     pub(super) fn of(version: &Version, options: &PickerOptions) -> Self {
         let bytes = |level| version.level(level).size_bytes();
-        let largest = (1..LEVELS).map(bytes).max().unwrap_or(0);
+        // Append-only tables need no levels above them, because merges do not rewrite them.
+        let last = bytes(LAST_LEVEL) - append_only::size_bytes(version);
+        let largest = (1..LAST_LEVEL).map(bytes).fold(last, u64::max);
         // Level 0 must not be compacted past a non-empty level, because newer data would end up
         // below older data.
         let highest = (1..LEVELS).find(|&level| bytes(level) > 0).unwrap_or(LAST_LEVEL);
@@ -48,6 +62,14 @@ impl Shape {
     pub(super) fn fullness(&self, level: usize, bytes: u64) -> f64 {
         if bytes == 0 { 0.0 } else { bytes as f64 / self.targets[level] as f64 }
     }
+}
+
+/// Returns the target size of the tables in `level`.
+pub(crate) fn table_bytes(version: &Version, options: &PickerOptions, level: usize) -> u64 {
+    let tables = if level == LAST_LEVEL { LAST_LEVEL_TABLES } else { UPPER_LEVEL_TABLES };
+    let bytes = Shape::of(version, options).target_bytes(level) / tables;
+    let bytes_min = (options.table_bytes / SMALLEST_TABLE_DIVISOR).max(TABLE_BYTES_MIN);
+    bytes.max(bytes_min).min(options.table_bytes)
 }
 
 /// Estimates the compaction debt for the pacer: the bytes that must be written to bring all levels

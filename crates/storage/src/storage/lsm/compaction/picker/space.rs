@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::{CompactionPlan, Input, Picker, PickerContext, PickerOptions};
 use crate::storage::lsm::files::{FileNumber, TableFile};
 use crate::storage::lsm::level::Span;
-use crate::storage::lsm::table::{Fragment, Properties};
+use crate::storage::lsm::table::Properties;
 use crate::storage::lsm::version::{LAST_LEVEL, LEVELS, Version};
 use crate::storage::{KeyRange, Seqno};
 use crate::util::time::Timestamp;
@@ -34,8 +34,7 @@ impl Picker<'_> {
         if self.hints.running.has_input(table) {
             return false;
         }
-        self.hints.deletions.iter().any(|run| self.is_deleted(table, run))
-            || self.is_empty_for_all(table) && self.hides_nothing(level, table)
+        self.is_deleted(table) || self.is_empty_for_all(table) && self.hides_nothing(level, table)
     }
 
     /// True if no older table overlaps `table`.
@@ -51,23 +50,24 @@ impl Picker<'_> {
     /// True if newer range deletions cover the entire table, and no snapshot can still read any of
     /// its entries. The table's own tombstones are then redundant too, because the range deletions
     /// hide the same entries in deeper levels.
-    fn is_deleted(self, table: &TableFile, run: &[Fragment]) -> bool {
+    fn is_deleted(self, table: &TableFile) -> bool {
         let (span, properties) = (Span::of(table), table.properties());
         let readers = self.hints.readers;
         let hides = |&deletion: &Seqno| {
             deletion > properties.seqno_max && !readers.any_between(properties.seqno_min, deletion)
         };
+
+        // The deletions may be in different runs, as when a log is trimmed in several steps.
         let mut from = span.start;
-        for fragment in &run[run.partition_point(|fragment| *fragment.end <= *from)..] {
-            if *fragment.start > *from || !fragment.seqnos.iter().any(hides) {
-                return false;
-            }
-            if span.is_before(&fragment.end) {
-                return true;
-            }
+        while !span.is_before(from) {
+            let covering = self.hints.deletions.iter().find_map(|run| {
+                let next = run.get(run.partition_point(|fragment| *fragment.end <= *from))?;
+                (*next.start <= *from && next.seqnos.iter().any(hides)).then_some(next)
+            });
+            let Some(fragment) = covering else { return false };
             from = &fragment.end;
         }
-        false
+        true
     }
 
     /// True if every entry in the table is a tombstone or has expired, for all readers.
@@ -214,7 +214,7 @@ pub(crate) fn choose_manual_within(
 }
 
 /// True if rewriting a table of the last level may make it smaller.
-fn has_garbage(properties: &Properties, clock: Timestamp) -> bool {
+pub(crate) fn has_garbage(properties: &Properties, clock: Timestamp) -> bool {
     properties.entries > properties.distinct_keys
         || properties.deletions > 0
         || properties.range_deletions > 0
