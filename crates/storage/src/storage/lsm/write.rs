@@ -5,17 +5,13 @@
 use std::time::{Duration, Instant};
 
 use super::compaction::pacer::Admission;
-use super::engine::Engine;
+use super::engine::{Engine, Writer};
 use super::key::SEQNO_MAX;
 use super::shared::KIND_BATCH;
 use crate::storage::limits::check_batch;
 use crate::storage::{Durability, Error, Result, Seqno, WriteBatch};
 use crate::util::blocking::may_block;
 use crate::wal::{Level, Position};
-
-/// A flush is triggered when rarely read entries exceed 1/`COLD_PARTS_MIN` of the memory limit for
-/// all memtables. Such entries are overwritten versions and reserved (metadata) keys.
-const COLD_PARTS_MIN: usize = 12;
 
 impl Engine {
     /// See [`StorageEngine::write`](crate::storage::StorageEngine::write).
@@ -56,10 +52,8 @@ impl Engine {
             return Err(Error::Invalid("sequence numbers are exhausted".to_owned()));
         }
 
-        if self.tree().active.is_full() && !self.flush_lacks_space() {
-            let log_end = self.log_end();
-            self.seal(&mut writer, log_end);
-            self.shared.queue.flush_due(self.id());
+        if self.tree().active.is_full() {
+            self.rotate(&mut writer);
         }
 
         let position = match self.shared.log() {
@@ -81,9 +75,17 @@ impl Engine {
         // Check the memory and log size limits only when the memtable has allocated more memory.
         // This is rare, because memtables allocate in large chunks.
         if tree.active.memory_bytes() > memory_bytes {
-            self.enforce_budgets();
+            self.enforce_budgets(&mut writer);
         }
         Ok((last, position))
+    }
+
+    /// Seals the active memtable and schedules its flush, unless flushes lack disk space.
+    pub(super) fn rotate(&self, writer: &mut Writer) {
+        if !self.flush_lacks_space() {
+            self.seal(writer, self.log_end());
+            self.shared.queue.flush_due(self.id());
+        }
     }
 
     /// Waits until the write `seqno`, at log `position`, has reached the requested `durability`.
@@ -183,46 +185,6 @@ impl Engine {
             }
             Some(error) => Err(error.clone()),
             None => Ok(()),
-        }
-    }
-
-    /// Keeps total memtable memory and the log size within their limits.
-    ///
-    /// * Above the memory limit, flushes the engine with the largest active memtable. This is
-    ///   skipped if active memtables use at most half of the limit, because the remaining memory
-    ///   belongs to sealed memtables that are about to be flushed anyway.
-    /// * If cold entries exceed their share of the memory limit, flushes the engine with the most
-    ///   cold bytes. Cold entries are overwritten versions and entries of reserved keys.
-    /// * Above the log limit, flushes the engine that pins the oldest segment.
-    fn enforce_budgets(&self) {
-        let options = &self.shared.options;
-        let engines = self.shared.queue.engines();
-
-        let bytes_max = options.memtables_bytes_max;
-        let active_bytes = |engine: &Engine| engine.tree().active.memory_bytes();
-        let all_bytes = |engine: &Engine| engine.tree().memtable_bytes();
-        if engines.iter().map(|engine| all_bytes(engine)).sum::<usize>() > bytes_max
-            && engines.iter().map(|engine| active_bytes(engine)).sum::<usize>() > bytes_max / 2
-            && let Some(largest) = engines.iter().max_by_key(|engine| active_bytes(engine))
-        {
-            largest.want_flush();
-        }
-
-        let cold_bytes = |engine: &Engine| engine.tree().active.cold_bytes();
-        if engines.iter().map(|engine| cold_bytes(engine)).sum::<usize>()
-            > bytes_max / COLD_PARTS_MIN
-            && let Some(most) = engines.iter().max_by_key(|engine| cold_bytes(engine))
-        {
-            most.want_flush();
-        }
-
-        let Some(log) = self.shared.log() else { return };
-        let status = log.status();
-        if status.disk_bytes > options.log_bytes_max
-            && let Some(pin) = status.oldest
-            && let Some(engine) = engines.iter().find(|engine| engine.owner() == pin.owner)
-        {
-            engine.want_flush();
         }
     }
 }

@@ -20,6 +20,7 @@ mod index;
 mod leaf;
 mod list;
 mod node;
+mod prefetch;
 mod size;
 #[cfg(test)]
 mod tests;
@@ -30,15 +31,22 @@ pub(super) use self::cursor::MemtableCursor;
 use self::deletions::Deletions;
 pub(super) use self::deletions::Runs;
 use self::heads::Heads;
-use self::list::{InsertResult, List};
+use self::list::{InsertResult, List, PREFETCH_KEYS};
 pub(super) use super::compaction::rules::ReadPoint;
-use super::key::{InternalEntry, KeyHash, Kind, Ordinal};
+use super::key::{InternalEntry, KeyHash, Kind};
 use crate::storage::{KeyRange, Operation, RESERVED_PREFIX, RangeSize, Seqno, WriteBatch};
 use crate::util::interleave;
 use crate::util::time::Timestamp;
 
 /// Per-entry overhead in addition to the key and value: node header, leaf slot and padding.
 const ENTRY_OVERHEAD_BYTES: usize = 32;
+
+/// A load overwrites at most one byte for this many bytes of distinct keys and their values. The
+/// ratio is high because a memtable cannot detect the overwrite of a key that is only in a table.
+const LOAD_BYTES_PER_OVERWRITTEN_BYTE: u64 = 4;
+
+/// A load writes at most this many bytes of metadata for each byte of ordinary keys and values.
+const LOAD_METADATA_RATIO_MAX: u64 = 8;
 
 /// Memtable statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -65,7 +73,10 @@ pub(super) struct Memtable {
     // Only the writer modifies the fields below.
     bytes: AtomicUsize,
     used_bytes: AtomicUsize,
-    cold_bytes: AtomicUsize,
+    /// Size of the overwritten versions of ordinary keys.
+    overwritten_bytes: AtomicU64,
+    /// Size of the rarely read entries of reserved keys.
+    metadata_bytes: AtomicU64,
     counts: [AtomicU64; 5],
     /// The earliest expiry time of any entry, or `u64::MAX` if no entry expires. The next field
     /// holds the latest expiry time plus one, or 0 if no entry expires.
@@ -97,7 +108,8 @@ impl Memtable {
             deletions: Deletions::new(),
             bytes: AtomicUsize::new(0),
             used_bytes: AtomicUsize::new(0),
-            cold_bytes: AtomicUsize::new(0),
+            overwritten_bytes: AtomicU64::new(0),
+            metadata_bytes: AtomicU64::new(0),
             counts: Default::default(),
             earliest_expiry: AtomicU64::new(u64::MAX),
             latest_expiry: AtomicU64::new(0),
@@ -112,7 +124,12 @@ impl Memtable {
     /// time. An empty batch still consumes one seqno. Calls must not be concurrent.
     pub(super) fn apply(&self, first: Seqno, batch: &WriteBatch) -> ReadPoint {
         let mut seqno = first;
-        for operation in batch.operations() {
+        let mut upcoming = batch.operations();
+        for (position, operation) in batch.operations().enumerate() {
+            if position.is_multiple_of(PREFETCH_KEYS) && position + PREFETCH_KEYS <= batch.len() {
+                self.list.prefetch(upcoming.by_ref().take(PREFETCH_KEYS).filter_map(point_key));
+            }
+
             match operation {
                 Operation::Put { key, value, expires_at } => {
                     self.insert(&InternalEntry::put(key, seqno, value, expires_at));
@@ -162,7 +179,8 @@ impl Memtable {
         at: Seqno,
         visit: impl FnOnce(InternalEntry<'_>),
     ) -> bool {
-        let Some(node) = self.list.find(key, hash, Ordinal::seek(at)) else { return false };
+        let newest = self.list.newest(key, hash);
+        let Some(node) = newest.and_then(|newest| newest.visible_at(at)) else { return false };
         visit(node.entry());
         true
     }
@@ -195,18 +213,29 @@ impl Memtable {
     }
 
     /// Returns the memory that is in use, in bytes.
-    fn used_bytes(&self) -> usize {
+    pub(super) fn used_bytes(&self) -> usize {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
     /// Estimates the size of the entries that are rarely read, and so not worth keeping in memory.
-    /// Overwritten versions always count. Reserved (metadata) keys count only if the memtable also
-    /// has ordinary keys.
+    /// These are overwritten versions, and reserved (metadata) keys if the memtable also has
+    /// ordinary keys.
+    ///
+    /// Returns zero during a load of distinct keys, where an early flush would discard little, and
+    /// its small table would multiply the work of compactions.
     pub(super) fn cold_bytes(&self) -> usize {
-        self.cold_bytes.load(Ordering::Relaxed)
+        let counts = self.counts();
+        let overhead = (counts.keys + counts.deletions) * ENTRY_OVERHEAD_BYTES as u64;
+        let distinct = counts.key_value_bytes + overhead;
+        let overwritten = self.overwritten_bytes.load(Ordering::Relaxed);
+        let metadata = self.metadata_bytes.load(Ordering::Relaxed);
+
+        let is_load = overwritten <= distinct / LOAD_BYTES_PER_OVERWRITTEN_BYTE
+            && metadata <= distinct * LOAD_METADATA_RATIO_MAX;
+        if is_load { 0 } else { usize::try_from(overwritten + metadata).unwrap_or(usize::MAX) }
     }
 
-    /// Estimates the size of the entries of all kinds and versions in `range`.
+    /// Estimates the size of the newest entry of each key in `range`, including tombstones.
     pub(super) fn approximate_size(&self, range: KeyRange<'_>) -> RangeSize {
         size::estimate(&self.list, range)
     }
@@ -237,7 +266,8 @@ impl Memtable {
         let is_bookkeeping = is_reserved && keys.load(Ordering::Relaxed) > 0;
         if let Some(cold) = if is_bookkeeping { Some(entry) } else { replaced.as_ref() } {
             let bytes = cold.key.len() + cold.value.len() + ENTRY_OVERHEAD_BYTES;
-            self.cold_bytes.fetch_add(bytes, Ordering::Relaxed);
+            let counter = if is_reserved { &self.metadata_bytes } else { &self.overwritten_bytes };
+            add(counter, bytes as u64);
         }
         add(entries, 1);
         if !is_reserved {
@@ -293,6 +323,14 @@ impl Memtable {
         interleave::at("memtable");
         self.clock.store(moment.clock.as_millis(), Ordering::Relaxed);
         self.seqlock.store(turn + 2, Ordering::Release);
+    }
+}
+
+/// Returns the key of a put or a delete.
+fn point_key(operation: Operation<'_>) -> Option<&[u8]> {
+    match operation {
+        Operation::Put { key, .. } | Operation::Delete { key } => Some(key),
+        Operation::DeleteRange { .. } => None,
     }
 }
 

@@ -135,6 +135,89 @@ fn assert_flushed_early(key: impl Fn(u32) -> Vec<u8>) {
     assert!((20.0..300.0).contains(&flushes), "{flushes} flushes of 40 MB");
 }
 
+/// The memtable budget of the tests that write documents with change log rows.
+const NODE_BUDGET: usize = 12 << 20;
+
+/// Opens `count` engines without a log, as in a node.
+fn open_shards(count: usize) -> (LsmEnvironment, Vec<Arc<dyn StorageEngine>>) {
+    let options = LsmOptions {
+        memtable_bytes: NODE_BUDGET / 4,
+        memtables_bytes_max: NODE_BUDGET,
+        log: false,
+        compaction: false,
+        ..ordinary()
+    };
+    let environment = open_with(&SimFileSystem::new(1), options);
+    let open = |number| environment.open(&format!("e-{number}")).expect("opens");
+    let engines = (0..count).map(open).collect();
+    (environment, engines)
+}
+
+/// Performs write `number`, which stores 8 KB: the document `key` and its change log row.
+fn write_document(engines: &[Arc<dyn StorageEngine>], number: usize, key: usize) {
+    let mut batch = put(key.to_string().as_bytes(), &[7; 4000]);
+    batch.put(&[b"\0c", &number.to_be_bytes()], &[&[7; 4000]], None);
+    batch.put(&[b"\0applied"], &[&number.to_be_bytes()], None);
+    engines[key % engines.len()].write(&batch, Durability::None).expect("writes");
+}
+
+fn memtable_bytes(engines: &[Arc<dyn StorageEngine>]) -> usize {
+    let bytes: u64 = engines.iter().map(|engine| engine.status().memory_bytes).sum();
+    usize::try_from(bytes).expect("small")
+}
+
+#[test]
+fn load_of_new_keys_uses_the_whole_budget() {
+    for (shards, flushes_max) in [(1, 8.0), (12, 14.0)] {
+        let (environment, engines) = open_shards(shards);
+        for number in 0..3000 {
+            write_document(&engines, number, number);
+            while environment.drive() {}
+            assert!(number % 50 != 0 || memtable_bytes(&engines) <= NODE_BUDGET);
+        }
+
+        let flushes = environment.status().figures["flushes"];
+        assert!(flushes <= flushes_max, "{flushes} flushes of 24 MB in {shards} shards");
+    }
+}
+
+#[test]
+fn overwrites_after_a_load_are_flushed_early() {
+    let (environment, engines) = open_shards(1);
+    for number in 0..280 {
+        write_document(&engines, number, number % 150);
+        environment.drive();
+    }
+
+    assert!(environment.status().figures["flushes"] > 0.0);
+}
+
+#[test]
+fn writers_stall_when_flushes_fall_behind_the_budget() {
+    // Without threads or calls of `drive`, only a stalled writer runs a flush.
+    let (_environment, engines) = open_shards(12);
+    for number in 0..6000 {
+        write_document(&engines, number, number);
+        if number % 50 == 0 {
+            let bytes = memtable_bytes(&engines);
+            assert!(bytes < 3 * NODE_BUDGET, "{bytes} bytes after {number} writes");
+        }
+    }
+}
+
+#[test]
+fn flush_request_does_not_outlive_its_memtable() {
+    // The first memtable exceeds the cold limit, and is full before the requested flush starts.
+    let (environment, engines) = open_shards(1);
+    for number in 0..420 {
+        write_document(&engines, number, 0);
+    }
+    while environment.drive() {}
+
+    let flushes = environment.status().figures["flushes"];
+    assert!((1.0..2.0).contains(&flushes), "{flushes} flushes");
+}
+
 #[test]
 fn a_disk_that_is_nearly_full_takes_deletes_only() {
     let fs = SimFileSystem::new(1);
