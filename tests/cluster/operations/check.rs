@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use kvstore::proto::admin::{GetCheckRequest, StartCheckRequest};
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
-use kvstore::proto::v1::{PutRequest, put_request};
+use kvstore::proto::v1::{Consistency, GetRequest, PutRequest, put_request};
 use kvstore::storage::lsm::{LsmEnvironment, LsmOptions};
 use kvstore::storage::sled::{SledEnvironment, SledOptions};
 use kvstore::storage::{Direction, Durability, Environment, KeyRange, StorageEngine, WriteBatch};
@@ -195,7 +195,7 @@ fn has_set_aside(node: &Process, group: &str) -> bool {
     lsm_paths(node).iter().map(name).any(|it| it.starts_with(group) && it.ends_with(".damaged"))
 }
 
-/// Overwrites all values, then flips a bit in the middle of a running node's older SSTable. Reads
+/// Overwrites all values, then flips a bit in a document of a running node's older SSTable. Reads
 /// never touch the corrupt block, because newer values shadow it. Returns the SSTable's path.
 async fn corrupt_shadowed_block(cluster: &Cluster, node: usize) -> PathBuf {
     use std::os::unix::fs::FileExt as _;
@@ -204,9 +204,19 @@ async fn corrupt_shadowed_block(cluster: &Cluster, node: usize) -> PathBuf {
     let mut tables = lsm_paths(&cluster.nodes[node]);
     tables.retain(|path| path.extension().is_some_and(|it| it == "sst"));
     let table = tables.into_iter().max_by_key(size).expect("a table");
+
+    // Cache the documents' blocks, so that hashing passes and only the scrub finds the corruption.
+    let mut client = KvServiceClient::new(channel(cluster.nodes[node].grpc).await.expect("up"));
+    for number in 0..5 {
+        let consistency = Consistency::Stale.into();
+        let get = GetRequest { key: format!("key/{number}"), consistency, ..Default::default() };
+        client.get(get).await.expect("it exists");
+    }
     fill(cluster, 5).await;
+
+    // The first half of the table holds the change log.
     let file = std::fs::File::options().read(true).write(true).open(&table).expect("it opens");
-    let (mut byte, offset) = ([0], size(&table) / 2);
+    let (mut byte, offset) = ([0], size(&table) * 3 / 4);
     file.read_exact_at(&mut byte, offset).expect("it reads");
     file.write_all_at(&[byte[0] ^ 1], offset).expect("it writes");
     table
@@ -389,6 +399,17 @@ async fn single_node_passes_with_every_engine_unless_its_index_is_altered() {
             find_and_rebuild_index(&cluster).await;
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn check_does_not_fill_the_block_cache() {
+    let _turn = TURN.lock().await;
+    let cluster = Cluster::start(&Setup::of(1).whole().with(&[(ENGINE, "lsm")])).await;
+    fill(&cluster, 20).await;
+    wait_for_pass(&cluster).await;
+
+    let cached = metric(&cluster.nodes[0], r#"kvstore_memory_usage_bytes{kind="cache"}"#).await;
+    assert!(cached.is_some_and(|bytes| bytes < 1_500_000), "{cached:?} bytes of 4 MB are cached");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

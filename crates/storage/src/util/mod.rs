@@ -4,6 +4,8 @@
 
 #[doc(hidden)]
 pub mod blocking;
+#[doc(hidden)]
+pub mod caching;
 pub mod coding;
 pub mod fs;
 pub(crate) mod interleave;

@@ -14,6 +14,7 @@ use crate::state_machine::ChangeLogBounds;
 use crate::state_machine::record::{DOCUMENTS_END, document_key};
 use crate::storage::{Direction, KeyRange, StorageEngine};
 use crate::types::Key;
+use crate::util::caching::without_caching;
 use crate::util::time::Timestamp;
 
 /// Maximum number of existing keys that one command adds to the expiry index.
@@ -129,7 +130,7 @@ impl Shard {
         loop {
             let engine = replica.state().engine();
             let from = std::mem::take(&mut start);
-            let found = offload(move || expiring_keys(&*engine, &from)).await;
+            let found = offload(move || without_caching(|| expiring_keys(&*engine, &from))).await;
             let (expiring, next) =
                 found.map_err(|error| Error::new(Reason::Internal, error.to_string()))??;
             let is_whole = next.is_none();
@@ -163,7 +164,7 @@ fn cut(
     if second >= marks.next || marks.keeps(engine, second, loose.0, loose.1)? {
         return Ok(None);
     }
-    marks.cut(engine, before(time), bytes).map(|within| Some(within - 1))
+    without_caching(|| marks.cut(engine, before(time), bytes)).map(|within| Some(within - 1))
 }
 
 /// As [`cut`], with a lower size limit. The change outside the limits is not retained if it exceeds

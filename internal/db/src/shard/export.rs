@@ -32,6 +32,7 @@ use crate::state_machine::{
 use crate::storage::KeyRange;
 use crate::test_mode::is_unit_test;
 use crate::types::LeaseId;
+use crate::util::caching::without_caching;
 use crate::util::coding::{Cursor, put_slice, put_varint};
 use crate::util::time::Timestamp;
 
@@ -227,7 +228,7 @@ fn export_changes(
     mut skip: usize,
     rows: &mut Vec<u8>,
 ) -> Result<ExportOutcome> {
-    let Some(changes) = read_changes(view.reader(), from, page_bytes())? else {
+    let Some(changes) = without_caching(|| read_changes(view.reader(), from, page_bytes()))? else {
         return Ok(discontinuity("was trimmed or rolled back"));
     };
 

@@ -29,6 +29,7 @@ use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::storage::{Direction, KeyRange, Reader};
 use crate::types::{Key, Value, Version};
+use crate::util::caching::without_caching;
 use crate::util::coding::Cursor;
 use crate::util::time::Timestamp;
 
@@ -361,7 +362,7 @@ impl CommandBatch<'_> {
         if marks.is_etcd {
             // The last change is retained, because the current revision must stay readable.
             let end = step.from.min(marks.revision());
-            return self.trim_history(end);
+            return without_caching(|| self.trim_history(end));
         }
 
         marks.is_whole |= step.is_whole;

@@ -6,6 +6,7 @@
 use crate::error::Result;
 use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END};
 use crate::storage::{Direction, KeyRange, StorageEngine};
+use crate::util::caching::without_caching;
 
 /// Maximum bytes that the counts of one backup read, over all shards.
 const SCAN_BYTES_MAX: usize = 128 << 20;
@@ -17,7 +18,7 @@ const ROW_COST_BYTES: usize = 64;
 /// the shard is large. Blocks on disk reads.
 pub(super) fn count_keys(engine: &dyn StorageEngine, shards: usize) -> u64 {
     let mut keys = 0;
-    let mut scan = || -> Result<bool> {
+    let scan = || -> Result<bool> {
         let documents = KeyRange::new(&[DOCUMENT], Some(&DOCUMENTS_END));
         let mut rows = engine.scan(documents, Direction::Forward)?;
         let mut bytes = 0;
@@ -30,5 +31,5 @@ pub(super) fn count_keys(engine: &dyn StorageEngine, shards: usize) -> u64 {
     };
 
     // A read error is left to the verification of the backup's files, which names the file.
-    if scan().unwrap_or(false) { keys } else { keys.max(engine.status().keys) }
+    if without_caching(scan).unwrap_or(false) { keys } else { keys.max(engine.status().keys) }
 }

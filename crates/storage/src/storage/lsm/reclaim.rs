@@ -127,7 +127,8 @@ impl Engine {
 
 /// Estimates how many bytes of `table`, which is in `level`, the `writes` have made obsolete.
 fn garbage_bytes(tree: &Tree, level: usize, table: &TableFile, writes: Writes) -> Result<u64> {
-    let (newer, now) = (NewerTables::of(&tree.version, level, table), tree.read_point());
+    let mut newer = NewerTables::of(&tree.version, level, table);
+    let now = tree.read_point();
     let clock = if writes == Writes::All { now.clock } else { tree.version.flushed().clock };
     estimate_garbage(table, |entry| {
         let hash = KeyHash::of(entry.key);

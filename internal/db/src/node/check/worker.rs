@@ -25,6 +25,7 @@ use crate::raft::state::StateHasher;
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::state_machine::indexes::audit::IndexFault;
 use crate::storage;
+use crate::util::caching::without_caching;
 
 /// Maximum number of concurrent checks on a node. Each may hold an engine view.
 const JOBS_MAX: usize = 8;
@@ -236,7 +237,7 @@ impl Node {
                 Err(_) => self.ensure_wanted(job)?,
             }
         };
-        self.run_steps(job, || hasher.step()).await?;
+        self.run_steps(job, || without_caching(|| hasher.step())).await?;
         if let Some(status) = self.checks.worker.jobs.lock().get_mut(&job.id) {
             status.index_faults = hasher.index_faults();
         }

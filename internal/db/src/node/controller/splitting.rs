@@ -63,6 +63,7 @@ use crate::state_machine::indexes::rows as index_rows;
 use crate::state_machine::record::DOCUMENT;
 use crate::state_machine::split::{RowDestination, copied, needed_by_key};
 use crate::storage::{Direction, KeyRange, StorageEngine};
+use crate::util::caching::without_caching;
 use crate::util::time::Timestamp;
 
 /// The polling interval, and the initial backoff after a failed attempt. The backoff doubles each
@@ -389,7 +390,7 @@ impl<'a> Attempt<'a> {
         let mut start = Bytes::new();
         loop {
             self.check_leader()?;
-            let (rows, next) = blocking(|| self.read(&start))?;
+            let (rows, next) = blocking(|| without_caching(|| self.read(&start)))?;
             self.send(rows).await?;
 
             if notes.bytes() > NOTES_BYTES_MAX {

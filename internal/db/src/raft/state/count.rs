@@ -21,6 +21,7 @@ use crate::raft::blocking::offload;
 use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END, HEADER_BYTES, StoredDocument};
 use crate::storage::{Direction, KeyRange, Operation, WriteBatch};
 use crate::types::Version;
+use crate::util::caching::without_caching;
 use crate::util::time::Timestamp;
 
 /// Bytes that the row of a document without a lease has besides the key and the value.
@@ -231,7 +232,8 @@ async fn scan(generation: &Weak<Generation>, mut tally: Tally, pacer: &ScanPacer
     let mut start = vec![DOCUMENT];
     loop {
         let generation = Weak::clone(generation);
-        let step = pacer.run(offload(move || tally.step(&generation, &start))).await;
+        let read = move || without_caching(|| tally.step(&generation, &start));
+        let step = pacer.run(offload(read)).await;
         match step.map_err(|error| Error::new(Reason::Internal, error.to_string()))?? {
             ScanStep::Resume(so_far, next) => (tally, start) = (so_far, next),
             ScanStep::Complete => return Ok(true),

@@ -25,6 +25,7 @@ use crate::error::Result;
 use crate::state_machine::indexes::audit::{IndexAudit, IndexFault};
 use crate::state_machine::record::{DOCUMENT, REQUEST, RecordedOutcome};
 use crate::storage::{self, Direction, EntryRef, KeyRange, Reader, StorageEngine};
+use crate::util::caching::without_caching;
 use crate::util::time::Timestamp;
 
 /// One step of a [`StateHasher`] ends after this many bytes of rows were hashed, or parsed for the
@@ -41,7 +42,7 @@ const ROW_OVERHEAD_BYTES: u64 = 24;
 ///
 /// Read errors from the engine.
 pub fn state_hash(engine: &dyn StorageEngine) -> Result<u64> {
-    view_hash(&*engine.view()?)
+    without_caching(|| view_hash(&*engine.view()?))
 }
 
 /// Like [`state_hash`], for an existing view.

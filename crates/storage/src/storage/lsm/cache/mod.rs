@@ -18,7 +18,7 @@
 //! blocks. When the database exceeds the cache, most blocks are read once and then not again for a
 //! long time, so admitting them would touch memory that is cold in the CPU caches and evict other
 //! blocks for nothing. A hot block is thus read from its file twice, but the OS page cache serves
-//! the second read.
+//! the second read. Background reads admit no data blocks ([`crate::util::caching`]).
 //!
 //! **Concurrent misses** on the same block share one read ([`Slots::get_or_read`]), except on
 //! threads that must not wait for the disk.

@@ -14,6 +14,7 @@ use super::BlockCache;
 use super::queues::{Owner, Queue};
 use crate::storage::Result;
 use crate::util::blocking::{is_disk_forbidden, may_block};
+use crate::util::caching::fills_cache;
 
 /// The access count of a block saturates at this value.
 const USAGE_MAX: u8 = 3;
@@ -208,7 +209,7 @@ impl<T: std::fmt::Debug + Send + Sync + 'static> Slots<T> {
     fn insert(&self, index: u32, block: T, bytes: usize) -> Arc<CachedBlock<T>> {
         let bytes = bytes + BLOCK_OVERHEAD_BYTES;
         let block = Arc::new(CachedBlock::new(block));
-        if !self.cache.is_cacheable(bytes) {
+        if !self.cache.is_cacheable(bytes) || (self.priority == Priority::Data && !fills_cache()) {
             return block;
         }
         let slot = &self.inner.slots[index as usize];

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::storage::lsm::files::TableFile;
+use crate::storage::lsm::files::{FileNumber, TableFile};
 use crate::storage::lsm::key::{InternalEntry, KeyHash, SEQNO_MAX};
 use crate::storage::lsm::level::{Level, Span};
-use crate::storage::lsm::table::{Access, Table};
+use crate::storage::lsm::table::{Access, Table, TableCursor};
 use crate::storage::lsm::version::Version;
 use crate::storage::{KeyRange, Result};
 
@@ -23,6 +23,9 @@ const SAMPLES: u64 = 64;
 pub(crate) struct NewerTables<'a> {
     level_zero: Vec<&'a TableFile>,
     levels: Vec<&'a Level>,
+    /// The latest cursor of each level 0 table and each level, in that order. Ascending lookups
+    /// reuse the cursor's block, so they do not need the block cache.
+    cursors: Vec<Option<(FileNumber, TableCursor<&'a Table>)>>,
 }
 
 impl<'a> NewerTables<'a> {
@@ -32,21 +35,33 @@ impl<'a> NewerTables<'a> {
         let level_zero = version.level(0).tables().iter().map(Arc::as_ref);
         let level_zero = level_zero.take_while(|newer| newer.number() != table.number());
         let levels = (1..level).map(|above| version.level(above));
-        Self {
-            level_zero: level_zero.filter(|newer| Span::of(newer).overlaps(span)).collect(),
-            levels: levels.filter(|above| !above.range(span).is_empty()).collect(),
-        }
+
+        let level_zero: Vec<_> = level_zero.filter(|it| Span::of(it).overlaps(span)).collect();
+        let levels: Vec<_> = levels.filter(|above| !above.range(span).is_empty()).collect();
+        let cursors = (0..level_zero.len() + levels.len()).map(|_| None).collect();
+        Self { level_zero, levels, cursors }
     }
 
     /// True if one of the tables has an entry or a range deletion for `key`.
     #[inline]
-    pub(crate) fn shadow(&self, key: &[u8], hash: KeyHash) -> Result<bool> {
-        let deeper = self.levels.iter().filter_map(|level| level.find(key)).map(Arc::as_ref);
-        for file in self.level_zero.iter().copied().chain(deeper) {
-            let table = file.table()?;
-            if table.range_deletions().newest_covering(key, SEQNO_MAX).is_some()
-                || table.get(key, hash, SEQNO_MAX, |_| ())?
-            {
+    pub(crate) fn shadow(&mut self, key: &[u8], hash: KeyHash) -> Result<bool> {
+        let level_zero = self.level_zero.iter().copied().map(Some);
+        let deeper = self.levels.iter().map(|&level| level.find(key).map(Arc::as_ref));
+        for (latest, file) in self.cursors.iter_mut().zip(level_zero.chain(deeper)) {
+            let Some(file) = file else { continue };
+            let table: &Table = file.table()?;
+            if table.range_deletions().newest_covering(key, SEQNO_MAX).is_some() {
+                return Ok(true);
+            }
+            if !table.may_contain(hash)? {
+                continue;
+            }
+
+            latest.take_if(|(number, _)| *number != file.number());
+            let (_, cursor) = latest.get_or_insert_with(|| {
+                (file.number(), Table::cursor(table, Access::Hidden, KeyRange::ALL))
+            });
+            if cursor.contains(key)? {
                 return Ok(true);
             }
         }

@@ -116,6 +116,20 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         }
     }
 
+    /// True if the table has an entry of `key`, which must be within bounds. Moves the cursor only
+    /// if `key` is outside the current block.
+    pub(crate) fn contains(&mut self, key: &[u8]) -> Result<bool> {
+        if let Some(block) = self.block.as_ref().map(|cached| cached.block())
+            && block.compare_key(0, key).is_le()
+            && block.compare_key(block.len() - 1, key).is_ge()
+        {
+            return Ok(block.key_is(block.lower_bound(key, Ordinal::FIRST), key));
+        }
+
+        self.seek_within(key, Ordinal::FIRST)?;
+        Ok(self.key() == Some(key))
+    }
+
     /// Moves to the last entry within bounds.
     pub(crate) fn seek_to_last(&mut self) -> Result<bool> {
         self.block = None;

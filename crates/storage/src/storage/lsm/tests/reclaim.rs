@@ -139,3 +139,17 @@ fn rewritten_level_zero_table_keeps_its_tombstones() {
     assert!(store.engine.status().disk_bytes < before - 150_000);
     assert!(rows(&*store.engine) == expected);
 }
+
+#[test]
+fn garbage_collection_does_not_fill_the_block_cache() {
+    let store = Store::filled();
+    for number in (0..KEYS).step_by(2) {
+        store.put(number, &[7; 200]);
+    }
+    store.engine.flush().expect("flushes");
+    store.run_periodic_jobs();
+
+    assert!(store.statistic("compactions_garbage") > 0.0);
+    let cached = store.environment.status().figures["cache_block_bytes"];
+    assert!(cached < 10_000.0, "{cached} bytes are more than the filters");
+}

@@ -17,6 +17,7 @@ use crate::cluster::ShardLayout;
 use crate::error::{Error, Reason, Result};
 use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END, StoredDocument};
 use crate::storage::{Direction, KeyRange};
+use crate::util::caching::without_caching;
 
 /// The cost of starting a scan, in bytes. It also bounds the number of prefixes in memory.
 const SEEK_BYTES: u64 = 16 << 10;
@@ -55,7 +56,8 @@ pub(super) fn survey(
     let mut survey = Survey { scan, layout, start: vec![DOCUMENT], bytes_read: 0 };
     let mut shards = survey.no_shards();
 
-    let is_exact = survey.read_in_order(&mut shards, limit)?;
+    // Only the second phase reads blocks repeatedly.
+    let is_exact = without_caching(|| survey.read_in_order(&mut shards, limit))?;
     if !is_exact {
         survey.sample_rest(&mut shards, limit)?;
     }
