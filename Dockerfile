@@ -21,6 +21,7 @@ COPY clients/rust clients/rust
 COPY internal/config internal/config
 COPY internal/core internal/core
 COPY internal/etcd-snapshot internal/etcd-snapshot
+COPY internal/histogram internal/histogram
 COPY internal/logging internal/logging
 COPY internal/net internal/net
 COPY internal/peers internal/peers

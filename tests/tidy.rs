@@ -27,20 +27,22 @@ const SOURCES: [&str; 6] = [
 ];
 
 /// The sources of the crates that are one layer, which has the name of the crate's directory.
-const SINGLE_MODULE_CRATES: [&str; 6] = [
+const SINGLE_MODULE_CRATES: [&str; 7] = [
     "crates/bench/src",
     "crates/json/src",
     "internal/config/src",
     "internal/etcd-snapshot/src",
+    "internal/histogram/src",
     "internal/logging/src",
     "internal/peers/src",
 ];
 
 /// Modules and their ranks (layer numbers). A module may import only modules of a lower rank.
 /// `lib.rs`, `prelude` and `compat` are exempt.
-const RANKS: [(&str, u32); 33] = [
+const RANKS: [(&str, u32); 34] = [
     ("build_stamp", 0),
     ("etcd-snapshot", 0),
+    ("histogram", 0),
     ("logging", 0),
     ("test_mode", 0),
     ("util", 0),
