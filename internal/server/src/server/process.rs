@@ -22,6 +22,13 @@ use crate::config::{LogFormat, LogLevel, Logging, NodeSettings, SyncMode};
 use crate::telemetry::{LogOptions, Metrics, logs};
 use crate::types::ShardId;
 
+/// How long an idle thread of the blocking pool lives.
+///
+/// A thread that has been a worker during a burst of writes owns about 10 MiB of mimalloc's pages,
+/// and releases them only when it becomes busy again or exits. With tokio's default of 10 s, several
+/// such threads never exit, because they take turns at the node's periodic jobs.
+const SPARE_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(1);
+
 /// File descriptors needed in addition to those for SSTables: connections, logs, and files being
 /// written.
 pub const FILES_BESIDE_TABLES: u64 = 500;
@@ -57,6 +64,7 @@ pub fn run_node(settings: &NodeSettings) -> Result<(), Error> {
         .worker_threads(Threads::new().main)
         .enable_all()
         .thread_name("serve")
+        .thread_keep_alive(SPARE_THREAD_KEEP_ALIVE)
         .build()
         .map_err(Error::Thread)?;
     let stop = {
