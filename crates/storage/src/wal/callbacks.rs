@@ -44,6 +44,12 @@ impl Callbacks {
         self.waiting.len()
     }
 
+    /// True if a callback waits for the record at `position` to reach `level`.
+    pub(super) fn awaits(&self, position: Position, level: Level) -> bool {
+        let mut callbacks = self.waiting.range((position, 0)..=(position, u64::MAX));
+        callbacks.any(|(_, (awaited, _))| *awaited == level)
+    }
+
     fn add(&mut self, position: Position, level: Level, callback: Callback) {
         self.registered += 1;
         self.waiting.insert((position, self.registered), (level, callback));

@@ -159,7 +159,12 @@ impl Shared {
                 "position {position} has not been appended; the log ends at {end}"
             )));
         }
-        state.count_request(position, level);
+
+        // A writer that started its commit in the background was counted then. Counting it twice
+        // would make the next commit delay wait for a second writer that does not exist.
+        if !state.callbacks.awaits(position, level) {
+            state.count_request(position, level);
+        }
         self.reach(&mut state, position, level)
     }
 

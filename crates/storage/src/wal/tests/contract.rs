@@ -41,6 +41,17 @@ fn append_and_reached_commit_make_no_system_call() {
 }
 
 #[test]
+fn commit_that_began_in_the_background_counts_as_one_writer() {
+    let fs = SimFileSystem::new(1);
+    let wal = reopen(&fs).wal;
+    let position = append(&wal, ONE, b"a");
+
+    wal.on_level(position, Level::Sync, drop).expect("registered");
+    wal.commit(position, Level::Sync).expect("synced");
+    assert_eq!(wal.shared.state.lock().expected_requests, 1, "the next commit is not delayed");
+}
+
+#[test]
 fn buffered_commit_survives_a_kill_and_synced_one_a_power_loss() {
     let fs = SimFileSystem::new(1);
     let wal = reopen(&fs).wal;
