@@ -82,14 +82,14 @@ impl Committers {
 
     /// Returns the command queue for `group`. A group always maps to the same queue, which
     /// preserves its command order.
-    pub(super) fn queue(&self, group: u32) -> Arc<Queue> {
+    pub(super) fn queue(&self, group: u32) -> &Queue {
         let queues = self.queues.get_or_init(|| {
             let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
             let count =
                 if self.runs_on == CommitterRuntime::Tasks { 1 } else { cores.min(COMMITTERS_MAX) };
             (0..count).map(|number| self.start(number)).collect()
         });
-        Arc::clone(&queues[group as usize % queues.len()])
+        &queues[group as usize % queues.len()]
     }
 
     /// Waits for running group commits to finish, and blocks new group commits until all returned
@@ -300,6 +300,22 @@ impl QueueState {
     }
 }
 
+/// Returns the commands of `replica` in `groups`, which is sorted by group, and adds the group if it
+/// is missing. Only the first group reserves `capacity`, because most rounds have a single group.
+fn commands_of(
+    groups: &mut Vec<(Arc<StandaloneWriter>, Vec<QueuedCommands>)>,
+    replica: Arc<StandaloneWriter>,
+    capacity: usize,
+) -> &mut Vec<QueuedCommands> {
+    let found = groups.binary_search_by_key(&replica.group(), |(known, _)| known.group());
+    let position = found.unwrap_or_else(|position| {
+        let commands = Vec::with_capacity(if groups.is_empty() { capacity } else { 0 });
+        groups.insert(position, (replica, commands));
+        position
+    });
+    &mut groups[position].1
+}
+
 /// One Raft group's log entry in a group commit. The entry is appended but not yet applied.
 struct GroupEntry {
     replica: Arc<StandaloneWriter>,
@@ -336,7 +352,8 @@ impl NextRound {
 impl Round {
     /// Appends an entry for each group and makes all of them durable.
     fn begin(items: Vec<Item>) -> Self {
-        let mut commands = Vec::with_capacity(items.len());
+        let capacity = items.len();
+        let mut groups = Vec::new();
         let mut stops = Vec::new();
         for item in items {
             match item {
@@ -348,23 +365,16 @@ impl Round {
                 Item::RetryBlocked(replica) if replica.is_stopped() => {}
                 // Commands whose client has cancelled are dropped before they are logged.
                 Item::Commands(replica, queued) if queued.take() => {
-                    commands.push((replica, Some(queued)));
+                    commands_of(&mut groups, replica, capacity).push(queued);
                 }
                 Item::Commands(..) => {}
-                Item::RetryBlocked(replica) => commands.push((replica, None)),
+                Item::RetryBlocked(replica) => _ = commands_of(&mut groups, replica, capacity),
                 Item::Stop(replica, done) => stops.push((replica, done)),
             }
         }
 
-        // The sort is stable, which preserves the queue order within each group.
-        commands.sort_by_key(|(replica, _)| replica.group());
         let mut parts = VecDeque::new();
-        let mut rest = commands.into_iter().peekable();
-        while let Some((replica, first)) = rest.next() {
-            let mut commands: Vec<_> = first.into_iter().collect();
-            while let Some((_, next)) = rest.next_if(|(next, _)| next.group() == replica.group()) {
-                commands.extend(next);
-            }
+        for (replica, commands) in groups {
             if let Some(entry) = replica.append(commands) {
                 parts.push_back(GroupEntry { replica, entry });
             }

@@ -40,6 +40,7 @@ pub mod state;
 #[cfg(any(test, feature = "simulation"))]
 mod test_watch;
 pub mod types;
+pub mod wakeups;
 
 pub use self::clock::clock_is_due;
 pub use self::committer::{CommitterRuntime, Committers};

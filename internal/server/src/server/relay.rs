@@ -13,12 +13,14 @@ use std::task::{Context, Poll, Wake, Waker};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::raft::wakeups;
+
 /// Wakers that other threads have queued. A call's waker is queued once for each time that the call
 /// waits.
 #[derive(Default)]
 struct Relay {
     woken: Mutex<Vec<Waker>>,
-    arrived: Notify,
+    arrived: Arc<Notify>,
 }
 
 thread_local! {
@@ -63,7 +65,7 @@ impl Wake for RelayedCall {
             return self.task.wake_by_ref();
         }
         self.relay.woken.lock().push(self.task.clone());
-        self.relay.arrived.notify_one();
+        wakeups::notify(&self.relay.arrived);
     }
 }
 

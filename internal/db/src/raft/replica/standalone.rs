@@ -51,6 +51,7 @@ use crate::raft::state::{ReplicaState, StagedBatch};
 use crate::raft::types::{
     Entry, GroupId, LeaderId, LogId, Membership, Outcomes, ReplicaId, StoredMembership, Vote,
 };
+use crate::raft::wakeups::WakeupBatch;
 use crate::storage::StorageEngine;
 use crate::telemetry::EntryTimings;
 use crate::test_mode::is_unit_test;
@@ -480,6 +481,7 @@ impl StandaloneWriter {
         let timings = EntryTimings::new(taken, durable, durable, Instant::now());
         count_stages(&self.replica.settings.metrics.stages, &commands, &timings);
 
+        let _wakeups = (commands.len() > 1).then(WakeupBatch::begin);
         let mut outcomes = outcomes.into_iter().peekable();
         for queued in commands {
             if queued.must_be_proposed_again(outcomes.peek()) {
