@@ -45,6 +45,10 @@ impl CommandBatch<'_> {
                     None => &record::document_header(value, version),
                 };
                 self.batch.put(&[&row_key], &[header, value.bytes()], expires_at);
+                if self.is_blind {
+                    debug_assert!(self.head.indexes.is_none(), "there is no index to update");
+                    return Ok(());
+                }
 
                 let value = Some(value.clone());
                 Some(PendingRow { version, value, answered: None, expires_at, lease })

@@ -40,6 +40,13 @@ use crate::util::time::Timestamp;
 /// Maximum bytes that the commands of one entry write. Changing it needs a new cluster version.
 pub(crate) const ENTRY_WRITE_BYTES_MAX: usize = BATCH_BYTES_MAX;
 
+/// Roughly the bytes that the rows of a command, or the metadata rows of an entry, add to the keys
+/// and values.
+const ROW_OVERHEAD_BYTES: usize = 128;
+
+/// A larger batch grows on demand, because the estimate is too high for retries.
+const PREALLOCATED_BYTES_MAX: usize = 1 << 20;
+
 /// The effect of an entry. The caller writes the batch to the engine.
 pub(crate) struct EntryEffect {
     pub(crate) batch: WriteBatch,
@@ -96,10 +103,16 @@ pub(crate) fn apply_entry<'c>(
     // The position and the outcome of the command that exceeds the work budget.
     let mut over_budget: Option<(usize, Outcome)> = None;
     let mut limit = None;
+    let blind_bytes = commands.clone().map(blind_write_bytes).sum::<Option<usize>>();
     'pass: loop {
         let mut applying = CommandBatch::new(engine, head.clone());
         applying.rules = rules;
+        if let Some(bytes) = blind_bytes {
+            let capacity = (bytes + ROW_OVERHEAD_BYTES).min(PREALLOCATED_BYTES_MAX);
+            applying.batch = WriteBatch::with_capacity(capacity);
+        }
         applying.begin(stamp).map_err(|error| ReadFailure { command: None, error })?;
+        applying.is_blind = blind_bytes.is_some() && head.indexes.is_none() && !applying.is_etcd();
 
         let mut outcomes = Vec::with_capacity(commands.size_hint().0);
         let mut rewrites = Vec::new();
@@ -159,6 +172,13 @@ pub(crate) fn apply_entry<'c>(
         }
         return Ok(EntryEffect { batch, head, outcomes, limit, rewrites });
     }
+}
+
+/// Estimates the bytes that an unconditional put writes to its documents and to the change log.
+/// Returns `None` for any other command, because it may read a document.
+fn blind_write_bytes(command: &Command) -> Option<usize> {
+    matches!(command.change, Change::Put { if_version: None, .. } | Change::PutMany { .. })
+        .then(|| 2 * command.change.size_bytes() + ROW_OVERHEAD_BYTES)
 }
 
 fn is_metered(command: &Command, rules: EntryRules) -> bool {

@@ -141,6 +141,8 @@ struct CommandBatch<'a> {
     engine: &'a dyn Reader,
     batch: WriteBatch,
     pending: HashMap<RowKey, RowOverlay>,
+    /// True if no command of the entry reads a document, so that `pending` can omit the documents.
+    is_blind: bool,
     /// Two-phase commit, lease and index rows that the batch has changed, with their expiry times.
     rows: HashMap<RowKey, Option<(Bytes, Option<Timestamp>)>>,
     clock: Timestamp,
@@ -168,6 +170,7 @@ impl<'a> CommandBatch<'a> {
             engine,
             batch: WriteBatch::new(),
             pending: HashMap::new(),
+            is_blind: false,
             rows: HashMap::new(),
             clock: engine.clock(),
             now: engine.clock(),
@@ -579,6 +582,7 @@ impl<'a> CommandBatch<'a> {
         key: &Key,
         read: impl Fn(StoredDocument<'_>, Option<Timestamp>) -> T,
     ) -> Result<Option<T>> {
+        debug_assert!(!self.is_blind, "the read would miss the entry's own writes");
         if self.forgets || !self.work.admit_read() {
             return Ok(None);
         }
