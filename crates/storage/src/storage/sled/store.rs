@@ -46,7 +46,7 @@ use crate::storage::dump::sync_directory;
 use crate::storage::limits::reserve_for;
 use crate::storage::{Durability, Error, Result, WriteBatch};
 use crate::util::blocking::may_block;
-use crate::util::fs::{Operation, private};
+use crate::util::fs::{FileLock, Operation, private};
 
 const DATABASE_DIRECTORY: &str = "sled";
 const LOCK_FILE: &str = "lock";
@@ -94,7 +94,7 @@ pub(super) struct Store {
     failure: Mutex<Option<String>>,
     paths: Paths,
     disk_reserve_bytes: u64,
-    _lock: File,
+    _lock: FileLock,
 }
 
 struct Paths {
@@ -319,7 +319,7 @@ impl Store {
     }
 }
 
-fn lock(directory: &Path) -> Result<File> {
+fn lock(directory: &Path) -> Result<FileLock> {
     let path = directory.join(LOCK_FILE);
     let file = private::options()
         .create(true)
@@ -328,7 +328,7 @@ fn lock(directory: &Path) -> Result<File> {
         .open(&path)
         .map_err(|error| Error::io(Operation::Open, &path, error))?;
     match file.try_lock() {
-        Ok(()) => Ok(file),
+        Ok(()) => Ok(FileLock(file)),
         Err(fs::TryLockError::WouldBlock) => Err(Error::Locked { path: directory.to_owned() }),
         Err(fs::TryLockError::Error(error)) => Err(Error::io(Operation::Lock, &path, error)),
     }
@@ -390,5 +390,22 @@ fn convert_error(operation: &'static str, paths: &Paths, error: sled::Error) -> 
             Error::corruption(&paths.log, 0, format!("tree {name} is missing"))
         }
         sled::Error::ReportableBug(message) => Error::corruption(&paths.log, 0, message),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A child process has a copy of every descriptor between its `fork` and its `exec`.
+    #[test]
+    fn inherited_descriptor_does_not_keep_the_lock() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let first = lock(directory.path()).expect("locks");
+        let _inherited = first.0.try_clone().expect("duplicates");
+        assert!(matches!(lock(directory.path()), Err(Error::Locked { .. })));
+
+        drop(first);
+        assert!(lock(directory.path()).is_ok());
     }
 }

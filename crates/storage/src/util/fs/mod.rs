@@ -61,6 +61,7 @@ use rustix::io::Errno;
 pub use memory::MemoryFileSystem;
 pub use mirrored::{DAMAGED, read_twice, replace_twice};
 pub use operation::Operation;
+pub(crate) use real::FileLock;
 pub use real::RealFileSystem;
 pub use sealed::{inspect_sealed, read_sealed, write_sealed};
 pub use usage::{disk_usage, visit_usage};

@@ -105,7 +105,7 @@ impl FileSystem for RealFileSystem {
 
 /// A file lock that is explicitly unlocked on drop. Closing the file is not enough, because a child
 /// process that another thread is spawning may have inherited the descriptor.
-struct FileLock(fs::File);
+pub(crate) struct FileLock(pub(crate) fs::File);
 
 impl Drop for FileLock {
     fn drop(&mut self) {
