@@ -45,6 +45,14 @@ impl ArenaOffset {
         (bytes / WORD_BYTES) as u64
     }
 
+    /// Returns the offset that is `bytes`, a multiple of eight, further into the same allocation.
+    #[inline]
+    pub(super) fn plus(self, bytes: usize) -> Self {
+        debug_assert!(bytes.is_multiple_of(WORD_BYTES));
+        let words = u32::try_from(bytes / WORD_BYTES).ok();
+        Self(words.and_then(|words| self.0.checked_add(words)).expect("an allocated offset"))
+    }
+
     /// Returns the raw offset. Later allocations have larger offsets.
     pub(super) const fn number(self) -> u32 {
         self.0.get()

@@ -1,15 +1,12 @@
 //! A bidirectional, bounded cursor over a memtable.
 //!
-//! For flushes, the cursor yields every entry, including entries that readers cannot see yet. For
-//! scans, it yields only the newest version of each key that is visible at a given seqno. The
-//! cursor holds a sorted copy of one skiplist leaf at a time. The copy lacks later insertions into
-//! that leaf, which is harmless because they are too new to be visible to the cursor.
+//! For scans and flushes, the cursor yields the newest version of each key that is visible at a
+//! given seqno, and older versions cost nothing. For inspection, it can also yield every version.
 //!
-//! A hot key can have thousands of versions in one memtable. The cursor steps over the first few,
-//! and then seeks past the rest in the skiplist.
+//! The cursor holds a sorted copy of one skiplist leaf at a time. The copy lacks later insertions
+//! into that leaf, which is harmless because they are too new to be visible to the cursor.
 
-use std::hint::black_box;
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 
 use super::Memtable;
 use super::arena::ArenaOffset;
@@ -17,10 +14,12 @@ use super::list::Run;
 use super::node::EntryNode;
 
 use crate::storage::lsm::key::{InternalEntry, Ordinal};
-use crate::storage::{KeyRange, Seqno};
+use crate::storage::{Direction, KeyRange, Seqno};
 
-/// Number of versions of a key to step over before falling back to a seek.
-const VERSION_STEPS: usize = 8;
+/// A cursor prefetches few rows at first, because many scans are short, and doubles the number
+/// each time.
+const PREFETCH_ROWS_MIN: usize = 4;
+const PREFETCH_ROWS_MAX: usize = 32;
 
 /// Iterates over a key range of a memtable in either direction. `T` is `Arc<Memtable>` or a
 /// reference.
@@ -34,6 +33,11 @@ pub(in crate::storage::lsm) struct MemtableCursor<T> {
     run: Run,
     /// The cursor's index in `run`, the sorted copy of the current skiplist leaf.
     position: usize,
+    /// The indexes in `run` of the keys that are within bounds.
+    within: Range<usize>,
+    /// The part of `within` that was prefetched last.
+    prefetched: Range<usize>,
+    prefetch_rows: usize,
     /// The arena offset of the current entry, or `None` if the cursor is unpositioned.
     place: Option<ArenaOffset>,
 }
@@ -43,7 +47,18 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
     pub(in crate::storage::lsm) fn new(memtable: T, range: KeyRange<'_>) -> Self {
         let upper = range.end.map(|end| end.max(range.start).to_vec());
         let lower = range.start.to_vec();
-        Self { memtable, lower, upper, at: None, run: Run::default(), position: 0, place: None }
+        Self {
+            memtable,
+            lower,
+            upper,
+            at: None,
+            run: Run::default(),
+            position: 0,
+            within: 0..0,
+            prefetched: 0..0,
+            prefetch_rows: PREFETCH_ROWS_MIN,
+            place: None,
+        }
     }
 
     /// Restricts the cursor to the newest version of each key visible at `at`. `None` yields all
@@ -73,162 +88,121 @@ impl<T: Deref<Target = Memtable>> MemtableCursor<T> {
 
     /// Moves to the first entry within bounds.
     pub(in crate::storage::lsm) fn seek_to_first(&mut self) -> bool {
-        let Self { memtable, run, lower, .. } = self;
-        self.position = memtable.list.seek(run, lower, Ordinal::FIRST);
-        self.find_visible_forward(None)
+        self.memtable.list.seek(&mut self.run, &self.lower);
+        self.enter_run();
+        self.place = self.first_from(self.within.start);
+        self.place.is_some()
     }
 
     /// Moves to the last entry within bounds.
     pub(in crate::storage::lsm) fn seek_to_last(&mut self) -> bool {
-        let Self { memtable, run, upper, .. } = self;
-        self.position = if let Some(upper) = upper {
-            memtable.list.seek(run, upper, Ordinal::FIRST)
-        } else {
-            memtable.list.seek_last_run(run);
-            run.len()
-        };
-        self.find_visible_backward(None)
+        match &self.upper {
+            Some(upper) => self.memtable.list.seek(&mut self.run, upper),
+            None => self.memtable.list.seek_last_run(&mut self.run),
+        }
+        self.enter_run();
+        self.place = self.last_before(self.within.end);
+        self.place.is_some()
     }
 
     /// Moves to the next entry.
     #[inline]
     pub(in crate::storage::lsm) fn next(&mut self) -> bool {
         let Some(place) = self.place else { return false };
-        self.position += 1;
-        self.find_visible_forward(Some(place))
+        let older = match self.at {
+            Some(_) => None,
+            None => self.node(place).previous(),
+        };
+        self.place = older.map(EntryNode::offset).or_else(|| self.first_from(self.position + 1));
+        self.place.is_some()
     }
 
     /// Moves to the previous entry.
     pub(in crate::storage::lsm) fn prev(&mut self) -> bool {
         let Some(place) = self.place else { return false };
-        self.find_visible_backward(Some(place))
-    }
-
-    /// Moves to the first visible entry at or after the current position. `passed` is the entry
-    /// that the cursor is leaving, if any. Entries with the same user key are skipped.
-    #[inline]
-    fn find_visible_forward(&mut self, passed: Option<ArenaOffset>) -> bool {
-        self.place = self.after();
-        // `passed` is the entry that the cursor just left, directly before the current position.
-        let is_passed =
-            |place| !self.run.starts_new_key(self.position) && self.is_passed(place, passed);
-        if let (Some(place), Some(at)) = (self.place, self.at)
-            && (is_passed(place) || self.node(place).ordinal().seqno() > at)
-        {
-            self.skip_versions(passed, at);
-        }
-        if let (Some(place), Some(upper)) = (self.place, &self.upper)
-            && self.node(place).key() >= &upper[..]
-        {
-            self.place = None;
-        }
+        let newer = match self.at {
+            Some(_) => None,
+            None => self.anchor(self.position).newest().oldest_after(self.node(place).seqno()),
+        };
+        self.place = newer.map(EntryNode::offset).or_else(|| self.last_before(self.position));
         self.place.is_some()
     }
 
-    /// Slow path of forward positioning: skips entries that are too new or are older versions
-    /// of the previous key.
-    #[cold]
-    fn skip_versions(&mut self, passed: Option<ArenaOffset>, at: Seqno) {
-        for steps in 1.. {
-            let Some(place) = self.place else { return };
-            let is_passed = self.is_passed(place, passed);
-            if !is_passed && self.node(place).ordinal().seqno() <= at {
-                return;
-            }
-            if steps % VERSION_STEPS == 0 {
-                self.seek(place, if is_passed { Ordinal::LAST } else { Ordinal::seek(at) });
-            } else {
-                self.position += 1;
-            }
-            self.place = self.after();
-        }
-    }
-
-    /// Moves to the last visible entry before the current position. `passed` is the entry that the
-    /// cursor is leaving, if any. Entries with the same user key are skipped.
-    fn find_visible_backward(&mut self, mut passed: Option<ArenaOffset>) -> bool {
-        self.place = self.before();
-        let mut steps = 0;
-        while let (Some(place), Some(at)) = (self.place, self.at) {
-            // Reverse iteration reaches the oldest version of a key first.
-            let is_passed = self.is_passed(place, passed);
-            if !is_passed && self.node(place).ordinal().seqno() <= at {
-                self.move_to_newest_visible(place, at);
-                break;
-            }
-            if !is_passed {
-                (passed, steps) = (Some(place), 0);
-            }
-            steps += 1;
-            if steps % VERSION_STEPS == 0 {
-                self.seek(place, Ordinal::FIRST);
-            }
-            self.place = self.before();
-        }
-        if self.place.is_some_and(|place| self.node(place).key() < &self.lower[..]) {
-            self.place = None;
-        }
-        self.place.is_some()
-    }
-
-    /// Moves from `oldest`, the oldest version of a key, to the newest version visible at `at`.
-    fn move_to_newest_visible(&mut self, oldest: ArenaOffset, at: Seqno) {
-        let before = self.position.checked_sub(1).map(|before| self.run.place(before));
-        if before.is_none_or(|before| self.is_passed(before, Some(oldest))) {
-            self.seek(oldest, Ordinal::seek(at));
-            self.place = self.after();
-        }
-    }
-
-    /// True if the entries at `place` and `passed` have the same user key.
+    /// Moves to the first visible key at or after the index `start`, and returns its first entry.
     #[inline]
-    fn is_passed(&self, place: ArenaOffset, passed: Option<ArenaOffset>) -> bool {
-        passed.is_some_and(|passed| self.node(passed).key() == self.node(place).key())
+    fn first_from(&mut self, mut start: usize) -> Option<ArenaOffset> {
+        loop {
+            let found = (start..self.within.end).find_map(|it| self.visit(it, Direction::Forward));
+            let is_last_run = self.within.end < self.run.len();
+            if found.is_some() || is_last_run || !self.memtable.list.next_run(&mut self.run) {
+                return found;
+            }
+
+            self.enter_run();
+            start = self.within.start;
+        }
     }
 
-    /// Seeks to a version of a key. `place` is the arena offset of an entry with that key, and
-    /// `ordinal` selects the version.
-    fn seek(&mut self, place: ArenaOffset, ordinal: Ordinal) {
-        let Self { memtable, run, .. } = self;
-        self.position = memtable.list.seek(run, memtable.list.node(place).key(), ordinal);
+    /// Moves to the last visible key before the index `end`, and returns its last entry.
+    fn last_before(&mut self, mut end: usize) -> Option<ArenaOffset> {
+        loop {
+            let mut positions = (self.within.start..end).rev();
+            let found = positions.find_map(|it| self.visit(it, Direction::Reverse));
+            let is_first_run = self.within.start > 0;
+            if found.is_some() || is_first_run || !self.memtable.list.previous_run(&mut self.run) {
+                return found;
+            }
+
+            self.enter_run();
+            end = self.within.end;
+        }
     }
 
-    /// Returns the entry at the current position, advancing to the next leaf if this leaf is
-    /// exhausted.
+    /// Applies the bounds to a newly loaded leaf, so that they need not be checked for each key.
+    fn enter_run(&mut self) {
+        let range = KeyRange::new(&self.lower, self.upper.as_deref());
+        self.within = self.memtable.list.positions(&self.run, range);
+        self.prefetched = 0..0;
+    }
+
+    /// Moves to the key at `position`, and returns the version to yield first, if any is visible.
     #[inline]
-    fn after(&mut self) -> Option<ArenaOffset> {
-        if self.position >= self.run.len() {
-            if !self.memtable.list.next_run(&mut self.run) {
-                return None;
-            }
-            self.position = 0;
-            self.prefetch_run();
+    fn visit(&mut self, position: usize, direction: Direction) -> Option<ArenaOffset> {
+        self.position = position;
+        if !self.prefetched.contains(&position) {
+            self.prefetch(direction);
         }
-        Some(self.run.place(self.position))
+
+        let anchor = self.anchor(position);
+        let version = match (self.at, direction) {
+            (Some(at), _) => anchor.newest().visible_at(at)?,
+            (None, Direction::Forward) => anchor.newest(),
+            (None, Direction::Reverse) => anchor,
+        };
+        Some(version.offset())
     }
 
-    /// Loads the entries of the current leaf into the CPU cache. They are scattered over the arena,
-    /// and the processor overlaps the cache misses of these short loops, but not those of a scan.
-    fn prefetch_run(&self) {
-        let nodes = (0..self.run.len()).map(|position| self.node(self.run.place(position)));
-        for node in nodes.clone() {
-            black_box(node.ordinal());
-        }
-        for node in nodes {
-            black_box(node.entry().value.last().copied());
-        }
+    /// Prefetches the next few rows of the leaf, starting with the current row.
+    #[inline(never)]
+    fn prefetch(&mut self, direction: Direction) {
+        let rows = self.prefetch_rows;
+        self.prefetch_rows = PREFETCH_ROWS_MAX.min(rows * 2);
+        self.prefetched = match direction {
+            Direction::Forward => self.position..self.within.end.min(self.position + rows),
+            Direction::Reverse => {
+                let end = self.position + 1;
+                self.within.start.max(end.saturating_sub(rows))..end
+            }
+        };
+
+        let anchors = self.prefetched.clone().map(|position| self.anchor(position));
+        anchors.clone().for_each(EntryNode::prefetch_header);
+        anchors.map(EntryNode::newest).for_each(EntryNode::prefetch_row);
     }
 
-    /// Moves the position back by one, and returns the entry there.
-    fn before(&mut self) -> Option<ArenaOffset> {
-        if self.position == 0 {
-            if !self.memtable.list.previous_run(&mut self.run) {
-                return None;
-            }
-            self.position = self.run.len();
-        }
-        self.position = self.position.checked_sub(1)?;
-        Some(self.run.place(self.position))
+    #[inline]
+    fn anchor(&self, position: usize) -> EntryNode<'_> {
+        self.node(self.run.place(position))
     }
 
     #[inline]

@@ -1,4 +1,4 @@
-//! A hash index from each key to its newest entry in the skiplist. A point read costs two memory
+//! A hash index from each key to its newest entry in the memtable. A point read costs two memory
 //! loads instead of one per skiplist step, and a miss costs one load.
 //!
 //! The table uses open addressing with linear probing and a maximum load factor of 3/4. A **slot**
@@ -19,7 +19,7 @@
 //!
 //! # Concurrent readers
 //!
-//! The writer links a node into the skiplist, stores its offset here (release), and then makes the
+//! The writer links a node into the memtable, stores its offset here (release), and then makes the
 //! entry visible by advancing the memtable's seqno. A reader that has loaded that seqno also sees
 //! the stored offset, so it finds that entry or a newer version in this index. During a resize, the
 //! index switches to the new hash table before any entry that exists only in the new table becomes
@@ -40,6 +40,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
 use super::arena::ArenaOffset;
+use super::prefetch::prefetch;
 use crate::storage::lsm::key::KeyHash;
 use crate::util::interleave;
 
@@ -140,6 +141,15 @@ impl Index {
         }
     }
 
+    /// Prefetches the slot at which a lookup of `hash` starts.
+    #[inline]
+    pub(super) fn prefetch(&self, hash: KeyHash) {
+        let generation = self.generations[self.state.load(Ordering::Relaxed) / 2].get();
+        if let Some(slot) = generation.and_then(|generation| generation.probe(hash).next()) {
+            prefetch(slot);
+        }
+    }
+
     #[cold]
     fn find_unmigrated(
         &self,
@@ -167,16 +177,15 @@ impl Index {
         }
     }
 
-    /// Records the given entry as the newest version of its key, and returns the previously newest
-    /// entry. `is_key` checks whether an entry has the same key, and `hash_of` returns the hash of
-    /// an entry's key.
+    /// Records the given entry as the newest version of its key. `is_key` checks whether an entry
+    /// has the same key, and `hash_of` returns the hash of an entry's key.
     pub(super) fn insert(
         &self,
         place: ArenaOffset,
         hash: KeyHash,
         is_key: impl Fn(ArenaOffset) -> bool,
         hash_of: impl Fn(ArenaOffset) -> KeyHash,
-    ) -> Option<ArenaOffset> {
+    ) {
         let generation = self.ensure_capacity(place, &hash_of);
         let unmoved = loop {
             match self.migrate_batch(&hash_of) {
@@ -189,7 +198,8 @@ impl Index {
             && !matches!(generation.find(hash, &is_key), IndexLookup::At(_))
             && matches!(old.find(hash, &is_key), IndexLookup::At(_))
         {
-            return old.put(place, hash, is_key).ok().flatten();
+            old.put(place, hash, is_key).expect("the key has a slot");
+            return;
         }
 
         let keys = self.keys.load(Ordering::Relaxed);
@@ -206,7 +216,6 @@ impl Index {
             Ok(Some(_)) => {}
             Err(ProbeLimitExceeded) => self.partial.store(true, Ordering::Relaxed),
         }
-        put.ok().flatten()
     }
 
     /// Returns the memory usage of the index, in bytes.

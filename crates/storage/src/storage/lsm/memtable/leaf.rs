@@ -13,24 +13,22 @@ use std::sync::atomic::{AtomicU8, AtomicU32, Ordering as Memory, fence};
 
 use super::arena::{Arena, ArenaOffset};
 use super::node::EntryNode;
-use crate::storage::lsm::key::Ordinal;
 
 /// Capacity of a leaf. Small in tests, to exercise leaf splits.
 pub(super) const ENTRIES_MAX: usize = if cfg!(test) { 4 } else { 64 };
 
-/// A node's arena offset and its abbreviated key, which decides most comparisons.
+/// The arena offset of a key's anchor, and the abbreviated key, which decides most comparisons.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Entry {
     pub(super) head: u64,
     pub(super) place: ArenaOffset,
 }
 
-/// The internal key that a skiplist search looks for.
+/// The key that a skiplist search looks for.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Target<'a> {
     pub(super) head: u64,
     pub(super) key: &'a [u8],
-    pub(super) ordinal: Ordinal,
 }
 
 /// In all these methods, `arena` must belong to the list that contains the entry.
@@ -43,8 +41,7 @@ impl Entry {
     }
 
     pub(super) fn target<'a>(&self, arena: &'a Arena) -> Target<'a> {
-        let node = self.node(arena);
-        Target { head: self.head, key: node.key(), ordinal: node.ordinal() }
+        Target { head: self.head, key: self.node(arena).key() }
     }
 
     #[inline]
@@ -52,8 +49,7 @@ impl Entry {
         self.compare(target, arena).is_lt()
     }
 
-    /// Compares entries by internal key. Loads the full keys only if the abbreviated keys are
-    /// equal.
+    /// Compares entries by key. Loads the full keys only if the abbreviated keys are equal.
     #[inline]
     pub(super) fn order(&self, other: &Self, arena: &Arena) -> Ordering {
         self.head.cmp(&other.head).then_with(|| self.compare(&other.target(arena), arena))
@@ -61,10 +57,7 @@ impl Entry {
 
     #[inline]
     fn compare(&self, target: &Target<'_>, arena: &Arena) -> Ordering {
-        self.head.cmp(&target.head).then_with(|| {
-            let node = self.node(arena);
-            node.key().cmp(target.key).then_with(|| node.ordinal().cmp(&target.ordinal))
-        })
+        self.head.cmp(&target.head).then_with(|| self.node(arena).key().cmp(target.key))
     }
 }
 

@@ -1,5 +1,8 @@
-//! An unrolled skiplist that keeps a memtable's entries in internal key order. It supports one
-//! writer at a time and any number of lock-free readers.
+//! An unrolled skiplist that keeps a memtable's keys in order. It supports one writer at a time and
+//! any number of lock-free readers.
+//!
+//! The list has one entry per key, which points to the key's version chain (see [`EntryNode`]). An
+//! overwrite finds the chain through the hash index, and neither searches nor changes the list.
 //!
 //! Unlike a classic skiplist, it links **leaves** of a few dozen entries each. A leaf covers the
 //! range from its **fence** (its first entry when it was created) to the next leaf's fence. In a
@@ -43,6 +46,7 @@
 
 use std::cmp::Ordering;
 use std::fmt;
+use std::ops::Range;
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, AtomicU64, AtomicUsize, Ordering as Memory};
 
@@ -53,8 +57,8 @@ use super::heads::Heads;
 use super::index::{Index, IndexLookup};
 use super::leaf::{ENTRIES_MAX, Entry, Slots, Target};
 use super::node::EntryNode;
-use crate::storage::KeyRange;
-use crate::storage::lsm::key::{InternalEntry, KeyHash, Ordinal};
+use crate::storage::lsm::key::{InternalEntry, KeyHash};
+use crate::storage::{KeyRange, RESERVED_PREFIX};
 use crate::util::interleave;
 
 /// Number of skiplist levels. Each level has a quarter of the leaves of the level below, so this is
@@ -66,6 +70,9 @@ const BRANCHING: u64 = 4;
 
 /// Number of fences (first entries of leaves) to sample for an estimate.
 const SAMPLE_FENCES: usize = 64;
+
+/// Number of keys whose insertions [`List::prefetch`] prepares at a time.
+pub(super) const PREFETCH_KEYS: usize = 16;
 
 #[repr(C)]
 struct Header {
@@ -158,8 +165,7 @@ pub(super) struct InsertResult<'a> {
     pub(super) allocated_bytes: usize,
     /// The part of the allocated memory that is in use, in bytes.
     pub(super) used_bytes: usize,
-    /// The version of the key that was newest before this insertion. Statistics based on this field
-    /// are estimates, because the version is looked up in the hash index, which may omit keys.
+    /// The version of the key that was newest before this insertion.
     pub(super) replaced: Option<InternalEntry<'a>>,
 }
 
@@ -190,14 +196,7 @@ impl Run {
         self.entries.len()
     }
 
-    /// True if the entry at `position` and the previous entry have different abbreviated keys,
-    /// which proves that their user keys differ.
-    #[inline]
-    pub(super) fn starts_new_key(&self, position: usize) -> bool {
-        position > 0 && self.entries[position - 1].head != self.entries[position].head
-    }
-
-    /// Returns the arena offset of the entry at `position`, which must be in bounds.
+    /// Returns the arena offset of the anchor at `position`, which must be in bounds.
     #[inline]
     pub(super) fn place(&self, position: usize) -> ArenaOffset {
         self.entries[position].place
@@ -231,23 +230,54 @@ impl List {
     /// `hash` is the hash of the key.
     pub(super) fn insert(&self, entry: &InternalEntry<'_>, hash: KeyHash) -> InsertResult<'_> {
         let mut writer = self.writer.lock();
-        let writer = &mut *writer;
-        let place = EntryNode::write(&self.arena, entry);
-        let target = self.target(entry.key, entry.ordinal());
+        let replaced = self.newest(entry.key, hash);
+        let place = match replaced {
+            Some(replaced) => replaced.overwrite(entry),
+            None => self.insert_key(&mut writer, entry),
+        };
+
+        interleave::at("memtable");
+        let is_key = |other| Some(other) == replaced.map(EntryNode::offset);
+        let hash_of = |other| KeyHash::of(self.node(other).key());
+        self.index.insert(place, hash, is_key, hash_of);
+        InsertResult {
+            allocated_bytes: self.arena.bytes() + self.index.bytes(),
+            used_bytes: self.arena.used_bytes() + self.index.bytes(),
+            replaced: replaced.map(EntryNode::entry),
+        }
+    }
+
+    /// Prefetches what inserting the first [`PREFETCH_KEYS`] of `keys` will read. Each insertion has
+    /// up to three dependent cache misses, so each stage overlaps one of them across all keys.
+    pub(super) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        let mut hashes = [None; PREFETCH_KEYS];
+        for (hash, key) in hashes.iter_mut().zip(keys) {
+            self.index.prefetch(*hash.insert(KeyHash::of(key)));
+        }
+
+        // Comparing the keys would wait for the nodes, and a wrong guess is harmless.
+        let nodes = hashes.map(|hash| {
+            let IndexLookup::At(place) = self.index.find(hash?, |_| true) else { return None };
+            let node = self.node(place);
+            node.prefetch_links();
+            Some(node)
+        });
+
+        nodes.into_iter().flatten().for_each(EntryNode::prefetch_chain);
+    }
+
+    /// Adds the first version of a key to the skiplist, and returns its offset.
+    fn insert_key(&self, writer: &mut Writer, entry: &InternalEntry<'_>) -> ArenaOffset {
         let first_byte = entry.key.first().copied();
         if std::mem::replace(&mut writer.first_byte, first_byte) != first_byte {
             std::mem::swap(&mut writer.splice, &mut writer.other_splice);
         }
+
+        let place = EntryNode::write_anchor(&self.arena, entry);
+        let target = self.target(entry.key);
         self.find_splice(&mut writer.splice, &target);
         self.put(writer, Entry { head: target.head, place }, &target);
-        let is_key = |other| self.node(other).key() == entry.key;
-        let hash_of = |other| KeyHash::of(self.node(other).key());
-        let replaced = self.index.insert(place, hash, is_key, hash_of);
-        InsertResult {
-            allocated_bytes: self.arena.bytes() + self.index.bytes(),
-            used_bytes: self.arena.used_bytes() + self.index.bytes(),
-            replaced: replaced.map(|replaced| self.node(replaced).entry()),
-        }
+        place
     }
 
     /// Adds an entry to the leaf that the search ended at, `writer.splice[0]`. If that leaf is
@@ -316,27 +346,22 @@ impl List {
         slots
     }
 
-    /// Returns the first node of `key` at or after `ordinal`. `hash` is the hash of the key.
+    /// Returns the newest version of `key`, which may not be published yet. `hash` is the hash of
+    /// the key.
     #[inline]
-    pub(super) fn find(
-        &self,
-        key: &[u8],
-        hash: KeyHash,
-        ordinal: Ordinal,
-    ) -> Option<EntryNode<'_>> {
+    pub(super) fn newest(&self, key: &[u8], hash: KeyHash) -> Option<EntryNode<'_>> {
         match self.index.find(hash, |place| self.node(place).key() == key) {
             IndexLookup::Nothing => None,
-            IndexLookup::At(newest) if self.node(newest).ordinal() >= ordinal => {
-                Some(self.node(newest))
-            }
-            IndexLookup::At(_) | IndexLookup::Unknown => self.find_in_order(key, ordinal),
+            IndexLookup::At(newest) => Some(self.node(newest)),
+            IndexLookup::Unknown => self.find_anchor(key).map(EntryNode::newest),
         }
     }
 
     #[cold]
-    fn find_in_order(&self, key: &[u8], ordinal: Ordinal) -> Option<EntryNode<'_>> {
+    fn find_anchor(&self, key: &[u8]) -> Option<EntryNode<'_>> {
         let mut run = Run::default();
-        let position = self.seek(&mut run, key, ordinal);
+        self.seek(&mut run, key);
+        let position = self.count_before(&run, key);
         let place = if position < run.len() {
             run.place(position)
         } else {
@@ -347,12 +372,26 @@ impl List {
         (node.key() == key).then_some(node)
     }
 
-    /// Loads into `run` the leaf containing the last entry before (`key`, `ordinal`), if there is
-    /// such an entry. Returns the position just after that entry.
-    pub(super) fn seek(&self, run: &mut Run, key: &[u8], ordinal: Ordinal) -> usize {
-        let target = self.target(key, ordinal);
-        self.seek_run(run, &target);
-        run.entries.partition_point(|entry| entry.is_before(&target, &self.arena))
+    /// Loads into `run` the leaf containing the last key before `key`, or else the first leaf.
+    pub(super) fn seek(&self, run: &mut Run, key: &[u8]) {
+        self.seek_run(run, &self.target(key));
+    }
+
+    /// Returns the positions in `run` of the keys in `range`.
+    pub(super) fn positions(&self, run: &Run, range: KeyRange<'_>) -> Range<usize> {
+        let end = range.end.map_or(run.len(), |end| self.count_before(run, end));
+        self.count_before(run, range.start)..end
+    }
+
+    fn count_before(&self, run: &Run, key: &[u8]) -> usize {
+        let target = self.target(key);
+        let is_before = |entry: &Entry| entry.is_before(&target, &self.arena);
+        // Most leaves of a long scan lie entirely on one side of each bound.
+        match &run.entries[..] {
+            [first, ..] if !is_before(first) => 0,
+            [.., last] if is_before(last) => run.len(),
+            entries => entries.partition_point(is_before),
+        }
     }
 
     /// Loads the last leaf into `run`.
@@ -384,13 +423,16 @@ impl List {
     /// Estimates common key prefixes from a sample of this list's keys. The next memtable strips
     /// these prefixes when it abbreviates keys to integers for fast comparison.
     pub(super) fn sample_heads(&self) -> Heads {
-        let (fences, _) = self.sample_fences(KeyRange::ALL);
-        Heads::from_sample(&fences.into_iter().map(EntryNode::key).collect::<Vec<_>>())
+        // Separate samples, because a change log can far outnumber a few overwritten documents.
+        let border = [RESERVED_PREFIX + 1];
+        let ranges = [KeyRange::new(&[], Some(&border)), KeyRange::new(&border, None)];
+        let fences = ranges.into_iter().flat_map(|range| self.sample_fences(range).0);
+        Heads::from_sample(&fences.map(EntryNode::key).collect::<Vec<_>>())
     }
 
     /// Returns a sorted random sample of the fences in `range`, and estimates their total number.
     pub(super) fn sample_fences(&self, range: KeyRange<'_>) -> (Vec<EntryNode<'_>>, usize) {
-        let start = self.target(range.start, Ordinal::FIRST);
+        let start = self.target(range.start);
         let mut before = None;
         for level in (0..HEIGHT_MAX).rev() {
             before = self.last_before_on_level(level, before, &start);
@@ -415,8 +457,8 @@ impl List {
     }
 
     #[inline]
-    fn target<'a>(&self, key: &'a [u8], ordinal: Ordinal) -> Target<'a> {
-        Target { head: self.heads.of(key), key, ordinal }
+    fn target<'a>(&self, key: &'a [u8]) -> Target<'a> {
+        Target { head: self.heads.of(key), key }
     }
 
     /// Loads into `run` the last leaf whose first entry precedes the target.

@@ -2,7 +2,6 @@
 //! of leaves in the range, and a few of those leaves give the size of a leaf.
 
 use super::list::{List, Run};
-use crate::storage::lsm::key::Ordinal;
 use crate::storage::range_size::sample;
 use crate::storage::{KeyRange, RangeSize};
 
@@ -12,22 +11,22 @@ const SAMPLE_LEAVES: usize = 16;
 pub(super) fn estimate(list: &List, range: KeyRange<'_>) -> RangeSize {
     let size_within = |run: &Run| {
         let mut size = RangeSize::default();
-        let entries = (0..run.len()).map(|position| list.node(run.place(position)).entry());
-        for entry in entries.filter(|entry| range.contains(entry.key)) {
+        for position in list.positions(run, range) {
+            let entry = list.node(run.place(position)).newest().entry();
             size.add(RangeSize::of_entry(entry.key, entry.value));
         }
         size
     };
 
     let mut run = Run::default();
-    list.seek(&mut run, range.start, Ordinal::FIRST);
+    list.seek(&mut run, range.start);
     let mut size = size_within(&run);
 
     let (fences, leaves) = list.sample_fences(range);
     let mut sampled = RangeSize::default();
     for fence in sample(&fences, SAMPLE_LEAVES) {
         // A seek loads the leaf before the fence.
-        list.seek(&mut run, fence.key(), fence.ordinal());
+        list.seek(&mut run, fence.key());
         list.next_run(&mut run);
         sampled.add(size_within(&run));
     }

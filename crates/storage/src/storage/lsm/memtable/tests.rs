@@ -229,6 +229,86 @@ fn every_version_of_many_keys_is_found() {
     }
 }
 
+/// Returns the number of node accesses that `work` makes.
+fn accesses(work: impl FnOnce()) -> u64 {
+    let before = node::ACCESSES.get();
+    work();
+    node::ACCESSES.get() - before
+}
+
+#[test]
+fn cost_of_a_scan_does_not_depend_on_old_versions() {
+    let memtable = empty();
+    let mut batch = WriteBatch::new();
+    for key in 1..=50 {
+        batch.put(&[&[key]], &[b"value"], None);
+    }
+
+    let costs_after = |rounds| {
+        for _ in 0..rounds {
+            memtable.apply(Seqno(memtable.read_point().seqno.0 + 1), &batch);
+        }
+        let at = Some(memtable.read_point().seqno.0);
+        [true, false].map(|forward| {
+            accesses(|| assert_eq!(walked_at(&memtable, KeyRange::ALL, at, forward).len(), 50))
+        })
+    };
+    assert_eq!(costs_after(2), costs_after(20));
+}
+
+#[test]
+fn hot_key_has_constant_write_cost_and_logarithmic_snapshot_cost() {
+    let bits = if cfg!(miri) { 6 } else { 12 };
+    let memtable = empty();
+    for seqno in 1..=1u64 << bits {
+        let cost = accesses(|| {
+            memtable.apply(Seqno(seqno), &put(b"hot", &seqno.to_le_bytes()));
+        });
+        assert!(cost <= 8, "{cost} accesses for write {seqno}");
+    }
+
+    for at in 0..=1u64 << bits {
+        let expected = (at > 0).then(|| at.to_le_bytes().to_vec());
+        let scan = |forward| walked_at(&memtable, KeyRange::ALL, Some(at), forward).pop();
+        let costs = [
+            accesses(|| assert_eq!(value(&memtable, b"hot", at), expected)),
+            accesses(|| assert_eq!(scan(true).map(|found| found.2), expected)),
+            accesses(|| assert_eq!(scan(false).map(|found| found.2), expected)),
+        ];
+        assert!(costs.iter().all(|cost| *cost <= 4 * bits + 10), "{costs:?} accesses at {at}");
+    }
+}
+
+#[test]
+fn old_snapshot_does_not_step_over_newer_keys_outside_its_range() {
+    let memtable = empty();
+    for key in 1..=250u8 {
+        memtable.apply(Seqno(key.into()), &put(&[key], b""));
+    }
+
+    for forward in [true, false] {
+        let range = KeyRange::new(&[120], Some(&[122]));
+        let cost = accesses(|| assert_eq!(walked_at(&memtable, range, Some(0), forward), []));
+        assert!(cost < 30, "{cost} accesses");
+    }
+}
+
+#[test]
+fn keys_that_the_hash_index_omits_keep_one_chain() {
+    let memtable = empty();
+    let collides = |key: &[u8; 4]| KeyHash::of(key).0 >> 56 == 0;
+    let keys: Vec<_> = (1u32 << 24..).map(u32::to_be_bytes).filter(collides).take(30).collect();
+    for (seqno, key) in (1..=120u64).zip(keys.iter().cycle()) {
+        memtable.apply(Seqno(seqno), &put(key, &seqno.to_le_bytes()));
+    }
+
+    assert_eq!(memtable.counts().keys, 30);
+    assert_eq!(walked_at(&memtable, KeyRange::ALL, Some(120), true).len(), 30);
+    for (seqno, key) in (1..=120u64).zip(keys.iter().cycle()) {
+        assert_eq!(value(&memtable, key, seqno), Some(seqno.to_le_bytes().to_vec()));
+    }
+}
+
 /// In the hash index, runs of occupied slots longer than the probe limit occur by chance, and more
 /// often as the key count grows.
 #[test]
@@ -421,13 +501,14 @@ fn scan_during_concurrent_writes_finds_each_key_once() {
 #[test]
 fn scan_finds_each_key_once_in_every_interleaving_with_a_write() {
     interleave::explore("memtable", 2_000, || {
-        let scattered = Arc::new(Scattered { memtable: empty(), keys: 11 });
+        // Only new keys split leaves, so the concurrent writes add 12 keys and then overwrite 8.
+        let scattered = Arc::new(Scattered { memtable: empty(), keys: 19 });
         (1..=7).for_each(|number| scattered.put(number));
         let readers = [false, true].map(|forward| {
             let scattered = Arc::clone(&scattered);
             shuttle::thread::spawn(move || (0..3).for_each(|_| scattered.check_walk(forward)))
         });
-        (8..=22).for_each(|number| scattered.put(number));
+        (8..=27).for_each(|number| scattered.put(number));
         for reader in readers {
             reader.join().expect("no panic");
         }
