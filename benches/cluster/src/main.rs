@@ -43,7 +43,7 @@ use cluster::Cluster;
 use keys::Random;
 use options::Options;
 use report::{Contestant, Report};
-use rows::ROWS;
+use rows::{DataState, ROWS, Row};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -149,9 +149,11 @@ async fn perform(options: &Options) -> Outcome<()> {
     for round in 0..options.rounds {
         // All contestants get the same seed, and thus the same requests.
         let seed = seeds.next();
-        for &contestant in &contestants {
-            eprintln!("round {round}");
-            turn(contestant, options, seed, &mut report).await?;
+        eprintln!("round {round}");
+        for data in DataState::ALL {
+            for &contestant in &contestants {
+                turn(contestant, data, options, seed, &mut report).await?;
+            }
         }
         contestants.rotate_left(1);
     }
@@ -166,13 +168,20 @@ async fn perform(options: &Options) -> Outcome<()> {
     Ok(())
 }
 
-/// Starts a kvstore or etcd cluster, measures all selected workloads, and stops the cluster.
+/// Starts a kvstore or etcd cluster, measures the selected workloads for `data`, and stops the
+/// cluster.
 async fn turn(
     contestant: Contestant,
+    data: DataState,
     options: &Options,
     seed: u64,
     report: &mut Report<'_>,
 ) -> Outcome<()> {
+    let is_selected = |row: &Row| row.data == data && options.wants(row.name);
+    if !ROWS.iter().any(is_selected) {
+        return Ok(());
+    }
+
     machine::settle(&options.directory)?;
     let start = Instant::now();
     let mut cluster = match contestant {
@@ -184,15 +193,18 @@ async fn turn(
     let mut connections = Connections::open(&mut cluster, options.connections).await?;
     let healthy = start.elapsed();
     rows::preload(&connections, options.keys, seed).await?;
+    let mut seeds = Random::new(seed);
+    for _ in 0..data.overwrites() {
+        rows::overwrite(&connections, options.keys, seeds.next()).await?;
+    }
     let stored = start.elapsed().saturating_sub(healthy);
     eprintln!(
         "{:8} healthy after {healthy:.1?}, keys stored in {stored:.1?}",
         contestant.name(options)
     );
-    let mut seeds = Random::new(seed);
     for row in ROWS {
         let seed = seeds.next();
-        if options.wants(row.name) {
+        if is_selected(&row) {
             let figures = rows::measure(row, &mut cluster, &mut connections, options, seed).await?;
             report.add(row, contestant, figures);
         }

@@ -101,7 +101,7 @@ impl<'a> Report<'a> {
     pub fn add(&mut self, row: Row, contestant: Contestant, figures: Figures) {
         let cores = |cpu: std::time::Duration| cpu.as_secs_f64() / figures.time.as_secs_f64();
         eprintln!(
-            "{:8} {:15} {:>8.0}/s  capacity {:>8.0}/s  p50 {:7.2} ms  p99 {:7.2} ms  p99.9 {:7.2} ms  cores {:.2} client {:.2}  errors {}",
+            "{:8} {:18} {:>8.0}/s  capacity {:>8.0}/s  p50 {:7.2} ms  p99 {:7.2} ms  p99.9 {:7.2} ms  cores {:.2} client {:.2}  errors {}",
             contestant.name(self.options),
             row.name,
             rate(&figures),

@@ -38,6 +38,9 @@ const PRELOAD_CALLERS: u64 = 256;
 /// Keys per request while loading in batches.
 const LOAD_BATCH: u16 = 500;
 
+/// Keys per request while overwriting. etcd allows 128 operations in a transaction.
+const OVERWRITE_BATCH: u16 = 100;
+
 /// How a workload's requests are routed to nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Spread {
@@ -50,6 +53,29 @@ pub enum Spread {
     Leader,
     /// Requests are spread evenly across the replicas of the key's shard.
     Replica,
+}
+
+/// The writes that precede a workload. Each state is measured on a separate cluster, so that it does
+/// not depend on which other workloads are selected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DataState {
+    /// The preload, and the writes of the preceding workloads.
+    Shared,
+    /// Each key was written once.
+    Fresh,
+    /// Each key was written once, and then overwritten five times.
+    Overwritten,
+}
+
+impl DataState {
+    pub const ALL: [Self; 3] = [Self::Shared, Self::Fresh, Self::Overwritten];
+
+    pub const fn overwrites(self) -> usize {
+        match self {
+            Self::Shared | Self::Fresh => 0,
+            Self::Overwritten => 5,
+        }
+    }
 }
 
 /// The type of request that a workload sends.
@@ -80,6 +106,7 @@ pub struct Row {
     /// Number of workers. `None` uses the `clients=` option.
     callers: Option<usize>,
     spread: Spread,
+    pub data: DataState,
     /// True if all keys of a request belong to one key group.
     pub is_grouped: bool,
     /// Target throughput, as a multiple of etcd's.
@@ -109,11 +136,23 @@ impl Row {
 }
 
 const fn row(name: &'static str, calls: Calls) -> Row {
-    Row { name, calls, callers: None, spread: Spread::All, is_grouped: false, bar: None }
+    Row {
+        name,
+        calls,
+        callers: None,
+        spread: Spread::All,
+        data: DataState::Shared,
+        is_grouped: false,
+        bar: None,
+    }
 }
 
-/// All workloads, in the order in which they are measured.
-pub const ROWS: [Row; 15] = [
+const fn range_row(name: &'static str, keys: u32, data: DataState, bar: f64) -> Row {
+    Row { data, bar: Some(bar), ..row(name, Calls::Range(keys)) }
+}
+
+/// All workloads, in the order in which they are reported.
+pub const ROWS: [Row; 17] = [
     Row { bar: Some(3.0), ..row("put", PUT) },
     Row { bar: Some(3.0), ..row("get", GET) },
     row("mixed", MIXED),
@@ -121,8 +160,10 @@ pub const ROWS: [Row; 15] = [
     Row { callers: Some(512), bar: Some(2.0), ..row("get-512-callers", GET) },
     Row { bar: Some(2.0), ..row("batch-put-4", Calls::BatchPut(4)) },
     Row { bar: Some(3.0), ..row("txn", Calls::Txn) },
-    Row { bar: Some(3.0), ..row("range-10", Calls::Range(10)) },
-    Row { bar: Some(4.0), ..row("range-1000", Calls::Range(1_000)) },
+    range_row("range-10", 10, DataState::Fresh, 3.0),
+    range_row("range-1000", 1_000, DataState::Fresh, 4.0),
+    range_row("range-10-updated", 10, DataState::Overwritten, 3.0),
+    range_row("range-1000-updated", 1_000, DataState::Overwritten, 4.0),
     Row { spread: Spread::Leader, ..row("put-at-leader", PUT) },
     Row { spread: Spread::Leader, ..row("get-at-leader", GET) },
     Row { spread: Spread::One, ..row("put-one-node", PUT) },
@@ -413,10 +454,25 @@ pub async fn load_in_batches(
     key: fn(u64) -> String,
     options: &Options,
 ) -> Outcome<()> {
+    write_in_batches(connections, key, options.keys, LOAD_BATCH, options.seed).await
+}
+
+/// Writes a new value under every key.
+pub async fn overwrite(connections: &Connections, keys: u64, seed: u64) -> Outcome<()> {
+    write_in_batches(connections, key, keys, OVERWRITE_BATCH, seed).await
+}
+
+async fn write_in_batches(
+    connections: &Connections,
+    key: fn(u64) -> String,
+    keys: u64,
+    batch: u16,
+    seed: u64,
+) -> Outcome<()> {
     let mut choice = connections.of_caller(0, Spread::All);
-    let mut random = Random::new(options.seed);
-    for first in (0..options.keys).step_by(LOAD_BATCH.into()) {
-        let indexes = first..options.keys.min(first + u64::from(LOAD_BATCH));
+    let mut random = Random::new(seed);
+    for first in (0..keys).step_by(batch.into()) {
+        let indexes = first..keys.min(first + u64::from(batch));
         let pairs = indexes.map(|index| (key(index), value(index, &mut random))).collect();
         let stored = choice.next(&key(first)).batch_put(pairs, Atomicity::PerShard).await;
         stored.map_err(|status| format!("failed to load keys: {status}"))?;
