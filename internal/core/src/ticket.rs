@@ -11,6 +11,8 @@
 //! `shard/` and `raft/` execute commands, and `router/` waits for them. Both halves are
 //! thread-safe.
 
+mod set;
+
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,6 +22,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+pub use self::set::TicketSet;
 use crate::command::Outcome;
 use crate::error::{Error, Reason, Result};
 use crate::telemetry::stages::{self, Stages};
@@ -52,7 +55,7 @@ pub struct Caller {
 }
 
 /// The outcome of a command, with its per-stage latencies if it was applied.
-type Answer = (Result<Outcome>, Option<Stages>);
+pub type Answer = (Result<Outcome>, Option<Stages>);
 
 impl Caller {
     /// Claims the command for execution. Returns false if the waiting task has cancelled the
@@ -136,12 +139,14 @@ impl Future for Ticket {
                 }
                 answer
             }
-            Err(_) => Err(Error::new(
-                Reason::OutcomeUnknown,
-                "the node stopped before the write was acknowledged",
-            )),
+            Err(_) => Err(node_stopped()),
         })
     }
+}
+
+/// The error for a command whose [`Caller`] was dropped without an answer.
+fn node_stopped() -> Error {
+    Error::new(Reason::OutcomeUnknown, "the node stopped before the write was acknowledged")
 }
 
 impl Drop for Ticket {

@@ -17,7 +17,7 @@ mod test_allocator;
 mod test_ports;
 
 use kvstore_internal_config as config;
-use kvstore_internal_core::{access, cluster, command, error, telemetry, types};
+use kvstore_internal_core::{access, cluster, command, error, telemetry, ticket, types};
 use kvstore_internal_db::{
     budget, injected_bugs, node, prelude, raft, router, shard, state_machine,
 };

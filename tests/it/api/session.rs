@@ -116,6 +116,35 @@ async fn operations_on_one_key_keep_their_order_without_waiting_for_answers() {
     assert_eq!(gets, 200);
 }
 
+/// The window exceeds the number of writes that share a waker, so the rest may run as futures.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pipelined_writes_see_earlier_writes_of_their_key() {
+    let node = TestNode::with(&["kvstore.limits.session-operations=3000"]).await;
+    let writes = [
+        Operation::Put(put("k", "1")),
+        Operation::Put(PutRequest { if_version: Some(0), ..put("k", "2") }),
+        Operation::Delete(DeleteRequest { key: "k".to_owned(), ..DeleteRequest::default() }),
+    ];
+    let numbered = (0..3_000).zip(writes.into_iter().cycle());
+    let requests: Vec<_> = numbered.map(|(id, write)| operation(id, write)).collect();
+
+    let mut client = node.client().await;
+    let session = client.session(tokio_stream::iter(requests)).await;
+    let mut answers = session.expect("the node takes sessions").into_inner();
+
+    let mut answered = 0;
+    while let Some((id, answer)) = next(&mut answers).await {
+        match (id % 3, answer) {
+            (0, Answer::Put(_)) => {}
+            (1, Answer::Status(status)) if status.message.contains("the key exists") => {}
+            (2, Answer::Delete(delete)) if delete.deleted => {}
+            (_, other) => panic!("operation {id}: {other:?}"),
+        }
+        answered += 1;
+    }
+    assert_eq!(answered, 3_000);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_in_flight_are_all_answered_after_a_half_close() {
     let node = TestNode::with(&["kvstore.limits.session-operations=64"]).await;

@@ -20,6 +20,8 @@ mod advice;
 pub(crate) mod batch;
 mod cover;
 pub(crate) mod delete_range;
+mod direct_page;
+mod encoded_items;
 pub(crate) mod etcd;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
@@ -219,12 +221,8 @@ impl Router {
         put: Put,
         deadline: Instant,
     ) -> Result<impl Future<Output = Result<Version>> + use<>> {
-        let Put { key, value, ttl, if_version, request_id } = put;
-        let shard = self.shard(key.as_bytes());
-        let change = Change::Put { key, value, ttl, if_version };
-        self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
-        let id = request_id.clone();
-        let ticket = shard.route().propose_until(Command { change, request_id }, Some(deadline))?;
+        let id = put.request_id.clone();
+        let ticket = self.propose_put(put, deadline)?;
         Ok(async move {
             match wait(ticket, deadline).await? {
                 Outcome::Put { version } => Ok(version),
@@ -245,11 +243,8 @@ impl Router {
         request_id: Option<RequestId>,
         deadline: Instant,
     ) -> Result<impl Future<Output = Result<bool>> + use<>> {
-        let shard = self.shard(key.as_bytes());
-        let change = Change::Delete { key, if_version };
-        self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
         let id = request_id.clone();
-        let ticket = shard.propose_command(Command { change, request_id })?;
+        let ticket = self.propose_delete(key, if_version, request_id)?;
         Ok(async move {
             match wait(ticket, deadline).await? {
                 Outcome::Delete { deleted } => Ok(deleted),
@@ -333,6 +328,30 @@ impl Router {
 
 #[easy_ext::ext(RouterExt)]
 pub impl Router {
+    /// Like [`Router::put`], but the caller waits for the ticket and enforces `deadline`.
+    fn propose_put(&self, put: Put, deadline: Instant) -> Result<Ticket> {
+        let Put { key, value, ttl, if_version, request_id } = put;
+        let shard = self.shard(key.as_bytes());
+        let change = Change::Put { key, value, ttl, if_version };
+
+        self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
+        shard.route().propose_until(Command { change, request_id }, Some(deadline))
+    }
+
+    /// Like [`Router::delete`], but the caller waits for the ticket.
+    fn propose_delete(
+        &self,
+        key: Key,
+        if_version: Option<Version>,
+        request_id: Option<RequestId>,
+    ) -> Result<Ticket> {
+        let shard = self.shard(key.as_bytes());
+        let change = Change::Delete { key, if_version };
+
+        self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
+        shard.propose_command(Command { change, request_id })
+    }
+
     /// Returns a router that counts the memory of transaction coordinators and of watchers' reads
     /// against the client's `account`, because those tasks outlive the call that starts them.
     fn charging(&self, account: Option<&Arc<Account>>) -> Self {

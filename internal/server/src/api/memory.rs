@@ -109,6 +109,11 @@ impl CallMemory {
             .map_or(Ok(Self(None)), |account| Self::new(account, fixed, Share::ThreeQuarters))
     }
 
+    /// Like [`Self::sibling`], for an operation that needs no further memory.
+    pub(super) fn charge_sibling(&self, bytes: usize) -> Result<Option<Charge>> {
+        self.account().map(|account| account.charge(bytes, Share::ThreeQuarters)).transpose()
+    }
+
     /// Sets the request size that counts against the memory budget. Call this before allocating the
     /// memory.
     ///

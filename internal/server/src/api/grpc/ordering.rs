@@ -9,8 +9,11 @@
 //! renewal changes no key, and waits only for a revocation of the same lease.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 
-use crate::api::kv::txn;
+use smallvec::{SmallVec, smallvec};
+
+use crate::api::kv::{pipelined, txn};
 use crate::proto::v1::session_request::Operation;
 
 /// A sentinel key hash that means "every key".
@@ -20,7 +23,7 @@ const ALL_KEYS: u64 = 0;
 #[derive(Default)]
 pub(super) struct Keys {
     /// The keys that later reads must wait for.
-    written: Vec<u64>,
+    written: SmallVec<[u64; 1]>,
     /// The keys that later writes must wait for.
     guarded: Vec<u64>,
 }
@@ -28,11 +31,8 @@ pub(super) struct Keys {
 impl Keys {
     pub(super) fn of(operation: &Operation) -> Self {
         match operation {
-            // A leased put first verifies its lease, and `keep_ttl` runs as a transaction.
-            Operation::Put(put) if put.keep_ttl || put.lease.is_some() => {
-                Self::updated([&*put.key])
-            }
-            Operation::Put(put) => Self::queued(&put.key),
+            Operation::Put(put) if pipelined::is_plain(put) => Self::queued(&put.key),
+            Operation::Put(put) => Self::updated([&*put.key]),
             Operation::Delete(delete) => Self::queued(&delete.key),
             Operation::Patch(patch) => Self::updated([&*patch.key]),
             Operation::Touch(touch) => Self::updated([&*touch.key]),
@@ -50,7 +50,7 @@ impl Keys {
             }
             Operation::RenewLeases(renewal) => Self::guarding(renewal.ids.clone()),
             Operation::RevokeLease(lease) => {
-                Self { written: vec![ALL_KEYS, lease.id], guarded: vec![ALL_KEYS] }
+                Self { written: smallvec![ALL_KEYS, lease.id], guarded: vec![ALL_KEYS] }
             }
             Operation::GrantLease(_) | Operation::ListLeases(_) => Self::default(),
         }
@@ -60,19 +60,19 @@ impl Keys {
         Self::guarding(keys.into_iter().map(hash).collect())
     }
 
-    const fn guarding(guarded: Vec<u64>) -> Self {
-        Self { written: Vec::new(), guarded }
+    fn guarding(guarded: Vec<u64>) -> Self {
+        Self { written: SmallVec::new(), guarded }
     }
 
     /// The key of a write that enters its shard's queue at once.
     fn queued(key: &str) -> Self {
-        Self { written: vec![hash(key)], guarded: Vec::new() }
+        Self { written: smallvec![hash(key)], guarded: Vec::new() }
     }
 
     /// The keys of a write that may reach its shard later.
     fn updated<'k>(keys: impl IntoIterator<Item = &'k str>) -> Self {
-        let written: Vec<_> = keys.into_iter().map(hash).collect();
-        Self { guarded: written.clone(), written }
+        let guarded: Vec<_> = keys.into_iter().map(hash).collect();
+        Self { written: SmallVec::from_slice(&guarded), guarded }
     }
 }
 
@@ -138,10 +138,10 @@ impl KeyCounts {
 
     fn remove(&mut self, keys: &[u64]) {
         for key in keys {
-            if let Some(count) = self.0.get_mut(key) {
-                *count -= 1;
-                if *count == 0 {
-                    self.0.remove(key);
+            if let Entry::Occupied(mut count) = self.0.entry(*key) {
+                *count.get_mut() -= 1;
+                if *count.get() == 0 {
+                    count.remove();
                 }
             }
         }

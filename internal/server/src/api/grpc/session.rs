@@ -4,7 +4,8 @@
 //! The stream is pull-based. When tonic polls for a response, the session first yields completed
 //! responses and then reads new operations. A Get that does not need to wait is served inline,
 //! without a task, queue or timer. Writes are proposed to their shards in the order in which they
-//! are read.
+//! are read. Plain puts and deletes share a waker and a timer ([`TicketSet`]), and every other
+//! operation is a future.
 //!
 //! * At most [`RequestLimits::session_operations`](crate::types::RequestLimits) operations and
 //!   `session_bytes` bytes are in flight. At the limit the session stops reading, so HTTP/2 flow
@@ -30,15 +31,18 @@ use super::buffers::RequestStream;
 use super::ordering::{Keys, KeysInFlight};
 use crate::access::{CallPermit, Caller};
 use crate::api::call::Call;
+use crate::api::kv::pipelined::{QueuedWrite, is_plain};
 use crate::api::kv::{GetAttempt, txn};
 use crate::api::memory::{CallMemory, ELEMENT_BYTES};
 use crate::api::middleware::audit::AuditedCall;
 use crate::api::{Api, status};
+use crate::budget::Charge;
 use crate::error::{Error, Reason, Result};
 use crate::proto::v1::session_request::Operation;
 use crate::proto::v1::session_response;
 use crate::proto::v1::{GetRequest, SessionRequest, SessionResponse};
 use crate::telemetry::OpenResourceGuard;
+use crate::ticket::{Answer, Ticket, TicketSet};
 use crate::util::time::{Clock as _, SystemClock};
 
 /// Memory that an in-flight operation uses in addition to its message: future, queue slot and
@@ -67,6 +71,16 @@ struct CompletedOperation {
     _memory: CallMemory,
 }
 
+/// A plain put or delete that waits for its outcome.
+struct PendingWrite {
+    id: u64,
+    bytes: usize,
+    keys: Keys,
+    write: QueuedWrite,
+    _permit: Option<CallPermit>,
+    _memory: Option<Charge>,
+}
+
 /// The stream of responses to one client's operations.
 pub(in crate::api) struct Session {
     api: Api,
@@ -79,7 +93,9 @@ pub(in crate::api) struct Session {
     requests: RequestStream<SessionRequest>,
     /// An operation that was received, but must wait for conflicting operations in flight.
     held: Option<SessionRequest>,
-    in_flight: FuturesUnordered<Pin<Box<dyn Future<Output = CompletedOperation> + Send>>>,
+    writes: TicketSet<PendingWrite>,
+    /// The operations in flight that are not in `writes`.
+    futures: FuturesUnordered<Pin<Box<dyn Future<Output = CompletedOperation> + Send>>>,
     bytes_in_flight: usize,
     keys: KeysInFlight,
     stopping: Pin<Box<WaitForCancellationFutureOwned>>,
@@ -112,7 +128,8 @@ impl Session {
             running: None,
             requests,
             held: None,
-            in_flight: FuturesUnordered::new(),
+            writes: TicketSet::default(),
+            futures: FuturesUnordered::new(),
             bytes_in_flight: 0,
             keys: KeysInFlight::default(),
             stopping,
@@ -122,10 +139,13 @@ impl Session {
         }
     }
 
+    fn in_flight(&self) -> usize {
+        self.writes.len() + self.futures.len()
+    }
+
     fn window_is_open(&self) -> bool {
         let limits = self.api.limits();
-        self.in_flight.len() < limits.session_operations
-            && self.bytes_in_flight < limits.session_bytes
+        self.in_flight() < limits.session_operations && self.bytes_in_flight < limits.session_bytes
     }
 
     /// Returns true the first time the session sees that the node is stopping or degraded, and
@@ -210,13 +230,46 @@ impl Session {
         };
 
         let bytes = decoded_bytes(&operation);
-        let call = match self.call(bytes) {
-            Ok(call) => call,
-            Err(error) => return Some(self.reject(id, error)),
+        let keys = Keys::of(&operation);
+        let started = match operation {
+            Operation::Put(put) if is_plain(&put) && !self.writes.is_full() => {
+                self.start_write(id, bytes, keys, |api, call| api.queue_put(put, call))
+            }
+            Operation::Delete(delete) if !self.writes.is_full() => {
+                self.start_write(id, bytes, keys, |api, call| api.queue_delete(delete, call))
+            }
+            operation => self.call(bytes).map(|call| {
+                let running = RunningOperation { id, bytes, memory: call.memory.clone() };
+                self.dispatch(running, keys, operation, call);
+            }),
         };
-        let running = RunningOperation { id, bytes, memory: call.memory.clone() };
-        self.dispatch(running, operation, call);
-        None
+        started.err().map(|error| self.reject(id, error))
+    }
+
+    /// Starts a plain put or delete with `queue`, and adds it to the operations in flight.
+    fn start_write(
+        &mut self,
+        id: u64,
+        bytes: usize,
+        keys: Keys,
+        queue: impl FnOnce(&Api, &Call) -> Result<(Ticket, QueuedWrite)>,
+    ) -> Result<()> {
+        let memory = self.memory.charge_sibling(bytes)?;
+        let call = Call::within(self.caller.clone(), None, self.api.limits());
+        let (ticket, write) = queue(&self.api, &call)?;
+
+        self.bytes_in_flight += bytes;
+        self.keys.add(&keys);
+        let permit = self.running.take();
+        let pending = PendingWrite { id, bytes, keys, write, _permit: permit, _memory: memory };
+        self.writes.push(ticket, call.deadline, pending);
+        Ok(())
+    }
+
+    fn finish_write(&mut self, pending: &PendingWrite, answer: Answer) -> SessionResponse {
+        self.bytes_in_flight -= pending.bytes;
+        self.keys.remove(&pending.keys);
+        self.respond(pending.id, self.api.finish_write(&pending.write, answer))
     }
 
     /// Returns the context of an operation that uses `bytes` of memory.
@@ -266,7 +319,7 @@ impl Session {
         let running = self.running.take();
         // Use `map`, because an async block would store the `answer` future twice and double the
         // allocation.
-        self.in_flight.push(Box::pin(answer.map(move |answer| {
+        self.futures.push(Box::pin(answer.map(move |answer| {
             drop(running);
             CompletedOperation { id, bytes, keys, answer, _memory: memory }
         })));
@@ -304,9 +357,8 @@ macro_rules! define_dispatch {
     })*) => {
         impl Session {
             /// Passes an operation to its handler, and adds it to the operations in flight.
-            fn dispatch(&mut self, running: RunningOperation, operation: Operation, call: Call) {
+            fn dispatch(&mut self, running: RunningOperation, keys: Keys, operation: Operation, call: Call) {
                 let api = self.api.clone();
-                let keys = Keys::of(&operation);
 
                 match operation {
                     $($($(Operation::$rpc(request) => {
@@ -335,8 +387,13 @@ impl Stream for Session {
         }
 
         loop {
-            if !session.in_flight.is_empty()
-                && let Poll::Ready(Some(finished)) = session.in_flight.poll_next_unpin(context)
+            if !session.writes.is_empty()
+                && let Poll::Ready((pending, answer)) = session.writes.poll_next(context)
+            {
+                return Poll::Ready(Some(Ok(session.finish_write(&pending, answer))));
+            }
+            if !session.futures.is_empty()
+                && let Poll::Ready(Some(finished)) = session.futures.poll_next_unpin(context)
             {
                 return Poll::Ready(Some(Ok(session.finish(finished))));
             }
@@ -347,7 +404,7 @@ impl Stream for Session {
                         return Poll::Ready(Some(Ok(answer)));
                     }
                 }
-                Poll::Ready(None) if session.in_flight.is_empty() => {
+                Poll::Ready(None) if session.in_flight() == 0 => {
                     return Poll::Ready(match session.end.replace(EndReason::HalfClosed) {
                         Some(EndReason::Failed(status)) => Some(Err(status)),
                         Some(EndReason::HalfClosed) | None => None,

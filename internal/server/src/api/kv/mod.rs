@@ -13,9 +13,11 @@ pub(super) mod delete_range;
 pub(super) mod delete_record;
 pub(super) mod leases;
 mod operation_errors;
+pub(super) mod pipelined;
 pub(super) mod query;
 mod query_options;
-mod range;
+pub(super) mod range;
+pub(super) mod range_reply;
 pub(super) mod scan;
 pub(super) mod selection;
 pub(super) mod snapshots;
@@ -51,7 +53,7 @@ use crate::shard::ReadDocument;
 use crate::storage::Direction;
 use crate::telemetry::slow::FinishedCall;
 use crate::telemetry::{Outcome, Stages, Subject, stages};
-use crate::types::{Key, LeaseId, Value, Version};
+use crate::types::{Key, LeaseId, RequestId, Value, Version};
 
 /// A call in progress, for metrics and the slow request log.
 #[derive(Debug, Clone, Copy)]
@@ -146,14 +148,14 @@ impl Api {
         call: Call,
     ) -> impl Future<Output = Result<PutResponse>> + use<> {
         let started = RunningCall::now(Rpc::Put, Subject::of(&request.key));
-        let proposed = if request.keep_ttl || request.lease.is_some() {
-            self.put_with_lifetime(request, &call)
-        } else {
+        let proposed = if pipelined::is_plain(&request) {
             self.checked_put(request, &call).and_then(|put| {
                 let router = self.router(allow(&call.caller, Permission::Write(&put.key))?);
                 // Boxed so that the write's future is not copied into each enclosing future.
                 Ok(router.put(put, call.deadline)?.boxed())
             })
+        } else {
+            self.put_with_lifetime(request, &call)
         };
         let api = self.clone();
         async move {
@@ -192,18 +194,26 @@ impl Api {
         call: Call,
     ) -> impl Future<Output = Result<DeleteResponse>> + use<> {
         let started = RunningCall::now(Rpc::Delete, Subject::of(&request.key));
-        let proposed = self.check_serving().and_then(|()| {
-            let DeleteRequest { key, if_version, request_id } = request;
-            let key = validate::key(key, self.limits())?;
-            let request_id = call.request_id(request_id.as_deref())?;
+        let proposed = self.checked_delete(request, &call).and_then(|(key, if_version, id)| {
             let router = self.router(allow(&call.caller, Permission::Write(&key))?);
-            router.delete(key, if_version.map(Version), request_id, call.deadline)
+            router.delete(key, if_version, id, call.deadline)
         });
         let api = self.clone();
         async move {
             let deleted = async { Ok(DeleteResponse { deleted: proposed?.await? }) };
             api.observed_since(started, deleted).await
         }
+    }
+
+    fn checked_delete(
+        &self,
+        request: DeleteRequest,
+        call: &Call,
+    ) -> Result<(Key, Option<Version>, Option<RequestId>)> {
+        self.check_serving()?;
+        let DeleteRequest { key, if_version, request_id } = request;
+        let key = validate::key(key, self.limits())?;
+        Ok((key, if_version.map(Version), call.request_id(request_id.as_deref())?))
     }
 
     /// Stores many JSON values.

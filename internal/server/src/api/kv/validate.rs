@@ -137,8 +137,9 @@ pub(in crate::api) fn is_json(bytes: &[u8]) -> bool {
 }
 
 fn is_too_deep(text: &str) -> bool {
-    let brackets = text.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count();
-    brackets > JSON_DEPTH_MAX && depth(text) > JSON_DEPTH_MAX
+    let brackets = || text.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count();
+    // Each level of valid JSON takes at least two bytes.
+    text.len() > 2 * JSON_DEPTH_MAX && brackets() > JSON_DEPTH_MAX && depth(text) > JSON_DEPTH_MAX
 }
 
 /// Returns the maximum nesting depth of valid JSON text.

@@ -1,0 +1,85 @@
+//! A session's plain puts and deletes. They behave like the unary calls, but need no future, because
+//! the session waits for all their tickets together.
+
+use kvstore_internal_core::operations::Rpc;
+
+use super::RunningCall;
+use crate::access::{Permission, allow};
+use crate::api::Api;
+use crate::api::call::Call;
+use crate::command::Outcome;
+use crate::error::Result;
+use crate::prelude::*;
+use crate::proto::v1::{DeleteRequest, DeleteResponse, PutRequest, PutResponse, session_response};
+use crate::router::rejection_error;
+use crate::telemetry::Subject;
+use crate::ticket::{Answer, Ticket};
+use crate::types::{RequestId, Version};
+
+/// A put or delete in its shard's queue.
+pub(in crate::api) struct QueuedWrite {
+    started: RunningCall,
+    request_id: Option<RequestId>,
+}
+
+/// True if the put enters its shard's queue at once. A leased put first verifies its lease, and
+/// `keep_ttl` runs as a transaction.
+pub(in crate::api) const fn is_plain(put: &PutRequest) -> bool {
+    !put.keep_ttl && put.lease.is_none()
+}
+
+impl Api {
+    /// Queues a plain put.
+    pub(in crate::api) fn queue_put(
+        &self,
+        request: PutRequest,
+        call: &Call,
+    ) -> Result<(Ticket, QueuedWrite)> {
+        debug_assert!(is_plain(&request), "other puts need their own future");
+        let started = RunningCall::now(Rpc::Put, Subject::of(&request.key));
+
+        let queued = self.checked_put(request, call).and_then(|put| {
+            let router = self.router(allow(&call.caller, Permission::Write(&put.key))?);
+            let request_id = put.request_id.clone();
+            Ok((router.propose_put(put, call.deadline)?, QueuedWrite { started, request_id }))
+        });
+        queued.inspect_err(|error| self.record(&started, None, Some(error)))
+    }
+
+    /// Queues a delete.
+    pub(in crate::api) fn queue_delete(
+        &self,
+        request: DeleteRequest,
+        call: &Call,
+    ) -> Result<(Ticket, QueuedWrite)> {
+        let started = RunningCall::now(Rpc::Delete, Subject::of(&request.key));
+
+        let queued =
+            self.checked_delete(request, call).and_then(|(key, if_version, request_id)| {
+                let router = self.router(allow(&call.caller, Permission::Write(&key))?);
+                let ticket = router.propose_delete(key, if_version, request_id.clone())?;
+                Ok((ticket, QueuedWrite { started, request_id }))
+            });
+        queued.inspect_err(|error| self.record(&started, None, Some(error)))
+    }
+
+    /// Records a write whose ticket has completed, and builds its response.
+    pub(in crate::api) fn finish_write(
+        &self,
+        write: &QueuedWrite,
+        (outcome, stages): Answer,
+    ) -> Result<session_response::Result> {
+        let response = outcome.and_then(|outcome| match (write.started.op, outcome) {
+            (Rpc::Put, Outcome::Put { version: Version(version) }) => {
+                Ok(session_response::Result::Put(PutResponse { version }))
+            }
+            (Rpc::Delete, Outcome::Delete { deleted }) => {
+                Ok(session_response::Result::Delete(DeleteResponse { deleted }))
+            }
+            (_, other) => Err(rejection_error(other, write.request_id.as_ref())),
+        });
+
+        self.record(&write.started, stages, response.as_ref().err());
+        response
+    }
+}
