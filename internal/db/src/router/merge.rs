@@ -23,10 +23,10 @@ use crate::storage::Direction;
 use crate::types::{Key, LeaseId, Value, Version};
 
 /// The most items for which a page allocates space in advance.
-const RESERVED_ITEMS_MAX: usize = 1024;
+pub(super) const RESERVED_ITEMS_MAX: usize = 1024;
 
 /// The most dead rows that a plain page steps over on a runtime thread.
-const SHORT_SKIPS_MAX: u64 = 2048;
+pub(super) const SHORT_SKIPS_MAX: u64 = 2048;
 
 /// One key that a read returns.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,6 +79,9 @@ impl ReadItem {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReadPage {
     pub items: Vec<ReadItem>,
+    /// The encoded `items` field of a `RangeResponse`. If the query allows it, a page may have its
+    /// items here instead of in `items`.
+    pub encoded_items: Vec<u8>,
     /// The common prefixes, if the query has a delimiter.
     pub prefixes: Vec<Key>,
     /// The last key or common prefix that was examined, or `None` at the end of the range. For a
@@ -138,7 +141,11 @@ pub(super) fn scan_order<K: Ord>(direction: Direction, a: &K, b: &K) -> Ordering
 }
 
 pub(super) fn stored_key(key: &[u8]) -> Result<Key> {
-    key_text(key).ok_or_else(|| Error::new(Reason::Corruption, "a stored key is invalid"))
+    key_text(key).ok_or_else(invalid_stored_key)
+}
+
+pub(super) fn invalid_stored_key() -> Error {
+    Error::new(Reason::Corruption, "a stored key is invalid")
 }
 
 /// True if a page is cheap enough to be read on a runtime thread.

@@ -59,6 +59,8 @@ pub struct Query {
     /// The encoded position after which an ordered query resumes. Empty for the first page.
     position: Vec<u8>,
     is_resumed: bool,
+    /// Applies only to this node, and is not sent to peers.
+    allows_encoded_items: bool,
 }
 
 impl Query {
@@ -105,6 +107,7 @@ impl Query {
             selection: None,
             position: Vec::new(),
             is_resumed: false,
+            allows_encoded_items: false,
         })
     }
 
@@ -126,6 +129,7 @@ impl Query {
             selection: None,
             position: Vec::new(),
             is_resumed: false,
+            allows_encoded_items: false,
         }
     }
 
@@ -167,6 +171,10 @@ impl Query {
     /// True if this node has resumed the query after an earlier page.
     pub(super) const fn is_resumed(&self) -> bool {
         self.is_resumed
+    }
+
+    pub(super) const fn allows_encoded_items(&self) -> bool {
+        self.allows_encoded_items
     }
 
     /// True if a token with `fingerprint` belongs to this query. `explain` and `index` give a plain
@@ -297,6 +305,11 @@ impl Query {
 
 #[easy_ext::ext(QueryExt)]
 pub impl Query {
+    /// Lets the router return a page's items in [`super::ReadPage::encoded_items`].
+    fn allow_encoded_items(&mut self) {
+        self.allows_encoded_items = true;
+    }
+
     /// Adds a selection to a plain query, and ties the query's page tokens to that selection.
     fn selecting(mut self, selection: Option<Arc<Selection>>) -> Self {
         if let Some(selection) = &selection {

@@ -100,15 +100,34 @@ impl Router {
 
         loop {
             let slices = self.slices();
-            let shards = slices.shards_in([query.range()]);
-            let page = if shards.len() == 1 {
-                self.page_at_one_time((slices, shards), &query, limits, freshness, deadline).await
-            } else {
-                self.page_of((slices, shards), query.clone(), limits, freshness, deadline).await
+            let direct = self.direct_page(slices, &query, limits, freshness, deadline).await;
+            let page = match direct.transpose() {
+                Some(page) => page,
+                // Boxed, so that the fast path does not pay for this large future.
+                None => {
+                    Box::pin(self.gathered_page(slices, &query, limits, freshness, deadline)).await
+                }
             };
             if !self.raced_with_split(slices, &page) {
                 return page;
             }
+        }
+    }
+
+    /// The general path of [`Self::merged_page`].
+    async fn gathered_page(
+        &self,
+        slices: ShardMap,
+        query: &Query,
+        limits: PageLimits,
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> Result<ReadPage> {
+        let shards = slices.shards_in([query.range()]);
+        if shards.len() == 1 {
+            self.page_at_one_time((slices, shards), query, limits, freshness, deadline).await
+        } else {
+            self.page_of((slices, shards), query.clone(), limits, freshness, deadline).await
         }
     }
 

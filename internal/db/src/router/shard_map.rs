@@ -56,6 +56,11 @@ impl ShardMap {
         Some(self.shard_of(group))
     }
 
+    /// As [`Self::shard_of_group`], but also returns the shard of a map that has only one.
+    pub(super) fn only_shard_in(self, range: KeyRange<'_>) -> Option<ShardId> {
+        if self.count == 1 { Some(ShardId(self.first)) } else { self.shard_of_group(range) }
+    }
+
     /// Returns the shards that can have keys in any of `ranges`. Without key groups that is always
     /// every shard, because the watch tokens of earlier releases have a position for each.
     pub(super) fn shards_in<'k>(

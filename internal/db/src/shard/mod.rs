@@ -484,6 +484,11 @@ impl ScannedDocument<'_> {
         self.stored.lease
     }
 
+    /// Returns the JSON text or the raw value without a copy.
+    pub(crate) fn content(&self) -> &[u8] {
+        self.stored.content()
+    }
+
     /// Returns the JSON text without a copy, or `None` for a raw value.
     pub(crate) fn json(&self) -> Option<&[u8]> {
         self.stored.json_text()

@@ -14,6 +14,11 @@ use crate::state_machine::record::{self, RowKey};
 use crate::storage::{KeyRange, Reader};
 
 impl ReadHandle {
+    /// True if the replica may have transaction locks now. A later view can differ.
+    pub(crate) fn has_locks(&self) -> bool {
+        self.0.state().has_locks()
+    }
+
     /// Returns a view of the current state, and true if the view may contain locks.
     fn view(&self) -> Result<(Box<dyn Reader>, bool)> {
         let state = self.0.state();

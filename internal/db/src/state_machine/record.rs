@@ -32,7 +32,7 @@ use super::fingerprint::{FINGERPRINT_BYTES, Fingerprint};
 use crate::cluster::key_hash;
 use crate::command::etcd::{Record, RecordMeta};
 use crate::command::{Change, LeaseOutcome, Outcome, Txn, TxnOutcome};
-use crate::storage::RESERVED_PREFIX;
+use crate::storage::{APPEND_ONLY_PREFIX, RESERVED_PREFIX};
 use crate::types::{Key, LeaseId, RequestId, Value, Version};
 use crate::util::coding::{Cursor, put_slice};
 
@@ -53,7 +53,7 @@ pub(crate) const REQUEST: [u8; 2] = [RESERVED_PREFIX, b'r'];
 pub(super) const REQUESTS_END: [u8; 2] = [RESERVED_PREFIX, b'r' + 1];
 
 /// The key of the change log's bounds, which is also the key prefix of the change rows.
-pub const HISTORY: [u8; 2] = [RESERVED_PREFIX, b'h'];
+pub const HISTORY: [u8; 2] = APPEND_ONLY_PREFIX;
 pub(super) const CHANGES_END: [u8; 2] = [RESERVED_PREFIX, b'h' + 1];
 
 /// The key prefix of the expiry index, and the exclusive end of its range.
@@ -211,6 +211,11 @@ impl<'a> StoredDocument<'a> {
     /// Returns the JSON text without a copy, or `None` for a raw value.
     pub(crate) fn json_text(&self) -> Option<&'a [u8]> {
         self.json.then_some(self.content)
+    }
+
+    /// Returns the JSON text or the raw value.
+    pub(crate) const fn content(&self) -> &'a [u8] {
+        self.content
     }
 
     /// Returns a copy of the document's value.

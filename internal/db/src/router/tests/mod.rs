@@ -1,7 +1,7 @@
 //! Tests of the router.
 //!
 //! On one node, with the reference engine: operations on keys and batches (`keys`), pages
-//! (`pages`), range deletion (`delete_range`), serving other nodes' reads (`remote_server`),
+//! (`pages`, `direct_pages`), range deletion (`delete_range`), remote reads (`remote_server`),
 //! transactions (`txn`), snapshots (`snapshot`, `snapshot_memory`), and watches (`watch`). With the
 //! LSM engine: reads that wait for the disk (`cold_reads`), or step over tombstones (`dead_rows`).
 //!
@@ -32,6 +32,7 @@ mod corruption;
 mod covering_reads;
 mod dead_rows;
 mod delete_range;
+mod direct_pages;
 mod harness;
 mod index_builds;
 mod invalid_responses;

@@ -4,8 +4,8 @@
 //!
 //! `routes` and `direct` assemble the services of the gRPC port, `session` multiplexes requests over a
 //! bidirectional stream, and `health` implements `grpc.health.v1`. `messages` and `buffers` bound
-//! the memory that tonic uses, and `encoded` sends responses that are already encoded. `ordering`
-//! orders a session's operations.
+//! the memory that tonic uses, and `encoded` and `range` send responses that are already encoded.
+//! `ordering` orders a session's operations.
 
 pub(super) mod buffers;
 pub(super) mod direct;
@@ -13,6 +13,7 @@ pub(super) mod encoded;
 pub(super) mod health;
 mod messages;
 mod ordering;
+mod range;
 pub(super) mod routes;
 pub(super) mod session;
 

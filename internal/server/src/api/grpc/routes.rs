@@ -18,6 +18,7 @@ use tower::Service;
 use super::buffers::{RenewedEncoder, SharedRequests};
 use super::encoded::EncodedResponse;
 use super::messages::RequestMessages;
+use super::range::RangeRoute;
 use crate::api::grpc::health::HealthService;
 use crate::api::middleware::admission::streams_requests;
 use crate::api::middleware::epoch::EpochService;
@@ -52,6 +53,8 @@ pub(crate) fn kv_service(
         .max_encoding_message_size(bounds.response_bytes)
         .accept_compressed(CompressionEncoding::Gzip)
         .accept_compressed(CompressionEncoding::Zstd);
+    let Bounds { request_bytes, response_bytes, .. } = bounds;
+    let server = RangeRoute { inner: server, api: api.clone(), request_bytes, response_bytes };
     EpochService { inner: bounds.around(server), api: api.clone() }
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use kvstore_internal_core::operations::Rpc;
 
+use super::range_reply::RangeReply;
 use super::{selection, snapshots, validate};
 use crate::access::{Permission, allow};
 use crate::api::Api;
@@ -20,6 +21,14 @@ use crate::types::Key;
 /// How long a snapshot is kept after its last page, so that a client that lost the response can
 /// retry.
 const LAST_PAGE_KEPT: Duration = Duration::from_secs(10);
+
+/// The form in which a transport prefers the items of a range.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::api) enum ItemFormat {
+    Typed,
+    /// The protobuf wire format, if the router can produce it directly.
+    Encoded,
+}
 
 /// One authorized call of a paginated read.
 pub(super) struct PagedRead<'a> {
@@ -41,6 +50,16 @@ impl Api {
         request: RangeRequest,
         call: Call,
     ) -> Result<RangeResponse> {
+        self.range_as(ItemFormat::Typed, request, call).await.map(|reply| reply.response)
+    }
+
+    /// As [`Self::range`], with the items in the given format.
+    pub(in crate::api) async fn range_as(
+        &self,
+        format: ItemFormat,
+        request: RangeRequest,
+        call: Call,
+    ) -> Result<RangeReply> {
         let subject = request.prefix.as_deref().unwrap_or(&request.start_key);
         self.observed(Rpc::Range, Subject::of(subject), async {
             let RangeRequest {
@@ -66,14 +85,19 @@ impl Api {
             }
             let query = self.with_selection(query, selection, &call.caller)?;
             let mut read = self.paged_read(query, &page_token, consistency, &call).await?;
+            if format == ItemFormat::Encoded {
+                read.query.allow_encoded_items();
+            }
+
             let watch_token = read.watch_token(&start_key, &end_key, prefix)?;
             let page = read.only_page(limits, &call).await?;
-            Ok(call.memory.settle(RangeResponse {
+            let response = RangeResponse {
                 items: page.items.into_iter().map(v1::Item::from).collect(),
                 prefixes: page.prefixes.into_iter().map(Key::into_string).collect(),
                 next_page_token: read.finish(),
                 watch_token,
-            }))
+            };
+            Ok(call.memory.settle(RangeReply { response, encoded_items: page.encoded_items }))
         })
         .await
     }
