@@ -5,9 +5,11 @@
 //! of an invalid proof or certificate.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -52,6 +54,8 @@ const DATA_KEEP_ALIVE: KeepAlive = KeepAlive { timeout: Duration::from_secs(30),
 pub(super) struct PeerConnection {
     pub(super) client: RaftServiceClient<Channel>,
     pub(super) peer: Peer,
+    /// The socket address that the endpoint resolved to.
+    pub(super) address: SocketAddr,
 }
 
 /// A direct lane (a peer connection without HTTP/2) that is ready to carry messages.
@@ -59,6 +63,8 @@ pub(super) struct DirectStream {
     pub(super) reader: Reader,
     pub(super) writer: Writer,
     pub(super) peer: Peer,
+    /// The socket address that the endpoint resolved to.
+    pub(super) address: SocketAddr,
 }
 
 /// Why connecting to a node failed.
@@ -121,7 +127,7 @@ async fn dial_with(
     keep_alive: KeepAlive,
 ) -> Result<PeerConnection, DialError> {
     with_dial_timeout(async {
-        let (io, secured) = open(local, endpoint).await.map_err(DialError::Unreachable)?;
+        let (io, secured, address) = open(local, endpoint).await.map_err(DialError::Unreachable)?;
         let channel = open_over(endpoint, keep_alive, io).await.map_err(DialError::Unreachable)?;
         let client = |bytes_max| {
             RaftServiceClient::new(channel.clone())
@@ -130,7 +136,7 @@ async fn dial_with(
         };
         let mut steps = GrpcSteps::new(client(HANDSHAKE_BYTES_MAX));
         let peer = handshake(local, node, secured.as_ref(), &mut steps).await?;
-        Ok(PeerConnection { client: client(MESSAGE_BYTES_MAX), peer })
+        Ok(PeerConnection { client: client(MESSAGE_BYTES_MAX), peer, address })
     })
     .await
 }
@@ -143,17 +149,17 @@ pub(super) async fn dial_direct(
     endpoint: &Endpoint,
 ) -> Result<Option<DirectStream>, DialError> {
     let greeted = with_dial_timeout(async {
-        let (io, secured) = open(local, endpoint).await.map_err(DialError::Unreachable)?;
-        Ok((greet(io, SILENCE_MAX).await, secured))
+        let (io, secured, address) = open(local, endpoint).await.map_err(DialError::Unreachable)?;
+        Ok((greet(io, SILENCE_MAX).await, secured, address))
     });
-    let (Some(mut halves), secured) = greeted.await? else { return Ok(None) };
+    let (Some(mut halves), secured, address) = greeted.await? else { return Ok(None) };
     with_dial_timeout(async move {
         let peer = handshake(local, Some(node), secured.as_ref(), &mut halves).await?;
         let (mut reader, writer) = halves;
         reader.mark_authenticated();
         let opened = reader.messages::<ExchangeResponse>().next().await;
         opened.ok_or_else(|| PeerRejection::malformed("the peer's first response"))??;
-        Ok(Some(DirectStream { reader, writer, peer }))
+        Ok(Some(DirectStream { reader, writer, peer, address }))
     })
     .await
 }
@@ -162,13 +168,16 @@ pub(super) async fn dial_direct(
 async fn open(
     local: &LocalPeer,
     endpoint: &Endpoint,
-) -> Result<(Box<dyn Io>, Option<TlsInfo>), String> {
+) -> Result<(Box<dyn Io>, Option<TlsInfo>, SocketAddr), String> {
+    let address_of = |socket: &TcpStream| socket.peer_addr().map_err(|error| error.to_string());
+
     if let Some(security) = local.security() {
         let trust = TrustWatch::new(security);
         match connect_secured(endpoint, &security.peer_client()).await {
             Ok(stream) => {
                 let secured = TlsInfo::of(&stream)?;
-                return Ok((Box::new(trust.guard(*stream)), Some(secured)));
+                let address = address_of(stream.get_ref().0.get_ref())?;
+                return Ok((Box::new(trust.guard(*stream)), Some(secured), address));
             }
             Err(error) if !speaks_no_tls(&error) => return Err(error.to_string()),
             Err(_) if security.expected().is_required => {
@@ -179,7 +188,8 @@ async fn open(
         }
     }
     let stream = connect(endpoint).await.map_err(|error| error.to_string())?;
-    Ok((Box::new(stream), None))
+    let address = address_of(&stream)?;
+    Ok((Box::new(stream), None, address))
 }
 
 /// Runs one `step` of connecting with the dial timeout.

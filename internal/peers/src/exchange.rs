@@ -26,6 +26,7 @@ use futures::{Stream, StreamExt as _};
 use tonic::Status;
 
 use super::batch::{Batch, FRAME_OVERHEAD_BYTES, wake_after_other_tasks};
+use super::crash_detector::StreamGuard;
 use super::rejection::PeerRejection;
 use super::traced::work_for;
 use crate::cluster::NodeName;
@@ -42,6 +43,8 @@ pub struct Exchange<M> {
     receiver: Arc<dyn Receiver>,
     tracer: Tracer,
     messages: M,
+    /// Released when `messages` ends, because handlers can outlive the connection by far.
+    guard: Option<StreamGuard>,
     /// Messages that were received but not started yet.
     arrived: vec::IntoIter<Frame>,
     working: FuturesUnordered<PendingRequest>,
@@ -83,6 +86,7 @@ impl<M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin> Exchange<M> {
         from: NodeName,
         (receiver, tracer): (Arc<dyn Receiver>, Tracer),
         messages: M,
+        guard: StreamGuard,
         over: BoxFuture<'static, PeerRejection>,
     ) -> Self {
         Self {
@@ -90,6 +94,7 @@ impl<M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin> Exchange<M> {
             receiver,
             tracer,
             messages,
+            guard: Some(guard),
             arrived: Vec::new().into_iter(),
             working: FuturesUnordered::new(),
             working_bytes: 0,
@@ -110,6 +115,7 @@ impl<M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin> Exchange<M> {
                 return Poll::Ready(Some(frame));
             }
             if self.end.is_some() {
+                self.guard.take();
                 return Poll::Ready(None);
             }
             match self.messages.poll_next_unpin(context) {

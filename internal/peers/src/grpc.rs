@@ -19,7 +19,7 @@ use super::link::Link;
 use super::local::LocalPeer;
 use super::progress::Progress;
 use crate::cluster::NodeName;
-use crate::transport::{Failure, Lane, Transport};
+use crate::transport::{CrashHints, Failure, Lane, Transport};
 use crate::util::fs::FileSystem;
 
 /// The timeout for probing a node to which there is no connection yet.
@@ -173,6 +173,10 @@ impl Transport for PeerTransport {
             self.runtime.spawn(self.call(node, Lane::Control, Bytes::new(), PROBE_TIMEOUT));
         }
         open || !down
+    }
+
+    fn crash_hints(&self) -> CrashHints {
+        self.local.crash_detector.hints()
     }
 
     fn delivered_bytes(&self, node: &NodeName) -> u64 {

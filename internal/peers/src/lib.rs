@@ -12,6 +12,7 @@
 //! | `local` | this node's identity, membership state and peer addresses |
 //! | `dial`, `link`, `grpc` | the client side: [`PeerTransport`] |
 //! | `sessions`, `exchange`, `service` | the server side: [`PeerService`] |
+//! | `crash_detector`, `crash_hints` | early evidence that a peer's process has exited |
 //! | `wire` | the wire protocol of direct lanes, which bypass HTTP/2 |
 //! | `files/` | resumable file transfers |
 //! | `bootstrap` | forming a new cluster: [`form()`] |
@@ -51,6 +52,8 @@ mod admit;
 mod batch;
 mod bootstrap;
 mod compat;
+mod crash_detector;
+mod crash_hints;
 mod dial;
 mod exchange;
 mod files;

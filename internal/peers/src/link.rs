@@ -21,6 +21,7 @@
 //! Locking: `state` is a leaf lock, and is never held across an await.
 
 use std::collections::{HashMap, VecDeque};
+use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -532,7 +533,8 @@ async fn run(shared: Arc<Shared>) {
             continue;
         };
         let why = match connect(&shared, &endpoint).await {
-            Ok(replies) => {
+            Ok((replies, address)) => {
+                let _guard = shared.local.crash_detector.track_stream(&shared.node, Some(address));
                 misses = 0;
                 shared.local.answered(&shared.node, &endpoint);
                 if last.take().is_some() {
@@ -576,9 +578,12 @@ async fn run(shared: Arc<Shared>) {
 
 type Replies = BoxStream<'static, Result<ExchangeResponse, Status>>;
 
-/// Opens a stream and returns its replies. Prefers a direct lane (no HTTP/2), and falls back to
-/// gRPC.
-async fn connect(shared: &Arc<Shared>, endpoint: &Endpoint) -> Result<Replies, DialError> {
+/// Opens a stream, and returns its replies and the peer's socket address. Prefers a direct lane (no
+/// HTTP/2), and falls back to gRPC.
+async fn connect(
+    shared: &Arc<Shared>,
+    endpoint: &Endpoint,
+) -> Result<(Replies, SocketAddr), DialError> {
     let outgoing = |age: Option<Duration>| Outgoing {
         shared: Arc::clone(shared),
         stream: shared.state.lock().streams,
@@ -586,14 +591,14 @@ async fn connect(shared: &Arc<Shared>, endpoint: &Endpoint) -> Result<Replies, D
         gathered: false,
     };
     if let Some(direct) = dial_direct(&shared.local, &shared.node, endpoint).await? {
-        let DirectStream { mut reader, mut writer, peer } = direct;
+        let DirectStream { mut reader, mut writer, peer, address } = direct;
         let (calls, noting) = (outgoing(peer.stream_age).map(Ok), Arc::clone(shared));
         reader.set_clock_callback(move |theirs| noting.note_clock(theirs));
         // Polling the reply stream also drives the writes, so one task does both.
         let sending = stream::once(async move { writer.send_all(calls).await });
         let sending = sending.filter_map(|sent| std::future::ready(sent.err().map(Err)));
         let replies = stream::poll_fn(move |context| reader.poll_message(context));
-        return Ok(stream::select(replies, sending).boxed());
+        return Ok((stream::select(replies, sending).boxed(), address));
     }
 
     let dialled = match shared.lane {
@@ -604,7 +609,8 @@ async fn connect(shared: &Arc<Shared>, endpoint: &Endpoint) -> Result<Replies, D
     };
     let request = dialled.request(outgoing(dialled.peer.stream_age));
     let mut client = dialled.client;
-    with_dial_timeout(async { Ok(client.exchange(request).await?.into_inner().boxed()) }).await
+    let replies = with_dial_timeout(async { Ok(client.exchange(request).await?) }).await?;
+    Ok((replies.into_inner().boxed(), dialled.address))
 }
 
 /// Delivers replies until the stream ends.

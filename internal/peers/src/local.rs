@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use super::crash_detector::CrashDetector;
 use super::handshake::{PeerIdentity, Secret};
 use super::rejection::{PeerRejection, Reason};
 use super::tls_info::TlsInfo;
@@ -58,6 +59,7 @@ pub struct LocalPeer {
     pub(super) closed: Option<String>,
     /// Notified when a peer opens a stream to this node.
     pub(super) peer_connected: Notify,
+    pub(super) crash_detector: Arc<CrashDetector>,
     standing: watch::Sender<MembershipState>,
     places: watch::Sender<KnownAddresses>,
     /// The address at which each node was last reached.
@@ -91,6 +93,7 @@ impl LocalPeer {
             secret,
             closed,
             peer_connected: Notify::new(),
+            crash_detector: Arc::default(),
             standing: watch::Sender::new(standing),
             places: watch::Sender::new(KnownAddresses {
                 listed: Arc::new(addresses.clone()),
@@ -210,6 +213,7 @@ impl LocalPeer {
     /// Sets the addresses from the member list. Connections to outdated addresses are
     /// reestablished.
     pub fn set_addresses(&self, addresses: Addresses) {
+        self.crash_detector.retain(|node| addresses.contains_key(node));
         self.places.send_modify(|places| places.listed = Arc::new(addresses));
     }
 

@@ -163,7 +163,8 @@ impl PeerService {
         self.0.local.peer_connected.notify_waiters();
         let node = session.node.clone();
         let tracer = self.0.tracer.get().cloned().unwrap_or_default();
-        Ok(Exchange::new(node, (receiver, tracer), messages, self.0.session_ended(session)))
+        let guard = self.0.local.crash_detector.track_stream(&node, None);
+        Ok(Exchange::new(node, (receiver, tracer), messages, guard, self.0.session_ended(session)))
     }
 }
 

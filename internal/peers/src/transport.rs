@@ -25,6 +25,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use crate::cluster::NodeName;
+pub use crate::crash_hints::CrashHints;
 use crate::progress::Progress;
 
 /// Maximum total size of the requests awaiting replies, per node and lane (traffic class).
@@ -83,6 +84,13 @@ pub trait Transport: Send + Sync + 'static {
     /// attempt.
     fn reaches(&self, _node: &NodeName) -> bool {
         true
+    }
+
+    /// Returns the peers whose process appears to have exited. The transport keeps the set current,
+    /// even while no calls are made.
+    #[doc(hidden)]
+    fn crash_hints(&self) -> CrashHints {
+        CrashHints::default()
     }
 
     /// Returns the total size of the calls to `node` that were answered, including their replies.

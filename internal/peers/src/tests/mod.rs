@@ -2,13 +2,14 @@
 //! runtime, so that shutting the runtime down simulates killing the process.
 
 mod bootstrap;
+mod crash_hints;
 mod exchange;
 mod files;
 mod handshake;
 mod join;
 mod limits;
 #[path = "../../../../tests/harness/ports.rs"]
-mod ports;
+pub(crate) mod ports;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -295,7 +296,7 @@ impl Double {
 
 impl Receiver for Double {
     fn receive(&self, from: &NodeName, message: Bytes) -> BoxFuture<'static, Bytes> {
-        assert_eq!(from.0, "n1", "only n1 sends here");
+        assert!(from.0 == "n1" || message.is_empty(), "other nodes than n1 send only probes");
         let came = {
             let mut received = self.received.lock();
             received.push(message.clone());
