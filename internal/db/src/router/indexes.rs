@@ -18,8 +18,9 @@ use crate::cluster::{Capability, ClusterState, IndexCatalog, VersionGate as _};
 use crate::command::IndexCommand;
 use crate::error::Result;
 use crate::node::Node;
-use crate::shard::Shard;
+use crate::shard::{BuildState, Shard};
 use crate::state_machine::indexes::ShardCatalog;
+use crate::telemetry::Metrics;
 
 /// Interval at which a leader compares its shard with the cluster's catalog.
 const TICK: Duration = Duration::from_millis(200);
@@ -125,10 +126,12 @@ fn shard_deadline(deadline: Instant) -> Instant {
 }
 
 /// Keeps the indexes of the shards that this node leads in line with the cluster's catalog. `node`
-/// returns `None` until this node has joined its cluster.
+/// returns `None` until this node has joined its cluster. Builds yield to the requests that `metrics`
+/// counts.
 pub async fn maintain_indexes(
     router: Router,
     node: impl Fn() -> Option<Arc<Node>>,
+    metrics: Arc<Metrics>,
     stopping: CancellationToken,
 ) {
     let steps = Semaphore::new(STEPS_MAX);
@@ -151,7 +154,7 @@ pub async fn maintain_indexes(
                 for (position, shard) in router.all.iter().enumerate() {
                     if !is_running[position] && shard.has_index_work(state.indexes()) {
                         is_running[position] = true;
-                        let work = maintain_shard(shard, Arc::clone(&node), &steps);
+                        let work = maintain_shard(shard, Arc::clone(&node), &metrics, &steps);
                         running.push(work.map(move |()| position));
                     }
                 }
@@ -161,16 +164,21 @@ pub async fn maintain_indexes(
 }
 
 /// Takes steps until the shard needs no more, or until one fails.
-async fn maintain_shard(shard: &Shard, node: Arc<Node>, steps: &Semaphore) {
+async fn maintain_shard(shard: &Shard, node: Arc<Node>, metrics: &Metrics, steps: &Semaphore) {
+    let mut build = BuildState::default();
     loop {
         let permit = steps.acquire().await;
         let started = Instant::now();
-        let step = timeout(STEP_TIMEOUT, step(shard, &node)).await;
+        let step = timeout(STEP_TIMEOUT, step(shard, &node, &mut build)).await;
         drop(permit);
 
         match step {
-            // Pausing for as long as the step took leaves half of the shard's time to clients.
-            Ok(Ok(true)) => sleep(started.elapsed()).await,
+            Ok(Ok(true)) if node.has_active_clients(metrics) => {
+                // Pausing for as long as the step took leaves half of the shard's time to clients.
+                build.is_pipelined = false;
+                sleep(started.elapsed()).await;
+            }
+            Ok(Ok(true)) => build.is_pipelined = true,
             Ok(Err(error)) => {
                 logging::debug!(shard = %shard.id(), %error, "index maintenance failed; will retry");
                 return;
@@ -181,7 +189,7 @@ async fn maintain_shard(shard: &Shard, node: Arc<Node>, steps: &Semaphore) {
 }
 
 /// Takes the next step for one shard. Returns false if there was nothing to do.
-async fn step(shard: &Shard, node: &Node) -> Result<bool> {
+async fn step(shard: &Shard, node: &Node, build: &mut BuildState) -> Result<bool> {
     let state = node.meta().state().filter(|state| state.has_capability(Capability::Indexes));
     let Some(state) = state else { return Ok(false) };
 
@@ -195,5 +203,5 @@ async fn step(shard: &Shard, node: &Node) -> Result<bool> {
         return Ok(false);
     }
 
-    shard.advance_indexes(state.indexes()).await
+    shard.advance_indexes(state.indexes(), build).await
 }

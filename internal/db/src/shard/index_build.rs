@@ -4,21 +4,23 @@
 
 use std::sync::Arc;
 
-use super::{ReadHandle, Shard, key_text};
+use futures::future::try_join;
+
+use super::backfill_keys::BackfillKeys;
+use super::{ReadHandle, Shard};
 use crate::cluster::IndexCatalog;
-use crate::command::{Backfill, IndexCommand};
+use crate::command::IndexCommand;
 use crate::error::{Error, Reason, Result};
 use crate::raft::Replica;
 use crate::raft::blocking::offload;
-use crate::state_machine::indexes::{BACKFILL_BYTES_MAX, ShardCatalog, ShardIndex};
-use crate::state_machine::record::{DOCUMENTS_END, document_key};
-use crate::storage::{Direction, KeyRange, Reader};
-use crate::test_mode::is_unit_test;
-use crate::types::beyond_prefix;
+use crate::state_machine::indexes::{ShardCatalog, ShardIndex};
 
-/// Maximum number of keys in one backfill step. In tests, even a small build takes many steps.
-fn keys_max() -> usize {
-    if is_unit_test() { 3 } else { 1_000 }
+/// What a leader keeps between the steps of a build.
+#[derive(Default)]
+pub(crate) struct BuildState {
+    /// True to list the next step's keys while a step commits, which takes a second core.
+    pub(crate) is_pipelined: bool,
+    listed: Option<BackfillKeys>,
 }
 
 impl ReadHandle {
@@ -51,7 +53,11 @@ impl Shard {
     /// # Errors
     ///
     /// Read and write errors, after which the step can be repeated.
-    pub(crate) async fn advance_indexes(&self, catalog: &IndexCatalog) -> Result<bool> {
+    pub(crate) async fn advance_indexes(
+        &self,
+        catalog: &IndexCatalog,
+        build: &mut BuildState,
+    ) -> Result<bool> {
         let replica = self.route.local_replica().filter(|replica| replica.is_leader());
         let Some(replica) = replica else { return Ok(false) };
 
@@ -67,21 +73,25 @@ impl Shard {
         let unfinished = own.indexes.iter().filter(|index| !index.is_backfilled());
         match unfinished.min_by_key(|index| index.is_ready()) {
             Some(index) if !replica.lacks_disk_space() => {
-                self.backfill(&replica, index).await.map(|()| true)
+                self.backfill(&replica, index, build).await.map(|()| true)
             }
             _ => Ok(false),
         }
     }
 
-    async fn backfill(&self, replica: &Replica, index: &ShardIndex) -> Result<()> {
-        // This engine has applied the entry that added the index, so the list lacks only keys whose
-        // writes have maintained the index.
-        let engine = replica.state().engine();
-        let building = index.clone();
-        let listed = offload(move || next_step(&*engine, &building)).await;
-        let step = listed.map_err(|error| Error::new(Reason::Internal, error.to_string()))??;
+    async fn backfill(
+        &self,
+        replica: &Replica,
+        index: &ShardIndex,
+        build: &mut BuildState,
+    ) -> Result<()> {
+        let remaining = BackfillKeys::resume(build.listed.take(), index);
+        let listed = list_keys(replica, remaining, 1).await?;
 
-        self.propose_command(IndexCommand::Backfill(step).into())?.await?;
+        let applied = self.propose_command(IndexCommand::Backfill(listed.next_step()).into())?;
+        let steps = if build.is_pipelined { 2 } else { 1 };
+        let (listed, _) = try_join(list_keys(replica, listed, steps), applied).await?;
+        build.listed = Some(listed);
 
         let catalog = replica.state().indexes().unwrap_or_default();
         if let Some(advanced) = catalog.find(index.id, &index.definition)
@@ -100,26 +110,17 @@ fn is_current(replica: &Replica, own: &ShardCatalog, catalog: &IndexCatalog) -> 
     own.definitions() == *catalog && (is_upgraded || !replica.state().rules().is_version_5())
 }
 
-/// Lists the keys after the cursor of `index`, about as many as one step processes.
-fn next_step(engine: &dyn Reader, index: &ShardIndex) -> Result<Backfill> {
-    let (key, cursor) =
-        index.cursor.as_ref().zip(index.step_cursor()).expect("the index is building");
-    let start = document_key(key);
-    let end = beyond_prefix(index.definition.prefix().as_bytes()).map(|end| document_key(&end));
-    let range = KeyRange::new(&start, Some(end.as_deref().unwrap_or(&DOCUMENTS_END)));
-
-    let mut step = Backfill { id: index.id, cursor, keys: Vec::new(), is_last: false };
-    let mut rows = engine.scan(range, Direction::Forward)?;
-    let mut bytes = 0;
-    while let Some(row) = rows.next()? {
-        if step.keys.len() >= keys_max() || bytes >= BACKFILL_BYTES_MAX {
-            return Ok(step);
-        }
-
-        let invalid = || Error::new(Reason::Corruption, "a stored key is invalid");
-        step.keys.push(key_text(&row.key[1..]).ok_or_else(invalid)?);
-        bytes += row.key.len() + row.value.len() * index.definition.fields().len();
+/// Extends `keys` to `steps` steps, on a thread that may block.
+async fn list_keys(
+    replica: &Replica,
+    mut keys: BackfillKeys,
+    steps: usize,
+) -> Result<BackfillKeys> {
+    if keys.covers(steps) {
+        return Ok(keys);
     }
 
-    Ok(Backfill { is_last: true, ..step })
+    let engine = replica.state().engine();
+    let listed = offload(move || keys.extend(&*engine, steps).map(|()| keys)).await;
+    listed.map_err(|error| Error::new(Reason::Internal, error.to_string()))?
 }

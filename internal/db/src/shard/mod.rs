@@ -14,6 +14,7 @@
 //!
 //! Used by `router/`, and by `server`, which creates the shards and advances their clocks.
 
+mod backfill_keys;
 mod change_log;
 pub mod export;
 mod index_build;
@@ -32,7 +33,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use futures::FutureExt as _;
+
 pub use self::change_log::ChangeLogLimits;
+pub(crate) use self::index_build::BuildState;
 pub(crate) use self::index_scan::{DocumentFetcher, MeteredScan, ScannedRow, document_rows};
 pub(crate) use self::meter::{DOCUMENT_COST, Meter, SEEK_COST};
 pub(crate) use self::views::{ViewInfo, decide};
@@ -268,7 +272,8 @@ impl Shard {
     pub async fn prepare(&self, handle: &ReadHandle, freshness: Freshness) -> Result<()> {
         match freshness {
             Freshness::Linearizable => handle.0.confirm().await?,
-            Freshness::Lease => Box::pin(handle.0.confirm_by_lease()).await?,
+            // Erase the type, because openraft's nested futures exceed the compiler's recursion limit.
+            Freshness::Lease => handle.0.confirm_by_lease().boxed().await?,
             Freshness::Stale => return handle.0.check_stale(),
         }
         handle.check_open(freshness)

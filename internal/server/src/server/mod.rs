@@ -225,7 +225,8 @@ impl Server {
 
         let routes = api::grpc_routes(&api, AdminApi::new(api.clone(), operations));
         let dispatch = api::DirectRoute::to(api::kv_service(&api));
-        let actuator = api::actuator::router(metrics, Arc::clone(&health), actuator_info(&config));
+        let actuator =
+            api::actuator::router(Arc::clone(&metrics), Arc::clone(&health), actuator_info(&config));
         let web = api::http_router(&api, routes.clone(), actuator);
         let web = Web::new(web, &api.gate(), &in_flight, &config.cors, &config.node.host);
 
@@ -257,7 +258,7 @@ impl Server {
         let routes = grpc_service(&gate, routes, &dispatch, peers, &shared.in_flight);
         ports.extend(grpc.map(|grpc| grpc.serve(routes, protocol(false), &shared)));
 
-        let mut tasks = storage.start_tasks(settings, &stopping);
+        let mut tasks = storage.start_tasks(settings, metrics, &stopping);
         tasks.push(tokio::spawn(monitor.run(stopping.clone())));
         tasks.push(tokio::spawn(api.clone().follow_node_health()));
         tasks.extend(tls.map(|tls| tokio::spawn(tls.watch(stopping.clone()))));

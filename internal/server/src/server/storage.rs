@@ -26,6 +26,7 @@ use crate::storage::Environment;
 use crate::storage::lsm::{LsmEnvironment, LsmOptions, PickerOptions};
 use crate::storage::memory::MemoryEnvironment;
 use crate::storage::sled::{SledEnvironment, SledOptions};
+use crate::telemetry::Metrics;
 use crate::util::fs::{FileSystem, MemoryFileSystem, RealFileSystem};
 
 /// A node's open storage.
@@ -63,6 +64,7 @@ impl Storage {
     pub(super) fn start_tasks(
         &self,
         settings: &NodeSettings,
+        metrics: Arc<Metrics>,
         stopping: &CancellationToken,
     ) -> Vec<JoinHandle<()>> {
         let config = &settings.base;
@@ -95,7 +97,7 @@ impl Storage {
 
         let cluster = Arc::clone(&self.cluster);
         let node = move || cluster.node().cloned();
-        let indexes = maintain_indexes(self.router.clone(), node, stopping.clone());
+        let indexes = maintain_indexes(self.router.clone(), node, metrics, stopping.clone());
 
         let scheduler = Scheduler {
             agent: self.cluster.agent(),

@@ -8,7 +8,7 @@ use super::selections::all_keys;
 use super::*;
 use crate::cluster::{IndexCatalog, IndexDefinition};
 use crate::raft::stalling_disk::Disk;
-use crate::shard::ShardReader;
+use crate::shard::{BuildState, ShardReader};
 use crate::storage::Direction;
 
 const DEAD: u64 = 2_500;
@@ -21,7 +21,7 @@ async fn churned() -> (Bench, [ShardReader; 1]) {
 
     let index = IndexDefinition::new("n", "", &["/n".to_owned()], None).expect("valid");
     let catalog = IndexCatalog { generation: 1, indexes: [(1, Arc::new(index))].into() };
-    while shard.advance_indexes(&catalog).await.expect("builds") {}
+    while shard.advance_indexes(&catalog, &mut BuildState::default()).await.expect("builds") {}
 
     let dead: Vec<_> = (0..DEAD).map(|number| key(&format!("dead-{number}"))).collect();
     let keys = dead.iter().cloned().chain([key("live")]);

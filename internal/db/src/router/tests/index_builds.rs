@@ -1,5 +1,6 @@
-//! Tests that a new leader resumes an index build from the replicated cursor.
+//! Tests that an index build resumes after an election, and pauses only for clients.
 
+use kvstore_internal_core::operations::Rpc;
 use kvstore_json::Pointer;
 
 use super::nodes::{Nodes, within};
@@ -12,6 +13,7 @@ use crate::raft::types::{GroupId, spawn};
 use crate::router::indexes::maintain_indexes;
 use crate::router::selection::Order;
 use crate::state_machine::indexes::ShardIndex;
+use crate::telemetry::{self, Metrics};
 
 /// Enough for 20 backfill steps in a unit test.
 const DOCUMENTS: u64 = 60;
@@ -25,17 +27,19 @@ pub(super) async fn store_ranked(nodes: &Nodes) -> Vec<Key> {
     keys
 }
 
-/// Defines an index on `rank`, and starts each node's index maintenance.
-pub(super) async fn start_build(nodes: &Nodes) {
+/// Defines an index on `rank`, and starts each node's index maintenance. Returns the nodes' metrics.
+pub(super) async fn start_build(nodes: &Nodes) -> Arc<Metrics> {
     let definition =
         IndexDefinition::new("by-rank", "", &["/rank".to_owned()], None).expect("valid");
     let first = nodes.cluster.running(0).expect("up");
     first.node.meta().change(|state| state.create_index(&definition)).await.expect("created");
 
+    let metrics = Arc::default();
     for (index, running) in nodes.cluster.all_running() {
         let node = move || Some(Arc::clone(&running.node));
-        spawn(maintain_indexes(nodes.router(index), node, running.crashed));
+        spawn(maintain_indexes(nodes.router(index), node, Arc::clone(&metrics), running.crashed));
     }
+    metrics
 }
 
 fn index_on(nodes: &Nodes, node: NodeIndex) -> Option<ShardIndex> {
@@ -52,6 +56,67 @@ async fn read_by_rank(router: &Router) -> Vec<Key> {
     page.expect("the index is ready").items.into_iter().map(|item| item.key).collect()
 }
 
+/// Waits until the leader has backfilled this many documents. Polls more often than steps commit.
+async fn until_backfilled(nodes: &Nodes, documents: u64) {
+    let deadline = within(PATIENCE);
+    let index = || index_on(nodes, nodes.cluster.leader(GroupId(0))?);
+    while index().is_none_or(|index| index.documents < documents) {
+        assert!(Instant::now() < deadline, "the build reaches {documents} documents");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+/// Returns the simulated time of a build during which `request` runs every 10 ms.
+async fn build_time(request: impl AsyncFn(&Nodes, &Metrics)) -> Duration {
+    let nodes = Nodes::start(Shape { large_memtables: true, ..shape() }, 1).await;
+    store_ranked(&nodes).await;
+
+    // Let the writes above expire as activity.
+    let leader = nodes.cluster.running(nodes.leader(ShardId(0))).expect("up");
+    let unused = Metrics::default();
+    wait("the leader is idle", || !leader.node.has_active_clients(&unused)).await;
+    drop(leader);
+
+    let metrics = start_build(&nodes).await;
+    until_backfilled(&nodes, 1).await;
+    let started = Instant::now();
+    let client = async {
+        loop {
+            request(&nodes, &metrics).await;
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = until_backfilled(&nodes, DOCUMENTS) => {}
+        () = client => {}
+    }
+
+    let time = started.elapsed();
+    nodes.cluster.end().await;
+    time
+}
+
+#[test]
+fn build_pauses_only_for_clients() {
+    simulate(1, async || {
+        let record = |metrics: &Metrics, rpc| {
+            metrics.rpc(rpc).record(telemetry::Outcome::Ok, Duration::ZERO);
+        };
+        let read_at_follower = async |nodes: &Nodes, _: &Metrics| {
+            let follower = nodes.all().find(|node| *node != nodes.leader(ShardId(0)));
+            nodes.get(follower.expect("three nodes"), &key("d/0")).await.expect("reads");
+        };
+
+        let idle = Box::pin(build_time(async |_, it| record(it, Rpc::ListIndexes))).await;
+        let local = Box::pin(build_time(async |_, it| record(it, Rpc::Get))).await;
+        let remote = Box::pin(build_time(read_at_follower)).await;
+
+        assert!(local > idle * 3 / 2, "{local:?} with local clients, {idle:?} without");
+        assert!(remote > idle * 3 / 2, "{remote:?} with a follower's clients, {idle:?} without");
+    });
+}
+
 #[test]
 fn build_survives_the_death_of_its_leader() {
     simulate(1, async || {
@@ -61,7 +126,7 @@ fn build_survives_the_death_of_its_leader() {
         let leader = || nodes.cluster.leader(GroupId(0));
 
         start_build(&nodes).await;
-        wait("the build starts", || leader().is_some_and(|node| backfilled(node) > 0)).await;
+        until_backfilled(&nodes, 9).await;
         let killed = leader().expect("the shard has a leader");
         assert!(backfilled(killed) < DOCUMENTS / 2, "most of the build is left to the next leader");
         nodes.cluster.crash(killed, true);
