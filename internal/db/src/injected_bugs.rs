@@ -135,6 +135,14 @@ pub enum Bug {
     UnmonitoredHealth,
     /// Nodes do not compare their links, so a badly connected node keeps or regains its leaderships.
     UncomparedLinks,
+    /// A crash hint starts an election at once, although the leader has not waived its lease.
+    HintOverridesLease,
+    /// A leader serves lease reads after it has waived its lease.
+    WaivedLeaseRead,
+    /// A voter supports an early election without a crash hint of its own.
+    HintWithoutQuorum,
+    /// Crash hints about a peer still count after one of them was false.
+    RepeatedFalseHint,
     /// Every degraded node turns its clients away, however mild its fault and however few remain.
     EagerWithdrawal,
     /// A leadership transfer starts although entries are still in flight to the successor.
@@ -201,7 +209,7 @@ pub const fn is(_: Bug) -> bool {
 
 /// True if the current thread has an injected bug.
 #[cfg(any(test, feature = "simulation"))]
-pub(crate) fn is_any() -> bool {
+pub fn is_any() -> bool {
     INJECTED.get().is_some()
 }
 

@@ -17,7 +17,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.raft.election-timeout",
         "1000ms",
-        "minimum time without contact from the leader before a follower starts an election; at least three times kvstore.raft.heartbeat-interval",
+        "minimum time without contact from the leader before a follower starts an election, unless the leader's node refuses connections; at least three times kvstore.raft.heartbeat-interval",
         Kind::Duration(50, 5 * MINUTE, |s, v| s.base.raft.election_timeout = v),
     ),
     key(
@@ -29,7 +29,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.raft.leases",
         "false",
-        "allow LEASE reads, which skip the quorum round trip but assume bounded clock drift",
+        "allow LEASE reads, which skip the quorum round trip but assume bounded clock drift, and make every failover wait for kvstore.raft.election-timeout",
         Kind::Switch(|s, v| s.base.raft.leases = v),
     ),
     key(

@@ -99,6 +99,8 @@ pub enum Capability {
     HistoryReplay,
     /// Descending, case-insensitive and element fields in indexes and queries, and hashed entries.
     FieldExpressions,
+    /// Leaders waive their leases, and voters agree on an early election when a leader crashes.
+    FastFailover,
 }
 
 impl Capability {
@@ -142,6 +144,7 @@ impl Capability {
             | Self::EtcdCredentials
             | Self::LeaseScopes
             | Self::FieldExpressions
+            | Self::FastFailover
             | Self::HistoryReplay => 5,
         }
     }
@@ -187,6 +190,7 @@ impl Capability {
             Self::Indexes => "indexes and queries",
             Self::FieldExpressions => "field expressions and query options",
             Self::LinkHealth => "link health reports",
+            Self::FastFailover => "early elections",
         }
     }
 }

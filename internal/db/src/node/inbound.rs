@@ -164,6 +164,12 @@ impl Inbound {
             Some(AskKind::Health) => respond(node.respond_to_report(from, &payload)),
             Some(AskKind::Links) => respond(node.respond_with_links()),
             Some(AskKind::LinkProbe) => respond(Bytes::new()),
+            Some(AskKind::LeaseWaiver) => {
+                reply(node.respond_with_waivers(&payload).map_or_else(malformed, Reply::Told))
+            }
+            Some(AskKind::FailoverPoll) => {
+                reply(node.respond_to_failover_poll(&payload).map_or_else(malformed, Reply::Told))
+            }
             Some(AskKind::SplitSpace) if payload == SPLIT_SPACE_REQUEST => {
                 respond(node.respond_with_split_space())
             }
@@ -225,6 +231,7 @@ impl Receiver for Inbound {
         let Some((envelope, request)) = Request::decode(&message) else {
             return reply(malformed());
         };
+        self.0.activity.note_peer_request(envelope.group, &request);
 
         match request {
             Request::Ask(payload) => self.handle_ask(from, &envelope, payload),

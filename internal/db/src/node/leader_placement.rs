@@ -12,6 +12,7 @@ use std::mem::replace;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -34,9 +35,10 @@ const MOVE_AFTER: Duration = Duration::from_secs(5);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How well a node is suited to lead, from best to worst. Evacuation moves a leadership only to a
-/// strictly better node, so two unsuitable nodes do not pass it back and forth.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Fitness {
+/// strictly better node, so two unsuitable nodes do not pass it back and forth. The names are part
+/// of the peer protocol (`failover/messages.rs`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Fitness {
     Fit,
     Cordoned,
     /// The node is mildly degraded, or has slow or flapping links.
@@ -156,7 +158,7 @@ impl Node {
         }
     }
 
-    fn fitness(&self, state: &ClusterState, node: &NodeName) -> Fitness {
+    pub(super) fn fitness(&self, state: &ClusterState, node: &NodeName) -> Fitness {
         let if_healthy = if state.is_cordoned(node) { Fitness::Cordoned } else { Fitness::Fit };
         let Some(own) = self.health.own() else { return if_healthy };
         let Some(health) = self.health_of(node) else { return Fitness::Unable };
@@ -188,12 +190,8 @@ impl Node {
         replica: &Replica,
         own: Fitness,
     ) -> Vec<NodeName> {
-        let placement = match replica.group() {
-            GroupId::META => &[],
-            GroupId(shard) => state.planned(ShardId(shard)),
-        };
         let rank = |node: NodeName| {
-            let position = placement.iter().position(|it| *it == node).unwrap_or(usize::MAX);
+            let position = placement_position(state, replica.group(), &node);
             (self.fitness(state, &node), position, node)
         };
 
@@ -204,4 +202,13 @@ impl Node {
         ranked.retain(|(fitness, ..)| *fitness == best && *fitness < own);
         ranked.into_iter().map(|(.., node)| node).collect()
     }
+}
+
+/// Returns the position of `node` in the placement of `group`, or `u32::MAX` if it has none.
+pub(super) fn placement_position(state: &ClusterState, group: GroupId, node: &NodeName) -> u32 {
+    let placement = match group {
+        GroupId::META => &[],
+        GroupId(shard) => state.planned(ShardId(shard)),
+    };
+    (0..).zip(placement).find(|(_, it)| *it == node).map_or(u32::MAX, |(position, _)| position)
 }

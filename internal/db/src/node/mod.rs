@@ -16,6 +16,7 @@
 //! | reacting to a nearly full disk | `disk_pressure`, `space_recovery` |
 //! | detecting that this node is degraded or badly connected | `health/` |
 //! | balancing and evacuating leaders | `leader_placement`, `leader_transfer` |
+//! | early elections after a peer crashes | `failover/` |
 //! | keeping peer connections open | `maintenance` |
 //! | measuring downtime for TTLs | `saved_clocks` |
 //! | the replicated cluster state | `meta` |
@@ -40,6 +41,7 @@
 //!   All nodes compute the same preferred node, so leadership is balanced without counting each
 //!   node's leaders. A degraded, badly connected or cordoned node is skipped.
 
+mod activity;
 pub mod check;
 mod coalesced_heartbeats;
 pub(crate) mod controller;
@@ -47,6 +49,7 @@ pub(crate) mod corruption;
 pub(crate) mod diagnostics;
 mod disk_pressure;
 pub mod events;
+mod failover;
 pub(crate) mod health;
 mod inbound;
 mod leader_placement;
@@ -86,12 +89,14 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use self::activity::ClientActivity;
 use self::check::Checks;
 use self::controller::PublishedCountdown;
 pub use self::controller::{Countdown, SplitPolicy};
 use self::corruption::CorruptReplicas;
 pub use self::corruption::{RESTORE, check_meta, lose_log, lost_meta};
 use self::events::EventQueue;
+use self::failover::Failover;
 use self::health::LinkMonitor;
 pub use self::inbound::Inbound;
 pub use self::inbound::PeerHandlers;
@@ -188,6 +193,7 @@ pub struct Node {
     settings: Settings,
     routes: Vec<Arc<ShardRoute>>,
     peer_handlers: OnceLock<PeerHandlers>,
+    activity: ClientActivity,
     meta: Arc<Meta>,
     log: Arc<LogStore>,
     environment: Arc<dyn Environment>,
@@ -204,6 +210,7 @@ pub struct Node {
     checks: Checks,
     health: Arc<HealthTable>,
     links: Mutex<LinkMonitor>,
+    failover: Failover,
     split_policy: OnceLock<SplitPolicy>,
     /// The countdown of the automatic split, while this node leads the meta group.
     split_countdown: Mutex<Option<PublishedCountdown>>,
@@ -276,6 +283,8 @@ impl Node {
             run(Box::pin(Arc::clone(self).run_check_jobs())),
             run(Box::pin(Arc::clone(self).record_elections())),
             run(Box::pin(Arc::clone(self).replicate_events())),
+            run(Box::pin(Arc::clone(self).collect_lease_waivers())),
+            run(Box::pin(Arc::clone(self).react_to_crash_hints())),
         ]
     }
 
@@ -425,6 +434,7 @@ pub impl Node {
             settings,
             routes,
             peer_handlers: OnceLock::new(),
+            activity: ClientActivity::default(),
             log,
             environment,
             limits,
@@ -437,6 +447,7 @@ pub impl Node {
             checks: Checks::default(),
             health: Arc::default(),
             links: Mutex::default(),
+            failover: Failover::new(),
             split_policy: OnceLock::new(),
             split_countdown: Mutex::default(),
             split_predictions: Arc::new(Semaphore::new(1)),
@@ -481,6 +492,12 @@ pub impl Node {
     /// Sets the node's split settings. Must be called at most once, before [`Node::start_tasks`].
     fn set_split_policy(&self, policy: SplitPolicy) {
         assert!(self.split_policy.set(policy).is_ok(), "the split policy is already set");
+    }
+
+    /// Lets this node's leaders waive their leases, so that a failover need not wait for them. Lease
+    /// reads then use ReadIndex. Must be called before the node receives messages or starts its tasks.
+    fn disable_lease_reads(&self) {
+        self.failover.enable_waivers();
     }
 
     /// The node's split settings.

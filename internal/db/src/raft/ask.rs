@@ -19,6 +19,8 @@ pub enum AskKind {
     SplitPrediction = 21,
     LinkProbe = 24,
     Links = 27,
+    LeaseWaiver = 28,
+    FailoverPoll = 29,
 }
 
 impl AskKind {
@@ -41,6 +43,8 @@ impl AskKind {
             Self::SplitPrediction,
             Self::LinkProbe,
             Self::Links,
+            Self::LeaseWaiver,
+            Self::FailoverPoll,
         ];
         all.into_iter().find(|kind| *kind as u8 == first)
     }
@@ -68,6 +72,8 @@ mod tests {
             (21, AskKind::SplitPrediction),
             (24, AskKind::LinkProbe),
             (27, AskKind::Links),
+            (28, AskKind::LeaseWaiver),
+            (29, AskKind::FailoverPoll),
         ] {
             assert_eq!(AskKind::of(&[byte, 0]), Some(kind));
         }

@@ -345,6 +345,9 @@ impl Cluster {
         })?;
         node.set_split_policy(split_policy(config));
         node.set_check_rate(config.check.rate);
+        if !config.raft.leases {
+            node.disable_lease_reads();
+        }
 
         let reads = RemoteReadServer::scaled(self.router(), |usual| config.memory.share(usual));
         node.set_peer_handlers(PeerHandlers {

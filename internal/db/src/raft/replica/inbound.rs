@@ -59,7 +59,7 @@ impl Replica {
             }
             // Reject vote requests shortly after a restart, because this replica may have granted a
             // leader lease before it restarted. Leadership transfers are exempt, because the leader
-            // gave up its lease by requesting the election.
+            // gave up its lease by requesting the election, or with a waiver (`failover.rs`).
             Request::Vote(VoteRequest { leadership_transfer: false, .. }) | Request::PreVote(_)
                 if self.quarantined.load(Ordering::Acquire) =>
             {

@@ -11,6 +11,7 @@
 //! | linearizable reads | `reads`, `read_rounds`, `quorum` |
 //! | batching reads across groups | `read_scheduler`, `peer_confirmations`, `batched_reads` |
 //! | leader tracking and leadership transfer | `leadership`, `transfer` |
+//! | lease waivers and early elections | `failover` |
 //! | agreeing on the group's time after a restart or an election | `clock_sync` |
 //! | withholding votes after a restart | `quarantine` |
 //! | degraded nodes and full disks | `degraded`, `full_disks` |
@@ -31,7 +32,7 @@
 //!   definitely not applied.
 //! * A restarted replica does not vote until an election timeout has passed (the boot quarantine),
 //!   because it may have granted a leader lease before it went down, and lease reads depend on that
-//!   lease. Elections for a leadership transfer are exempt.
+//!   lease. Elections for a leadership transfer, or with a lease waiver, are exempt.
 //!
 //! # Failures
 //!
@@ -57,6 +58,7 @@ mod batched_reads;
 pub(crate) mod clock_sync;
 pub(crate) mod degraded;
 mod disk_admission;
+mod failover;
 mod full_disks;
 mod heartbeat;
 mod inbound;
@@ -93,6 +95,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::batched_reads::{FollowerRead, confirm_all, confirm_followers};
 use self::clock_sync::ClockSync;
+use self::failover::LeaseWaivers;
 use self::leadership::LastLeaderContact;
 pub(crate) use self::leadership::Leader;
 pub use self::leadership::Leadership;
@@ -161,6 +164,7 @@ pub struct Replica {
     /// ReadIndex check contacts this voter first.
     quick_voter: AtomicU64,
     quarantined: AtomicBool,
+    waivers: LeaseWaivers,
     /// The number of terms in which this replica has seen a leader.
     leaders_seen: AtomicU64,
     health: Arc<OnceLock<Arc<HealthTable>>>,
@@ -211,6 +215,7 @@ impl Replica {
         mode: StartMode,
     ) -> Result<Arc<Self>> {
         check_no_gap(group, &log, &state)?;
+        state.upcoming.read_from(&log);
 
         if matches!(mode, StartMode::StandaloneIfOnlyMember | StartMode::StandaloneAsFounder) {
             let founds = mode == StartMode::StandaloneAsFounder;
@@ -310,6 +315,7 @@ impl Replica {
             sleep: Quiescence::default(),
             quick_voter: AtomicU64::new(0),
             quarantined: AtomicBool::new(false),
+            waivers: LeaseWaivers::default(),
             leaders_seen: AtomicU64::new(0),
             health: Arc::default(),
             rejected_data_at: Mutex::default(),

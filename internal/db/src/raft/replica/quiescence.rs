@@ -9,7 +9,7 @@
 //! | event | result |
 //! |---|---|
 //! | a write, leadership transfer or membership change | the leader wakes, and its next heartbeat wakes the followers |
-//! | the leader dies, restarts or is partitioned | no coalesced heartbeat lists the group, so the followers wake after an election timeout and hold an election |
+//! | the leader dies, restarts or is partitioned | no coalesced heartbeat lists the group, so the followers wake after an election timeout and hold an election, unless `node/failover` starts one sooner |
 //! | a follower is down, is missing an entry, or runs an older release | it does not report that it is quiesced, so the leader stays awake |
 //!
 //! Each group is listed explicitly, because a live node may still have lost the leader of one
@@ -123,10 +123,10 @@ impl Replica {
 
     /// Wakes the leader and renews its lease, because openraft accepts no entries without one.
     pub(super) async fn wake_leader(&self) {
-        if self.wake() {
+        if self.wake() && Box::pin(self.read_index_by_lease()).await.is_none() {
             // The error can be ignored, because without a quorum openraft rejects the caller's next
             // operation.
-            let _ = Box::pin(self.confirm_by_lease()).await;
+            let _ = Box::pin(self.confirm()).await;
         }
     }
 

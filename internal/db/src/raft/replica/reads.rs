@@ -64,30 +64,34 @@ impl Replica {
     ///
     /// This assumes that no other leader is elected within two thirds of an election timeout after
     /// a quorum last responded, which holds as long as clock drift is small. Followers fall back to
-    /// `confirm`.
+    /// `confirm`, and so does a leader that has waived its lease (`failover.rs`).
     ///
     /// # Errors
     ///
     /// See [`Self::confirm`].
     pub async fn confirm_by_lease(&self) -> Result<()> {
         self.check_alive()?;
+        if !self.has_waived_lease()
+            && let Some(index) = self.read_index_by_lease().await
+        {
+            return self.wait_applied(Some(index)).await;
+        }
+        self.confirm().await
+    }
+
+    /// Returns the read index if this replica leads and has a valid lease, even a waived one. First
+    /// tries to renew an expired lease.
+    pub(super) async fn read_index_by_lease(&self) -> Option<LogId> {
         let raft = match &self.consensus {
             Consensus::Raft(raft) if self.is_leader() => raft,
-            _ => return self.confirm().await,
+            _ => return None,
         };
 
         let lease = self.settings.election_timeout * 2 / 3;
         let linearizer = raft.get_read_linearizer(LinearizerOption::new(Some(lease), true)).await;
-        match linearizer.map(|linearizer| *linearizer.read_log_id().log_id()) {
-            Ok(index)
-                if self.has_lease(index.leader_id, lease)
-                    && self.clock_is_ready(index.leader_id.term) =>
-            {
-                self.wait_applied(Some(index)).await
-            }
-            // The lease has expired or this replica no longer leads, so a quorum has to confirm.
-            _ => self.confirm().await,
-        }
+        let index = *linearizer.ok()?.read_log_id().log_id();
+        let leader = index.leader_id;
+        (self.has_lease(leader, lease) && self.clock_is_ready(leader.term)).then_some(index)
     }
 
     /// Checks that this replica is fresh enough to serve a stale read.

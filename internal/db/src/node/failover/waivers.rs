@@ -1,0 +1,88 @@
+//! Exchanges lease waivers (`raft/replica/failover.rs`) while the leaders are alive.
+//!
+//! A follower cannot infer a waiver from its own settings, because its leader may allow lease reads.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::join_all;
+
+use super::messages::{GroupTerm, WaiverResponse, respond};
+use crate::cluster::{Capability, ClusterState, VersionGate as _};
+use crate::node::Node;
+use crate::raft::ask::AskKind;
+use crate::raft::types::{NodeName, next_heartbeat};
+
+impl Node {
+    /// Requests a waiver from each leader once per term, unless this node allows lease reads. The
+    /// same request, possibly without terms, fetches the uptime of a peer that has returned.
+    pub(in crate::node) async fn collect_lease_waivers(self: Arc<Self>) {
+        let can_fail_over = |state: &Arc<ClusterState>| {
+            state.members.len() > 1 && state.has_capability(Capability::FastFailover)
+        };
+        loop {
+            let version = self.meta.version();
+            let Some(state) = self.meta.state().filter(can_fail_over) else {
+                self.meta.changed(version).await;
+                continue;
+            };
+
+            let mut requests = self.missing_waivers();
+            for peer in self.failover.suspicions.lock().awaiting_uptime() {
+                requests.entry(peer.clone()).or_default();
+            }
+            requests.retain(|peer, _| {
+                peer != self.name()
+                    && state.members.contains_key(peer)
+                    && self.settings.transport.reaches(peer)
+            });
+
+            join_all(requests.iter().map(|(peer, terms)| self.request_waivers(peer, terms))).await;
+            next_heartbeat(self.settings.heartbeat_interval).await;
+        }
+    }
+
+    /// Returns the terms whose leaders have not responded yet, by node.
+    fn missing_waivers(&self) -> BTreeMap<NodeName, Vec<GroupTerm>> {
+        let mut missing = BTreeMap::<NodeName, Vec<GroupTerm>>::new();
+        if !self.failover.waives_leases() {
+            return missing;
+        }
+
+        for (group, replica) in self.replicas.load().iter() {
+            if let Some(leader) = replica.followed_leader()
+                && replica.waiver_response(leader).is_none()
+                && let Some(node) = replica.node_of(leader.node_id)
+            {
+                missing.entry(node).or_default().push(GroupTerm::new(*group, leader));
+            }
+        }
+        missing
+    }
+
+    async fn request_waivers(&self, peer: &NodeName, terms: &[GroupTerm]) {
+        let timeout = self.settings.election_timeout;
+        let response = self.ask_about_terms(peer, AskKind::LeaseWaiver, terms, timeout).await;
+        let Some(WaiverResponse { waived, uptime }) = response else { return };
+
+        self.failover.suspicions.lock().record_uptime(peer, uptime);
+        for (term, is_waived) in terms.iter().zip(waived) {
+            if let Some(replica) = self.replica(term.group()) {
+                replica.record_waiver_response(term.leader(), is_waived);
+            }
+        }
+    }
+
+    /// Waives the requested leases, unless this node allows lease reads.
+    pub(in crate::node) fn respond_with_waivers(&self, payload: &[u8]) -> Option<Bytes> {
+        let waive = |term: &GroupTerm| {
+            self.failover.waives_leases()
+                && self.replica(term.group()).is_some_and(|it| it.waive_lease(term.leader()))
+        };
+        respond(payload, |terms| WaiverResponse {
+            waived: terms.iter().map(waive).collect(),
+            uptime: self.failover.started.elapsed(),
+        })
+    }
+}
