@@ -18,6 +18,7 @@
 //! callbacks (`log/`).
 
 use std::num::NonZero;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::LazyLock;
 use std::thread::{available_parallelism, sleep};
 use std::time::{Duration, Instant};
@@ -48,7 +49,7 @@ static COMPUTATIONS: LazyLock<Semaphore> =
 
 /// Maximum number of concurrent [`read_from_disk`] calls. That many fill the queue of an SSD, and
 /// more would only use memory for threads.
-const DISK_READS_MAX: usize = 64;
+pub(super) const DISK_READS_MAX: usize = 64;
 
 /// Calls wait here instead of in the queue of [`DISK_READ_POOL`], which keeps cancelled calls.
 static DISK_READS: Semaphore = Semaphore::const_new(DISK_READS_MAX);
@@ -109,6 +110,12 @@ pub(crate) async fn read_from_disk<T: Send + 'static>(
     read: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
     offload_in_turn(&DISK_READS, || DISK_READ_POOL.handle().clone(), read).await
+}
+
+/// Queues an optional `read` for the threads of [`read_from_disk`]. The caller limits their number.
+pub(super) fn spawn_disk_read(read: impl FnOnce() + Send + 'static) {
+    // tokio panics if the pool has no thread and the operating system refuses to start one.
+    drop(catch_unwind(AssertUnwindSafe(|| DISK_READ_POOL.spawn_blocking(read))));
 }
 
 /// Runs `work` on the blocking thread pool of `runtime` once one of `permits` is free.

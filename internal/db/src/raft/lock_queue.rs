@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::prefetch::Prefetcher;
 use super::queued::QueuedCommands;
 use super::state::ReplicaState;
 use crate::command::Outcome;
@@ -34,6 +35,7 @@ pub(crate) struct LockWaitQueue {
     count: AtomicUsize,
     /// Maximum time that forwarded writes and two-phase commit steps wait for a lock.
     wait_max: Duration,
+    prefetcher: Prefetcher,
 }
 
 /// What to do with a command that is about to be proposed.
@@ -57,7 +59,12 @@ struct AwaitedKeys<'a> {
 impl LockWaitQueue {
     /// Creates an empty queue. Forwarded writes and transaction steps wait for at most `wait_max`.
     pub(crate) const fn new(wait_max: Duration) -> Self {
-        Self { waiting: Mutex::new(Vec::new()), count: AtomicUsize::new(0), wait_max }
+        Self {
+            waiting: Mutex::new(Vec::new()),
+            count: AtomicUsize::new(0),
+            wait_max,
+            prefetcher: Prefetcher::new(),
+        }
     }
 
     /// Returns true if no command is waiting.
@@ -83,14 +90,17 @@ impl LockWaitQueue {
         // proposed once and hit a lock in the state machine.
         all.sort_by_key(|(_, queued)| queued.since);
 
-        let verdicts = state.with_engine(|engine| {
+        let decide = |engine: &dyn Reader| {
             let mut claims = AwaitedKeys {
                 wait_max: self.wait_max,
                 written: HashSet::new(),
                 ages: HashMap::new(),
             };
             all.iter().map(|(_, queued)| claims.verdict_for(engine, queued)).collect::<Vec<_>>()
-        });
+        };
+        let engine = state.engine();
+        let verdicts =
+            self.prefetcher.run(&engine, || decide(&*engine), |reader| drop(decide(reader)));
 
         let mut passed = Vec::new();
         for ((has_waited, queued), verdict) in all.into_iter().zip(verdicts) {

@@ -29,6 +29,7 @@ pub(crate) mod lock_queue;
 pub mod log;
 pub mod message;
 mod network;
+mod prefetch;
 #[cfg(any(test, feature = "simulation"))]
 pub(crate) mod process;
 pub(crate) mod queued;

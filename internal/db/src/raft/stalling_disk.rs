@@ -1,6 +1,7 @@
 //! Test fixture: an in-memory disk whose reads and writes a test can delay.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
@@ -17,11 +18,17 @@ use crate::wal::Background;
 pub(crate) struct Disk {
     files: Arc<MemoryFileSystem>,
     hook: Arc<OnceLock<Box<dyn Fn() + Send + Sync>>>,
+    failing_reads: Arc<AtomicUsize>,
 }
 
 impl Disk {
     pub(crate) fn before_io(&self, hook: impl Fn() + Send + Sync + 'static) {
         assert!(self.hook.set(Box::new(hook)).is_ok(), "a disk has one hook");
+    }
+
+    /// Makes the next `count` reads fail.
+    pub(crate) fn fail_reads(&self, count: usize) {
+        self.failing_reads.store(count, Ordering::SeqCst);
     }
 
     /// Blocks all I/O until the returned sender is dropped. The receiver signals that I/O is
@@ -119,6 +126,11 @@ struct DiskFile(Arc<dyn File>, Disk);
 impl File for DiskFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.1.wait();
+        let decrement = |count: usize| count.checked_sub(1);
+        if self.1.failing_reads.fetch_update(Ordering::SeqCst, Ordering::SeqCst, decrement).is_ok()
+        {
+            return Err(io::Error::other("an injected read error"));
+        }
         self.0.read_at(buffer, offset)
     }
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

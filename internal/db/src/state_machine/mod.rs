@@ -22,6 +22,7 @@ pub mod leases;
 pub mod locks;
 pub mod record;
 pub mod request_rows;
+pub(crate) mod speculation;
 pub mod split;
 mod txn;
 mod txn_step;
@@ -158,6 +159,8 @@ struct CommandBatch<'a> {
     /// True if the batch deletes all user keys and recorded request outcomes, so that reads must
     /// ignore `engine`.
     forgets: bool,
+    /// True if `engine` may hide any row, and the batch will be discarded (`speculation.rs`).
+    is_speculative: bool,
 }
 
 impl<'a> CommandBatch<'a> {
@@ -179,6 +182,7 @@ impl<'a> CommandBatch<'a> {
             rules: EntryRules::Version3,
             large_documents: RefCell::default(),
             forgets: false,
+            is_speculative: false,
         }
     }
 

@@ -185,7 +185,7 @@ impl CommandBatch<'_> {
                 let Lock { id: owner, expires_at, .. } =
                     Lock::decode(&row).ok_or_else(malformed)?;
                 debug_assert!(
-                    owner == id || injected_bugs::is(Bug::TrustedLeader),
+                    owner == id || self.is_speculative || injected_bugs::is(Bug::TrustedLeader),
                     "a transaction keeps its locks until it finishes"
                 );
                 if let Some(at) = expires_at {

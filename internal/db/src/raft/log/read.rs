@@ -188,6 +188,14 @@ impl GroupLog {
         self.steps(first..self.end())
     }
 
+    /// Returns the entries in `range` that the log has.
+    pub(crate) fn entries_within(
+        &self,
+        range: Range<u64>,
+    ) -> impl Iterator<Item = io::Result<Entry>> {
+        self.steps(range)
+    }
+
     /// Returns an iterator over the entries in `range`, which reads them in batches and ends after
     /// an error.
     pub(super) fn steps(&self, range: Range<u64>) -> Steps {

@@ -23,6 +23,7 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 
 use super::super::blocking::has_threads;
 use super::super::encoding::entry_bytes;
+use super::super::prefetch::if_cached;
 use super::super::types::{Entry, LogId, Outcomes, SnapshotMeta, StoredMembership, TypeConfig};
 use super::generation::Generation;
 use super::hash::check_ids;
@@ -33,6 +34,7 @@ use crate::command::{Command, EntryRules, Outcome};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::disk_cost::RewriteCost;
+use crate::state_machine::speculation::speculate;
 use crate::state_machine::{EntryEffect, ReadFailure, ShardHeader, apply_entry, write_too_large};
 use crate::storage::{Durability, WriteBatch};
 use crate::util::time::Timestamp;
@@ -194,12 +196,20 @@ impl ReplicaState {
                 let stamp = injected_bugs::stamp(stamp);
                 checks = check_ids(&commands);
                 rules = EntryRules::of(proposal);
-                long_entries::apply(
-                    &*generation.engine,
-                    &self.head(),
-                    stamp,
-                    rules,
-                    commands.iter(),
+
+                let engine = &generation.engine;
+                let head = self.head();
+                let mut upcoming = None;
+                self.prefetcher.run(
+                    engine,
+                    || long_entries::apply(&**engine, &head, stamp, rules, commands.iter()),
+                    |reader| {
+                        let upcoming = upcoming.get_or_insert_with(|| {
+                            self.upcoming.commands_after(entry.log_id.index, commands.len(), rules)
+                        });
+                        let mut all = commands.iter().chain(&*upcoming);
+                        speculate(reader, &head, stamp, rules, &mut all);
+                    },
                 )?
             }
             EntryPayload::Membership(members) => {
@@ -239,23 +249,28 @@ impl ReplicaState {
 
         while !groups.is_empty() {
             let all = groups.iter().flat_map(&commands);
-            let (position, error) =
-                match apply_entry(&*generation.engine, &before, stamp, rules, all) {
-                    // Reject an oversized command before it is appended, because it may not even fit
-                    // into the Raft log.
-                    Ok(effect) if effect.outcomes.first() == Some(&Outcome::TooLarge) => {
-                        (0, write_too_large(effect.limit))
-                    }
-                    Ok(effect) => {
-                        let checks = check_ids(groups.iter().flat_map(&commands));
-                        return StagedBatch::with_outcomes(effect, checks, rules);
-                    }
-                    Err(ReadFailure { command: Some(position), error }) => (position, error),
-                    Err(ReadFailure { command: None, error }) => {
-                        groups.drain(..).for_each(|group| refuse(group, error.clone()));
-                        break;
-                    }
-                };
+            let effect = self.prefetcher.run(
+                &generation.engine,
+                || apply_entry(&*generation.engine, &before, stamp, rules, all.clone()),
+                |reader| speculate(reader, &before, stamp, rules, &mut all.clone()),
+            );
+
+            let (position, error) = match effect {
+                // Reject an oversized command before it is appended, because it may not even fit
+                // into the Raft log.
+                Ok(effect) if effect.outcomes.first() == Some(&Outcome::TooLarge) => {
+                    (0, write_too_large(effect.limit))
+                }
+                Ok(effect) => {
+                    let checks = check_ids(groups.iter().flat_map(&commands));
+                    return StagedBatch::with_outcomes(effect, checks, rules);
+                }
+                Err(ReadFailure { command: Some(position), error }) => (position, error),
+                Err(ReadFailure { command: None, error }) => {
+                    groups.drain(..).for_each(|group| refuse(group, error.clone()));
+                    break;
+                }
+            };
 
             // Retry without the list of commands that contains the failed command.
             let mut end = 0;
@@ -289,7 +304,9 @@ impl ReplicaState {
         let generation = self.current.load();
         let reader = Lookahead::new(&*generation.engine, &previous.batch);
         let rules = self.rules();
-        let effect = apply_entry(&reader, &previous.head, stamp, rules, commands.clone()).ok()?;
+        // The clients of `previous` must not wait for the disk reads of these commands.
+        let stage = || apply_entry(&reader, &previous.head, stamp, rules, commands.clone());
+        let effect = if_cached(stage)?.ok()?;
 
         let fits = effect.outcomes.first() != Some(&Outcome::TooLarge);
         fits.then(|| StagedBatch::with_outcomes(effect, check_ids(commands), rules))
@@ -302,8 +319,15 @@ impl ReplicaState {
         stamp: Timestamp,
         commands: impl Iterator<Item = &'c Command> + Clone,
     ) -> Vec<RewriteCost> {
-        let effect =
-            long_entries::apply(&*self.engine(), &self.head(), stamp, self.rules(), commands);
+        let engine = self.engine();
+        let head = self.head();
+        let rules = self.rules();
+
+        let effect = self.prefetcher.run(
+            &engine,
+            || long_entries::apply(&*engine, &head, stamp, rules, commands.clone()),
+            |reader| speculate(reader, &head, stamp, rules, &mut commands.clone()),
+        );
         effect.map(|effect| effect.rewrites).unwrap_or_default()
     }
 

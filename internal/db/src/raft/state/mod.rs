@@ -48,6 +48,7 @@ mod snapshot;
 mod stored_replicas;
 #[cfg(test)]
 mod tests;
+mod upcoming;
 mod version_floor;
 pub(crate) mod views;
 
@@ -77,10 +78,12 @@ pub use self::hash::state_hash;
 use self::lock_flag::LockFlag;
 pub use self::snapshot::{ReceivedSnapshot, SnapshotBuilder, SnapshotData};
 pub use self::stored_replicas::{StoredReplica, StoredReplicas};
+use self::upcoming::UpcomingEntries;
 pub use self::version_floor::{revision_floor, version_floor};
 use self::views::Views;
 use super::blocking::blocking;
 use super::clock::GroupClock;
+use super::prefetch::Prefetcher;
 use super::types::{GroupId, LeaderId, LogId, Membership, ReplicaId, StoredMembership};
 use crate::error::{Error, Reason, Result};
 use crate::state_machine::indexes::ShardCatalog;
@@ -137,6 +140,8 @@ pub struct ReplicaState {
     pub(crate) is_apply_paused: AtomicBool,
     changes: ChangeTracker,
     views: Views,
+    prefetcher: Prefetcher,
+    pub(super) upcoming: UpcomingEntries,
     /// Kept here so that it survives a switch between standalone and replicated mode.
     clock: GroupClock,
     checks: PendingChecks,
@@ -194,6 +199,8 @@ impl ReplicaState {
             is_apply_paused: AtomicBool::new(false),
             changes: ChangeTracker::default(),
             views: Views::default(),
+            prefetcher: Prefetcher::new(),
+            upcoming: UpcomingEntries::default(),
             clock: GroupClock::default(),
             checks: PendingChecks::default(),
             next_change: watch::Sender::new(next_change(&head)),

@@ -203,7 +203,10 @@ impl CommandBatch<'_> {
 
         let revision = self.revision() + 1;
         let previous = self.keyspace().current(key)?;
-        debug_assert!(content.is_some() || previous.is_some(), "only existing keys are removed");
+        debug_assert!(
+            content.is_some() || previous.is_some() || self.is_speculative,
+            "only existing keys are removed"
+        );
         let current = content.map(|(value, lease)| Record {
             key: key.clone(),
             value: value.clone(),

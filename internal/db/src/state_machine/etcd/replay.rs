@@ -217,7 +217,10 @@ impl CommandBatch<'_> {
         }
 
         self.end_change();
-        debug_assert!(self.is_full() || self.revision() == revision, "a revision keeps its number");
+        debug_assert!(
+            self.is_full() || self.revision() == revision || self.is_speculative,
+            "a revision keeps its number"
+        );
         Ok(())
     }
 

@@ -174,7 +174,10 @@ impl CommandBatch<'_> {
             }
             step.bytes += self.index_work.written_bytes - index_bytes;
 
-            debug_assert!(reference.members > 0, "a lease's reference counts each member row");
+            debug_assert!(
+                reference.members > 0 || self.is_speculative,
+                "a lease's reference counts each member row"
+            );
             self.delete_row(member);
             reference.members = reference.members.saturating_sub(1);
         }

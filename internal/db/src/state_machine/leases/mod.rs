@@ -90,7 +90,7 @@ impl CommandBatch<'_> {
         }
 
         let count = self.lease_count()?;
-        debug_assert!(count > 0, "each lease row is counted");
+        debug_assert!(count > 0 || self.is_speculative, "each lease row is counted");
         self.set_lease_count(count.saturating_sub(1));
         self.delete_row(lease_key(id));
         self.schedule(id, self.now)

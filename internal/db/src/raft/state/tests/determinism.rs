@@ -20,6 +20,8 @@ use crate::command::{EntryRules, decode_proposal, encode_proposal_with};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::encoding::entry_bytes;
 use crate::state_machine::indexes::audit::IndexAudit;
+use crate::state_machine::speculation::speculate;
+use crate::storage::{self, EntryRef, Reader, Scan};
 
 /// A workload with few keys and short TTLs, so that commands often affect each other.
 const SMALL: Workload = Workload { keys: 8, large_values: 0.0, ttl_max: 4, is_etcd: false };
@@ -222,7 +224,34 @@ impl Log {
     }
 }
 
-fn set_rules(state: &ReplicaState, rules: EntryRules) {
+/// A reader that hides a random part of the rows and ranges, as a cold cache does in a prefetch.
+struct PartialReader<'a>(&'a dyn Reader, Mutex<StdRng>);
+
+impl Reader for PartialReader<'_> {
+    fn get_with(&self, key: &[u8], visit: &mut dyn FnMut(EntryRef<'_>)) -> storage::Result<bool> {
+        let is_hidden = self.1.lock().random_ratio(1, 3);
+        Ok(!is_hidden && self.0.get_with(key, visit)?)
+    }
+
+    fn get_many(&self, _: &[&[u8]], _: &mut dyn FnMut(usize, EntryRef<'_>)) -> storage::Result<()> {
+        unreachable!("the state machine reads single rows")
+    }
+
+    fn scan<'a>(
+        &'a self,
+        range: KeyRange<'_>,
+        direction: Direction,
+    ) -> storage::Result<Box<dyn Scan + 'a>> {
+        let is_hidden = self.1.lock().random_ratio(1, 3);
+        self.0.scan(if is_hidden { KeyRange::new(&[], Some(&[])) } else { range }, direction)
+    }
+
+    fn clock(&self) -> Timestamp {
+        self.0.clock()
+    }
+}
+
+pub(super) fn set_rules(state: &ReplicaState, rules: EntryRules) {
     state.set_version_4_rules(rules >= EntryRules::Version4);
     state.set_version_5_rules(rules.is_version_5());
     if rules.is_etcd() {
@@ -284,6 +313,31 @@ fn etcd_mode_gives_the_same_results_everywhere() {
         KINDS.into_iter().try_for_each(|kind| log.check_with_restarts(kind, seed))?;
         log.check_pipelined()?;
         log.check_other_paths()
+    });
+}
+
+#[test]
+fn speculation_tolerates_any_missing_rows() {
+    let decode = |entry: &Entry| {
+        let EntryPayload::Normal(proposal) = &entry.payload else { panic!("no commands") };
+        let (stamp, commands) = decode_proposal(proposal).expect("a valid proposal");
+        (stamp, EntryRules::of(proposal), commands)
+    };
+
+    for_seeds(4, |seed| {
+        println!("KVSTORE_SIM_SEED={seed}");
+        let log = Log::generate(seed, if seed.is_multiple_of(2) { SMALL } else { ETCD }, 300)?;
+        let state = open(&(Arc::new(MemoryEnvironment::new()) as _), &LogStub::new());
+        let engine = state.engine();
+        let reader = PartialReader(&*engine, StdRng::seed_from_u64(seed).into());
+
+        for entries in log.entries.windows(8) {
+            let (stamp, rules, _) = decode(&entries[0]);
+            let commands: Vec<_> = entries.iter().flat_map(|entry| decode(entry).2).collect();
+            speculate(&reader, &state.head(), stamp, rules, &mut commands.iter());
+            apply_now(&state, &entries[..1])?;
+        }
+        Ok(())
     });
 }
 

@@ -11,6 +11,7 @@ mod disk_cost;
 mod group;
 mod large_entries;
 mod model;
+mod prefetch;
 mod restart;
 mod snapshots;
 mod update_formats;

@@ -1,0 +1,55 @@
+//! Executes commands only for their reads, so that `raft/prefetch` needs no list of the rows that
+//! each command uses.
+//!
+//! The reader may report any row as absent. An assertion that relates several rows must therefore
+//! allow for [`CommandBatch::is_speculative`].
+
+use super::{CommandBatch, ShardHeader};
+use crate::command::{Command, EntryRules, Operation};
+use crate::storage::Reader;
+use crate::util::time::Timestamp;
+
+/// Executes `commands` within the limits of one entry, and discards their effects and errors.
+pub(crate) fn speculate(
+    engine: &dyn Reader,
+    head: &ShardHeader,
+    stamp: Timestamp,
+    rules: EntryRules,
+    commands: &mut dyn Iterator<Item = &Command>,
+) {
+    let new_batch = || {
+        let mut batch = CommandBatch::new(engine, head.clone());
+        batch.is_speculative = true;
+        batch.rules = rules;
+        batch.now = batch.now.max(stamp);
+        batch
+    };
+
+    let mut batch = new_batch();
+    batch.work.meters_reads = true;
+    if batch.begin(stamp).is_err() {
+        return;
+    }
+
+    for command in commands {
+        // A transaction stops at the first operation that fails, such as a patch of an absent key.
+        let operations = command.txn().into_iter().flat_map(|txn| &txn.operations);
+        for operation in operations.skip(1) {
+            if let Operation::Update { key, .. } = operation {
+                let _ = batch.info(key);
+            }
+        }
+
+        let result = batch.apply(command);
+        if batch.is_full() {
+            return;
+        }
+
+        // An absent row can look like corruption, which must not hide the reads of later commands.
+        if result.is_err() {
+            let failed = std::mem::replace(&mut batch, new_batch());
+            batch.work = failed.work;
+            batch.index_work.parsed_bytes = failed.index_work.parsed_bytes;
+        }
+    }
+}
