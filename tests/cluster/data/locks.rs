@@ -45,7 +45,8 @@ impl Drop for Job {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn locked_jobs_survive_a_slow_election() {
-    let setup = Setup::of(3).whole().with(&[("KVSTORE_RAFT_ELECTIONTIMEOUT", "5000ms")]);
+    // The proxies still accept connections for a killed node, so its peers wait for the full timeout.
+    let setup = Setup::of(3).whole().proxied().with(&[("KVSTORE_RAFT_ELECTIONTIMEOUT", "5000ms")]);
     let mut cluster = Cluster::start(&setup).await;
     cluster.kvstore_until_ok(&["lock", "ready", "--", "/bin/true"]).await;
 

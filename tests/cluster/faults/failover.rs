@@ -1,11 +1,11 @@
 //! Measures how long writes stall when a shard loses its leader.
 //!
 //! Each shard has one writer, which writes continuously with short deadlines to any responsive
-//! node. A measurement starts when the leader is terminated, and ends when the first write sent
-//! after that point succeeds.
+//! node. A stall is the longest time without a successful write, from the signal to the leader until
+//! a write succeeds that was sent after the leader's exit.
 //!
 //! Real time depends on the machine's load, so only `benches/time-limits` enforces the limits here.
-//! `node::sim::scenarios` asserts them in virtual time.
+//! `node::sim` and `everything::failover` assert them in virtual time.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -32,8 +32,35 @@ const MIN_ROUNDS_FOR_P99: usize = 50;
 
 /// Limits on the p99 write stall: for a killed leader (with default timeouts), and for a leader
 /// that is stopped gracefully.
-const KILLED_P99_MAX: Duration = Duration::from_secs(3);
+const KILLED_P99_MAX: Duration = Duration::from_millis(500);
 const STOPPED_P99_MAX: Duration = Duration::from_millis(300);
+
+/// How long the leaders serve before each kill. A leader waives its lease within a heartbeat interval
+/// of its election, and until then a failover has to wait for the lease to expire.
+const TERM_AGE_MIN: Duration = Duration::from_millis(500);
+
+/// Part of the line that a node logs if it campaigns on a crash hint without waiting for a lease.
+const EARLY_ELECTION: &str = "waived=true";
+
+/// A loaded machine can make any single failover fall back to the election timeout, so the test kills
+/// leaders until one is replaced early.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn killed_leader_triggers_an_early_election() {
+    let _turn = TURN.lock().await;
+    let mut cluster = Cluster::start(&Setup::of(3).whole()).await;
+
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while !cluster.nodes.iter().any(|node| node.has_logged(EARLY_ELECTION)) {
+        assert!(Instant::now() < deadline, "every election waited for the timeout");
+        cluster.heal().await;
+        tokio::time::sleep(TERM_AGE_MIN).await;
+
+        if let Some(leader) = cluster.leader_of(0).await {
+            cluster.kill_node(leader);
+            cluster.kvstore_until_ok(&["put", "key", "1"]).await;
+        }
+    }
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
@@ -69,18 +96,23 @@ async fn measure(name: &str, mut end: impl AsyncFnMut(&mut Cluster, usize)) -> D
     }
     let mut gaps = Vec::new();
     for _ in 0..rounds() {
+        tokio::time::sleep(TERM_AGE_MIN).await;
         for probe in &probes {
             probe.first_after(Instant::now()).await;
         }
         let leaders = cluster.leaders().await;
         let led = |node: usize| leaders.values().filter(|leader| **leader == node).count();
         let node = (0..cluster.nodes.len()).max_by_key(|node| led(*node)).expect("three nodes");
-        let at = Instant::now();
+
+        let signalled = Instant::now();
         end(&mut cluster, node).await;
+        let exited = Instant::now();
         for (shard, _) in leaders.iter().filter(|(_, leader)| **leader == node) {
-            let returned = probes[*shard as usize].first_after(at).await;
-            gaps.push(returned - at);
+            let probe = &probes[*shard as usize];
+            let resumed = probe.first_after(exited).await;
+            gaps.push(probe.longest_gap(signalled, resumed));
         }
+
         cluster.start_node(node);
         cluster.ready().await;
     }
@@ -101,16 +133,31 @@ struct Probe {
     writes: Mutex<Vec<(Instant, Instant)>>,
 }
 
-/// Maximum number of write timings that a `Probe` stores. At this limit it discards all of them.
+/// Maximum number of write timings that a `Probe` stores. At this limit it discards the older half.
 const REMEMBERED: usize = 100_000;
 
 impl Probe {
     fn written(&self, called: Instant) {
         let mut writes = self.writes.lock().unwrap_or_else(PoisonError::into_inner);
         if writes.len() == REMEMBERED {
-            writes.clear();
+            writes.drain(..REMEMBERED / 2);
         }
         writes.push((called, Instant::now()));
+    }
+
+    /// Returns the longest time without a completed write from `start` until the write that
+    /// completed at `end`.
+    fn longest_gap(&self, start: Instant, end: Instant) -> Duration {
+        let writes = self.writes.lock().unwrap_or_else(PoisonError::into_inner);
+        let completions = writes.iter().map(|(_, returned)| *returned);
+
+        let mut longest = Duration::ZERO;
+        let mut previous = start;
+        for returned in completions.filter(|returned| (start..=end).contains(returned)) {
+            longest = longest.max(returned - previous);
+            previous = returned;
+        }
+        longest
     }
 
     /// Waits for the first successful write that started after `at`, and returns its completion
