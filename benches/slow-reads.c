@@ -1,4 +1,4 @@
-// A disk with slow reads and no page cache, which benches/cold-writes loads into a node by LD_PRELOAD.
+// A disk with slow reads and a cold page cache, which benches/cold-writes loads into a node by LD_PRELOAD.
 
 #define _GNU_SOURCE
 #include <err.h>
@@ -11,6 +11,7 @@
 #include <stdlib.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
@@ -20,11 +21,15 @@ static struct {
     _Atomic uint64_t reads;
 } *disk;
 
+// A direct-mapped table of the reads that were delayed. Repeating such a read is free, as it is with a real page cache.
+#define SLOTS 65521
+static _Atomic uint64_t recent_reads[SLOTS];
+
 __attribute__((constructor)) static void install(void) {
     disk = mmap(NULL, sizeof *disk, PROT_READ | PROT_WRITE, MAP_SHARED, open(getenv("SLOW_READS"), O_RDWR), 0);
     if (disk == MAP_FAILED) err(1, "cannot map $SLOW_READS");
 
-    // A node probes the page cache with preadv2. That call bypasses libc, so a seccomp filter reports the miss.
+    // A node probes the page cache with preadv2. That call bypasses libc, so a seccomp filter makes every probe miss.
     struct sock_filter filter[] = {
         BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
         BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_preadv2, 0, 1),
@@ -37,7 +42,14 @@ __attribute__((constructor)) static void install(void) {
 }
 
 ssize_t pread64(int file, void *buffer, size_t length, off64_t offset) {
-    disk->reads++;
-    if (disk->delay_us) usleep(disk->delay_us);
+    struct stat status;
+    if (disk->delay_us && fstat(file, &status) == 0) {
+        uint64_t block = (uint64_t)status.st_ino << 32 ^ offset;
+        if (recent_reads[block % SLOTS] != block) {
+            disk->reads++;
+            usleep(disk->delay_us);
+            recent_reads[block % SLOTS] = block;
+        }
+    }
     return syscall(SYS_pread64, file, buffer, length, offset);
 }
