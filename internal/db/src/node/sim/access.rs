@@ -145,8 +145,13 @@ impl Cluster {
     }
 
     /// Runs the ReadIndex barrier for a linearizable read of `replica`. With several groups, every
-    /// second read runs the barrier for all groups in one batch, as a range read does.
+    /// second read runs the barrier for all groups in one batch, as a range read does. In runs with
+    /// crash hints, a third of the reads are lease reads, which an early election must not make stale.
     async fn confirm(&self, running: &Incarnation, replica: &Arc<Replica>) -> Result<()> {
+        if self.network.has_crash_hints() && self.now_ms().is_multiple_of(3) {
+            return replica.confirm_by_lease().await;
+        }
+
         let groups: Vec<_> = self.groups().collect();
         if groups.len() > 1 && self.reads.fetch_add(1, Ordering::Relaxed).is_multiple_of(2) {
             let replicas: Vec<_> =

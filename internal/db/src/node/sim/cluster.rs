@@ -172,6 +172,7 @@ struct Member {
     /// The number of disks that the node has lost.
     lost_disks: u128,
     version_max: Option<u32>,
+    has_lease_reads: bool,
     running: Option<Incarnation>,
 }
 
@@ -210,6 +211,7 @@ impl Cluster {
             incarnations: 0,
             lost_disks: 0,
             version_max: shape.version_max,
+            has_lease_reads: true,
             running: None,
         };
         let members = (0..shape.nodes()).map(member).collect();
@@ -231,6 +233,21 @@ impl Cluster {
     /// Calls `started` with each node that starts from now on.
     pub fn each_start(&self, started: impl Fn(NodeIndex, &Arc<Node>) + Send + Sync + 'static) {
         assert!(self.started.set(Box::new(started)).is_ok(), "a start listener is already set");
+    }
+
+    /// Makes killed processes and firewalls cause crash hints, and disables lease reads on all nodes
+    /// except `lease_readers`. Must be called before the nodes start.
+    pub fn enable_crash_hints(&self, lease_readers: &[NodeIndex]) {
+        self.network.enable_crash_hints();
+        for (index, member) in self.members.lock().iter_mut().enumerate() {
+            assert!(member.running.is_none(), "node {index} is up already");
+            member.has_lease_reads = lease_readers.contains(&index);
+        }
+    }
+
+    /// Chooses about a quarter of the nodes, as the lease readers of a random run.
+    pub fn random_lease_readers(&self) -> Vec<NodeIndex> {
+        (0..self.shape.nodes()).filter(|_| self.random.lock().random_ratio(1, 4)).collect()
     }
 
     /// Starts the initial members, and waits until the cluster is bootstrapped.
@@ -518,6 +535,9 @@ impl Cluster {
             },
         );
         let node = process.run(node).await?;
+        if !self.members.lock()[index].has_lease_reads {
+            node.disable_lease_reads();
+        }
         if let Some(started) = self.started.get() {
             process.enter(|| started(index, &node));
         }
@@ -567,7 +587,8 @@ impl Cluster {
         }
     }
 
-    /// Cuts the node's power. If `killed`, only its process is killed, so unsynced writes survive.
+    /// Cuts the node's power. If `killed`, only its process is killed, so unsynced writes survive,
+    /// and the kernel closes its connections.
     pub fn crash(&self, index: NodeIndex, killed: bool) {
         let seed = self.random.lock().random();
         let mut members = self.members.lock();
@@ -575,6 +596,9 @@ impl Cluster {
         let Some(running) = member.running.take() else { return };
         self.network.disconnect(index);
         running.transport.kill();
+        if killed {
+            self.network.close_connections(index);
+        }
         let next = if killed { member.fs.restart_killed() } else { member.fs.restart(seed) };
         // Crash the old file system, so that the crashed node's leftover tasks cannot write to the
         // disk after the node restarts.

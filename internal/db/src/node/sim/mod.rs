@@ -32,6 +32,10 @@ mod downtime;
 mod entry_rules;
 #[cfg(test)]
 mod events;
+#[cfg(test)]
+mod failover;
+#[cfg(test)]
+mod false_hints;
 mod gray_faults;
 mod invariants;
 #[cfg(test)]

@@ -4,6 +4,8 @@
 //! between nodes fail in one or both directions, or become narrow and long. Messages are dropped or
 //! delayed, disks are slow or fail, and clocks jump. Meanwhile operators take snapshots and
 //! transfer leadership.
+//!
+//! If the cluster has crash hints, more crashes are process kills, and firewalls cause false hints.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -225,7 +227,8 @@ impl Nemesis {
             return;
         }
         let fs = self.cluster.fs(node);
-        if self.random.random_ratio(2, 3) {
+        let causes_hints = self.chooses_hints();
+        if !causes_hints && self.random.random_ratio(2, 3) {
             fs.crash_at(fs.steps() + self.random.random_range(0..60));
             let patience = Instant::now() + Duration::from_millis(500);
             while !fs.crashed() && Instant::now() < patience {
@@ -234,7 +237,7 @@ impl Nemesis {
             self.deeds.torn += u64::from(fs.crashed());
         }
         self.deeds.crashes += 1;
-        let killed = !fs.crashed() && self.random.random_ratio(1, 4);
+        let killed = !fs.crashed() && (causes_hints || self.random.random_ratio(1, 4));
         self.cluster.crash(node, killed);
     }
 
@@ -308,7 +311,38 @@ impl Nemesis {
         }
     }
 
+    /// True if the next fault should cause crash hints. Draws no random number in a run without
+    /// hints, whose faults therefore do not depend on this choice.
+    fn chooses_hints(&mut self) -> bool {
+        self.cluster.network.has_crash_hints() && self.random.random()
+    }
+
+    /// Refuses some or all connections of a running node, for one or several periods.
+    async fn raise_firewall(&mut self) {
+        let network = Arc::clone(&self.cluster.network);
+        let node = self.victim();
+        let mut peers = self.cluster.present();
+        peers.retain(|peer| *peer != node && self.random.random_ratio(5, 6));
+
+        let periods = self.random.random_range(1..=3);
+        for _ in 0..periods {
+            for &peer in &peers {
+                network.refuse(peer, node);
+                if self.random.random_ratio(5, 6) {
+                    network.refuse(node, peer);
+                }
+            }
+            self.pause(1_500 / periods).await;
+            network.heal();
+            self.pause(200).await;
+        }
+    }
+
     pub async fn cut(&mut self) {
+        if self.chooses_hints() {
+            return self.raise_firewall().await;
+        }
+
         let nodes = self.cluster.present();
         let network = Arc::clone(&self.cluster.network);
         self.deeds.cuts += 1;

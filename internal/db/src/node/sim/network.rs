@@ -4,6 +4,9 @@
 //! It upholds the contract of [`Transport`]: messages on one channel arrive in order and at most
 //! once. As on a real network, a lost message shows up as a timeout or a broken connection, and a
 //! node that is down refuses connections immediately.
+//!
+//! A killed process and a firewall cause [`CrashHints`]. Unlike the real transport, this network
+//! reports a peer even if only one direction is refused, so false hints are more frequent here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -24,7 +27,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::bandwidth::{Bandwidth, Flow, Payload};
 use crate::peers::Progress;
-use crate::peers::transport::{Failure, Lane, Receiver, Transport};
+use crate::peers::transport::{CrashHints, Failure, Lane, Receiver, Transport};
 use crate::raft::files::{directory_bytes, remove_files};
 use crate::raft::message::{Reply, Request};
 use crate::raft::process::Process;
@@ -69,6 +72,10 @@ pub(super) struct Traffic {
     pub(super) forwarded: u64,
     /// Snapshots that were installed.
     pub(super) snapshots: u64,
+    /// Crash hints about a node that was down.
+    pub(super) true_hints: u64,
+    /// Crash hints about a node that was running.
+    pub(super) false_hints: u64,
 }
 
 /// The endpoint of a running node.
@@ -84,11 +91,16 @@ struct State {
     random: StdRng,
     weather: Weather,
     cuts: BTreeSet<(NodeIndex, NodeIndex)>,
+    /// The links on which a firewall refuses the connections of the first node to the second.
+    refusals: BTreeSet<(NodeIndex, NodeIndex)>,
+    /// The hints of each node's latest transport.
+    crash_hints: BTreeMap<NodeIndex, CrashHints>,
     link_delays: BTreeMap<(NodeIndex, NodeIndex), Duration>,
     /// The size of the completed calls, by sender and receiver.
     delivered_bytes: BTreeMap<(NodeIndex, NodeIndex), u64>,
     endpoints: BTreeMap<NodeIndex, Endpoint>,
     reports_crashes: bool,
+    has_crash_hints: bool,
     transfer_time: Option<Duration>,
     traffic: Traffic,
     trace: Xxh3,
@@ -117,10 +129,13 @@ impl SimNetwork {
             random: StdRng::seed_from_u64(seed),
             weather: Weather::FINE,
             cuts: BTreeSet::new(),
+            refusals: BTreeSet::new(),
+            crash_hints: BTreeMap::new(),
             link_delays: BTreeMap::new(),
             delivered_bytes: BTreeMap::new(),
             endpoints: BTreeMap::new(),
             reports_crashes: false,
+            has_crash_hints: false,
             transfer_time: None,
             traffic: Traffic::default(),
             trace: Xxh3::new(),
@@ -147,6 +162,15 @@ impl SimNetwork {
         self.state.lock().reports_crashes = true;
     }
 
+    /// Makes killed processes and firewalls cause crash hints.
+    pub(super) fn enable_crash_hints(&self) {
+        self.state.lock().has_crash_hints = true;
+    }
+
+    pub fn has_crash_hints(&self) -> bool {
+        self.state.lock().has_crash_hints
+    }
+
     /// Cuts the link from `from` to `to`.
     pub fn cut(&self, from: NodeIndex, to: NodeIndex) {
         self.state.lock().cuts.insert((from, to));
@@ -158,6 +182,56 @@ impl SimNetwork {
             self.cut(node, other);
             self.cut(other, node);
         }
+    }
+
+    /// Resets the connections that `from` has opened to `to`, and refuses new ones.
+    pub fn refuse(self: &Arc<Self>, from: NodeIndex, to: NodeIndex) {
+        self.state.lock().refusals.insert((from, to));
+        self.probe(from, to);
+    }
+
+    /// Refuses the connections between `node` and each of `peers`, in both directions. Clients still
+    /// reach all nodes.
+    pub fn firewall(self: &Arc<Self>, node: NodeIndex, peers: &[NodeIndex]) {
+        for &peer in peers {
+            self.refuse(peer, node);
+            self.refuse(node, peer);
+        }
+    }
+
+    /// Closes the connections of a node whose process has exited.
+    pub(super) fn close_connections(self: &Arc<Self>, node: NodeIndex) {
+        for observer in 0..self.names.len() {
+            self.probe(observer, node);
+        }
+    }
+
+    /// Lets `observer` notice a closed connection to `peer`, and try to open a new connection.
+    fn probe(self: &Arc<Self>, observer: NodeIndex, peer: NodeIndex) {
+        let hints = self.state.lock().crash_hints.get(&observer).cloned();
+        let Some(hints) = hints.filter(|_| self.has_crash_hints() && observer != peer) else {
+            return;
+        };
+
+        let network = Arc::clone(self);
+        tokio::spawn(async move {
+            // The three packets are FIN, SYN and RST.
+            for link in [(peer, observer), (observer, peer), (peer, observer)] {
+                let link_delay = network.state.lock().link_delays.get(&link).copied();
+                sleep(network.delay() + link_delay.unwrap_or_default()).await;
+                if network.state.lock().cuts.contains(&link) {
+                    return;
+                }
+            }
+
+            let mut state = network.state.lock();
+            let is_running = state.endpoints.contains_key(&peer);
+            if !is_running || state.refusals.contains(&(observer, peer)) {
+                state.traffic.true_hints += u64::from(!is_running);
+                state.traffic.false_hints += u64::from(is_running);
+                hints.report(&network.names[peer]);
+            }
+        });
     }
 
     /// Adds a one-way delay to the link from `from` to `to`.
@@ -180,11 +254,12 @@ impl SimNetwork {
         self.bandwidth.sent_bytes(node)
     }
 
-    /// Removes all cuts, link delays and bandwidth limits.
+    /// Removes all cuts, firewalls, link delays and bandwidth limits.
     pub fn heal(&self) {
         self.bandwidth.remove_limits();
         self.state.lock().link_delays.clear();
         self.state.lock().cuts.clear();
+        self.state.lock().refusals.clear();
     }
 
     pub(super) fn traffic(&self) -> Traffic {
@@ -255,8 +330,14 @@ impl SimNetwork {
                 _ => Fate::Vanishes,
             };
         }
-        match state.endpoints.get(&to).cloned() {
+
+        let is_refused = state.refusals.contains(&(from, to));
+        match state.endpoints.get(&to).filter(|_| !is_refused).cloned() {
             Some(endpoint) => {
+                // The last messages of a killed node do not come from a new connection.
+                if state.endpoints.contains_key(&from) {
+                    state.crash_hints[&to].withdraw(&self.names[from]);
+                }
                 state.traffic.delivered += 1;
                 Fate::Arrives(endpoint)
             }
@@ -275,7 +356,9 @@ impl SimNetwork {
     ) -> Result<bool, Failure> {
         let mut state = self.state.lock();
         let broke = || Err(Failure::Lost("the connection broke".to_owned()));
-        if state.endpoints.get(&from).is_none_or(|now| now.incarnation != incarnation) {
+        if state.endpoints.get(&from).is_none_or(|now| now.incarnation != incarnation)
+            || state.refusals.contains(&(to, from))
+        {
             return broke();
         }
         let lost = state.weather.lost_of_1000;
@@ -283,6 +366,8 @@ impl SimNetwork {
             state.traffic.lost += 1;
             return if state.random.random_ratio(1, 3) { broke() } else { Ok(false) };
         }
+
+        state.crash_hints[&to].withdraw(&self.names[from]);
         Ok(true)
     }
 }
@@ -302,6 +387,7 @@ pub(super) struct SimTransport {
     fs: SimFileSystem,
     lanes: Mutex<BTreeMap<(NodeIndex, u8), Way>>,
     alive: AtomicBool,
+    crash_hints: CrashHints,
 }
 
 /// One ordered channel to one node.
@@ -313,12 +399,16 @@ struct Way {
 
 impl SimTransport {
     pub(super) fn new(network: &Arc<SimNetwork>, own: NodeIndex, fs: SimFileSystem) -> Arc<Self> {
+        let crash_hints = CrashHints::default();
+        network.state.lock().crash_hints.insert(own, crash_hints.clone());
+
         Arc::new(Self {
             network: Arc::clone(network),
             own,
             fs,
             lanes: Mutex::default(),
             alive: AtomicBool::new(true),
+            crash_hints,
         })
     }
 
@@ -422,6 +512,10 @@ impl Transport for SimTransport {
     fn reaches(&self, node: &NodeName) -> bool {
         let state = self.network.state.lock();
         !state.reports_crashes || state.endpoints.contains_key(&self.network.index(node))
+    }
+
+    fn crash_hints(&self) -> CrashHints {
+        self.crash_hints.clone()
     }
 
     fn delivered_bytes(&self, node: &NodeName) -> u64 {

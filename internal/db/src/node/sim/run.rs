@@ -50,6 +50,7 @@ pub(super) struct Plan {
     pub(super) load: Load,
     pub(super) appetite: Appetite,
     pub(super) duration: Duration,
+    pub(super) has_crash_hints: bool,
 }
 
 impl Plan {
@@ -92,7 +93,7 @@ impl Plan {
             clock_ms: [0, 60_000, 3_600_000][random.random_range(0..3)],
         };
         let duration = Duration::from_millis(random.random_range(4_000..9_000));
-        Self { shape, load, appetite, duration }
+        Self { shape, load, appetite, duration, has_crash_hints: false }
     }
 
     /// Adds membership changes to the plan.
@@ -123,10 +124,10 @@ pub(super) struct Report {
     pub(super) took_ms: u64,
 }
 
-/// Runs a simulation whose parameters are derived from `seed`.
+/// Runs a simulation whose parameters are derived from `seed`. Even seeds have crash hints.
 pub(super) fn run_seed(seed: u64) -> Report {
     let mut random = StdRng::seed_from_u64(seed);
-    let plan = Plan::random(&mut random);
+    let plan = Plan { has_crash_hints: seed.is_multiple_of(2), ..Plan::random(&mut random) };
     let run_seed = random.random();
     let moves = random.random_ratio(1, 2);
     let plan = if moves { plan.with_members(&mut random) } else { plan };
@@ -210,6 +211,9 @@ pub fn panics() -> u64 {
 impl Run {
     async fn start(plan: &Plan, seed: u64) -> Self {
         let cluster = Cluster::new(plan.shape.clone(), seed);
+        if plan.has_crash_hints {
+            cluster.enable_crash_hints(&cluster.random_lease_readers());
+        }
         cluster.start_all().await.expect("empty disks that work");
         let record = Arc::new(Record::new());
         let invariants = Invariants::new(&cluster, &record);

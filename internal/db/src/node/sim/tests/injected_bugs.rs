@@ -4,7 +4,7 @@
 //! Each bug has a known seed, which is tried first. A search follows, because changing the
 //! simulation may invalidate that seed. Random runs rarely expose a non-durable vote or a vote
 //! right after a restart, so `scenarios.rs` covers those bugs. Likewise, `moves.rs` covers nodes
-//! that erase or create a replica based on a stale state.
+//! that erase or create a replica based on a stale state, and `false_hints.rs` covers early elections.
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};

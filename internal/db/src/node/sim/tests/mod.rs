@@ -51,6 +51,8 @@ fn coverage(reports: &[Report]) -> Vec<(&'static str, u64)> {
         ("nodes that were lost for good", sum(|report| report.deeds.losses)),
         ("replicas erased", sum(|report| report.erased)),
         ("cuts", sum(|report| report.deeds.cuts)),
+        ("true crash hints", sum(|report| report.traffic.true_hints)),
+        ("false crash hints", sum(|report| report.traffic.false_hints)),
         ("lost messages", sum(|report| report.traffic.lost)),
         ("snapshots installed", sum(|report| report.traffic.snapshots)),
         ("forwarded writes", sum(|report| report.traffic.forwarded)),

@@ -5,6 +5,8 @@
 
 use std::ops::Range;
 
+use tokio::time::sleep;
+
 use super::Check;
 use super::client::Client;
 use super::run::eventually;
@@ -154,6 +156,11 @@ impl<'a> Operator<'a> {
             Phase::Overload => self.overload().await?,
         }
         eventually(|| self.cluster.check_converged()).await?;
+        if self.cluster.network.has_crash_hints()
+            && matches!(phase, Phase::Upgrade | Phase::GrowToFive)
+        {
+            self.firewall_leader().await?;
+        }
         self.world.count(phase.name());
         Ok(())
     }
@@ -180,6 +187,30 @@ impl<'a> Operator<'a> {
         }
         self.world.sleep_ms(1..400).await;
         self.nemesis.heal().await;
+    }
+
+    /// Makes a leader appear crashed to all its peers, while clients still reach it.
+    async fn firewall_leader(&self) -> Check {
+        let cluster = self.cluster;
+        self.world.sleep_ms(300..600).await;
+        let led: Vec<_> =
+            cluster.groups().filter_map(|group| Some((group, cluster.leader(group)?))).collect();
+        if led.is_empty() {
+            return Ok(());
+        }
+
+        let (group, leader) = self.world.pick(&led);
+        cluster.network.firewall(leader, &cluster.present());
+        sleep(cluster.shape.election_timeout / 2).await;
+        if cluster.leader(group).is_some_and(|node| node != leader) {
+            self.world.count("fault: election on a false hint");
+        }
+
+        // Two nodes may now consider themselves the leader. Short leases expire in the meantime.
+        self.world.burst();
+        self.world.sleep_ms(100..1_500).await;
+        cluster.network.heal();
+        eventually(|| cluster.check_converged()).await
     }
 
     pub(super) async fn pause(&self, node: NodeIndex, millis: Range<u64>) {

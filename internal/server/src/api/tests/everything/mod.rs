@@ -15,6 +15,7 @@
 //! | `overload` | large writes on narrow links |
 //! | `run` | one run from start to verdict |
 //! | `degraded_node` | separate scenarios in which clients and peers avoid a degraded node |
+//! | `failover` | the latency of each kind of call while a killed leader is replaced |
 //! | `injected_bugs` | shows that the checks find known bugs |
 //!
 //! `node/sim/seeds` lists the environment variables. For example:
@@ -27,6 +28,7 @@ mod bad_links;
 mod client;
 mod degraded_node;
 mod deployment;
+mod failover;
 mod injected_bugs;
 mod lifecycle;
 mod liveness;
@@ -62,6 +64,7 @@ const RARE_EVENTS: &[&str] = &[
     "fault: crash",
     "fault: partition",
     "fault: pause",
+    "fault: election on a false hint",
     "fault: full disk",
     "fault: during the split",
     "split: at version 2",
@@ -111,6 +114,7 @@ const RARE_INDEX_EVENTS: &[&str] = &[
 const RARE_ETCD_EVENTS: &[&str] = &[
     "fault: crash",
     "fault: partition",
+    "fault: election on a false hint",
     "error: outcome unknown",
     "etcd: expiry",
     "etcd: contended lock",

@@ -57,6 +57,9 @@ pub(super) fn run_with(
         world.workloads = select();
         let deployment =
             if extent.is_etcd() { deploy_etcd(&world, seed) } else { deploy(&world, seed, extent) };
+        if has_crash_hints(seed) {
+            deployment.cluster.enable_crash_hints(&deployment.cluster.random_lease_readers());
+        }
         deployment.cluster.start_all().await.expect("empty disks that work");
         let invariants = RefCell::new(Invariants::new(&deployment.cluster, &world.record));
         let client = Client::new(&world, &deployment, 0);
@@ -80,6 +83,12 @@ pub(super) fn run_with(
             trace: (world.record.trace_hash(), deployment.cluster.network.trace_hash()),
         }
     })
+}
+
+/// True if killed processes and firewalls cause crash hints. The seeds in `injected_bugs` were chosen
+/// without hints.
+fn has_crash_hints(seed: u64) -> bool {
+    matches!(seed % 5, 0 | 3) && !crate::injected_bugs::is_any()
 }
 
 /// True if the cluster of this seed is split with key groups.
