@@ -184,7 +184,7 @@ impl ScatterGather<'_> {
 
             let round = self.plan()?;
             if round.is_empty() {
-                if self.is_unrecoverable() {
+                if self.is_unrecoverable() || self.has_lost_barrier() {
                     break;
                 }
                 // Every known replica has been tried, so pause and start over.
@@ -362,8 +362,11 @@ impl ScatterGather<'_> {
             Err(error)
                 if is_unreadable(&error) || whom.is_some() && error.kind() == Kind::Unavailable =>
             {
+                // Snapshot views die with their process, so waiting for an election cannot help.
+                let has_lost_views = self.targets_views() && self.has_crash_hint(whom);
+                let is_final = is_unreadable(&error) || has_lost_views;
                 for shard in shards {
-                    self.not_served(*shard, whom, None, is_unreadable(&error));
+                    self.not_served(*shard, whom, None, is_final);
                     self.found.why.insert(*shard, error.clone());
                 }
             }
@@ -377,6 +380,24 @@ impl ScatterGather<'_> {
         use Step::{Decide, Decisions, Page};
         let ReadRequest::Snapshot { step, .. } = &*self.request else { return false };
         matches!(step, Decisions(_) | Decide(_) | Page { .. })
+    }
+
+    /// True if a write barrier that no reachable replica holds was probably on a crashed node. The
+    /// new leader does not inherit the barrier, so the snapshot has to start again.
+    fn has_lost_barrier(&self) -> bool {
+        let ReadRequest::Snapshot { step: Step::Take { held: true }, .. } = &*self.request else {
+            return false;
+        };
+        let mut tried = self.tried.keys();
+        tried.any(|(shard, whom)| self.found.left.contains(shard) && self.has_crash_hint(whom))
+    }
+
+    /// True if the process of `whom` appears to have died. The hint can be false, so it may only cause
+    /// a retryable error.
+    fn has_crash_hint(&self, whom: &ReadTarget) -> bool {
+        let Some(node) = whom else { return false };
+        let settings = self.router.all[0].route().node_settings();
+        settings.is_some_and(|settings| settings.transport.crash_hints().contains(node))
     }
 
     fn not_served(

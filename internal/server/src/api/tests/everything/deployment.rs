@@ -125,6 +125,7 @@ impl Deployment {
         spawn(maintain_indexes(
             router.clone(),
             move || Some(Arc::clone(&of_task)),
+            Arc::default(),
             stopping.clone(),
         ));
         spawn(maintain_leases(router.clone(), stopping.clone()));

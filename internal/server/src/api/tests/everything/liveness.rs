@@ -186,11 +186,22 @@ pub(super) fn on_shape(
     seed: u64,
     scenario: impl AsyncFn(&Client<'_>, &Cluster) -> Check,
 ) -> Check {
+    on_configured(shape, seed, |_| (), scenario)
+}
+
+/// Like [`on_shape`], but calls `configure` before the nodes start.
+pub(super) fn on_configured(
+    shape: Shape,
+    seed: u64,
+    configure: fn(&Cluster),
+    scenario: impl AsyncFn(&Client<'_>, &Cluster) -> Check,
+) -> Check {
     simulate(seed, async || {
         let history = ChangeLogLimits { time: Duration::from_mins(10), bytes: 1 << 20 };
         let shape = Shape { large_memtables: true, ..shape };
         let deployment = Deployment::new(shape, history, seed);
         let world = World::new(seed);
+        configure(&deployment.cluster);
         deployment.cluster.start_all().await.expect("empty disks that work");
         world.sleep_ms(8_000..10_000).await;
 
