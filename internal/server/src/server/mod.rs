@@ -225,8 +225,11 @@ impl Server {
 
         let routes = api::grpc_routes(&api, AdminApi::new(api.clone(), operations));
         let dispatch = api::DirectRoute::to(api::kv_service(&api));
-        let actuator =
-            api::actuator::router(Arc::clone(&metrics), Arc::clone(&health), actuator_info(&config));
+        let actuator = api::actuator::router(
+            Arc::clone(&metrics),
+            Arc::clone(&health),
+            actuator_info(&config),
+        );
         let web = api::http_router(&api, routes.clone(), actuator);
         let web = Web::new(web, &api.gate(), &in_flight, &config.cors, &config.node.host);
 
