@@ -11,7 +11,6 @@
 //! Locking: `peers` is held while the hints change, so that a hint cannot overtake a new stream.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -19,13 +18,13 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use tokio::net::TcpStream;
 use tokio::runtime::Handle;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::crash_hints::CrashHints;
 use crate::cluster::NodeName;
+use crate::net::refuses_connections;
 
 /// The times after the end of the last stream at which probes start. An exiting process closes its
 /// sockets one by one, so its listener may still accept or drop the first probes.
@@ -121,8 +120,7 @@ async fn probe(detector: Weak<CrashDetector>, node: NodeName, address: SocketAdd
 
 async fn is_refused(address: SocketAddr, delay: Duration) -> bool {
     sleep(delay).await;
-    let connection = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
-    matches!(connection, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
+    refuses_connections(address, PROBE_TIMEOUT).await
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! traffic) and `server` (trace export).
 
 mod channel;
+mod probe;
 pub mod tls;
 
 pub use kvstore_client::Endpoint;
@@ -13,3 +14,4 @@ pub use kvstore_client::raw::{
 };
 
 pub use self::channel::{ChannelClosed, KeepAlive, open, open_over, root};
+pub use self::probe::refuses_connections;
