@@ -205,7 +205,6 @@ impl Server {
         let monitor = Monitor::new(&config, &storage, tls.as_ref(), &health, &metrics);
         metrics::watch(&metrics, &health, &storage);
 
-        let held = metrics.held.clone();
         let grpc_port = grpc.as_ref().map_or(http.address.port(), |grpc| grpc.address.port());
         let api = Api::new(
             storage.router.clone(),
@@ -225,11 +224,8 @@ impl Server {
 
         let routes = api::grpc_routes(&api, AdminApi::new(api.clone(), operations));
         let dispatch = api::DirectRoute::to(api::kv_service(&api));
-        let actuator = api::actuator::router(
-            Arc::clone(&metrics),
-            Arc::clone(&health),
-            actuator_info(&config),
-        );
+        let info = actuator_info(&config);
+        let actuator = api::actuator::router(Arc::clone(&metrics), Arc::clone(&health), info);
         let web = api::http_router(&api, routes.clone(), actuator);
         let web = Web::new(web, &api.gate(), &in_flight, &config.cors, &config.node.host);
 
@@ -240,7 +236,7 @@ impl Server {
             workers: Arc::clone(&workers),
             stopping: stopping.clone(),
             tls: tls.clone(),
-            held,
+            held: metrics.held.clone(),
             lanes: PeerStreamAcceptor {
                 service: storage.cluster.service(),
                 runtime: Handle::current(),
