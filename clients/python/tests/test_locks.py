@@ -360,6 +360,25 @@ assert revoked.lease.wait_lost() and not kept.lease.lost
     subprocess.run([sys.executable, "-c", program], check=True, timeout=PATIENCE_SECONDS)
 
 
+def test_exit_does_not_wait_for_a_stream_that_a_daemon_thread_has_locked(endpoints: str) -> None:
+    program = """
+import grpc, sys, threading
+from kvstore._drain import _DrainedCall
+channel = grpc.insecure_channel(sys.argv[1], [("SingleThreadedUnaryStream", 1)])
+call = channel.unary_stream("/kvstore.v1.KvService/Watch")(b"")
+proxy = _DrainedCall(call)
+
+# Separate globals, so that the thread keeps only gRPC's call alive.
+locked = threading.Event()
+names = {"call": call, "locked": locked, "never": threading.Event()}
+hold = "with call._state.condition: locked.set(); never.wait()"
+threading.Thread(target=exec, args=(hold, names), daemon=True).start()
+locked.wait()
+"""
+    address = endpoints.split(",", maxsplit=1)[0].removeprefix("http://")
+    subprocess.run([sys.executable, "-c", program, address], check=True, timeout=PATIENCE_SECONDS)
+
+
 @pytest.mark.parametrize(("holder", "revoked"), [(1, [1, 1]), (77, [1])])
 def test_waiter_revokes_only_its_own_abandoned_lease(run: Run, serve: Serve, holder: int, revoked: list[int]) -> None:
     def watch(request: Any, context: Any) -> Iterator[Any]:

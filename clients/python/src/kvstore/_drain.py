@@ -9,6 +9,7 @@ nothing if they are missing.
 from __future__ import annotations
 
 import os
+import sys
 from typing import Any
 
 import grpc
@@ -49,6 +50,10 @@ class _DrainedCall:
             raise
 
     def __del__(self) -> None:
+        # At exit, Python stops daemon threads even if they hold the call's lock, so draining could wait forever.
+        if sys.is_finalizing():
+            return
+
         # In a forked child, the call belongs to the parent.
         if self._intact and self._process == os.getpid():
             FORKS.run_unless_forking(self._drain)
