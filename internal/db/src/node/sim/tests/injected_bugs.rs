@@ -29,6 +29,13 @@ fn plan(bug: Bug, random: &mut StdRng) -> Plan {
     match bug {
         Bug::SkippedSync => plan.appetite.network = false,
         Bug::UnconfirmedRead | Bug::CommitWithoutQuorum => plan.appetite.disks = false,
+        Bug::BlindRetry => {
+            // The bug needs a lost reply to a forwarded write that has no request id.
+            plan.appetite.disks = false;
+            plan.load.plain = 6;
+            plan.load.repeating = 1;
+            plan.load.thinks_ms_max = 5;
+        }
         Bug::LateSharedRead => plan.shape.groups = 2,
         Bug::EarlyPurge => {
             plan.shape.log_keep = 0;
@@ -77,7 +84,7 @@ fn acknowledgement_without_a_majority_is_caught() {
 #[test]
 #[ignore = "long"]
 fn retry_without_request_id_is_caught() {
-    is_caught(Bug::BlindRetry, 25);
+    is_caught(Bug::BlindRetry, 10);
 }
 
 #[test]
