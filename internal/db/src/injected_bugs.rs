@@ -135,7 +135,7 @@ pub enum Bug {
     UnmonitoredHealth,
     /// Nodes do not compare their links, so a badly connected node keeps or regains its leaderships.
     UncomparedLinks,
-    /// A crash hint starts an election at once, although the leader has not waived its lease.
+    /// A crash hint starts an election immediately, although the leader has not waived its lease.
     HintOverridesLease,
     /// A leader serves lease reads after it has waived its lease.
     WaivedLeaseRead,

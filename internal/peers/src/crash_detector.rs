@@ -75,7 +75,7 @@ impl CrashDetector {
         StreamGuard { detector: Arc::clone(self), node: node.clone() }
     }
 
-    /// Forgets the disconnected peers that are no longer members.
+    /// Forgets the disconnected peers that are not members.
     pub(super) fn retain(&self, is_member: impl Fn(&NodeName) -> bool) {
         self.peers.lock().retain(|node, peer| {
             let is_kept = peer.streams > 0 || is_member(node);

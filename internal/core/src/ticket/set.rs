@@ -1,6 +1,6 @@
 //! Waits for many tickets with one waker and one timer.
 //!
-//! A log entry completes many pipelined writes at once. Checking all tickets after a wake-up is
+//! A log entry completes many pipelined writes together. Checking all tickets after a wake-up is
 //! therefore much cheaper than `FuturesUnordered` with a task and a timer for each write.
 
 use std::collections::VecDeque;

@@ -1,5 +1,5 @@
 //! CPU cache prefetching. A memtable's nodes are scattered over its arena, so scans and large
-//! batches request several nodes at once instead of waiting for one cache miss after another.
+//! batches request several nodes together instead of waiting for one cache miss after another.
 
 pub(super) const CACHE_LINE_BYTES: usize = 64;
 
