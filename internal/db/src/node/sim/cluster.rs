@@ -25,6 +25,7 @@ use crate::prelude::*;
 use crate::raft::files::remove_files;
 use crate::raft::log::{LogOptions, LogStore};
 use crate::raft::process::Process;
+use crate::raft::state::is_engine_of;
 use crate::raft::types::{GroupId, NodeName, ReplicaId};
 use crate::raft::{self, Budget, CommitterRuntime, Committers, DiskSpace, Replica};
 use crate::storage::Environment;
@@ -269,7 +270,7 @@ impl Cluster {
     }
 
     /// The nodes that may join.
-    pub(crate) fn spares(&self) -> Vec<NodeIndex> {
+    pub fn spares(&self) -> Vec<NodeIndex> {
         self.standing(|standing| standing == Standing::Spare)
     }
 
@@ -363,6 +364,25 @@ impl Cluster {
         Ok(())
     }
 
+    /// Checks that the running nodes have replicas, logs and engines only for the current layout.
+    pub fn check_erased(&self) -> std::result::Result<(), String> {
+        let current = self.state().ok_or("no node has a cluster state")?.current_groups();
+        let kept: Vec<_> = current.ids().map(|id| GroupId(id.0)).chain([GroupId::META]).collect();
+
+        for (node, running) in self.all_running() {
+            let mut groups = running.log.groups();
+            groups.extend(running.node.replicas().iter().map(|replica| replica.group()));
+            groups.retain(|group| !kept.contains(group));
+
+            let mut engines = running.node.environment.list().map_err(|error| error.to_string())?;
+            engines.retain(|name| !kept.iter().any(|group| is_engine_of(*group, name)));
+            if !groups.is_empty() || !engines.is_empty() {
+                return Err(format!("node {node} has not erased {groups:?} and {engines:?}"));
+            }
+        }
+        Ok(())
+    }
+
     /// Stops nodes that were removed from the cluster, because they no longer receive state
     /// updates.
     pub(crate) fn switch_off_removed(&self, state: &ClusterState) {
@@ -379,7 +399,15 @@ impl Cluster {
         u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
+    /// Returns the shard groups of generation 0, and the later groups of the newest cluster state.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
+        let state = self.state();
+        let named = state.iter().flat_map(|state| state.numbered()).map(|(id, _)| id);
+        let later: Vec<_> = named.filter(|id| id.generation() > 0).map(|id| GroupId(id.0)).collect();
+        self.configured_groups().chain(later)
+    }
+
+    fn configured_groups(&self) -> impl Iterator<Item = GroupId> + use<> {
         (0..self.shape.groups + u32::from(self.shape.whole)).map(GroupId)
     }
 
@@ -521,7 +549,7 @@ impl Cluster {
             downtime,
             self.shape.etcd,
             NodeOptions {
-                routes: self.groups().map(ShardRoute::new).collect(),
+                routes: self.configured_groups().map(ShardRoute::new).collect(),
                 origin: self.origin(index),
                 is_alone: self.present().len() == 1,
                 log: Arc::clone(&log),

@@ -19,6 +19,7 @@ use super::access;
 use super::cluster::{Cluster, Incarnation};
 use super::network::NodeIndex;
 use super::record::Record;
+use crate::prelude::*;
 use crate::raft::state::state_hash;
 use crate::raft::types::{GroupId, LogId, ReplicaId};
 use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END};
@@ -40,8 +41,13 @@ pub struct Invariants {
     erased: BTreeSet<(GroupId, ReplicaId)>,
     /// The hash of the state after each entry.
     hashes: BTreeMap<(GroupId, LogId), u64>,
-    /// Identifies the last cancelled split whose child shards were forgotten.
+    /// Identifies the last cancelled split whose targets were forgotten.
     split_fence: u64,
+}
+
+/// Returns the groups of a node's shard replicas, including retired replicas that it has not erased.
+fn shard_groups(running: &Incarnation) -> impl Iterator<Item = GroupId> + use<> {
+    running.node.replicas().into_iter().map(|replica| replica.group())
 }
 
 impl Invariants {
@@ -77,7 +83,7 @@ impl Invariants {
         self.forget_cancelled_shards();
 
         for (node, running) in self.cluster.all_running() {
-            for group in self.cluster.groups() {
+            for group in shard_groups(&running) {
                 if let Err(what) = self.check_replica(node, &running, group) {
                     self.record.violate(format!("node {node}, {group}: {what}"));
                 }
@@ -85,11 +91,12 @@ impl Invariants {
         }
     }
 
-    /// A split that follows a cancelled split creates new Raft groups under the same ids. Forgets
+    /// After a cancellation, a first split creates new Raft groups under the same ids. Forgets
     /// the logs of the old groups, and checks that all of their replicas were erased first.
     fn forget_cancelled_shards(&mut self) {
         let Some(state) = self.cluster.state() else { return };
-        if state.split_fence() <= self.split_fence || state.split_cancellation().is_some() {
+        let reuses_ids = state.next_groups().is_some_and(|next| next.generation() == 0);
+        if state.split_fence() <= self.split_fence || !reuses_ids {
             return;
         }
 
@@ -105,9 +112,7 @@ impl Invariants {
     }
 
     fn check_replica_ids(&mut self, node: NodeIndex, running: &Incarnation) {
-        let here: BTreeSet<_> = self
-            .cluster
-            .groups()
+        let here: BTreeSet<_> = shard_groups(running)
             .chain([GroupId::META])
             .filter_map(|group| Some((group, running.find_replica(group)?.id())))
             .collect();
@@ -186,7 +191,7 @@ impl Invariants {
 
     fn check_states(&mut self, check: fn(&Self, &dyn StorageEngine) -> Result<(), String>) {
         for (node, running) in self.cluster.all_running() {
-            for group in self.cluster.groups() {
+            for group in shard_groups(&running) {
                 let Some(replica) = running.find_replica(group) else { continue };
                 let state = replica.state();
                 let Some(applied) = state.applied() else { continue };

@@ -385,7 +385,9 @@ impl Nemesis {
         let name = self.cluster.name(to).clone();
         tokio::spawn(async move {
             // Ignore errors, because a leadership transfer may not be possible at the moment.
-            let _ = running.route(group).move_leader(&name).await;
+            if let Some(route) = running.node.route(group) {
+ let _ = route.move_leader(&name).await;
+}
         });
     }
 

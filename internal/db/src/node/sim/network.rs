@@ -91,6 +91,8 @@ struct State {
     random: StdRng,
     weather: Weather,
     cuts: BTreeSet<(NodeIndex, NodeIndex)>,
+    /// The group whose log entries are lost.
+    stalled: Option<GroupId>,
     /// The links on which a firewall refuses the connections of the first node to the second.
     refusals: BTreeSet<(NodeIndex, NodeIndex)>,
     /// The hints of each node's latest transport.
@@ -129,6 +131,7 @@ impl SimNetwork {
             random: StdRng::seed_from_u64(seed),
             weather: Weather::FINE,
             cuts: BTreeSet::new(),
+            stalled: None,
             refusals: BTreeSet::new(),
             crash_hints: BTreeMap::new(),
             link_delays: BTreeMap::new(),
@@ -182,6 +185,17 @@ impl SimNetwork {
             self.cut(node, other);
             self.cut(other, node);
         }
+    }
+
+    /// Drops the log entries of `group`, so that its leader appends entries but cannot commit them.
+    pub fn stall(&self, group: GroupId) {
+        self.state.lock().stalled = Some(group);
+    }
+
+    fn is_stalled(&self, message: &Bytes) -> bool {
+        let Some(group) = self.state.lock().stalled else { return false };
+        let Some((to, Request::Append(append))) = Request::decode(message) else { return false };
+        to.group == group && !append.entries.is_empty()
     }
 
     /// Resets the connections that `from` has opened to `to`, and refuses new ones.
@@ -254,11 +268,12 @@ impl SimNetwork {
         self.bandwidth.sent_bytes(node)
     }
 
-    /// Removes all cuts, firewalls, link delays and bandwidth limits.
+    /// Removes all cuts, stalls, firewalls, link delays and bandwidth limits.
     pub fn heal(&self) {
         self.bandwidth.remove_limits();
         self.state.lock().link_delays.clear();
         self.state.lock().cuts.clear();
+        self.state.lock().stalled = None;
         self.state.lock().refusals.clear();
     }
 
@@ -460,6 +475,10 @@ async fn deliver_all(
     while let Some(Parcel { at, transit, message, answer }) = waiting.recv().await {
         sleep_until(at).await;
         OptionFuture::from(transit).await;
+        if network.is_stalled(&message) {
+            continue;
+        }
+
         let request_bytes = message.len();
         let endpoint = match network.fate(from, to) {
             Fate::Arrives(endpoint) => endpoint,

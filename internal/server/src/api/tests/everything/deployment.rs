@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::api::{self, AdminApi, Api, Member, Observer, Operations};
 use crate::backup::{self, Agent};
 use crate::budget::{Account, Budget, ClientId};
-use crate::cluster::{ShardLayout, SplitPreference, VersionGate as _};
+use crate::cluster::{KeyGroups, ShardGroups, ShardLayout, SplitPreference, VersionGate as _};
 use crate::config::EtcdSettings;
 use crate::node::sim::{Cluster, NodeIndex, Shape};
 use crate::node::{Node, ShardRoute, SplitPolicy};
@@ -87,11 +87,16 @@ impl Deployment {
         self.services.lock()[&index].clone()
     }
 
-    /// Returns the nodes that are down or have not learned that the split has ended.
-    pub(super) fn unaware_of_split(&self) -> Vec<NodeIndex> {
-        let source = GroupId(self.cluster.shape.groups);
-        let is_aware =
-            |node| self.cluster.running(node).is_some_and(|it| it.route(source).was_split());
+    /// Returns the key group rule that the operator requests.
+    pub(super) fn key_groups(&self) -> Option<KeyGroups> {
+        self.manual_split.get()?.key_groups
+    }
+
+    /// Returns the nodes that are down or have not learned that `sources` are retired.
+    pub(super) fn unaware_of_switch(&self, sources: ShardGroups) -> Vec<NodeIndex> {
+        let is_retired =
+            |node: &Node| node.route(GroupId(sources.first)).is_some_and(|it| it.was_split());
+        let is_aware = |node| self.cluster.running(node).is_some_and(|it| is_retired(&it.node));
         self.cluster.present().into_iter().filter(|node| !is_aware(*node)).collect()
     }
 

@@ -6,8 +6,9 @@
 //! bug.
 
 use super::lifecycle::Extent::{self, EtcdUntilFive, Full, UntilSplit, WrongClocks};
+use super::resharding::{AimedFault, Fault, Stage};
 use super::run::{Report, run_with};
-use super::workloads;
+use super::workloads::{self, Workload};
 use crate::injected_bugs::{self, Bug};
 use crate::node::sim::seeds::selected;
 
@@ -222,4 +223,69 @@ fn etcd_keys_that_vanish_with_their_history_are_found() {
 #[ignore = "long"]
 fn fixed_timeout_of_a_large_append_is_found() {
     assert_found(Bug::FixedTransferTimeout, Full, 0, &["the overload"]);
+}
+
+/// Like [`assert_found`], with `faults` in every resharding. Most seeds find these bugs.
+fn assert_found_in_resharding(
+    bug: Bug,
+    faults: &'static [AimedFault],
+    select: fn() -> Vec<Box<dyn Workload>>,
+    symptoms: &[&str],
+) {
+    let run = |seed| run_with(seed, Extent::Resharding(Some(faults)), select);
+    assert_found_by(bug, run, 0, symptoms);
+}
+
+#[test]
+#[ignore = "long"]
+fn resharding_that_closes_with_a_prepared_transaction_is_found() {
+    assert_found_in_resharding(
+        Bug::CloseWithPreparedTxn,
+        &[],
+        workloads::of_transactions,
+        &["is torn"],
+    );
+}
+
+#[test]
+#[ignore = "long"]
+fn resharding_with_the_last_version_of_one_source_is_found() {
+    assert_found_in_resharding(
+        Bug::OneSourceVersion,
+        &[],
+        workloads::of_versions,
+        &["got version"],
+    );
+}
+
+#[test]
+#[ignore = "long"]
+fn resharding_with_the_clock_of_one_source_is_found() {
+    let faults =
+        &[(Stage::Copying, Fault::SlowCoordinator), (Stage::Draining, Fault::SlowCoordinator)];
+    assert_found_in_resharding(
+        Bug::OneSourceClock,
+        faults,
+        workloads::of_expiry_at_switch,
+        &["reappeared"],
+    );
+}
+
+#[test]
+#[ignore = "long"]
+fn resharding_that_drops_the_fingerprint_of_a_merged_batch_is_found() {
+    let bug = Bug::MergedBatchWithoutFingerprint;
+    assert_found_in_resharding(bug, &[], workloads::of_per_shard_batches, &["unwritten"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn resharding_that_reopens_a_source_without_the_fence_is_found() {
+    let faults = &[(Stage::TargetsOpen, Fault::StalledMetaGroup)];
+    assert_found_in_resharding(
+        Bug::ReopenWithoutFence,
+        faults,
+        workloads::of_versions,
+        &["got version"],
+    );
 }

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use super::Check;
 use super::client::Client;
+use super::resharding::{Absence, AimedFault};
 use super::run::eventually;
 use super::world::World;
 use crate::api::ClusterAdmin as _;
@@ -30,6 +31,8 @@ pub(super) enum Extent {
     Etcd,
     /// Like `Etcd`, but the run ends once the cluster has five nodes.
     EtcdUntilFive,
+    /// The cluster is resharded four times, each time with these faults or with random faults.
+    Resharding(Option<&'static [AimedFault]>),
 }
 
 impl Extent {
@@ -73,6 +76,7 @@ pub(super) struct Operator<'a> {
     pub(super) world: &'a World,
     pub(super) cluster: &'a Cluster,
     pub(super) nemesis: Nemesis,
+    pub(super) absence: Option<Absence>,
 }
 
 impl<'a> Operator<'a> {
@@ -85,13 +89,16 @@ impl<'a> Operator<'a> {
         let mut nemesis =
             Nemesis::new(cluster, &world.record, &appetite, world.random(0..u64::MAX));
         (0..cluster.shape.nodes()).for_each(|node| nemesis.turn_clock(node));
-        Self { client, world, cluster, nemesis }
+        Self { client, world, cluster, nemesis, absence: None }
     }
 
     pub(super) async fn run(mut self, extent: Extent) -> Check {
         use Phase::{
             GrayFailure, GrowToFive, GrowToThree, Renew, Shrink, Split, Standalone, Upgrade,
         };
+        if let Extent::Resharding(script) = extent {
+            return Box::pin(self.reshard_repeatedly(script)).await;
+        }
         if extent.is_etcd() {
             let phases = [Standalone, GrowToThree, GrowToFive, Shrink, Renew];
             for phase in if extent == Extent::Etcd { &phases[..] } else { &phases[..3] } {
@@ -166,7 +173,7 @@ impl<'a> Operator<'a> {
     }
 
     /// Injects a few random faults, and then repairs them.
-    async fn disturb(&mut self) {
+    pub(super) async fn disturb(&mut self) {
         for _ in 0..self.world.random(1..=3) {
             self.world.sleep_ms(1..400).await;
             match self.world.random(0..6) {
@@ -289,7 +296,7 @@ impl<'a> Operator<'a> {
     }
 
     /// Restarts each node with the new binary, and then raises the cluster version.
-    async fn upgrade(&mut self) -> Check {
+    pub(super) async fn upgrade(&mut self) -> Check {
         let nodes = self.cluster.present();
         let disturbed = self.world.pick(&nodes);
         for node in nodes {

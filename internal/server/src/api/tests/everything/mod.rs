@@ -13,6 +13,7 @@
 //! | `deployment` | a simulated cluster (`node/sim`) with the API on each node |
 //! | `lifecycle`, `split`, `wrong_clocks` | the operator's phases, and the faults |
 //! | `overload` | large writes on narrow links |
+//! | `resharding` | a separate lifecycle through 1, 4, 6, 2 and 1 shards |
 //! | `run` | one run from start to verdict |
 //! | `degraded_node` | separate scenarios in which clients and peers avoid a degraded node |
 //! | `failover` | the latency of each kind of call while a killed leader is replaced |
@@ -33,6 +34,7 @@ mod injected_bugs;
 mod lifecycle;
 mod liveness;
 mod overload;
+mod resharding;
 mod run;
 mod slow_disks;
 mod split;
@@ -41,6 +43,7 @@ mod world;
 mod wrong_clocks;
 
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -126,16 +129,28 @@ const SEEDS_FOR_RARE_EVENTS: usize = 20;
 #[test]
 #[ignore = "long"]
 fn all_features_work_together_under_faults() {
-    run_seeds(TEST, |seed| run(seed, Extent::Full), &[RARE_EVENTS, RARE_INDEX_EVENTS].concat());
+    run_seeds(
+        TEST,
+        SEEDS,
+        |seed| run(seed, Extent::Full),
+        &[RARE_EVENTS, RARE_INDEX_EVENTS].concat(),
+    );
 }
 
 /// Runs the selected seeds, and prints how often each event occurred.
-fn run_seeds(test: &str, run: impl Fn(u64) -> Report + Sync, rare_events: &[&str]) {
-    let (seeds, began) = (selected(SEEDS, &[]), Instant::now());
+fn run_seeds(
+    test: &str,
+    default_count: u64,
+    run: impl Fn(u64) -> Report + Sync,
+    rare_events: &[&str],
+) {
+    let (seeds, began) = (selected(default_count, &[]), Instant::now());
     let count = seeds.len();
     let reports = Mutex::new(Vec::new());
     run_all(test, seeds, |seed| {
-        let report = run(seed);
+        // A panic must not keep the remaining seeds from running.
+        let report =
+            catch_unwind(AssertUnwindSafe(|| run(seed))).unwrap_or_else(|_| Report::of_panic());
         if let Some(violation) = &report.violation {
             println!("seed {seed}: {violation}\nreplay with {}", replay_command(test, seed));
         }
@@ -203,7 +218,12 @@ fn indexes_work_under_faults() {
     let extent = |seed: u64| if seed % 2 == 1 { Extent::FromVersion4 } else { Extent::Full };
     let run = |seed| run_with(seed, extent(seed), workloads::of_indexes);
     let upgrade_events = ["index: query at version 4", "index: options rejected at version 4"];
-    run_seeds("everything::indexes_work", run, &[RARE_INDEX_EVENTS, &upgrade_events].concat());
+    run_seeds(
+        "everything::indexes_work",
+        SEEDS,
+        run,
+        &[RARE_INDEX_EVENTS, &upgrade_events].concat(),
+    );
 }
 
 #[test]
@@ -234,7 +254,7 @@ fn etcd_mode_works_with_one_seed() {
 #[ignore = "long"]
 fn etcd_mode_works_under_faults() {
     let run = |seed| run_with(seed, Extent::Etcd, workloads::etcd::all);
-    run_seeds("everything::etcd_mode_works_under", run, RARE_ETCD_EVENTS);
+    run_seeds("everything::etcd_mode_works_under", SEEDS, run, RARE_ETCD_EVENTS);
 }
 
 /// Two runs of a seed have the same messages, responses and states at every millisecond.

@@ -13,12 +13,12 @@ use futures::future::try_join;
 use futures::stream::{FuturesUnordered, TryStreamExt as _};
 use tokio::time::{Instant, sleep};
 
-use super::Check;
 use super::client::{Client, TIMEOUT};
 use super::deployment::Deployment;
 use super::lifecycle::{Extent, Operator};
 use super::workloads::{self, Workload};
 use super::world::World;
+use super::{Check, resharding};
 use crate::cluster::{KeyGroups, ShardLayout, VersionGate as _};
 use crate::node::LogLimits;
 use crate::node::sim::{Invariants, Shape, panics, shape, simulate};
@@ -30,6 +30,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The replicas' state hashes are compared once in this many polling intervals.
 const POLLS_PER_HASH: u32 = 200;
 
+/// The rule of the runs that have key groups.
+pub(super) const KEY_GROUPS: KeyGroups = KeyGroups { delimiter: '/', segments: 2 };
+
 /// The result of a run.
 #[derive(Debug)]
 pub(super) struct Report {
@@ -40,6 +43,13 @@ pub(super) struct Report {
     /// Hashes of all events and of all messages between nodes.
     #[expect(dead_code, reason = "replays compare the printed report")]
     trace: (u64, u64),
+}
+
+impl Report {
+    pub(super) fn of_panic() -> Self {
+        let violation = Some("the run panicked; see the output above".to_owned());
+        Self { violation, events: BTreeMap::new(), took_ms: 0, trace: (0, 0) }
+    }
 }
 
 pub(super) fn run(seed: u64, extent: Extent) -> Report {
@@ -55,8 +65,11 @@ pub(super) fn run_with(
     simulate(seed, async || {
         let (mut world, panics_before) = (World::new(seed), panics());
         world.workloads = select();
-        let deployment =
-            if extent.is_etcd() { deploy_etcd(&world, seed) } else { deploy(&world, seed, extent) };
+        let deployment = match extent {
+            Extent::Resharding(script) => resharding::deploy(&world, seed, script.is_some()),
+            _ if extent.is_etcd() => deploy_etcd(&world, seed),
+            _ => deploy(&world, seed, extent),
+        };
         if has_crash_hints(seed) {
             deployment.cluster.enable_crash_hints(&deployment.cluster.random_lease_readers());
         }
@@ -99,19 +112,13 @@ pub(super) fn has_key_groups(seed: u64) -> bool {
 /// Creates the cluster. In every third seed, the operator splits it with key groups, and into fewer
 /// shards than configured.
 fn deploy(world: &World, seed: u64, extent: Extent) -> Arc<Deployment> {
-    let history = ChangeLogLimits {
-        // Some runs keep the change log for only 2 seconds, so that watchers fall behind and are
-        // reset.
-        time: Duration::from_secs(world.pick(&[2, 600, 600])),
-        bytes: 1 << 20,
-    };
+    let history = random_history(world);
     let version_max = Some(if extent == Extent::FromVersion4 { 4 } else { 2 });
     let shape = Shape { version_max, ..random_shape(world) };
     if !has_key_groups(seed) {
         return Deployment::new(shape, history, seed);
     }
-    let key_groups = Some(KeyGroups { delimiter: '/', segments: 2 });
-    let layout = ShardLayout { shards: shape.groups, key_groups };
+    let layout = ShardLayout { shards: shape.groups, key_groups: Some(KEY_GROUPS) };
     let deployment = Deployment::new(Shape { groups: layout.shards + 2, ..shape }, history, seed);
     deployment.manual_split.get_or_init(|| layout);
     deployment
@@ -126,7 +133,12 @@ fn deploy_etcd(world: &World, seed: u64) -> Arc<Deployment> {
     Deployment::new(shape, history, seed)
 }
 
-fn random_shape(world: &World) -> Shape {
+/// Some runs keep the change log for only 2 seconds, so that watchers fall behind and are reset.
+pub(super) fn random_history(world: &World) -> ChangeLogLimits {
+    ChangeLogLimits { time: Duration::from_secs(world.pick(&[2, 600, 600])), bytes: 1 << 20 }
+}
+
+pub(super) fn random_shape(world: &World) -> Shape {
     let election_timeout = Duration::from_millis(world.random(200..300));
     Shape {
         founders: 1,

@@ -13,9 +13,10 @@ use super::lifecycle::Operator;
 use super::world::SplitSpan;
 use crate::api::ClusterAdmin as _;
 use crate::backup::key_group_rule;
-use crate::cluster::{Capability, ClusterState, ShardLayout};
+use crate::cluster::{Capability, ClusterState, ShardGroups, ShardLayout};
 use crate::error::Reason;
 use crate::node::sim::{Cluster, NodeIndex, Weather};
+use crate::prelude::*;
 use crate::proto::admin::SplitClusterRequest;
 use crate::raft::Replica;
 use crate::raft::types::GroupId;
@@ -28,9 +29,9 @@ const POSTPONEMENT_SECONDS: u32 = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     NotStarted,
-    /// The child shards are being created.
+    /// The targets are being created.
     Planned,
-    /// All child shards are ready to receive rows.
+    /// All targets are ready to receive rows.
     Copying,
     /// The source shard rejects writes.
     Closed,
@@ -43,7 +44,11 @@ const fn source(cluster: &Cluster) -> GroupId {
     GroupId(cluster.shape.groups)
 }
 
-fn children(cluster: &Cluster) -> u32 {
+fn initial_shard(cluster: &Cluster) -> ShardGroups {
+    ShardGroups { first: source(cluster).0, layout: ShardLayout::ungrouped(1) }
+}
+
+fn targets(cluster: &Cluster) -> u32 {
     cluster.state().map_or(cluster.shape.groups, |state| state.layout().shards)
 }
 
@@ -52,13 +57,13 @@ fn stage(cluster: &Cluster) -> Stage {
         let leader = cluster.leader(group).and_then(|node| cluster.running(node));
         leader.and_then(|node| node.find_replica(group)).is_some_and(|replica| holds(&replica))
     };
-    let is_receiving = |child| at_leader(GroupId(child), |it| it.state().is_receiving());
+    let is_receiving = |target| at_leader(GroupId(target), |it| it.state().is_receiving());
     match cluster.state() {
-        Some(state) if state.whole.is_none() => Stage::Ended,
+        Some(state) if state.current_groups() != initial_shard(cluster) => Stage::Ended,
         Some(state) if state.is_splitting() => {
             if at_leader(source(cluster), |it| it.state().is_closed()) {
                 Stage::Closed
-            } else if (0..children(cluster)).all(is_receiving) {
+            } else if (0..targets(cluster)).all(is_receiving) {
                 Stage::Copying
             } else {
                 Stage::Planned
@@ -78,7 +83,10 @@ async fn burst_at_each_step(client: &Client<'_>) -> Check {
             return Err(format!("the split is stuck at {last:?}"));
         }
         sleep(POLL_INTERVAL).await;
-        let now = (stage(&deployment.cluster), deployment.unaware_of_split().len());
+        let now = (
+            stage(&deployment.cluster),
+            deployment.unaware_of_switch(initial_shard(&deployment.cluster)).len(),
+        );
         if now != last && now.0 >= Stage::Copying {
             world.burst();
         }
@@ -114,7 +122,12 @@ impl Operator<'_> {
         } else {
             "split: at the newest version"
         });
-        let span = SplitSpan { started: world.now(), ended: None, cluster_version };
+        let span = SplitSpan {
+            started: world.now(),
+            ended: None,
+            cluster_version,
+            sources: initial_shard(cluster),
+        };
         world.split.set(Some(span));
         let postponed_until = self.postpone_split().await?;
         self.admit(3).await?;
@@ -193,7 +206,8 @@ impl Operator<'_> {
             Err(error) if error.reason() == Reason::FailedPrecondition => Ok(false),
             cancelled => cancelled.map(|_| true),
         };
-        let is_cancelled = client.until_ok("cancelling the split", attempt).await?;
+        let is_accepted = client.until_ok("cancelling the split", attempt).await?;
+        let is_cancelled = is_accepted && stage(self.cluster) != Stage::Ended;
 
         if is_cancelled {
             self.world.count("split: cancelled");
@@ -216,26 +230,26 @@ impl Operator<'_> {
         }
     }
 
-    async fn wait_for(&self, target: Stage) {
+    async fn wait_for(&self, wanted: Stage) {
         let deadline = Instant::now() + TIMEOUT;
-        while stage(self.cluster) < target && Instant::now() < deadline {
+        while stage(self.cluster) < wanted && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
         logging::info!(stage = ?stage(self.cluster), "injecting a fault into the split");
         self.world.count("fault: during the split");
     }
 
-    /// Returns the nodes that lead a child shard, except for the node that leads the source shard.
-    fn child_leaders(&self) -> Vec<NodeIndex> {
+    /// Returns the nodes that lead a target, except for the node that leads the source shard.
+    fn target_leaders(&self) -> Vec<NodeIndex> {
         let cluster = self.cluster;
-        let leaders = (0..children(cluster)).filter_map(|child| cluster.leader(GroupId(child)));
+        let leaders = (0..targets(cluster)).filter_map(|target| cluster.leader(GroupId(target)));
         leaders.filter(|node| Some(*node) != cluster.leader(source(cluster))).collect()
     }
 
-    /// Pauses the leader of a child shard while rows are in flight to it.
+    /// Pauses the leader of a target while rows are in flight to it.
     async fn delay_copied_rows(&self) {
         self.wait_for(Stage::Copying).await;
-        let leaders = self.child_leaders();
+        let leaders = self.target_leaders();
         if !leaders.is_empty() {
             self.pause(self.world.pick(&leaders), 100..700).await;
         }
@@ -244,13 +258,13 @@ impl Operator<'_> {
     /// Pauses a node that the split does not need, so that it misses the end of the split.
     async fn leave_node_behind(&self) {
         self.wait_for(Stage::Closed).await;
-        let mut needed = self.child_leaders();
+        let mut needed = self.target_leaders();
         needed.extend(self.cluster.leader(source(self.cluster)));
         let mut nodes = self.cluster.present();
         nodes.retain(|node| !needed.contains(node));
         if nodes.is_empty() {
             self.wait_for(Stage::Ended).await;
-            nodes = self.client.deployment.unaware_of_split();
+            nodes = self.client.deployment.unaware_of_switch(initial_shard(self.cluster));
         }
         if !nodes.is_empty() {
             self.pause(self.world.pick(&nodes), 200..1_000).await;
@@ -262,8 +276,8 @@ impl Operator<'_> {
         let (world, cluster) = (self.world, self.cluster);
         let stages = [Stage::Planned, Stage::Copying, Stage::Closed, Stage::Ended];
         self.wait_for(world.pick(&stages)).await;
-        let child = GroupId(world.random(0..children(cluster)));
-        let leader = cluster.leader(world.pick(&[source(cluster), child, GroupId::META]));
+        let target = GroupId(world.random(0..targets(cluster)));
+        let leader = cluster.leader(world.pick(&[source(cluster), target, GroupId::META]));
         let node = leader.unwrap_or_else(|| self.nemesis.some_node());
         match world.random(0..4) {
             0 | 1 => {

@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Check;
 use super::workloads::{self, Workload};
+use crate::cluster::ShardGroups;
 use crate::node::sim::Record;
 use crate::proto::v1::{Item, item};
 
@@ -64,12 +65,13 @@ impl Snapshot {
     }
 }
 
-/// The start and end times of the shard split in a simulation run.
+/// The start and end times of the latest resharding in a simulation run.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SplitSpan {
     pub(super) started: Moment,
     pub(super) ended: Option<Moment>,
     pub(super) cluster_version: u32,
+    pub(super) sources: ShardGroups,
 }
 
 /// The state shared by all clients of a run.

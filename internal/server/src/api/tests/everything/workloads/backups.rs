@@ -97,7 +97,8 @@ impl Workload for Backups {
             let (world, started) = (client.world, client.world.now());
             // Keep a layout with key groups, because another rule would scatter most batches, whose
             // retries are then rejected (`backup/parts`).
-            let layout = client.deployment.manual_split.get().copied();
+            let layout =
+                client.deployment.manual_split.get().copied().filter(|it| it.key_groups.is_some());
             let layout = layout.unwrap_or_else(|| ShardLayout::ungrouped(world.random(1..=4)));
             let Some(backup) = create(client, layout).await else { return Ok(()) };
             world.count("backup");

@@ -8,6 +8,7 @@ use super::super::client::Client;
 use super::super::world::{Entry, Snapshot, World};
 use super::requests::{add, get, keys, txn};
 use super::{Profile, Step, Workload};
+use crate::prelude::*;
 use crate::proto::v1::{Consistency, item, operation_result};
 
 const PREFIX: &str = "bank/";
@@ -49,10 +50,10 @@ async fn transfer(client: &Client<'_>) -> Check {
 }
 
 async fn audit(client: &Client<'_>) -> Check {
-    if client.world.is_splitting() {
-        // Prefer nodes that still route to the shard being split, because only those nodes can
-        // switch to the child shards in the middle of a read.
-        client.prefer(&client.deployment.unaware_of_split());
+    if let Some(split) = client.world.split.get().filter(|split| split.ended.is_none()) {
+        // Prefer nodes that still route to the sources, because only those nodes can
+        // switch to the targets in the middle of a read.
+        client.prefer(&client.deployment.unaware_of_switch(split.sources));
     }
     let Ok(found) = client.get_many(&keys(PREFIX, ACCOUNTS), Consistency::Snapshot).await else {
         return Ok(());
@@ -76,7 +77,10 @@ impl Workload for Bank {
             transfer(client).await?;
             // Keep transferring while nodes learn that the split has ended. Without new writes, a
             // stale read from the source shard would look correct.
-            let has_ended = || deployment.cluster.state().is_some_and(|it| it.whole.is_none());
+            let has_ended = || {
+                let sources = world.split.get().map(|split| split.sources);
+                deployment.cluster.state().is_some_and(|it| Some(it.current_groups()) != sources)
+            };
             while client.number == 0 && world.is_splitting() && has_ended() {
                 world.sleep_ms(1..3).await;
                 transfer(client).await?;

@@ -236,7 +236,7 @@ impl Causality {
         let world = client.world;
         let acknowledged = self.chains.each_ref().map(|chain| chain.acknowledged.get());
         // Without key groups, a range covers several shards and needs a snapshot.
-        let needs_snapshot = client.deployment.manual_split.get().is_none() || world.one_in(3);
+        let needs_snapshot = client.deployment.key_groups().is_none() || world.one_in(3);
         let level = if needs_snapshot { Consistency::Snapshot } else { Consistency::Linearizable };
 
         let (path, found) = match world.random(0..12) {

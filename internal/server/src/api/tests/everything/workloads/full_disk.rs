@@ -18,6 +18,7 @@ use super::{Profile, Step, Workload};
 use crate::cluster::{Capability, VersionGate as _};
 use crate::error::{Error, Reason};
 use crate::node::sim::{Cluster, NodeIndex, Shape, shape, simulate, wait};
+use crate::prelude::*;
 use crate::proto::v1::{Consistency, DeleteRangeRequest};
 use crate::raft::types::GroupId;
 use crate::shard::ChangeLogLimits;
@@ -40,13 +41,14 @@ fn sends_notices(cluster: &Cluster) -> bool {
 
 /// Returns the nodes that have a replica of the first shard and do not lead it.
 fn followers(cluster: &Cluster) -> Vec<NodeIndex> {
-    let holders = cluster.holders(GroupId(0)).into_iter();
-    holders.filter(|node| Some(*node) != cluster.leader(GroupId(0))).collect()
+    let first = GroupId(cluster.state().expect("a node is running").current_groups().first);
+    let holders = cluster.holders(first).into_iter();
+    holders.filter(|node| Some(*node) != cluster.leader(first)).collect()
 }
 
 /// Returns one key under `prefix` for each shard, in shard order.
 fn key_per_shard(cluster: &Cluster, prefix: &str) -> Vec<String> {
-    let layout = cluster.state().expect("a node is running").layout();
+    let layout = cluster.state().expect("a node is running").current_groups().layout;
     let candidates = keys(prefix, 100);
     let find = |shard| candidates.iter().find(|key| layout.slice_of(key.as_bytes()) == shard);
     (0..layout.shards).map(|shard| find(shard).expect("enough candidates").clone()).collect()

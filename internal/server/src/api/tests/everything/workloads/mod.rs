@@ -15,6 +15,7 @@ mod delete_range;
 pub(super) mod etcd;
 mod events;
 mod expiry;
+mod expiry_at_switch;
 mod fenced_lock;
 mod full_disk;
 mod indexes;
@@ -23,13 +24,15 @@ mod leases;
 mod lists;
 mod metadata;
 mod patches;
+mod per_shard_batches;
 mod queries;
 mod registers;
-mod requests;
+pub(super) mod requests;
 mod restore_points;
 mod retries;
 mod snapshots;
 mod ttl_updates;
+mod versions;
 mod watch;
 
 use futures::future::LocalBoxFuture;
@@ -89,6 +92,17 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
     workloads
 }
 
+/// Returns [`all`] workloads, and those that check what only several sources can break.
+pub(super) fn of_resharding(seed: u64) -> Vec<Box<dyn Workload>> {
+    let mut workloads: Vec<Box<dyn Workload>> = vec![
+        Box::new(per_shard_batches::PerShardBatches::default()),
+        Box::new(versions::Versions::new(2)),
+        Box::new(expiry_at_switch::ExpiryAtSwitch { clients: 3 }),
+    ];
+    workloads.extend(all(seed));
+    workloads
+}
+
 /// Returns the workloads for which the seeds in `injected_bugs` were chosen. Another workload would
 /// change the random numbers of every run.
 pub(super) fn without_indexes(seed: u64) -> Vec<Box<dyn Workload>> {
@@ -143,6 +157,26 @@ pub(super) fn of_causality() -> Vec<Box<dyn Workload>> {
 /// Like [`of_leases`], for expiry.
 pub(super) fn of_expiry() -> Vec<Box<dyn Workload>> {
     vec![Box::new(expiry::Expiry::default())]
+}
+
+/// Like [`of_leases`], with so many expiring keys that some expire during each switch.
+pub(super) fn of_expiry_at_switch() -> Vec<Box<dyn Workload>> {
+    vec![Box::new(expiry_at_switch::ExpiryAtSwitch { clients: 100 })]
+}
+
+/// Like [`of_leases`], for key versions.
+pub(super) fn of_versions() -> Vec<Box<dyn Workload>> {
+    vec![Box::new(versions::Versions::new(6))]
+}
+
+/// Like [`of_leases`], for `per_shard` batches.
+pub(super) fn of_per_shard_batches() -> Vec<Box<dyn Workload>> {
+    vec![Box::new(per_shard_batches::PerShardBatches::default())]
+}
+
+/// Like [`of_leases`], for cross-shard transactions.
+pub(super) fn of_transactions() -> Vec<Box<dyn Workload>> {
+    vec![Box::new(bank::Bank), Box::new(batches::Batches::default())]
 }
 
 /// Like [`of_leases`], for TTL updates, patches and queries.

@@ -9,26 +9,30 @@ use crate::proto::v1::{
 };
 
 /// Returns `count` keys under `prefix`. After the split they usually fall into several shards.
-pub(super) fn keys(prefix: &str, count: usize) -> Vec<String> {
+pub(in super::super) fn keys(prefix: &str, count: usize) -> Vec<String> {
     (0..count).map(|number| format!("{prefix}{number}")).collect()
 }
 
-pub(super) fn put(key: &str, value: u64) -> PutRequest {
+pub(in super::super) fn put(key: &str, value: u64) -> PutRequest {
     let content = Some(put_request::Content::Value(value.to_string()));
     PutRequest { key: key.to_owned(), content, ..PutRequest::default() }
 }
 
 /// Returns a batch that stores `value` under all `keys`.
-pub(super) fn batch(keys: &[String], value: u64, request_id: Option<String>) -> BatchPutRequest {
+pub(in super::super) fn batch(
+    keys: &[String],
+    value: u64,
+    request_id: Option<String>,
+) -> BatchPutRequest {
     let entries = keys.iter().map(|key| (key.clone(), value.to_string())).collect();
     BatchPutRequest { entries, request_id, ..BatchPutRequest::default() }
 }
 
-pub(super) fn txn(operations: impl IntoIterator<Item = Operation>) -> TxnRequest {
+pub(in super::super) fn txn(operations: impl IntoIterator<Item = Operation>) -> TxnRequest {
     TxnRequest { operations: operations.into_iter().collect(), ..TxnRequest::default() }
 }
 
-pub(super) fn add(key: &str, by: i64) -> Operation {
+pub(in super::super) fn add(key: &str, by: i64) -> Operation {
     add_with(key, by, AddOperation::default())
 }
 

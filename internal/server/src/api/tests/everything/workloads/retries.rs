@@ -141,6 +141,22 @@ impl Workload for Retries {
         })
     }
 
+    /// After a merge, every retry must still get its first result, although it has fewer shards.
+    fn finish<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
+        Box::pin(async move {
+            if client.world.split.get().is_none_or(|split| split.sources.layout.shards == 1) {
+                return Ok(());
+            }
+
+            let completed = self.completed.borrow().clone();
+            for earlier in completed {
+                earlier.check(&client.send_until_ok(earlier.write.clone()).await?)?;
+                client.world.count("retry: after the last merge");
+            }
+            client.world.check_finals(&client.read_all().await?)
+        })
+    }
+
     fn check_restored<'a>(&'a self, client: &'a Client<'_>, backup: &'a Snapshot) -> Step<'a> {
         Box::pin(async move {
             let mut completed = self.completed.borrow().clone();

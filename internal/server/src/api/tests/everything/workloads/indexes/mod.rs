@@ -182,7 +182,7 @@ async fn check_plan(client: &Client<'_>) -> Check {
 
 impl Indexes {
     /// Checks a failed query that was sent at `sent`. Faults may make any query fail, but a ready
-    /// index must stay available, even in the child shards of a split.
+    /// index must stay available, even in the targets of a resharding.
     fn observe_error(&self, world: &World, search: &Search, sent: Moment, error: &Error) -> Check {
         let is_building = is_rejection(error, "index");
         if !is_building && !is_rejection(error, "command") {

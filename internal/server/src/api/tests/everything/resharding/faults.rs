@@ -1,0 +1,229 @@
+//! The faults of a resharding. Its critical stages take milliseconds, so each fault waits for a stage.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::super::Check;
+use super::super::lifecycle::Operator;
+use super::Absence;
+use super::stages::{Resharding, Stage};
+use crate::node::sim::{GrayFault, NodeIndex};
+use crate::raft::types::GroupId;
+
+/// A fault, with the stage at which it begins.
+pub(in super::super) type AimedFault = (Stage, Fault);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in super::super) enum Fault {
+    Crash,
+    Pause,
+    Partition,
+    /// The operator cancels the resharding, and starts it again.
+    Cancel,
+    /// The meta group appends entries, but commits them only after the switch has timed out.
+    StalledMetaGroup,
+    /// A source or a target commits nothing for a while.
+    StalledShard,
+    /// The coordinator's next step reaches other nodes much later than its own node.
+    SlowCoordinator,
+    NarrowLinks,
+    DegradedNode,
+    /// A node is down or isolated until after the switch.
+    Absence,
+    /// All clocks jump, or all nodes restart with wrong clocks.
+    WrongClocks,
+    Join,
+    /// A few of the nemesis's faults, such as disk errors, message loss and power failures.
+    Random,
+}
+
+/// The faults that need no help from an absent node. Repeated entries are more likely.
+const LOCAL_FAULTS: &[Fault] = &[
+    Fault::Crash,
+    Fault::Crash,
+    Fault::Crash,
+    Fault::Pause,
+    Fault::Partition,
+    Fault::StalledMetaGroup,
+    Fault::StalledShard,
+    Fault::SlowCoordinator,
+    Fault::NarrowLinks,
+    Fault::DegradedNode,
+];
+
+const CLUSTER_FAULTS: &[Fault] =
+    &[Fault::Cancel, Fault::Cancel, Fault::WrongClocks, Fault::Join, Fault::Random];
+
+/// Each stage, with the event that counts its faults.
+const STAGES: [(Stage, &str); 6] = [
+    (Stage::Planned, "resharding: fault while planned"),
+    (Stage::Copying, "resharding: fault during the copy"),
+    (Stage::Draining, "resharding: fault during the drain"),
+    (Stage::Closed, "resharding: fault while closed"),
+    (Stage::TargetsOpen, "resharding: fault with open targets"),
+    (Stage::Switched, "resharding: fault after the switch"),
+];
+
+impl Operator<'_> {
+    /// Chooses one or two faults for the next resharding.
+    pub(super) fn random_faults(&self) -> Vec<AimedFault> {
+        let world = self.world;
+        let mut faults = Vec::new();
+        if self.absence.is_none() && self.cluster.present().len() >= 3 && world.one_in(5) {
+            faults.push((world.pick(&STAGES[..4]).0, Fault::Absence));
+        }
+
+        let has_all_nodes = self.absence.is_none() && faults.is_empty();
+        for _ in faults.len()..world.random(1..=2) {
+            let kinds =
+                if has_all_nodes && world.random(0..5) < 2 { CLUSTER_FAULTS } else { LOCAL_FAULTS };
+            faults.push((world.pick(&STAGES).0, world.pick(kinds)));
+        }
+        faults.sort_by_key(|(stage, _)| *stage);
+        faults
+    }
+
+    /// Injects `fault`, and repairs it unless it is an absence.
+    pub(super) async fn inject(&mut self, resharding: &Resharding<'_>, fault: Fault) -> Check {
+        let Self { world, cluster, .. } = *self;
+        if !matches!(fault, Fault::StalledMetaGroup | Fault::SlowCoordinator) && world.one_in(2) {
+            world.sleep_ms(0..25).await;
+        }
+
+        let stage = resharding.stage();
+        let node = self.victim_of(resharding);
+        logging::info!(?stage, ?fault, node = %cluster.name(node), "injecting a fault");
+        world.count(STAGES[stage as usize].1);
+
+        match fault {
+            Fault::Crash => {
+                world.count("fault: crash");
+                cluster.crash(node, world.one_in(2));
+                world.sleep_ms(1..1_500).await;
+                self.nemesis.start(node).await;
+            }
+            Fault::Pause => self.pause(node, 50..2_500).await,
+            Fault::Partition => {
+                world.count("fault: partition");
+                cluster.network.isolate(node);
+                world.sleep_ms(50..2_500).await;
+            }
+            Fault::Cancel => self.cancel_and_restart(resharding).await?,
+            Fault::StalledMetaGroup => {
+                cluster.network.stall(GroupId::META);
+                sleep(cluster.shape.election_timeout * world.random(6..24)).await;
+            }
+            Fault::StalledShard => {
+                cluster
+                    .network
+                    .stall(world.pick(&[resharding.random_source(), resharding.random_target()]));
+                world.sleep_ms(100..2_500).await;
+            }
+            Fault::SlowCoordinator => {
+                self.delay_from(resharding.coordinator().unwrap_or(node)).await
+            }
+            Fault::NarrowLinks => self.narrow_links(resharding).await?,
+            Fault::DegradedNode => {
+                let fault =
+                    world.pick(&[GrayFault::HungDisk, GrayFault::SlowDisk, GrayFault::Throttled]);
+                fault.during(cluster, &[node], world.sleep_ms(500..2_500)).await;
+            }
+            Fault::Absence => {
+                self.absence = Some(Absence { node, missed_switches: 0 });
+                if world.one_in(2) {
+                    cluster.crash(node, world.one_in(2));
+                }
+            }
+            Fault::WrongClocks if cluster.counts_downtime() => {
+                Box::pin(self.restart_with_wrong_clocks()).await?;
+            }
+            Fault::WrongClocks => {
+                for node in cluster.present() {
+                    self.nemesis.turn_clock(node);
+                }
+            }
+            Fault::Join => self.admit_spare().await?,
+            Fault::Random => self.disturb().await,
+        }
+
+        cluster.network.heal();
+        if let Some(absence) = self.absence {
+            cluster.network.isolate(absence.node);
+        }
+        Ok(())
+    }
+
+    /// Picks a node that has a role in the resharding, and is not absent.
+    fn victim_of(&self, resharding: &Resharding<'_>) -> NodeIndex {
+        let chosen = match self.world.random(0..6) {
+            0 | 1 => resharding.coordinator(),
+            2 => self.cluster.leader(resharding.random_source()),
+            3 => self.cluster.leader(resharding.random_target()),
+            4 => self.cluster.leader(GroupId::META),
+            _ => None,
+        };
+
+        let mut nodes = self.cluster.present();
+        nodes.retain(|node| self.absence.is_none_or(|absence| absence.node != *node));
+        chosen.filter(|node| nodes.contains(node)).unwrap_or_else(|| self.world.pick(&nodes))
+    }
+
+    async fn cancel_and_restart(&mut self, resharding: &Resharding<'_>) -> Check {
+        let coordinator = resharding.coordinator();
+        if !resharding.cancel().await? {
+            return Ok(());
+        }
+        self.world.count("resharding: cancelled");
+
+        // The sources must reopen without the coordinator's help.
+        if let Some(node) = coordinator.filter(|_| self.world.one_in(3)) {
+            self.cluster.crash(node, false);
+            self.world.sleep_ms(1..1_000).await;
+            self.nemesis.start(node).await;
+        }
+
+        // Otherwise the next attempt races with the remains of the cancelled attempt.
+        if !self.world.one_in(3) {
+            self.world.check_snapshot(&self.client.read_all().await?)?;
+            self.await_erased().await?;
+        }
+        resharding.start().await
+    }
+
+    /// Delays the messages that `node` sends, by too little to cause an election.
+    async fn delay_from(&self, node: NodeIndex) {
+        let delay = self.cluster.shape.election_timeout * 2 / 3;
+        for peer in self.cluster.present() {
+            self.cluster.network.set_delay(node, peer, delay);
+        }
+        sleep(delay).await;
+    }
+
+    /// Limits the bandwidth of all nodes. If the links can carry the clients' load, the resharding
+    /// must complete while they are still narrow.
+    async fn narrow_links(&self, resharding: &Resharding<'_>) -> Check {
+        let is_saturated = self.world.one_in(2);
+        let range = if is_saturated { 20_000..100_000 } else { 200_000..500_000 };
+        self.world.count("fault: narrow links");
+        for node in self.cluster.present() {
+            self.cluster.network.set_bandwidth(node, Some(self.world.random(range.clone())));
+        }
+
+        self.world.sleep_ms(100..300).await;
+        let switched = resharding.reach(Stage::Switched);
+        if is_saturated {
+            timeout(Duration::from_secs(3), switched).await.unwrap_or(Ok(()))
+        } else {
+            switched.await
+        }
+    }
+
+    /// Adds a node, unless all spare nodes have joined.
+    pub(super) async fn admit_spare(&mut self) -> Check {
+        match self.cluster.spares().first() {
+            Some(&node) => self.admit(node).await,
+            None => Ok(()),
+        }
+    }
+}
