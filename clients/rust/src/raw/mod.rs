@@ -325,7 +325,7 @@ impl Client {
         update_cluster_settings: admin(UpdateClusterSettingsRequest) -> UpdateClusterSettingsResponse, mutation;
         /// Raises the cluster version to the newest version that all nodes support.
         finish_upgrade: admin(FinishUpgradeRequest) -> FinishUpgradeResponse, mutation;
-        /// Starts the split of the cluster's initial shard.
+        /// Starts to change the cluster's shard count.
         split_cluster: admin(SplitClusterRequest) -> SplitClusterResponse, mutation;
         /// Starts a consistency check.
         start_check: admin(StartCheckRequest) -> StartCheckResponse, mutation;

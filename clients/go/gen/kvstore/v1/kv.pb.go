@@ -5363,13 +5363,12 @@ func (*GetRingRequest) Descriptor() ([]byte, []int) {
 // The responding node's view of the shards and their leaders.
 type GetRingResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Increases whenever the nodes or the replica placement change. A leader change does not increase
-	// it. In REST: a JSON string.
+	// Increases whenever the nodes, the shard count or the replica placement change. A leader change
+	// does not increase it. In REST: a JSON string.
 	Epoch uint64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// The number of shards. It is 1 until the cluster has more nodes than its replication factor, and
-	// fixed after that. A key's shard is `(xxh64(key, seed 0) * shards) >> 64`, where the hash covers
-	// the key's UTF-8 bytes and the product is an unsigned 128-bit integer. With `key_groups`, the
-	// hash covers only the key's group.
+	// The number of shards, which can grow or shrink with a new epoch. A key's shard is
+	// `(xxh64(key, seed 0) * shards) >> 64`, where the hash covers the key's UTF-8 bytes and the
+	// product is an unsigned 128-bit integer. With `key_groups`, the hash covers only the key's group.
 	Shards uint32 `protobuf:"varint,2,opt,name=shards,proto3" json:"shards,omitempty"`
 	// The cluster's nodes, ordered by id.
 	Nodes []*RingNode `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`

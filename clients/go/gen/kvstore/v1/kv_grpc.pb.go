@@ -125,9 +125,9 @@ type KvServiceClient interface {
 	// when the node stops.
 	//
 	// A watch can be resumed from a token on any node, even after restarts, leader changes and
-	// replica moves. If the changes after the token are no longer retained, or the data was restored
-	// or rolled back, the server sets `reset` and sends the current state, and the client must
-	// discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
+	// replica moves. If the changes after the token are no longer retained, the shard count changed,
+	// or the data was restored or rolled back, the server sets `reset` and sends the current state, and
+	// the client must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
 	// text/event-stream) whose `id` is the token.
 	Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchResponse], error)
 	// Long-polls for the changes after `token`, for clients that cannot read a stream. Without a
@@ -495,9 +495,9 @@ type KvServiceServer interface {
 	// when the node stops.
 	//
 	// A watch can be resumed from a token on any node, even after restarts, leader changes and
-	// replica moves. If the changes after the token are no longer retained, or the data was restored
-	// or rolled back, the server sets `reset` and sends the current state, and the client must
-	// discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
+	// replica moves. If the changes after the token are no longer retained, the shard count changed,
+	// or the data was restored or rolled back, the server sets `reset` and sends the current state, and
+	// the client must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
 	// text/event-stream) whose `id` is the token.
 	Watch(*WatchRequest, grpc.ServerStreamingServer[WatchResponse]) error
 	// Long-polls for the changes after `token`, for clients that cannot read a stream. Without a

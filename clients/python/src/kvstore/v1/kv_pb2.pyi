@@ -2325,14 +2325,13 @@ class GetRingResponse(google.protobuf.message.Message):
     KEY_GROUPS_FIELD_NUMBER: builtins.int
     CLUSTER_VERSION_FIELD_NUMBER: builtins.int
     epoch: builtins.int
-    """Increases whenever the nodes or the replica placement change. A leader change does not increase
-    it. In REST: a JSON string.
+    """Increases whenever the nodes, the shard count or the replica placement change. A leader change
+    does not increase it. In REST: a JSON string.
     """
     shards: builtins.int
-    """The number of shards. It is 1 until the cluster has more nodes than its replication factor, and
-    fixed after that. A key's shard is `(xxh64(key, seed 0) * shards) >> 64`, where the hash covers
-    the key's UTF-8 bytes and the product is an unsigned 128-bit integer. With `key_groups`, the
-    hash covers only the key's group.
+    """The number of shards, which can grow or shrink with a new epoch. A key's shard is
+    `(xxh64(key, seed 0) * shards) >> 64`, where the hash covers the key's UTF-8 bytes and the
+    product is an unsigned 128-bit integer. With `key_groups`, the hash covers only the key's group.
     """
     cluster_version: builtins.int
     """The cluster version, which all nodes support. Releases up to 0.2.0 report 0."""

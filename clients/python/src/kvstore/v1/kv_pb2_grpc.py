@@ -271,9 +271,9 @@ class KvServiceServicer(object):
         when the node stops.
 
         A watch can be resumed from a token on any node, even after restarts, leader changes and
-        replica moves. If the changes after the token are no longer retained, or the data was restored
-        or rolled back, the server sets `reset` and sends the current state, and the client must
-        discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
+        replica moves. If the changes after the token are no longer retained, the shard count changed,
+        or the data was restored or rolled back, the server sets `reset` and sends the current state, and
+        the client must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
         text/event-stream) whose `id` is the token.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)

@@ -2784,18 +2784,17 @@ export const GetRingRequestSchema: GenMessage<GetRingRequest> = /*@__PURE__*/
  */
 export type GetRingResponse = Message<"kvstore.v1.GetRingResponse"> & {
   /**
-   * Increases whenever the nodes or the replica placement change. A leader change does not increase
-   * it. In REST: a JSON string.
+   * Increases whenever the nodes, the shard count or the replica placement change. A leader change
+   * does not increase it. In REST: a JSON string.
    *
    * @generated from field: uint64 epoch = 1;
    */
   epoch: bigint;
 
   /**
-   * The number of shards. It is 1 until the cluster has more nodes than its replication factor, and
-   * fixed after that. A key's shard is `(xxh64(key, seed 0) * shards) >> 64`, where the hash covers
-   * the key's UTF-8 bytes and the product is an unsigned 128-bit integer. With `key_groups`, the
-   * hash covers only the key's group.
+   * The number of shards, which can grow or shrink with a new epoch. A key's shard is
+   * `(xxh64(key, seed 0) * shards) >> 64`, where the hash covers the key's UTF-8 bytes and the
+   * product is an unsigned 128-bit integer. With `key_groups`, the hash covers only the key's group.
    *
    * @generated from field: uint32 shards = 2;
    */
@@ -3793,9 +3792,9 @@ export const KvService: GenService<{
    * when the node stops.
    *
    * A watch can be resumed from a token on any node, even after restarts, leader changes and
-   * replica moves. If the changes after the token are no longer retained, or the data was restored
-   * or rolled back, the server sets `reset` and sends the current state, and the client must
-   * discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
+   * replica moves. If the changes after the token are no longer retained, the shard count changed,
+   * or the data was restored or rolled back, the server sets `reset` and sends the current state, and
+   * the client must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
    * text/event-stream) whose `id` is the token.
    *
    * @generated from rpc kvstore.v1.KvService.Watch

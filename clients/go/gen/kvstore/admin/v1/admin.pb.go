@@ -2551,9 +2551,11 @@ func (x *KeyGroupRule) GetSegments() uint32 {
 // The request of SplitCluster.
 type SplitClusterRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The number of shards, from 2 to `kvstore.hash-ring.shards`, which is also the default.
+	// The number of shards, from 1 to 4,096. If absent, a cluster that was never split uses the count
+	// of an automatic split, and any other cluster keeps its count.
 	Shards *uint32 `protobuf:"varint,1,opt,name=shards,proto3,oneof" json:"shards,omitempty"`
-	// The key group rule. The default is the rule in the nodes' settings, if there is one.
+	// The key group rule. The default is the rule in the nodes' settings, if there is one. A cluster
+	// with several shards keeps its rule.
 	KeyGroups *KeyGroupRule `protobuf:"bytes,2,opt,name=key_groups,json=keyGroups,proto3" json:"key_groups,omitempty"`
 	// If true, the request is only validated.
 	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
@@ -2619,9 +2621,9 @@ type SplitClusterResponse struct {
 	Shards uint32 `protobuf:"varint,1,opt,name=shards,proto3" json:"shards,omitempty"`
 	// The key group rule after the split. Absent if whole keys are hashed.
 	KeyGroups *KeyGroupRule `protobuf:"bytes,2,opt,name=key_groups,json=keyGroups,proto3" json:"key_groups,omitempty"`
-	// True if the split has begun, through this request or earlier.
+	// True if the cluster has this layout or is changing to it, through this request or earlier.
 	Started bool `protobuf:"varint,3,opt,name=started,proto3" json:"started,omitempty"`
-	// True if the split is complete.
+	// True if the cluster has this layout, and no resharding is running.
 	Done          bool `protobuf:"varint,4,opt,name=done,proto3" json:"done,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3350,7 +3352,7 @@ type ShardChange struct {
 	To string `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
 	// The current step: copying (the new replica receives data and log entries), joining (the new
 	// replica becomes a voter in place of the old one), leaving (the old replica is deleted), or
-	// splitting (the cluster's single shard is being copied into its child shards).
+	// splitting (a resharding is copying the shard into the new shards).
 	Step string `protobuf:"bytes,3,opt,name=step,proto3" json:"step,omitempty"`
 	// The number of log entries that the new replica is behind. 0 if it has caught up or its progress
 	// is unknown.
@@ -7837,9 +7839,11 @@ func (x *DeleteTokenResponse) GetPending() []string {
 type GetClusterHealthRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Whether to return the links of all members. By default, only the responding node's are returned.
-	AllLinks      bool `protobuf:"varint,1,opt,name=all_links,json=allLinks,proto3" json:"all_links,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	AllLinks bool `protobuf:"varint,1,opt,name=all_links,json=allLinks,proto3" json:"all_links,omitempty"`
+	// Whether to return a recommended shard count, which may need requests to other nodes.
+	RecommendShards bool `protobuf:"varint,2,opt,name=recommend_shards,json=recommendShards,proto3" json:"recommend_shards,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *GetClusterHealthRequest) Reset() {
@@ -7879,6 +7883,13 @@ func (x *GetClusterHealthRequest) GetAllLinks() bool {
 	return false
 }
 
+func (x *GetClusterHealthRequest) GetRecommendShards() bool {
+	if x != nil {
+		return x.RecommendShards
+	}
+	return false
+}
+
 // The health of all members.
 type GetClusterHealthResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -7889,9 +7900,16 @@ type GetClusterHealthResponse struct {
 	// The automatic split that the cluster is heading for. Absent if there is none.
 	PendingSplit *PendingSplit `protobuf:"bytes,3,opt,name=pending_split,json=pendingSplit,proto3" json:"pending_split,omitempty"`
 	// Whether the cluster is in etcd mode.
-	EtcdMode      bool `protobuf:"varint,4,opt,name=etcd_mode,json=etcdMode,proto3" json:"etcd_mode,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	EtcdMode bool `protobuf:"varint,4,opt,name=etcd_mode,json=etcdMode,proto3" json:"etcd_mode,omitempty"`
+	// The current number of shards. Releases up to 0.4.0 report 0.
+	Shards uint32 `protobuf:"varint,5,opt,name=shards,proto3" json:"shards,omitempty"`
+	// The running change of the shard count. Absent if there is none.
+	Resharding *Resharding `protobuf:"bytes,6,opt,name=resharding,proto3" json:"resharding,omitempty"`
+	// A better shard count. Absent without `recommend_shards`, during a resharding, and if the
+	// observed requests would not gain from another count.
+	Recommendation *ShardRecommendation `protobuf:"bytes,7,opt,name=recommendation,proto3" json:"recommendation,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *GetClusterHealthResponse) Reset() {
@@ -7952,6 +7970,166 @@ func (x *GetClusterHealthResponse) GetEtcdMode() bool {
 	return false
 }
 
+func (x *GetClusterHealthResponse) GetShards() uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return 0
+}
+
+func (x *GetClusterHealthResponse) GetResharding() *Resharding {
+	if x != nil {
+		return x.Resharding
+	}
+	return nil
+}
+
+func (x *GetClusterHealthResponse) GetRecommendation() *ShardRecommendation {
+	if x != nil {
+		return x.Recommendation
+	}
+	return nil
+}
+
+// A running change of the shard count.
+type Resharding struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of shards after the switch.
+	Shards uint32 `protobuf:"varint,1,opt,name=shards,proto3" json:"shards,omitempty"`
+	// The key group rule after the switch. Absent if whole keys are hashed.
+	KeyGroups *KeyGroupRule `protobuf:"bytes,2,opt,name=key_groups,json=keyGroups,proto3" json:"key_groups,omitempty"`
+	// A human-readable name of the current step, such as "copying". Empty if the node that
+	// coordinates the resharding did not report it.
+	Phase string `protobuf:"bytes,3,opt,name=phase,proto3" json:"phase,omitempty"`
+	// The estimated share of the data that is copied, from 0 to 1. It falls if the copy restarts.
+	// Absent if there is no estimate.
+	Progress *float64 `protobuf:"fixed64,4,opt,name=progress,proto3,oneof" json:"progress,omitempty"`
+	// A human-readable reason why the resharding last had to retry. Usually empty.
+	Detail        string `protobuf:"bytes,5,opt,name=detail,proto3" json:"detail,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Resharding) Reset() {
+	*x = Resharding{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[125]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Resharding) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Resharding) ProtoMessage() {}
+
+func (x *Resharding) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[125]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Resharding.ProtoReflect.Descriptor instead.
+func (*Resharding) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{125}
+}
+
+func (x *Resharding) GetShards() uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return 0
+}
+
+func (x *Resharding) GetKeyGroups() *KeyGroupRule {
+	if x != nil {
+		return x.KeyGroups
+	}
+	return nil
+}
+
+func (x *Resharding) GetPhase() string {
+	if x != nil {
+		return x.Phase
+	}
+	return ""
+}
+
+func (x *Resharding) GetProgress() float64 {
+	if x != nil && x.Progress != nil {
+		return *x.Progress
+	}
+	return 0
+}
+
+func (x *Resharding) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+// The shard count that suits the cluster's nodes and its observed requests.
+type ShardRecommendation struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of shards.
+	Shards uint32 `protobuf:"varint,1,opt,name=shards,proto3" json:"shards,omitempty"`
+	// A human-readable reason for that number.
+	Reason        string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShardRecommendation) Reset() {
+	*x = ShardRecommendation{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[126]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShardRecommendation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShardRecommendation) ProtoMessage() {}
+
+func (x *ShardRecommendation) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[126]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShardRecommendation.ProtoReflect.Descriptor instead.
+func (*ShardRecommendation) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{126}
+}
+
+func (x *ShardRecommendation) GetShards() uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return 0
+}
+
+func (x *ShardRecommendation) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 // The health of one node. The measurements are absent for a node that is down or standalone, and
 // below cluster version 4.
 type NodeHealth struct {
@@ -7979,14 +8157,17 @@ type NodeHealth struct {
 	EtcdUrl string `protobuf:"bytes,10,opt,name=etcd_url,json=etcdUrl,proto3" json:"etcd_url,omitempty"`
 	// The node's links to the other members, ordered by peer. For a node other than the responding
 	// one, empty without all_links, if the node is unreachable, and below cluster version 5.
-	Links         []*PeerLink `protobuf:"bytes,11,rep,name=links,proto3" json:"links,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Links []*PeerLink `protobuf:"bytes,11,rep,name=links,proto3" json:"links,omitempty"`
+	// A human-readable reason why the node holds no replica of any shard. Empty if it holds one, or
+	// is draining, leaving or lost.
+	NoReplicaReason string `protobuf:"bytes,12,opt,name=no_replica_reason,json=noReplicaReason,proto3" json:"no_replica_reason,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *NodeHealth) Reset() {
 	*x = NodeHealth{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7998,7 +8179,7 @@ func (x *NodeHealth) String() string {
 func (*NodeHealth) ProtoMessage() {}
 
 func (x *NodeHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[125]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8011,7 +8192,7 @@ func (x *NodeHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeHealth.ProtoReflect.Descriptor instead.
 func (*NodeHealth) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{125}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *NodeHealth) GetId() string {
@@ -8091,6 +8272,13 @@ func (x *NodeHealth) GetLinks() []*PeerLink {
 	return nil
 }
 
+func (x *NodeHealth) GetNoReplicaReason() string {
+	if x != nil {
+		return x.NoReplicaReason
+	}
+	return ""
+}
+
 // The network link from a node to another member, as that node measures it.
 type PeerLink struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -8106,7 +8294,7 @@ type PeerLink struct {
 
 func (x *PeerLink) Reset() {
 	*x = PeerLink{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8118,7 +8306,7 @@ func (x *PeerLink) String() string {
 func (*PeerLink) ProtoMessage() {}
 
 func (x *PeerLink) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[126]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8131,7 +8319,7 @@ func (x *PeerLink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerLink.ProtoReflect.Descriptor instead.
 func (*PeerLink) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{126}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *PeerLink) GetPeer() string {
@@ -8166,7 +8354,7 @@ type CordonNodeRequest struct {
 
 func (x *CordonNodeRequest) Reset() {
 	*x = CordonNodeRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8178,7 +8366,7 @@ func (x *CordonNodeRequest) String() string {
 func (*CordonNodeRequest) ProtoMessage() {}
 
 func (x *CordonNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[127]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8191,7 +8379,7 @@ func (x *CordonNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonNodeRequest.ProtoReflect.Descriptor instead.
 func (*CordonNodeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{127}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *CordonNodeRequest) GetId() string {
@@ -8210,7 +8398,7 @@ type CordonNodeResponse struct {
 
 func (x *CordonNodeResponse) Reset() {
 	*x = CordonNodeResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8222,7 +8410,7 @@ func (x *CordonNodeResponse) String() string {
 func (*CordonNodeResponse) ProtoMessage() {}
 
 func (x *CordonNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[128]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8235,7 +8423,7 @@ func (x *CordonNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CordonNodeResponse.ProtoReflect.Descriptor instead.
 func (*CordonNodeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{128}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{130}
 }
 
 // Identifies a node to uncordon.
@@ -8249,7 +8437,7 @@ type UncordonNodeRequest struct {
 
 func (x *UncordonNodeRequest) Reset() {
 	*x = UncordonNodeRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8261,7 +8449,7 @@ func (x *UncordonNodeRequest) String() string {
 func (*UncordonNodeRequest) ProtoMessage() {}
 
 func (x *UncordonNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[129]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8274,7 +8462,7 @@ func (x *UncordonNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UncordonNodeRequest.ProtoReflect.Descriptor instead.
 func (*UncordonNodeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{129}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *UncordonNodeRequest) GetId() string {
@@ -8293,7 +8481,7 @@ type UncordonNodeResponse struct {
 
 func (x *UncordonNodeResponse) Reset() {
 	*x = UncordonNodeResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8305,7 +8493,7 @@ func (x *UncordonNodeResponse) String() string {
 func (*UncordonNodeResponse) ProtoMessage() {}
 
 func (x *UncordonNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[130]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8318,7 +8506,7 @@ func (x *UncordonNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UncordonNodeResponse.ProtoReflect.Descriptor instead.
 func (*UncordonNodeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{130}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{132}
 }
 
 // Cancels the running split.
@@ -8330,7 +8518,7 @@ type CancelSplitRequest struct {
 
 func (x *CancelSplitRequest) Reset() {
 	*x = CancelSplitRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8342,7 +8530,7 @@ func (x *CancelSplitRequest) String() string {
 func (*CancelSplitRequest) ProtoMessage() {}
 
 func (x *CancelSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[131]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8355,10 +8543,10 @@ func (x *CancelSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSplitRequest.ProtoReflect.Descriptor instead.
 func (*CancelSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{131}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{133}
 }
 
-// The cluster is unsplit, and no split is running.
+// The cluster keeps its shard count, and no resharding is running.
 type CancelSplitResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// False if no split was running.
@@ -8369,7 +8557,7 @@ type CancelSplitResponse struct {
 
 func (x *CancelSplitResponse) Reset() {
 	*x = CancelSplitResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8381,7 +8569,7 @@ func (x *CancelSplitResponse) String() string {
 func (*CancelSplitResponse) ProtoMessage() {}
 
 func (x *CancelSplitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[132]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8394,7 +8582,7 @@ func (x *CancelSplitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelSplitResponse.ProtoReflect.Descriptor instead.
 func (*CancelSplitResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{132}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *CancelSplitResponse) GetCancelled() bool {
@@ -8420,7 +8608,7 @@ type RevokeLeasesRequest struct {
 
 func (x *RevokeLeasesRequest) Reset() {
 	*x = RevokeLeasesRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8432,7 +8620,7 @@ func (x *RevokeLeasesRequest) String() string {
 func (*RevokeLeasesRequest) ProtoMessage() {}
 
 func (x *RevokeLeasesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[133]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8445,7 +8633,7 @@ func (x *RevokeLeasesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeLeasesRequest.ProtoReflect.Descriptor instead.
 func (*RevokeLeasesRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{133}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *RevokeLeasesRequest) GetOwner() string {
@@ -8482,7 +8670,7 @@ type RevokeLeasesResponse struct {
 
 func (x *RevokeLeasesResponse) Reset() {
 	*x = RevokeLeasesResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8494,7 +8682,7 @@ func (x *RevokeLeasesResponse) String() string {
 func (*RevokeLeasesResponse) ProtoMessage() {}
 
 func (x *RevokeLeasesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[134]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8507,7 +8695,7 @@ func (x *RevokeLeasesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeLeasesResponse.ProtoReflect.Descriptor instead.
 func (*RevokeLeasesResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{134}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *RevokeLeasesResponse) GetLeases() uint64 {
@@ -8537,7 +8725,7 @@ type ContinuousBackup struct {
 
 func (x *ContinuousBackup) Reset() {
 	*x = ContinuousBackup{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8549,7 +8737,7 @@ func (x *ContinuousBackup) String() string {
 func (*ContinuousBackup) ProtoMessage() {}
 
 func (x *ContinuousBackup) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[135]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8562,7 +8750,7 @@ func (x *ContinuousBackup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContinuousBackup.ProtoReflect.Descriptor instead.
 func (*ContinuousBackup) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{135}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *ContinuousBackup) GetRetentionSeconds() uint32 {
@@ -8590,7 +8778,7 @@ type GetContinuousBackupRequest struct {
 
 func (x *GetContinuousBackupRequest) Reset() {
 	*x = GetContinuousBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8602,7 +8790,7 @@ func (x *GetContinuousBackupRequest) String() string {
 func (*GetContinuousBackupRequest) ProtoMessage() {}
 
 func (x *GetContinuousBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[136]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8615,7 +8803,7 @@ func (x *GetContinuousBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetContinuousBackupRequest.ProtoReflect.Descriptor instead.
 func (*GetContinuousBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{136}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *GetContinuousBackupRequest) GetSettingsOnly() bool {
@@ -8645,7 +8833,7 @@ type GetContinuousBackupResponse struct {
 
 func (x *GetContinuousBackupResponse) Reset() {
 	*x = GetContinuousBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8657,7 +8845,7 @@ func (x *GetContinuousBackupResponse) String() string {
 func (*GetContinuousBackupResponse) ProtoMessage() {}
 
 func (x *GetContinuousBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[137]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8670,7 +8858,7 @@ func (x *GetContinuousBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetContinuousBackupResponse.ProtoReflect.Descriptor instead.
 func (*GetContinuousBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{137}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *GetContinuousBackupResponse) GetSettings() *ContinuousBackup {
@@ -8724,7 +8912,7 @@ type RestoreGap struct {
 
 func (x *RestoreGap) Reset() {
 	*x = RestoreGap{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8736,7 +8924,7 @@ func (x *RestoreGap) String() string {
 func (*RestoreGap) ProtoMessage() {}
 
 func (x *RestoreGap) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[138]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8749,7 +8937,7 @@ func (x *RestoreGap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreGap.ProtoReflect.Descriptor instead.
 func (*RestoreGap) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{138}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *RestoreGap) GetFromMs() uint64 {
@@ -8788,7 +8976,7 @@ type RestorableWindow struct {
 
 func (x *RestorableWindow) Reset() {
 	*x = RestorableWindow{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8800,7 +8988,7 @@ func (x *RestorableWindow) String() string {
 func (*RestorableWindow) ProtoMessage() {}
 
 func (x *RestorableWindow) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[139]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8813,7 +9001,7 @@ func (x *RestorableWindow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestorableWindow.ProtoReflect.Descriptor instead.
 func (*RestorableWindow) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{139}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *RestorableWindow) GetFirstMs() uint64 {
@@ -8848,7 +9036,7 @@ type SetContinuousBackupRequest struct {
 
 func (x *SetContinuousBackupRequest) Reset() {
 	*x = SetContinuousBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8860,7 +9048,7 @@ func (x *SetContinuousBackupRequest) String() string {
 func (*SetContinuousBackupRequest) ProtoMessage() {}
 
 func (x *SetContinuousBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[140]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8873,7 +9061,7 @@ func (x *SetContinuousBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetContinuousBackupRequest.ProtoReflect.Descriptor instead.
 func (*SetContinuousBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{140}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *SetContinuousBackupRequest) GetSettings() *ContinuousBackup {
@@ -8892,7 +9080,7 @@ type SetContinuousBackupResponse struct {
 
 func (x *SetContinuousBackupResponse) Reset() {
 	*x = SetContinuousBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8904,7 +9092,7 @@ func (x *SetContinuousBackupResponse) String() string {
 func (*SetContinuousBackupResponse) ProtoMessage() {}
 
 func (x *SetContinuousBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[141]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8917,7 +9105,7 @@ func (x *SetContinuousBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetContinuousBackupResponse.ProtoReflect.Descriptor instead.
 func (*SetContinuousBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{141}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{143}
 }
 
 // Selects events.
@@ -8935,7 +9123,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8947,7 +9135,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[142]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8960,7 +9148,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{142}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *ListEventsRequest) GetLimit() uint32 {
@@ -8999,7 +9187,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9011,7 +9199,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[143]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9024,7 +9212,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{143}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *ListEventsResponse) GetEvents() []*ClusterEvent {
@@ -9071,7 +9259,7 @@ type ClusterEvent struct {
 
 func (x *ClusterEvent) Reset() {
 	*x = ClusterEvent{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9083,7 +9271,7 @@ func (x *ClusterEvent) String() string {
 func (*ClusterEvent) ProtoMessage() {}
 
 func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[144]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9096,7 +9284,7 @@ func (x *ClusterEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterEvent.ProtoReflect.Descriptor instead.
 func (*ClusterEvent) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{144}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *ClusterEvent) GetTimeMs() uint64 {
@@ -9160,7 +9348,7 @@ type RecordRestoreRequest struct {
 
 func (x *RecordRestoreRequest) Reset() {
 	*x = RecordRestoreRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9172,7 +9360,7 @@ func (x *RecordRestoreRequest) String() string {
 func (*RecordRestoreRequest) ProtoMessage() {}
 
 func (x *RecordRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[145]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9185,7 +9373,7 @@ func (x *RecordRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordRestoreRequest.ProtoReflect.Descriptor instead.
 func (*RecordRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{145}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *RecordRestoreRequest) GetSource() string {
@@ -9232,7 +9420,7 @@ type RecordRestoreResponse struct {
 
 func (x *RecordRestoreResponse) Reset() {
 	*x = RecordRestoreResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9244,7 +9432,7 @@ func (x *RecordRestoreResponse) String() string {
 func (*RecordRestoreResponse) ProtoMessage() {}
 
 func (x *RecordRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[146]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9257,7 +9445,7 @@ func (x *RecordRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordRestoreResponse.ProtoReflect.Descriptor instead.
 func (*RecordRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{146}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{148}
 }
 
 // An automatic split that has not begun.
@@ -9274,14 +9462,16 @@ type PendingSplit struct {
 	// True if an operator has postponed the split, and that postponement has not ended.
 	Postponed bool `protobuf:"varint,5,opt,name=postponed,proto3" json:"postponed,omitempty"`
 	// Human-readable descriptions of what the split changes.
-	Effects       []string `protobuf:"bytes,6,rep,name=effects,proto3" json:"effects,omitempty"`
+	Effects []string `protobuf:"bytes,6,rep,name=effects,proto3" json:"effects,omitempty"`
+	// A human-readable reason why the cluster needs more shards.
+	Reason        string `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PendingSplit) Reset() {
 	*x = PendingSplit{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9293,7 +9483,7 @@ func (x *PendingSplit) String() string {
 func (*PendingSplit) ProtoMessage() {}
 
 func (x *PendingSplit) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[147]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9306,7 +9496,7 @@ func (x *PendingSplit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingSplit.ProtoReflect.Descriptor instead.
 func (*PendingSplit) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{147}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *PendingSplit) GetShards() uint32 {
@@ -9351,6 +9541,13 @@ func (x *PendingSplit) GetEffects() []string {
 	return nil
 }
 
+func (x *PendingSplit) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 // Delays the automatic split.
 type PostponeSplitRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -9363,7 +9560,7 @@ type PostponeSplitRequest struct {
 
 func (x *PostponeSplitRequest) Reset() {
 	*x = PostponeSplitRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9375,7 +9572,7 @@ func (x *PostponeSplitRequest) String() string {
 func (*PostponeSplitRequest) ProtoMessage() {}
 
 func (x *PostponeSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[148]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9388,7 +9585,7 @@ func (x *PostponeSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PostponeSplitRequest.ProtoReflect.Descriptor instead.
 func (*PostponeSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{148}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *PostponeSplitRequest) GetSeconds() uint32 {
@@ -9409,7 +9606,7 @@ type PostponeSplitResponse struct {
 
 func (x *PostponeSplitResponse) Reset() {
 	*x = PostponeSplitResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9421,7 +9618,7 @@ func (x *PostponeSplitResponse) String() string {
 func (*PostponeSplitResponse) ProtoMessage() {}
 
 func (x *PostponeSplitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[149]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9434,7 +9631,7 @@ func (x *PostponeSplitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PostponeSplitResponse.ProtoReflect.Descriptor instead.
 func (*PostponeSplitResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{149}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *PostponeSplitResponse) GetUntilMs() uint64 {
@@ -9457,7 +9654,7 @@ type PredictSplitRequest struct {
 
 func (x *PredictSplitRequest) Reset() {
 	*x = PredictSplitRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9469,7 +9666,7 @@ func (x *PredictSplitRequest) String() string {
 func (*PredictSplitRequest) ProtoMessage() {}
 
 func (x *PredictSplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[150]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9482,7 +9679,7 @@ func (x *PredictSplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredictSplitRequest.ProtoReflect.Descriptor instead.
 func (*PredictSplitRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{150}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *PredictSplitRequest) GetShards() uint32 {
@@ -9499,7 +9696,7 @@ func (x *PredictSplitRequest) GetKeyGroups() *KeyGroupRule {
 	return nil
 }
 
-// The predicted shard sizes.
+// The predicted shard sizes and disk space.
 type PredictSplitResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The shards, in order.
@@ -9507,14 +9704,24 @@ type PredictSplitResponse struct {
 	// False if the sizes are estimates, because the cluster has too many keys to read them all.
 	Exact bool `protobuf:"varint,2,opt,name=exact,proto3" json:"exact,omitempty"`
 	// A human-readable warning about uneven shards. Empty if they are even enough.
-	Warning       string `protobuf:"bytes,3,opt,name=warning,proto3" json:"warning,omitempty"`
+	Warning string `protobuf:"bytes,3,opt,name=warning,proto3" json:"warning,omitempty"`
+	// The disk space for the copy, ordered by node. Below cluster version 4, only the responding node
+	// is listed.
+	Disks []*SplitDiskSpace `protobuf:"bytes,4,rep,name=disks,proto3" json:"disks,omitempty"`
+	// A human-readable reason why SplitCluster would be rejected now, such as too little disk space.
+	// Empty if the resharding can start.
+	Obstacle string `protobuf:"bytes,5,opt,name=obstacle,proto3" json:"obstacle,omitempty"`
+	// Human-readable descriptions of what the resharding changes.
+	Effects []string `protobuf:"bytes,6,rep,name=effects,proto3" json:"effects,omitempty"`
+	// The key group rule of the predicted shards. Absent if whole keys are hashed.
+	KeyGroups     *KeyGroupRule `protobuf:"bytes,7,opt,name=key_groups,json=keyGroups,proto3" json:"key_groups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PredictSplitResponse) Reset() {
 	*x = PredictSplitResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9526,7 +9733,7 @@ func (x *PredictSplitResponse) String() string {
 func (*PredictSplitResponse) ProtoMessage() {}
 
 func (x *PredictSplitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[151]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9539,7 +9746,7 @@ func (x *PredictSplitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredictSplitResponse.ProtoReflect.Descriptor instead.
 func (*PredictSplitResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{151}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *PredictSplitResponse) GetShards() []*PredictedShard {
@@ -9563,6 +9770,107 @@ func (x *PredictSplitResponse) GetWarning() string {
 	return ""
 }
 
+func (x *PredictSplitResponse) GetDisks() []*SplitDiskSpace {
+	if x != nil {
+		return x.Disks
+	}
+	return nil
+}
+
+func (x *PredictSplitResponse) GetObstacle() string {
+	if x != nil {
+		return x.Obstacle
+	}
+	return ""
+}
+
+func (x *PredictSplitResponse) GetEffects() []string {
+	if x != nil {
+		return x.Effects
+	}
+	return nil
+}
+
+func (x *PredictSplitResponse) GetKeyGroups() *KeyGroupRule {
+	if x != nil {
+		return x.KeyGroups
+	}
+	return nil
+}
+
+// The disk space that one node needs during a resharding.
+type SplitDiskSpace struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node's id.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// The estimated bytes of the node's new replicas, with headroom for logs and compactions.
+	NeededBytes uint64 `protobuf:"varint,2,opt,name=needed_bytes,json=neededBytes,proto3" json:"needed_bytes,omitempty"`
+	// The free bytes above `kvstore.storage.disk-free-min`. Absent if the node did not respond.
+	SpareBytes *uint64 `protobuf:"varint,3,opt,name=spare_bytes,json=spareBytes,proto3,oneof" json:"spare_bytes,omitempty"`
+	// Whether the node has the space that it needs.
+	Sufficient    bool `protobuf:"varint,4,opt,name=sufficient,proto3" json:"sufficient,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SplitDiskSpace) Reset() {
+	*x = SplitDiskSpace{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SplitDiskSpace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SplitDiskSpace) ProtoMessage() {}
+
+func (x *SplitDiskSpace) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SplitDiskSpace.ProtoReflect.Descriptor instead.
+func (*SplitDiskSpace) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{154}
+}
+
+func (x *SplitDiskSpace) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *SplitDiskSpace) GetNeededBytes() uint64 {
+	if x != nil {
+		return x.NeededBytes
+	}
+	return 0
+}
+
+func (x *SplitDiskSpace) GetSpareBytes() uint64 {
+	if x != nil && x.SpareBytes != nil {
+		return *x.SpareBytes
+	}
+	return 0
+}
+
+func (x *SplitDiskSpace) GetSufficient() bool {
+	if x != nil {
+		return x.Sufficient
+	}
+	return false
+}
+
 // The predicted size of one shard.
 type PredictedShard struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -9576,7 +9884,7 @@ type PredictedShard struct {
 
 func (x *PredictedShard) Reset() {
 	*x = PredictedShard{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9588,7 +9896,7 @@ func (x *PredictedShard) String() string {
 func (*PredictedShard) ProtoMessage() {}
 
 func (x *PredictedShard) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[152]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9601,7 +9909,7 @@ func (x *PredictedShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PredictedShard.ProtoReflect.Descriptor instead.
 func (*PredictedShard) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{152}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *PredictedShard) GetKeys() uint64 {
@@ -9627,7 +9935,7 @@ type GetEtcdModeRequest struct {
 
 func (x *GetEtcdModeRequest) Reset() {
 	*x = GetEtcdModeRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9639,7 +9947,7 @@ func (x *GetEtcdModeRequest) String() string {
 func (*GetEtcdModeRequest) ProtoMessage() {}
 
 func (x *GetEtcdModeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[153]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9652,7 +9960,7 @@ func (x *GetEtcdModeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEtcdModeRequest.ProtoReflect.Descriptor instead.
 func (*GetEtcdModeRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{153}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{156}
 }
 
 // The cluster's mode. In an ordinary cluster, all fields have their default values.
@@ -9679,7 +9987,7 @@ type GetEtcdModeResponse struct {
 
 func (x *GetEtcdModeResponse) Reset() {
 	*x = GetEtcdModeResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9691,7 +9999,7 @@ func (x *GetEtcdModeResponse) String() string {
 func (*GetEtcdModeResponse) ProtoMessage() {}
 
 func (x *GetEtcdModeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[154]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9704,7 +10012,7 @@ func (x *GetEtcdModeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEtcdModeResponse.ProtoReflect.Descriptor instead.
 func (*GetEtcdModeResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{154}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *GetEtcdModeResponse) GetEnabled() bool {
@@ -9776,7 +10084,7 @@ type LoadEtcdRowsRequest struct {
 
 func (x *LoadEtcdRowsRequest) Reset() {
 	*x = LoadEtcdRowsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9788,7 +10096,7 @@ func (x *LoadEtcdRowsRequest) String() string {
 func (*LoadEtcdRowsRequest) ProtoMessage() {}
 
 func (x *LoadEtcdRowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[155]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9801,7 +10109,7 @@ func (x *LoadEtcdRowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadEtcdRowsRequest.ProtoReflect.Descriptor instead.
 func (*LoadEtcdRowsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{155}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *LoadEtcdRowsRequest) GetRun() uint64 {
@@ -9855,7 +10163,7 @@ type LoadedEtcdRow struct {
 
 func (x *LoadedEtcdRow) Reset() {
 	*x = LoadedEtcdRow{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9867,7 +10175,7 @@ func (x *LoadedEtcdRow) String() string {
 func (*LoadedEtcdRow) ProtoMessage() {}
 
 func (x *LoadedEtcdRow) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[156]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9880,7 +10188,7 @@ func (x *LoadedEtcdRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedEtcdRow.ProtoReflect.Descriptor instead.
 func (*LoadedEtcdRow) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{156}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *LoadedEtcdRow) GetRow() *LoadedRow {
@@ -9917,7 +10225,7 @@ type LoadEtcdRowsResponse struct {
 
 func (x *LoadEtcdRowsResponse) Reset() {
 	*x = LoadEtcdRowsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9929,7 +10237,7 @@ func (x *LoadEtcdRowsResponse) String() string {
 func (*LoadEtcdRowsResponse) ProtoMessage() {}
 
 func (x *LoadEtcdRowsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[157]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9942,7 +10250,7 @@ func (x *LoadEtcdRowsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadEtcdRowsResponse.ProtoReflect.Descriptor instead.
 func (*LoadEtcdRowsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{157}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *LoadEtcdRowsResponse) GetFirstRevision() uint64 {
@@ -9974,7 +10282,7 @@ type VerifyMigrationRequest struct {
 
 func (x *VerifyMigrationRequest) Reset() {
 	*x = VerifyMigrationRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9986,7 +10294,7 @@ func (x *VerifyMigrationRequest) String() string {
 func (*VerifyMigrationRequest) ProtoMessage() {}
 
 func (x *VerifyMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[158]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9999,7 +10307,7 @@ func (x *VerifyMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyMigrationRequest.ProtoReflect.Descriptor instead.
 func (*VerifyMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{158}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *VerifyMigrationRequest) GetRun() uint64 {
@@ -10036,7 +10344,7 @@ type VerifyMigrationResponse struct {
 
 func (x *VerifyMigrationResponse) Reset() {
 	*x = VerifyMigrationResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10048,7 +10356,7 @@ func (x *VerifyMigrationResponse) String() string {
 func (*VerifyMigrationResponse) ProtoMessage() {}
 
 func (x *VerifyMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[159]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10061,7 +10369,7 @@ func (x *VerifyMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyMigrationResponse.ProtoReflect.Descriptor instead.
 func (*VerifyMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{159}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *VerifyMigrationResponse) GetDifference() string {
@@ -10097,7 +10405,7 @@ type EndMigrationRequest struct {
 
 func (x *EndMigrationRequest) Reset() {
 	*x = EndMigrationRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10109,7 +10417,7 @@ func (x *EndMigrationRequest) String() string {
 func (*EndMigrationRequest) ProtoMessage() {}
 
 func (x *EndMigrationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[160]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10122,7 +10430,7 @@ func (x *EndMigrationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMigrationRequest.ProtoReflect.Descriptor instead.
 func (*EndMigrationRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{160}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *EndMigrationRequest) GetRun() uint64 {
@@ -10162,7 +10470,7 @@ type EndMigrationResponse struct {
 
 func (x *EndMigrationResponse) Reset() {
 	*x = EndMigrationResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[161]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10174,7 +10482,7 @@ func (x *EndMigrationResponse) String() string {
 func (*EndMigrationResponse) ProtoMessage() {}
 
 func (x *EndMigrationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[161]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10187,7 +10495,7 @@ func (x *EndMigrationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndMigrationResponse.ProtoReflect.Descriptor instead.
 func (*EndMigrationResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{161}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{164}
 }
 
 // Consecutive revisions of etcd, which clients can read and watch after the migration. The replay
@@ -10204,7 +10512,7 @@ type LoadedEtcdHistory struct {
 
 func (x *LoadedEtcdHistory) Reset() {
 	*x = LoadedEtcdHistory{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[162]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10216,7 +10524,7 @@ func (x *LoadedEtcdHistory) String() string {
 func (*LoadedEtcdHistory) ProtoMessage() {}
 
 func (x *LoadedEtcdHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[162]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10229,7 +10537,7 @@ func (x *LoadedEtcdHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedEtcdHistory.ProtoReflect.Descriptor instead.
 func (*LoadedEtcdHistory) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{162}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *LoadedEtcdHistory) GetEvents() []*LoadedEtcdRow {
@@ -10259,7 +10567,7 @@ type SetPasswordRequest struct {
 
 func (x *SetPasswordRequest) Reset() {
 	*x = SetPasswordRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[163]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10271,7 +10579,7 @@ func (x *SetPasswordRequest) String() string {
 func (*SetPasswordRequest) ProtoMessage() {}
 
 func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[163]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10284,7 +10592,7 @@ func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPasswordRequest.ProtoReflect.Descriptor instead.
 func (*SetPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{163}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *SetPasswordRequest) GetUser() string {
@@ -10312,7 +10620,7 @@ type SetPasswordResponse struct {
 
 func (x *SetPasswordResponse) Reset() {
 	*x = SetPasswordResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[164]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10324,7 +10632,7 @@ func (x *SetPasswordResponse) String() string {
 func (*SetPasswordResponse) ProtoMessage() {}
 
 func (x *SetPasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[164]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10337,7 +10645,7 @@ func (x *SetPasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPasswordResponse.ProtoReflect.Descriptor instead.
 func (*SetPasswordResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{164}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *SetPasswordResponse) GetPending() []string {
@@ -10358,7 +10666,7 @@ type DeletePasswordRequest struct {
 
 func (x *DeletePasswordRequest) Reset() {
 	*x = DeletePasswordRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10370,7 +10678,7 @@ func (x *DeletePasswordRequest) String() string {
 func (*DeletePasswordRequest) ProtoMessage() {}
 
 func (x *DeletePasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[165]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10383,7 +10691,7 @@ func (x *DeletePasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePasswordRequest.ProtoReflect.Descriptor instead.
 func (*DeletePasswordRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{165}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *DeletePasswordRequest) GetUser() string {
@@ -10406,7 +10714,7 @@ type DeletePasswordResponse struct {
 
 func (x *DeletePasswordResponse) Reset() {
 	*x = DeletePasswordResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[166]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10418,7 +10726,7 @@ func (x *DeletePasswordResponse) String() string {
 func (*DeletePasswordResponse) ProtoMessage() {}
 
 func (x *DeletePasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[166]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10431,7 +10739,7 @@ func (x *DeletePasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePasswordResponse.ProtoReflect.Descriptor instead.
 func (*DeletePasswordResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{166}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *DeletePasswordResponse) GetDeleted() bool {
@@ -10457,7 +10765,7 @@ type ListPasswordsRequest struct {
 
 func (x *ListPasswordsRequest) Reset() {
 	*x = ListPasswordsRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10469,7 +10777,7 @@ func (x *ListPasswordsRequest) String() string {
 func (*ListPasswordsRequest) ProtoMessage() {}
 
 func (x *ListPasswordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[167]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10482,7 +10790,7 @@ func (x *ListPasswordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPasswordsRequest.ProtoReflect.Descriptor instead.
 func (*ListPasswordsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{167}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{170}
 }
 
 // The users who have a password.
@@ -10496,7 +10804,7 @@ type ListPasswordsResponse struct {
 
 func (x *ListPasswordsResponse) Reset() {
 	*x = ListPasswordsResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[168]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10508,7 +10816,7 @@ func (x *ListPasswordsResponse) String() string {
 func (*ListPasswordsResponse) ProtoMessage() {}
 
 func (x *ListPasswordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[168]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10521,7 +10829,7 @@ func (x *ListPasswordsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPasswordsResponse.ProtoReflect.Descriptor instead.
 func (*ListPasswordsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{168}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *ListPasswordsResponse) GetUsers() []string {
@@ -10542,7 +10850,7 @@ type GetKeyspaceRequest struct {
 
 func (x *GetKeyspaceRequest) Reset() {
 	*x = GetKeyspaceRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10554,7 +10862,7 @@ func (x *GetKeyspaceRequest) String() string {
 func (*GetKeyspaceRequest) ProtoMessage() {}
 
 func (x *GetKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[169]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10567,7 +10875,7 @@ func (x *GetKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*GetKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{169}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *GetKeyspaceRequest) GetRevisions() bool {
@@ -10592,7 +10900,7 @@ type GetKeyspaceResponse struct {
 
 func (x *GetKeyspaceResponse) Reset() {
 	*x = GetKeyspaceResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10604,7 +10912,7 @@ func (x *GetKeyspaceResponse) String() string {
 func (*GetKeyspaceResponse) ProtoMessage() {}
 
 func (x *GetKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[170]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10617,7 +10925,7 @@ func (x *GetKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*GetKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{170}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *GetKeyspaceResponse) GetEtcdMode() bool {
@@ -10658,7 +10966,7 @@ type GetKeyHistoryRequest struct {
 
 func (x *GetKeyHistoryRequest) Reset() {
 	*x = GetKeyHistoryRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[171]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10670,7 +10978,7 @@ func (x *GetKeyHistoryRequest) String() string {
 func (*GetKeyHistoryRequest) ProtoMessage() {}
 
 func (x *GetKeyHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[171]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10683,7 +10991,7 @@ func (x *GetKeyHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetKeyHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{171}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *GetKeyHistoryRequest) GetKey() string {
@@ -10731,7 +11039,7 @@ type GetKeyHistoryResponse struct {
 
 func (x *GetKeyHistoryResponse) Reset() {
 	*x = GetKeyHistoryResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10743,7 +11051,7 @@ func (x *GetKeyHistoryResponse) String() string {
 func (*GetKeyHistoryResponse) ProtoMessage() {}
 
 func (x *GetKeyHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[172]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10756,7 +11064,7 @@ func (x *GetKeyHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyHistoryResponse.ProtoReflect.Descriptor instead.
 func (*GetKeyHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{172}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *GetKeyHistoryResponse) GetChanges() []*KeyChange {
@@ -10804,7 +11112,7 @@ type KeyChange struct {
 
 func (x *KeyChange) Reset() {
 	*x = KeyChange{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[173]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10816,7 +11124,7 @@ func (x *KeyChange) String() string {
 func (*KeyChange) ProtoMessage() {}
 
 func (x *KeyChange) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[173]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10829,7 +11137,7 @@ func (x *KeyChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyChange.ProtoReflect.Descriptor instead.
 func (*KeyChange) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{173}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *KeyChange) GetRevision() uint64 {
@@ -11412,14 +11720,32 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"I\n" +
 	"\x13DeleteTokenResponse\x12\x18\n" +
 	"\adeleted\x18\x01 \x01(\bR\adeleted\x12\x18\n" +
-	"\apending\x18\x02 \x03(\tR\apending\"6\n" +
+	"\apending\x18\x02 \x03(\tR\apending\"a\n" +
 	"\x17GetClusterHealthRequest\x12\x1b\n" +
-	"\tall_links\x18\x01 \x01(\bR\ballLinks\"\xdf\x01\n" +
+	"\tall_links\x18\x01 \x01(\bR\ballLinks\x12)\n" +
+	"\x10recommend_shards\x18\x02 \x01(\bR\x0frecommendShards\"\x84\x03\n" +
 	"\x18GetClusterHealthResponse\x122\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x1c.kvstore.admin.v1.NodeHealthR\x05nodes\x12-\n" +
 	"\x12split_cancellation\x18\x02 \x01(\tR\x11splitCancellation\x12C\n" +
 	"\rpending_split\x18\x03 \x01(\v2\x1e.kvstore.admin.v1.PendingSplitR\fpendingSplit\x12\x1b\n" +
-	"\tetcd_mode\x18\x04 \x01(\bR\betcdMode\"\xef\x03\n" +
+	"\tetcd_mode\x18\x04 \x01(\bR\betcdMode\x12\x16\n" +
+	"\x06shards\x18\x05 \x01(\rR\x06shards\x12<\n" +
+	"\n" +
+	"resharding\x18\x06 \x01(\v2\x1c.kvstore.admin.v1.ReshardingR\n" +
+	"resharding\x12M\n" +
+	"\x0erecommendation\x18\a \x01(\v2%.kvstore.admin.v1.ShardRecommendationR\x0erecommendation\"\xbf\x01\n" +
+	"\n" +
+	"Resharding\x12\x16\n" +
+	"\x06shards\x18\x01 \x01(\rR\x06shards\x12=\n" +
+	"\n" +
+	"key_groups\x18\x02 \x01(\v2\x1e.kvstore.admin.v1.KeyGroupRuleR\tkeyGroups\x12\x14\n" +
+	"\x05phase\x18\x03 \x01(\tR\x05phase\x12\x1f\n" +
+	"\bprogress\x18\x04 \x01(\x01H\x00R\bprogress\x88\x01\x01\x12\x16\n" +
+	"\x06detail\x18\x05 \x01(\tR\x06detailB\v\n" +
+	"\t_progress\"E\n" +
+	"\x13ShardRecommendation\x12\x16\n" +
+	"\x06shards\x18\x01 \x01(\rR\x06shards\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x9b\x04\n" +
 	"\n" +
 	"NodeHealth\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
@@ -11433,7 +11759,8 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\tdisk_full\x18\t \x01(\bR\bdiskFull\x12\x19\n" +
 	"\betcd_url\x18\n" +
 	" \x01(\tR\aetcdUrl\x120\n" +
-	"\x05links\x18\v \x03(\v2\x1a.kvstore.admin.v1.PeerLinkR\x05linksB\x0f\n" +
+	"\x05links\x18\v \x03(\v2\x1a.kvstore.admin.v1.PeerLinkR\x05links\x12*\n" +
+	"\x11no_replica_reason\x18\f \x01(\tR\x0fnoReplicaReasonB\x0f\n" +
 	"\r_sync_secondsB\x16\n" +
 	"\x14_apply_delay_secondsB\x1b\n" +
 	"\x19_scheduling_delay_seconds\"~\n" +
@@ -11507,7 +11834,7 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\awritten\x18\x03 \x01(\x04R\awritten\x12\x18\n" +
 	"\adeleted\x18\x04 \x01(\x04R\adeleted\x12\x1a\n" +
 	"\bcomplete\x18\x05 \x01(\bR\bcomplete\"\x17\n" +
-	"\x15RecordRestoreResponse\"\x86\x02\n" +
+	"\x15RecordRestoreResponse\"\x9e\x02\n" +
 	"\fPendingSplit\x12\x16\n" +
 	"\x06shards\x18\x01 \x01(\rR\x06shards\x12=\n" +
 	"\n" +
@@ -11516,7 +11843,8 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\vwaiting_for\x18\x04 \x01(\tR\n" +
 	"waitingFor\x12\x1c\n" +
 	"\tpostponed\x18\x05 \x01(\bR\tpostponed\x12\x18\n" +
-	"\aeffects\x18\x06 \x03(\tR\aeffectsB\x14\n" +
+	"\aeffects\x18\x06 \x03(\tR\aeffects\x12\x16\n" +
+	"\x06reason\x18\a \x01(\tR\x06reasonB\x14\n" +
 	"\x12_remaining_seconds\"0\n" +
 	"\x14PostponeSplitRequest\x12\x18\n" +
 	"\aseconds\x18\x01 \x01(\rR\aseconds\"2\n" +
@@ -11526,11 +11854,25 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x06shards\x18\x01 \x01(\rH\x00R\x06shards\x88\x01\x01\x12=\n" +
 	"\n" +
 	"key_groups\x18\x02 \x01(\v2\x1e.kvstore.admin.v1.KeyGroupRuleR\tkeyGroupsB\t\n" +
-	"\a_shards\"\x80\x01\n" +
+	"\a_shards\"\xad\x02\n" +
 	"\x14PredictSplitResponse\x128\n" +
 	"\x06shards\x18\x01 \x03(\v2 .kvstore.admin.v1.PredictedShardR\x06shards\x12\x14\n" +
 	"\x05exact\x18\x02 \x01(\bR\x05exact\x12\x18\n" +
-	"\awarning\x18\x03 \x01(\tR\awarning\":\n" +
+	"\awarning\x18\x03 \x01(\tR\awarning\x126\n" +
+	"\x05disks\x18\x04 \x03(\v2 .kvstore.admin.v1.SplitDiskSpaceR\x05disks\x12\x1a\n" +
+	"\bobstacle\x18\x05 \x01(\tR\bobstacle\x12\x18\n" +
+	"\aeffects\x18\x06 \x03(\tR\aeffects\x12=\n" +
+	"\n" +
+	"key_groups\x18\a \x01(\v2\x1e.kvstore.admin.v1.KeyGroupRuleR\tkeyGroups\"\x9d\x01\n" +
+	"\x0eSplitDiskSpace\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12!\n" +
+	"\fneeded_bytes\x18\x02 \x01(\x04R\vneededBytes\x12$\n" +
+	"\vspare_bytes\x18\x03 \x01(\x04H\x00R\n" +
+	"spareBytes\x88\x01\x01\x12\x1e\n" +
+	"\n" +
+	"sufficient\x18\x04 \x01(\bR\n" +
+	"sufficientB\x0e\n" +
+	"\f_spare_bytes\":\n" +
 	"\x0ePredictedShard\x12\x12\n" +
 	"\x04keys\x18\x01 \x01(\x04R\x04keys\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\"\x14\n" +
@@ -11706,7 +12048,7 @@ func file_kvstore_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_kvstore_admin_v1_admin_proto_rawDescData
 }
 
-var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 176)
+var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 179)
 var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*StatusRequest)(nil),                 // 0: kvstore.admin.v1.StatusRequest
 	(*StatusResponse)(nil),                // 1: kvstore.admin.v1.StatusResponse
@@ -11833,60 +12175,63 @@ var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*DeleteTokenResponse)(nil),           // 122: kvstore.admin.v1.DeleteTokenResponse
 	(*GetClusterHealthRequest)(nil),       // 123: kvstore.admin.v1.GetClusterHealthRequest
 	(*GetClusterHealthResponse)(nil),      // 124: kvstore.admin.v1.GetClusterHealthResponse
-	(*NodeHealth)(nil),                    // 125: kvstore.admin.v1.NodeHealth
-	(*PeerLink)(nil),                      // 126: kvstore.admin.v1.PeerLink
-	(*CordonNodeRequest)(nil),             // 127: kvstore.admin.v1.CordonNodeRequest
-	(*CordonNodeResponse)(nil),            // 128: kvstore.admin.v1.CordonNodeResponse
-	(*UncordonNodeRequest)(nil),           // 129: kvstore.admin.v1.UncordonNodeRequest
-	(*UncordonNodeResponse)(nil),          // 130: kvstore.admin.v1.UncordonNodeResponse
-	(*CancelSplitRequest)(nil),            // 131: kvstore.admin.v1.CancelSplitRequest
-	(*CancelSplitResponse)(nil),           // 132: kvstore.admin.v1.CancelSplitResponse
-	(*RevokeLeasesRequest)(nil),           // 133: kvstore.admin.v1.RevokeLeasesRequest
-	(*RevokeLeasesResponse)(nil),          // 134: kvstore.admin.v1.RevokeLeasesResponse
-	(*ContinuousBackup)(nil),              // 135: kvstore.admin.v1.ContinuousBackup
-	(*GetContinuousBackupRequest)(nil),    // 136: kvstore.admin.v1.GetContinuousBackupRequest
-	(*GetContinuousBackupResponse)(nil),   // 137: kvstore.admin.v1.GetContinuousBackupResponse
-	(*RestoreGap)(nil),                    // 138: kvstore.admin.v1.RestoreGap
-	(*RestorableWindow)(nil),              // 139: kvstore.admin.v1.RestorableWindow
-	(*SetContinuousBackupRequest)(nil),    // 140: kvstore.admin.v1.SetContinuousBackupRequest
-	(*SetContinuousBackupResponse)(nil),   // 141: kvstore.admin.v1.SetContinuousBackupResponse
-	(*ListEventsRequest)(nil),             // 142: kvstore.admin.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),            // 143: kvstore.admin.v1.ListEventsResponse
-	(*ClusterEvent)(nil),                  // 144: kvstore.admin.v1.ClusterEvent
-	(*RecordRestoreRequest)(nil),          // 145: kvstore.admin.v1.RecordRestoreRequest
-	(*RecordRestoreResponse)(nil),         // 146: kvstore.admin.v1.RecordRestoreResponse
-	(*PendingSplit)(nil),                  // 147: kvstore.admin.v1.PendingSplit
-	(*PostponeSplitRequest)(nil),          // 148: kvstore.admin.v1.PostponeSplitRequest
-	(*PostponeSplitResponse)(nil),         // 149: kvstore.admin.v1.PostponeSplitResponse
-	(*PredictSplitRequest)(nil),           // 150: kvstore.admin.v1.PredictSplitRequest
-	(*PredictSplitResponse)(nil),          // 151: kvstore.admin.v1.PredictSplitResponse
-	(*PredictedShard)(nil),                // 152: kvstore.admin.v1.PredictedShard
-	(*GetEtcdModeRequest)(nil),            // 153: kvstore.admin.v1.GetEtcdModeRequest
-	(*GetEtcdModeResponse)(nil),           // 154: kvstore.admin.v1.GetEtcdModeResponse
-	(*LoadEtcdRowsRequest)(nil),           // 155: kvstore.admin.v1.LoadEtcdRowsRequest
-	(*LoadedEtcdRow)(nil),                 // 156: kvstore.admin.v1.LoadedEtcdRow
-	(*LoadEtcdRowsResponse)(nil),          // 157: kvstore.admin.v1.LoadEtcdRowsResponse
-	(*VerifyMigrationRequest)(nil),        // 158: kvstore.admin.v1.VerifyMigrationRequest
-	(*VerifyMigrationResponse)(nil),       // 159: kvstore.admin.v1.VerifyMigrationResponse
-	(*EndMigrationRequest)(nil),           // 160: kvstore.admin.v1.EndMigrationRequest
-	(*EndMigrationResponse)(nil),          // 161: kvstore.admin.v1.EndMigrationResponse
-	(*LoadedEtcdHistory)(nil),             // 162: kvstore.admin.v1.LoadedEtcdHistory
-	(*SetPasswordRequest)(nil),            // 163: kvstore.admin.v1.SetPasswordRequest
-	(*SetPasswordResponse)(nil),           // 164: kvstore.admin.v1.SetPasswordResponse
-	(*DeletePasswordRequest)(nil),         // 165: kvstore.admin.v1.DeletePasswordRequest
-	(*DeletePasswordResponse)(nil),        // 166: kvstore.admin.v1.DeletePasswordResponse
-	(*ListPasswordsRequest)(nil),          // 167: kvstore.admin.v1.ListPasswordsRequest
-	(*ListPasswordsResponse)(nil),         // 168: kvstore.admin.v1.ListPasswordsResponse
-	(*GetKeyspaceRequest)(nil),            // 169: kvstore.admin.v1.GetKeyspaceRequest
-	(*GetKeyspaceResponse)(nil),           // 170: kvstore.admin.v1.GetKeyspaceResponse
-	(*GetKeyHistoryRequest)(nil),          // 171: kvstore.admin.v1.GetKeyHistoryRequest
-	(*GetKeyHistoryResponse)(nil),         // 172: kvstore.admin.v1.GetKeyHistoryResponse
-	(*KeyChange)(nil),                     // 173: kvstore.admin.v1.KeyChange
-	nil,                                   // 174: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
-	nil,                                   // 175: kvstore.admin.v1.ClusterEvent.DetailsEntry
+	(*Resharding)(nil),                    // 125: kvstore.admin.v1.Resharding
+	(*ShardRecommendation)(nil),           // 126: kvstore.admin.v1.ShardRecommendation
+	(*NodeHealth)(nil),                    // 127: kvstore.admin.v1.NodeHealth
+	(*PeerLink)(nil),                      // 128: kvstore.admin.v1.PeerLink
+	(*CordonNodeRequest)(nil),             // 129: kvstore.admin.v1.CordonNodeRequest
+	(*CordonNodeResponse)(nil),            // 130: kvstore.admin.v1.CordonNodeResponse
+	(*UncordonNodeRequest)(nil),           // 131: kvstore.admin.v1.UncordonNodeRequest
+	(*UncordonNodeResponse)(nil),          // 132: kvstore.admin.v1.UncordonNodeResponse
+	(*CancelSplitRequest)(nil),            // 133: kvstore.admin.v1.CancelSplitRequest
+	(*CancelSplitResponse)(nil),           // 134: kvstore.admin.v1.CancelSplitResponse
+	(*RevokeLeasesRequest)(nil),           // 135: kvstore.admin.v1.RevokeLeasesRequest
+	(*RevokeLeasesResponse)(nil),          // 136: kvstore.admin.v1.RevokeLeasesResponse
+	(*ContinuousBackup)(nil),              // 137: kvstore.admin.v1.ContinuousBackup
+	(*GetContinuousBackupRequest)(nil),    // 138: kvstore.admin.v1.GetContinuousBackupRequest
+	(*GetContinuousBackupResponse)(nil),   // 139: kvstore.admin.v1.GetContinuousBackupResponse
+	(*RestoreGap)(nil),                    // 140: kvstore.admin.v1.RestoreGap
+	(*RestorableWindow)(nil),              // 141: kvstore.admin.v1.RestorableWindow
+	(*SetContinuousBackupRequest)(nil),    // 142: kvstore.admin.v1.SetContinuousBackupRequest
+	(*SetContinuousBackupResponse)(nil),   // 143: kvstore.admin.v1.SetContinuousBackupResponse
+	(*ListEventsRequest)(nil),             // 144: kvstore.admin.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),            // 145: kvstore.admin.v1.ListEventsResponse
+	(*ClusterEvent)(nil),                  // 146: kvstore.admin.v1.ClusterEvent
+	(*RecordRestoreRequest)(nil),          // 147: kvstore.admin.v1.RecordRestoreRequest
+	(*RecordRestoreResponse)(nil),         // 148: kvstore.admin.v1.RecordRestoreResponse
+	(*PendingSplit)(nil),                  // 149: kvstore.admin.v1.PendingSplit
+	(*PostponeSplitRequest)(nil),          // 150: kvstore.admin.v1.PostponeSplitRequest
+	(*PostponeSplitResponse)(nil),         // 151: kvstore.admin.v1.PostponeSplitResponse
+	(*PredictSplitRequest)(nil),           // 152: kvstore.admin.v1.PredictSplitRequest
+	(*PredictSplitResponse)(nil),          // 153: kvstore.admin.v1.PredictSplitResponse
+	(*SplitDiskSpace)(nil),                // 154: kvstore.admin.v1.SplitDiskSpace
+	(*PredictedShard)(nil),                // 155: kvstore.admin.v1.PredictedShard
+	(*GetEtcdModeRequest)(nil),            // 156: kvstore.admin.v1.GetEtcdModeRequest
+	(*GetEtcdModeResponse)(nil),           // 157: kvstore.admin.v1.GetEtcdModeResponse
+	(*LoadEtcdRowsRequest)(nil),           // 158: kvstore.admin.v1.LoadEtcdRowsRequest
+	(*LoadedEtcdRow)(nil),                 // 159: kvstore.admin.v1.LoadedEtcdRow
+	(*LoadEtcdRowsResponse)(nil),          // 160: kvstore.admin.v1.LoadEtcdRowsResponse
+	(*VerifyMigrationRequest)(nil),        // 161: kvstore.admin.v1.VerifyMigrationRequest
+	(*VerifyMigrationResponse)(nil),       // 162: kvstore.admin.v1.VerifyMigrationResponse
+	(*EndMigrationRequest)(nil),           // 163: kvstore.admin.v1.EndMigrationRequest
+	(*EndMigrationResponse)(nil),          // 164: kvstore.admin.v1.EndMigrationResponse
+	(*LoadedEtcdHistory)(nil),             // 165: kvstore.admin.v1.LoadedEtcdHistory
+	(*SetPasswordRequest)(nil),            // 166: kvstore.admin.v1.SetPasswordRequest
+	(*SetPasswordResponse)(nil),           // 167: kvstore.admin.v1.SetPasswordResponse
+	(*DeletePasswordRequest)(nil),         // 168: kvstore.admin.v1.DeletePasswordRequest
+	(*DeletePasswordResponse)(nil),        // 169: kvstore.admin.v1.DeletePasswordResponse
+	(*ListPasswordsRequest)(nil),          // 170: kvstore.admin.v1.ListPasswordsRequest
+	(*ListPasswordsResponse)(nil),         // 171: kvstore.admin.v1.ListPasswordsResponse
+	(*GetKeyspaceRequest)(nil),            // 172: kvstore.admin.v1.GetKeyspaceRequest
+	(*GetKeyspaceResponse)(nil),           // 173: kvstore.admin.v1.GetKeyspaceResponse
+	(*GetKeyHistoryRequest)(nil),          // 174: kvstore.admin.v1.GetKeyHistoryRequest
+	(*GetKeyHistoryResponse)(nil),         // 175: kvstore.admin.v1.GetKeyHistoryResponse
+	(*KeyChange)(nil),                     // 176: kvstore.admin.v1.KeyChange
+	nil,                                   // 177: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	nil,                                   // 178: kvstore.admin.v1.ClusterEvent.DetailsEntry
 }
 var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
-	174, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	177, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
 	2,   // 1: kvstore.admin.v1.StatusResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	2,   // 2: kvstore.admin.v1.ObserveResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	5,   // 3: kvstore.admin.v1.ObserveResponse.nodes:type_name -> kvstore.admin.v1.NodeFigures
@@ -11938,160 +12283,165 @@ var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
 	106, // 49: kvstore.admin.v1.Token.changed:type_name -> kvstore.admin.v1.Change
 	114, // 50: kvstore.admin.v1.SetUserRequest.roles:type_name -> kvstore.admin.v1.Names
 	114, // 51: kvstore.admin.v1.SetUserRequest.certificates:type_name -> kvstore.admin.v1.Names
-	125, // 52: kvstore.admin.v1.GetClusterHealthResponse.nodes:type_name -> kvstore.admin.v1.NodeHealth
-	147, // 53: kvstore.admin.v1.GetClusterHealthResponse.pending_split:type_name -> kvstore.admin.v1.PendingSplit
-	126, // 54: kvstore.admin.v1.NodeHealth.links:type_name -> kvstore.admin.v1.PeerLink
-	135, // 55: kvstore.admin.v1.GetContinuousBackupResponse.settings:type_name -> kvstore.admin.v1.ContinuousBackup
-	139, // 56: kvstore.admin.v1.GetContinuousBackupResponse.windows:type_name -> kvstore.admin.v1.RestorableWindow
-	138, // 57: kvstore.admin.v1.GetContinuousBackupResponse.gaps:type_name -> kvstore.admin.v1.RestoreGap
-	135, // 58: kvstore.admin.v1.SetContinuousBackupRequest.settings:type_name -> kvstore.admin.v1.ContinuousBackup
-	144, // 59: kvstore.admin.v1.ListEventsResponse.events:type_name -> kvstore.admin.v1.ClusterEvent
-	175, // 60: kvstore.admin.v1.ClusterEvent.details:type_name -> kvstore.admin.v1.ClusterEvent.DetailsEntry
-	38,  // 61: kvstore.admin.v1.PendingSplit.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	38,  // 62: kvstore.admin.v1.PredictSplitRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
-	152, // 63: kvstore.admin.v1.PredictSplitResponse.shards:type_name -> kvstore.admin.v1.PredictedShard
-	156, // 64: kvstore.admin.v1.LoadEtcdRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedEtcdRow
-	162, // 65: kvstore.admin.v1.LoadEtcdRowsRequest.history:type_name -> kvstore.admin.v1.LoadedEtcdHistory
-	85,  // 66: kvstore.admin.v1.LoadedEtcdRow.row:type_name -> kvstore.admin.v1.LoadedRow
-	156, // 67: kvstore.admin.v1.LoadedEtcdHistory.events:type_name -> kvstore.admin.v1.LoadedEtcdRow
-	173, // 68: kvstore.admin.v1.GetKeyHistoryResponse.changes:type_name -> kvstore.admin.v1.KeyChange
-	0,   // 69: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
-	3,   // 70: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
-	7,   // 71: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
-	11,  // 72: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
-	14,  // 73: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
-	16,  // 74: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
-	18,  // 75: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
-	21,  // 76: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
-	23,  // 77: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
-	25,  // 78: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
-	27,  // 79: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
-	29,  // 80: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
-	48,  // 81: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
-	52,  // 82: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
-	31,  // 83: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
-	35,  // 84: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
-	36,  // 85: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
-	39,  // 86: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
-	41,  // 87: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
-	43,  // 88: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
-	54,  // 89: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
-	56,  // 90: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
-	58,  // 91: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
-	61,  // 92: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
-	63,  // 93: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
-	68,  // 94: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
-	70,  // 95: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
-	74,  // 96: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
-	76,  // 97: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
-	78,  // 98: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
-	80,  // 99: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
-	83,  // 100: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
-	87,  // 101: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
-	90,  // 102: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
-	92,  // 103: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
-	94,  // 104: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
-	98,  // 105: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
-	100, // 106: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
-	102, // 107: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
-	104, // 108: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
-	110, // 109: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
-	112, // 110: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
-	115, // 111: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
-	117, // 112: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
-	119, // 113: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
-	121, // 114: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
-	123, // 115: kvstore.admin.v1.MaintenanceService.GetClusterHealth:input_type -> kvstore.admin.v1.GetClusterHealthRequest
-	127, // 116: kvstore.admin.v1.MaintenanceService.CordonNode:input_type -> kvstore.admin.v1.CordonNodeRequest
-	129, // 117: kvstore.admin.v1.MaintenanceService.UncordonNode:input_type -> kvstore.admin.v1.UncordonNodeRequest
-	131, // 118: kvstore.admin.v1.MaintenanceService.CancelSplit:input_type -> kvstore.admin.v1.CancelSplitRequest
-	133, // 119: kvstore.admin.v1.MaintenanceService.RevokeLeases:input_type -> kvstore.admin.v1.RevokeLeasesRequest
-	136, // 120: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:input_type -> kvstore.admin.v1.GetContinuousBackupRequest
-	140, // 121: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:input_type -> kvstore.admin.v1.SetContinuousBackupRequest
-	142, // 122: kvstore.admin.v1.MaintenanceService.ListEvents:input_type -> kvstore.admin.v1.ListEventsRequest
-	145, // 123: kvstore.admin.v1.MaintenanceService.RecordRestore:input_type -> kvstore.admin.v1.RecordRestoreRequest
-	148, // 124: kvstore.admin.v1.MaintenanceService.PostponeSplit:input_type -> kvstore.admin.v1.PostponeSplitRequest
-	150, // 125: kvstore.admin.v1.MaintenanceService.PredictSplit:input_type -> kvstore.admin.v1.PredictSplitRequest
-	153, // 126: kvstore.admin.v1.MaintenanceService.GetEtcdMode:input_type -> kvstore.admin.v1.GetEtcdModeRequest
-	155, // 127: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:input_type -> kvstore.admin.v1.LoadEtcdRowsRequest
-	158, // 128: kvstore.admin.v1.MaintenanceService.VerifyMigration:input_type -> kvstore.admin.v1.VerifyMigrationRequest
-	160, // 129: kvstore.admin.v1.MaintenanceService.EndMigration:input_type -> kvstore.admin.v1.EndMigrationRequest
-	163, // 130: kvstore.admin.v1.EtcdAdminService.SetPassword:input_type -> kvstore.admin.v1.SetPasswordRequest
-	165, // 131: kvstore.admin.v1.EtcdAdminService.DeletePassword:input_type -> kvstore.admin.v1.DeletePasswordRequest
-	167, // 132: kvstore.admin.v1.EtcdAdminService.ListPasswords:input_type -> kvstore.admin.v1.ListPasswordsRequest
-	169, // 133: kvstore.admin.v1.EtcdAdminService.GetKeyspace:input_type -> kvstore.admin.v1.GetKeyspaceRequest
-	171, // 134: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:input_type -> kvstore.admin.v1.GetKeyHistoryRequest
-	1,   // 135: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
-	4,   // 136: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
-	8,   // 137: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
-	12,  // 138: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
-	15,  // 139: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
-	17,  // 140: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
-	19,  // 141: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
-	22,  // 142: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
-	24,  // 143: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
-	26,  // 144: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
-	28,  // 145: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
-	30,  // 146: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
-	49,  // 147: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
-	53,  // 148: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
-	32,  // 149: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
-	47,  // 150: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
-	37,  // 151: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
-	40,  // 152: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
-	42,  // 153: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
-	44,  // 154: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
-	55,  // 155: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
-	57,  // 156: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
-	59,  // 157: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
-	62,  // 158: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
-	64,  // 159: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
-	69,  // 160: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
-	71,  // 161: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
-	75,  // 162: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
-	77,  // 163: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
-	79,  // 164: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
-	81,  // 165: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
-	86,  // 166: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
-	89,  // 167: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
-	91,  // 168: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
-	93,  // 169: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
-	95,  // 170: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
-	99,  // 171: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
-	101, // 172: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
-	103, // 173: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
-	105, // 174: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
-	111, // 175: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
-	113, // 176: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
-	116, // 177: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
-	118, // 178: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
-	120, // 179: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
-	122, // 180: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
-	124, // 181: kvstore.admin.v1.MaintenanceService.GetClusterHealth:output_type -> kvstore.admin.v1.GetClusterHealthResponse
-	128, // 182: kvstore.admin.v1.MaintenanceService.CordonNode:output_type -> kvstore.admin.v1.CordonNodeResponse
-	130, // 183: kvstore.admin.v1.MaintenanceService.UncordonNode:output_type -> kvstore.admin.v1.UncordonNodeResponse
-	132, // 184: kvstore.admin.v1.MaintenanceService.CancelSplit:output_type -> kvstore.admin.v1.CancelSplitResponse
-	134, // 185: kvstore.admin.v1.MaintenanceService.RevokeLeases:output_type -> kvstore.admin.v1.RevokeLeasesResponse
-	137, // 186: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:output_type -> kvstore.admin.v1.GetContinuousBackupResponse
-	141, // 187: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:output_type -> kvstore.admin.v1.SetContinuousBackupResponse
-	143, // 188: kvstore.admin.v1.MaintenanceService.ListEvents:output_type -> kvstore.admin.v1.ListEventsResponse
-	146, // 189: kvstore.admin.v1.MaintenanceService.RecordRestore:output_type -> kvstore.admin.v1.RecordRestoreResponse
-	149, // 190: kvstore.admin.v1.MaintenanceService.PostponeSplit:output_type -> kvstore.admin.v1.PostponeSplitResponse
-	151, // 191: kvstore.admin.v1.MaintenanceService.PredictSplit:output_type -> kvstore.admin.v1.PredictSplitResponse
-	154, // 192: kvstore.admin.v1.MaintenanceService.GetEtcdMode:output_type -> kvstore.admin.v1.GetEtcdModeResponse
-	157, // 193: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:output_type -> kvstore.admin.v1.LoadEtcdRowsResponse
-	159, // 194: kvstore.admin.v1.MaintenanceService.VerifyMigration:output_type -> kvstore.admin.v1.VerifyMigrationResponse
-	161, // 195: kvstore.admin.v1.MaintenanceService.EndMigration:output_type -> kvstore.admin.v1.EndMigrationResponse
-	164, // 196: kvstore.admin.v1.EtcdAdminService.SetPassword:output_type -> kvstore.admin.v1.SetPasswordResponse
-	166, // 197: kvstore.admin.v1.EtcdAdminService.DeletePassword:output_type -> kvstore.admin.v1.DeletePasswordResponse
-	168, // 198: kvstore.admin.v1.EtcdAdminService.ListPasswords:output_type -> kvstore.admin.v1.ListPasswordsResponse
-	170, // 199: kvstore.admin.v1.EtcdAdminService.GetKeyspace:output_type -> kvstore.admin.v1.GetKeyspaceResponse
-	172, // 200: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:output_type -> kvstore.admin.v1.GetKeyHistoryResponse
-	135, // [135:201] is the sub-list for method output_type
-	69,  // [69:135] is the sub-list for method input_type
-	69,  // [69:69] is the sub-list for extension type_name
-	69,  // [69:69] is the sub-list for extension extendee
-	0,   // [0:69] is the sub-list for field type_name
+	127, // 52: kvstore.admin.v1.GetClusterHealthResponse.nodes:type_name -> kvstore.admin.v1.NodeHealth
+	149, // 53: kvstore.admin.v1.GetClusterHealthResponse.pending_split:type_name -> kvstore.admin.v1.PendingSplit
+	125, // 54: kvstore.admin.v1.GetClusterHealthResponse.resharding:type_name -> kvstore.admin.v1.Resharding
+	126, // 55: kvstore.admin.v1.GetClusterHealthResponse.recommendation:type_name -> kvstore.admin.v1.ShardRecommendation
+	38,  // 56: kvstore.admin.v1.Resharding.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	128, // 57: kvstore.admin.v1.NodeHealth.links:type_name -> kvstore.admin.v1.PeerLink
+	137, // 58: kvstore.admin.v1.GetContinuousBackupResponse.settings:type_name -> kvstore.admin.v1.ContinuousBackup
+	141, // 59: kvstore.admin.v1.GetContinuousBackupResponse.windows:type_name -> kvstore.admin.v1.RestorableWindow
+	140, // 60: kvstore.admin.v1.GetContinuousBackupResponse.gaps:type_name -> kvstore.admin.v1.RestoreGap
+	137, // 61: kvstore.admin.v1.SetContinuousBackupRequest.settings:type_name -> kvstore.admin.v1.ContinuousBackup
+	146, // 62: kvstore.admin.v1.ListEventsResponse.events:type_name -> kvstore.admin.v1.ClusterEvent
+	178, // 63: kvstore.admin.v1.ClusterEvent.details:type_name -> kvstore.admin.v1.ClusterEvent.DetailsEntry
+	38,  // 64: kvstore.admin.v1.PendingSplit.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	38,  // 65: kvstore.admin.v1.PredictSplitRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	155, // 66: kvstore.admin.v1.PredictSplitResponse.shards:type_name -> kvstore.admin.v1.PredictedShard
+	154, // 67: kvstore.admin.v1.PredictSplitResponse.disks:type_name -> kvstore.admin.v1.SplitDiskSpace
+	38,  // 68: kvstore.admin.v1.PredictSplitResponse.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
+	159, // 69: kvstore.admin.v1.LoadEtcdRowsRequest.rows:type_name -> kvstore.admin.v1.LoadedEtcdRow
+	165, // 70: kvstore.admin.v1.LoadEtcdRowsRequest.history:type_name -> kvstore.admin.v1.LoadedEtcdHistory
+	85,  // 71: kvstore.admin.v1.LoadedEtcdRow.row:type_name -> kvstore.admin.v1.LoadedRow
+	159, // 72: kvstore.admin.v1.LoadedEtcdHistory.events:type_name -> kvstore.admin.v1.LoadedEtcdRow
+	176, // 73: kvstore.admin.v1.GetKeyHistoryResponse.changes:type_name -> kvstore.admin.v1.KeyChange
+	0,   // 74: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
+	3,   // 75: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
+	7,   // 76: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
+	11,  // 77: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
+	14,  // 78: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
+	16,  // 79: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
+	18,  // 80: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
+	21,  // 81: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
+	23,  // 82: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
+	25,  // 83: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
+	27,  // 84: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
+	29,  // 85: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
+	48,  // 86: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
+	52,  // 87: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
+	31,  // 88: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
+	35,  // 89: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
+	36,  // 90: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
+	39,  // 91: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
+	41,  // 92: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
+	43,  // 93: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
+	54,  // 94: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
+	56,  // 95: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
+	58,  // 96: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
+	61,  // 97: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
+	63,  // 98: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
+	68,  // 99: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
+	70,  // 100: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
+	74,  // 101: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
+	76,  // 102: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
+	78,  // 103: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
+	80,  // 104: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
+	83,  // 105: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
+	87,  // 106: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
+	90,  // 107: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
+	92,  // 108: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
+	94,  // 109: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
+	98,  // 110: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
+	100, // 111: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
+	102, // 112: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
+	104, // 113: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
+	110, // 114: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
+	112, // 115: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
+	115, // 116: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
+	117, // 117: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
+	119, // 118: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
+	121, // 119: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
+	123, // 120: kvstore.admin.v1.MaintenanceService.GetClusterHealth:input_type -> kvstore.admin.v1.GetClusterHealthRequest
+	129, // 121: kvstore.admin.v1.MaintenanceService.CordonNode:input_type -> kvstore.admin.v1.CordonNodeRequest
+	131, // 122: kvstore.admin.v1.MaintenanceService.UncordonNode:input_type -> kvstore.admin.v1.UncordonNodeRequest
+	133, // 123: kvstore.admin.v1.MaintenanceService.CancelSplit:input_type -> kvstore.admin.v1.CancelSplitRequest
+	135, // 124: kvstore.admin.v1.MaintenanceService.RevokeLeases:input_type -> kvstore.admin.v1.RevokeLeasesRequest
+	138, // 125: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:input_type -> kvstore.admin.v1.GetContinuousBackupRequest
+	142, // 126: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:input_type -> kvstore.admin.v1.SetContinuousBackupRequest
+	144, // 127: kvstore.admin.v1.MaintenanceService.ListEvents:input_type -> kvstore.admin.v1.ListEventsRequest
+	147, // 128: kvstore.admin.v1.MaintenanceService.RecordRestore:input_type -> kvstore.admin.v1.RecordRestoreRequest
+	150, // 129: kvstore.admin.v1.MaintenanceService.PostponeSplit:input_type -> kvstore.admin.v1.PostponeSplitRequest
+	152, // 130: kvstore.admin.v1.MaintenanceService.PredictSplit:input_type -> kvstore.admin.v1.PredictSplitRequest
+	156, // 131: kvstore.admin.v1.MaintenanceService.GetEtcdMode:input_type -> kvstore.admin.v1.GetEtcdModeRequest
+	158, // 132: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:input_type -> kvstore.admin.v1.LoadEtcdRowsRequest
+	161, // 133: kvstore.admin.v1.MaintenanceService.VerifyMigration:input_type -> kvstore.admin.v1.VerifyMigrationRequest
+	163, // 134: kvstore.admin.v1.MaintenanceService.EndMigration:input_type -> kvstore.admin.v1.EndMigrationRequest
+	166, // 135: kvstore.admin.v1.EtcdAdminService.SetPassword:input_type -> kvstore.admin.v1.SetPasswordRequest
+	168, // 136: kvstore.admin.v1.EtcdAdminService.DeletePassword:input_type -> kvstore.admin.v1.DeletePasswordRequest
+	170, // 137: kvstore.admin.v1.EtcdAdminService.ListPasswords:input_type -> kvstore.admin.v1.ListPasswordsRequest
+	172, // 138: kvstore.admin.v1.EtcdAdminService.GetKeyspace:input_type -> kvstore.admin.v1.GetKeyspaceRequest
+	174, // 139: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:input_type -> kvstore.admin.v1.GetKeyHistoryRequest
+	1,   // 140: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
+	4,   // 141: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
+	8,   // 142: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
+	12,  // 143: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
+	15,  // 144: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
+	17,  // 145: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
+	19,  // 146: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
+	22,  // 147: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
+	24,  // 148: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
+	26,  // 149: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
+	28,  // 150: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
+	30,  // 151: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
+	49,  // 152: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
+	53,  // 153: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
+	32,  // 154: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
+	47,  // 155: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
+	37,  // 156: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
+	40,  // 157: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
+	42,  // 158: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
+	44,  // 159: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
+	55,  // 160: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
+	57,  // 161: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
+	59,  // 162: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
+	62,  // 163: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
+	64,  // 164: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
+	69,  // 165: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
+	71,  // 166: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
+	75,  // 167: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
+	77,  // 168: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
+	79,  // 169: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
+	81,  // 170: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
+	86,  // 171: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
+	89,  // 172: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
+	91,  // 173: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
+	93,  // 174: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
+	95,  // 175: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
+	99,  // 176: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
+	101, // 177: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
+	103, // 178: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
+	105, // 179: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
+	111, // 180: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
+	113, // 181: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
+	116, // 182: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
+	118, // 183: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
+	120, // 184: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
+	122, // 185: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
+	124, // 186: kvstore.admin.v1.MaintenanceService.GetClusterHealth:output_type -> kvstore.admin.v1.GetClusterHealthResponse
+	130, // 187: kvstore.admin.v1.MaintenanceService.CordonNode:output_type -> kvstore.admin.v1.CordonNodeResponse
+	132, // 188: kvstore.admin.v1.MaintenanceService.UncordonNode:output_type -> kvstore.admin.v1.UncordonNodeResponse
+	134, // 189: kvstore.admin.v1.MaintenanceService.CancelSplit:output_type -> kvstore.admin.v1.CancelSplitResponse
+	136, // 190: kvstore.admin.v1.MaintenanceService.RevokeLeases:output_type -> kvstore.admin.v1.RevokeLeasesResponse
+	139, // 191: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:output_type -> kvstore.admin.v1.GetContinuousBackupResponse
+	143, // 192: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:output_type -> kvstore.admin.v1.SetContinuousBackupResponse
+	145, // 193: kvstore.admin.v1.MaintenanceService.ListEvents:output_type -> kvstore.admin.v1.ListEventsResponse
+	148, // 194: kvstore.admin.v1.MaintenanceService.RecordRestore:output_type -> kvstore.admin.v1.RecordRestoreResponse
+	151, // 195: kvstore.admin.v1.MaintenanceService.PostponeSplit:output_type -> kvstore.admin.v1.PostponeSplitResponse
+	153, // 196: kvstore.admin.v1.MaintenanceService.PredictSplit:output_type -> kvstore.admin.v1.PredictSplitResponse
+	157, // 197: kvstore.admin.v1.MaintenanceService.GetEtcdMode:output_type -> kvstore.admin.v1.GetEtcdModeResponse
+	160, // 198: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:output_type -> kvstore.admin.v1.LoadEtcdRowsResponse
+	162, // 199: kvstore.admin.v1.MaintenanceService.VerifyMigration:output_type -> kvstore.admin.v1.VerifyMigrationResponse
+	164, // 200: kvstore.admin.v1.MaintenanceService.EndMigration:output_type -> kvstore.admin.v1.EndMigrationResponse
+	167, // 201: kvstore.admin.v1.EtcdAdminService.SetPassword:output_type -> kvstore.admin.v1.SetPasswordResponse
+	169, // 202: kvstore.admin.v1.EtcdAdminService.DeletePassword:output_type -> kvstore.admin.v1.DeletePasswordResponse
+	171, // 203: kvstore.admin.v1.EtcdAdminService.ListPasswords:output_type -> kvstore.admin.v1.ListPasswordsResponse
+	173, // 204: kvstore.admin.v1.EtcdAdminService.GetKeyspace:output_type -> kvstore.admin.v1.GetKeyspaceResponse
+	175, // 205: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:output_type -> kvstore.admin.v1.GetKeyHistoryResponse
+	140, // [140:206] is the sub-list for method output_type
+	74,  // [74:140] is the sub-list for method input_type
+	74,  // [74:74] is the sub-list for extension type_name
+	74,  // [74:74] is the sub-list for extension extendee
+	0,   // [0:74] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_admin_v1_admin_proto_init() }
@@ -12119,18 +12469,20 @@ func file_kvstore_admin_v1_admin_proto_init() {
 	file_kvstore_admin_v1_admin_proto_msgTypes[92].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[115].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[125].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[126].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[133].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[147].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[150].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[159].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[127].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[128].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[135].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[149].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[152].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[154].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[162].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_admin_v1_admin_proto_rawDesc), len(file_kvstore_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   176,
+			NumMessages:   179,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

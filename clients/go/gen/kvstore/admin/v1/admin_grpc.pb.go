@@ -127,10 +127,12 @@ type AdminServiceClient interface {
 	// run older releases are rejected. Returns FAILED_PRECONDITION, naming the outdated nodes, if
 	// some nodes run an older release than others.
 	FinishUpgrade(ctx context.Context, in *FinishUpgradeRequest, opts ...grpc.CallOption) (*FinishUpgradeResponse, error)
-	// Starts the split of the cluster's initial shard, which cannot be undone. Returns at once; poll
-	// ListShards for the progress. Repeating a request changes nothing. FAILED_PRECONDITION if a node
-	// is down, the node is standalone, or the request contradicts the nodes' settings or an earlier
-	// split. Key groups, and a shard count other than the configured one, need cluster version 3.
+	// Changes the shard count, up or down, by copying all data into new shards and then switching to
+	// them. Returns at once. GetClusterHealth reports the progress, and the same request with
+	// `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
+	// down or lacks disk space, the node is standalone, another resharding is running, or the request
+	// contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
+	// into at most `kvstore.hash-ring.shards` shards. Key groups and fewer shards need version 3.
 	SplitCluster(ctx context.Context, in *SplitClusterRequest, opts ...grpc.CallOption) (*SplitClusterResponse, error)
 	// Starts a consistency check: the replicas of each shard compare hashes of their state and verify
 	// their block checksums. Replicas that differ from the majority or are corrupt are replaced.
@@ -751,10 +753,12 @@ type AdminServiceServer interface {
 	// run older releases are rejected. Returns FAILED_PRECONDITION, naming the outdated nodes, if
 	// some nodes run an older release than others.
 	FinishUpgrade(context.Context, *FinishUpgradeRequest) (*FinishUpgradeResponse, error)
-	// Starts the split of the cluster's initial shard, which cannot be undone. Returns at once; poll
-	// ListShards for the progress. Repeating a request changes nothing. FAILED_PRECONDITION if a node
-	// is down, the node is standalone, or the request contradicts the nodes' settings or an earlier
-	// split. Key groups, and a shard count other than the configured one, need cluster version 3.
+	// Changes the shard count, up or down, by copying all data into new shards and then switching to
+	// them. Returns at once. GetClusterHealth reports the progress, and the same request with
+	// `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
+	// down or lacks disk space, the node is standalone, another resharding is running, or the request
+	// contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
+	// into at most `kvstore.hash-ring.shards` shards. Key groups and fewer shards need version 3.
 	SplitCluster(context.Context, *SplitClusterRequest) (*SplitClusterResponse, error)
 	// Starts a consistency check: the replicas of each shard compare hashes of their state and verify
 	// their block checksums. Replicas that differ from the majority or are corrupt are replaced.
@@ -2047,8 +2051,9 @@ type MaintenanceServiceClient interface {
 	CordonNode(ctx context.Context, in *CordonNodeRequest, opts ...grpc.CallOption) (*CordonNodeResponse, error)
 	// Ends a node's maintenance mode. If the node is down, its replacement timer restarts. Idempotent.
 	UncordonNode(ctx context.Context, in *UncordonNodeRequest, opts ...grpc.CallOption) (*UncordonNodeResponse, error)
-	// Cancels a running split and erases its copies. The cluster then splits only on SplitCluster.
-	// FAILED_PRECONDITION if the split is complete, and below cluster version 4.
+	// Cancels a resharding before its switch, and erases its copies. The shard count then changes
+	// only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete, and below cluster
+	// version 4.
 	CancelSplit(ctx context.Context, in *CancelSplitRequest, opts ...grpc.CallOption) (*CancelSplitResponse, error)
 	// Revokes the leases of one owner, which deletes their keys. One call examines at most 1,000
 	// leases, so repeat it with `next_page_token`. Not atomic, and safe to retry.
@@ -2062,10 +2067,11 @@ type MaintenanceServiceClient interface {
 	ListEvents(ctx context.Context, in *ListEventsRequest, opts ...grpc.CallOption) (*ListEventsResponse, error)
 	// Records the end of a restore into a live cluster, which otherwise looks like ordinary writes.
 	RecordRestore(ctx context.Context, in *RecordRestoreRequest, opts ...grpc.CallOption) (*RecordRestoreResponse, error)
-	// Delays the automatic split. FAILED_PRECONDITION once the split has begun, and below cluster
-	// version 4.
+	// Delays the next automatic split. FAILED_PRECONDITION while a resharding is running, and below
+	// cluster version 4.
 	PostponeSplit(ctx context.Context, in *PostponeSplitRequest, opts ...grpc.CallOption) (*PostponeSplitResponse, error)
-	// Predicts the size of each shard after a split, from the stored keys. Changes nothing.
+	// Predicts the size of each shard after SplitCluster, and the disk space that each node needs.
+	// Changes nothing, and succeeds even if a node lacks that space.
 	PredictSplit(ctx context.Context, in *PredictSplitRequest, opts ...grpc.CallOption) (*PredictSplitResponse, error)
 	// Returns whether the cluster is in etcd mode. In that mode, the call needs a quorum.
 	GetEtcdMode(ctx context.Context, in *GetEtcdModeRequest, opts ...grpc.CallOption) (*GetEtcdModeResponse, error)
@@ -2253,8 +2259,9 @@ type MaintenanceServiceServer interface {
 	CordonNode(context.Context, *CordonNodeRequest) (*CordonNodeResponse, error)
 	// Ends a node's maintenance mode. If the node is down, its replacement timer restarts. Idempotent.
 	UncordonNode(context.Context, *UncordonNodeRequest) (*UncordonNodeResponse, error)
-	// Cancels a running split and erases its copies. The cluster then splits only on SplitCluster.
-	// FAILED_PRECONDITION if the split is complete, and below cluster version 4.
+	// Cancels a resharding before its switch, and erases its copies. The shard count then changes
+	// only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete, and below cluster
+	// version 4.
 	CancelSplit(context.Context, *CancelSplitRequest) (*CancelSplitResponse, error)
 	// Revokes the leases of one owner, which deletes their keys. One call examines at most 1,000
 	// leases, so repeat it with `next_page_token`. Not atomic, and safe to retry.
@@ -2268,10 +2275,11 @@ type MaintenanceServiceServer interface {
 	ListEvents(context.Context, *ListEventsRequest) (*ListEventsResponse, error)
 	// Records the end of a restore into a live cluster, which otherwise looks like ordinary writes.
 	RecordRestore(context.Context, *RecordRestoreRequest) (*RecordRestoreResponse, error)
-	// Delays the automatic split. FAILED_PRECONDITION once the split has begun, and below cluster
-	// version 4.
+	// Delays the next automatic split. FAILED_PRECONDITION while a resharding is running, and below
+	// cluster version 4.
 	PostponeSplit(context.Context, *PostponeSplitRequest) (*PostponeSplitResponse, error)
-	// Predicts the size of each shard after a split, from the stored keys. Changes nothing.
+	// Predicts the size of each shard after SplitCluster, and the disk space that each node needs.
+	// Changes nothing, and succeeds even if a node lacks that space.
 	PredictSplit(context.Context, *PredictSplitRequest) (*PredictSplitResponse, error)
 	// Returns whether the cluster is in etcd mode. In that mode, the call needs a quorum.
 	GetEtcdMode(context.Context, *GetEtcdModeRequest) (*GetEtcdModeResponse, error)

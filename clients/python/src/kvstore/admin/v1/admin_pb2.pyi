@@ -1175,12 +1175,16 @@ class SplitClusterRequest(google.protobuf.message.Message):
     KEY_GROUPS_FIELD_NUMBER: builtins.int
     DRY_RUN_FIELD_NUMBER: builtins.int
     shards: builtins.int
-    """The number of shards, from 2 to `kvstore.hash-ring.shards`, which is also the default."""
+    """The number of shards, from 1 to 4,096. If absent, a cluster that was never split uses the count
+    of an automatic split, and any other cluster keeps its count.
+    """
     dry_run: builtins.bool
     """If true, the request is only validated."""
     @property
     def key_groups(self) -> global___KeyGroupRule:
-        """The key group rule. The default is the rule in the nodes' settings, if there is one."""
+        """The key group rule. The default is the rule in the nodes' settings, if there is one. A cluster
+        with several shards keeps its rule.
+        """
 
     def __init__(
         self,
@@ -1208,9 +1212,9 @@ class SplitClusterResponse(google.protobuf.message.Message):
     shards: builtins.int
     """The number of shards after the split."""
     started: builtins.bool
-    """True if the split has begun, through this request or earlier."""
+    """True if the cluster has this layout or is changing to it, through this request or earlier."""
     done: builtins.bool
-    """True if the split is complete."""
+    """True if the cluster has this layout, and no resharding is running."""
     @property
     def key_groups(self) -> global___KeyGroupRule:
         """The key group rule after the split. Absent if whole keys are hashed."""
@@ -1545,7 +1549,7 @@ class ShardChange(google.protobuf.message.Message):
     step: builtins.str
     """The current step: copying (the new replica receives data and log entries), joining (the new
     replica becomes a voter in place of the old one), leaving (the old replica is deleted), or
-    splitting (the cluster's single shard is being copied into its child shards).
+    splitting (a resharding is copying the shard into the new shards).
     """
     entries_behind: builtins.int
     """The number of log entries that the new replica is behind. 0 if it has caught up or its progress
@@ -3469,14 +3473,18 @@ class GetClusterHealthRequest(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     ALL_LINKS_FIELD_NUMBER: builtins.int
+    RECOMMEND_SHARDS_FIELD_NUMBER: builtins.int
     all_links: builtins.bool
     """Whether to return the links of all members. By default, only the responding node's are returned."""
+    recommend_shards: builtins.bool
+    """Whether to return a recommended shard count, which may need requests to other nodes."""
     def __init__(
         self,
         *,
         all_links: builtins.bool = ...,
+        recommend_shards: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["all_links", b"all_links"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["all_links", b"all_links", "recommend_shards", b"recommend_shards"]) -> None: ...
 
 global___GetClusterHealthRequest = GetClusterHealthRequest
 
@@ -3490,10 +3498,15 @@ class GetClusterHealthResponse(google.protobuf.message.Message):
     SPLIT_CANCELLATION_FIELD_NUMBER: builtins.int
     PENDING_SPLIT_FIELD_NUMBER: builtins.int
     ETCD_MODE_FIELD_NUMBER: builtins.int
+    SHARDS_FIELD_NUMBER: builtins.int
+    RESHARDING_FIELD_NUMBER: builtins.int
+    RECOMMENDATION_FIELD_NUMBER: builtins.int
     split_cancellation: builtins.str
     """A human-readable reason why the last split was cancelled. Empty once another split has begun."""
     etcd_mode: builtins.bool
     """Whether the cluster is in etcd mode."""
+    shards: builtins.int
+    """The current number of shards. Releases up to 0.4.0 report 0."""
     @property
     def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NodeHealth]:
         """The members, ordered by id. Empty until the responding node has joined its cluster."""
@@ -3502,6 +3515,16 @@ class GetClusterHealthResponse(google.protobuf.message.Message):
     def pending_split(self) -> global___PendingSplit:
         """The automatic split that the cluster is heading for. Absent if there is none."""
 
+    @property
+    def resharding(self) -> global___Resharding:
+        """The running change of the shard count. Absent if there is none."""
+
+    @property
+    def recommendation(self) -> global___ShardRecommendation:
+        """A better shard count. Absent without `recommend_shards`, during a resharding, and if the
+        observed requests would not gain from another count.
+        """
+
     def __init__(
         self,
         *,
@@ -3509,11 +3532,78 @@ class GetClusterHealthResponse(google.protobuf.message.Message):
         split_cancellation: builtins.str = ...,
         pending_split: global___PendingSplit | None = ...,
         etcd_mode: builtins.bool = ...,
+        shards: builtins.int = ...,
+        resharding: global___Resharding | None = ...,
+        recommendation: global___ShardRecommendation | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["pending_split", b"pending_split"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["etcd_mode", b"etcd_mode", "nodes", b"nodes", "pending_split", b"pending_split", "split_cancellation", b"split_cancellation"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["pending_split", b"pending_split", "recommendation", b"recommendation", "resharding", b"resharding"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["etcd_mode", b"etcd_mode", "nodes", b"nodes", "pending_split", b"pending_split", "recommendation", b"recommendation", "resharding", b"resharding", "shards", b"shards", "split_cancellation", b"split_cancellation"]) -> None: ...
 
 global___GetClusterHealthResponse = GetClusterHealthResponse
+
+@typing.final
+class Resharding(google.protobuf.message.Message):
+    """A running change of the shard count."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SHARDS_FIELD_NUMBER: builtins.int
+    KEY_GROUPS_FIELD_NUMBER: builtins.int
+    PHASE_FIELD_NUMBER: builtins.int
+    PROGRESS_FIELD_NUMBER: builtins.int
+    DETAIL_FIELD_NUMBER: builtins.int
+    shards: builtins.int
+    """The number of shards after the switch."""
+    phase: builtins.str
+    """A human-readable name of the current step, such as "copying". Empty if the node that
+    coordinates the resharding did not report it.
+    """
+    progress: builtins.float
+    """The estimated share of the data that is copied, from 0 to 1. It falls if the copy restarts.
+    Absent if there is no estimate.
+    """
+    detail: builtins.str
+    """A human-readable reason why the resharding last had to retry. Usually empty."""
+    @property
+    def key_groups(self) -> global___KeyGroupRule:
+        """The key group rule after the switch. Absent if whole keys are hashed."""
+
+    def __init__(
+        self,
+        *,
+        shards: builtins.int = ...,
+        key_groups: global___KeyGroupRule | None = ...,
+        phase: builtins.str = ...,
+        progress: builtins.float | None = ...,
+        detail: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_progress", b"_progress", "key_groups", b"key_groups", "progress", b"progress"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_progress", b"_progress", "detail", b"detail", "key_groups", b"key_groups", "phase", b"phase", "progress", b"progress", "shards", b"shards"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_progress", b"_progress"]) -> typing.Literal["progress"] | None: ...
+
+global___Resharding = Resharding
+
+@typing.final
+class ShardRecommendation(google.protobuf.message.Message):
+    """The shard count that suits the cluster's nodes and its observed requests."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SHARDS_FIELD_NUMBER: builtins.int
+    REASON_FIELD_NUMBER: builtins.int
+    shards: builtins.int
+    """The number of shards."""
+    reason: builtins.str
+    """A human-readable reason for that number."""
+    def __init__(
+        self,
+        *,
+        shards: builtins.int = ...,
+        reason: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["reason", b"reason", "shards", b"shards"]) -> None: ...
+
+global___ShardRecommendation = ShardRecommendation
 
 @typing.final
 class NodeHealth(google.protobuf.message.Message):
@@ -3534,6 +3624,7 @@ class NodeHealth(google.protobuf.message.Message):
     DISK_FULL_FIELD_NUMBER: builtins.int
     ETCD_URL_FIELD_NUMBER: builtins.int
     LINKS_FIELD_NUMBER: builtins.int
+    NO_REPLICA_REASON_FIELD_NUMBER: builtins.int
     id: builtins.str
     """The node's id."""
     reachable: builtins.bool
@@ -3556,6 +3647,10 @@ class NodeHealth(google.protobuf.message.Message):
     """Whether the node reports that it has no space for puts."""
     etcd_url: builtins.str
     """The URL of the node's etcd port. Empty outside etcd mode, and until the node has published it."""
+    no_replica_reason: builtins.str
+    """A human-readable reason why the node holds no replica of any shard. Empty if it holds one, or
+    is draining, leaving or lost.
+    """
     @property
     def links(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PeerLink]:
         """The node's links to the other members, ordered by peer. For a node other than the responding
@@ -3576,9 +3671,10 @@ class NodeHealth(google.protobuf.message.Message):
         disk_full: builtins.bool = ...,
         etcd_url: builtins.str = ...,
         links: collections.abc.Iterable[global___PeerLink] | None = ...,
+        no_replica_reason: builtins.str = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds", "_scheduling_delay_seconds", b"_scheduling_delay_seconds", "_sync_seconds", b"_sync_seconds", "apply_delay_seconds", b"apply_delay_seconds", "scheduling_delay_seconds", b"scheduling_delay_seconds", "sync_seconds", b"sync_seconds"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds", "_scheduling_delay_seconds", b"_scheduling_delay_seconds", "_sync_seconds", b"_sync_seconds", "apply_delay_seconds", b"apply_delay_seconds", "cordoned", b"cordoned", "degradation", b"degradation", "degradation_text", b"degradation_text", "disk_full", b"disk_full", "etcd_url", b"etcd_url", "id", b"id", "links", b"links", "reachable", b"reachable", "scheduling_delay_seconds", b"scheduling_delay_seconds", "sync_seconds", b"sync_seconds"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds", "_scheduling_delay_seconds", b"_scheduling_delay_seconds", "_sync_seconds", b"_sync_seconds", "apply_delay_seconds", b"apply_delay_seconds", "cordoned", b"cordoned", "degradation", b"degradation", "degradation_text", b"degradation_text", "disk_full", b"disk_full", "etcd_url", b"etcd_url", "id", b"id", "links", b"links", "no_replica_reason", b"no_replica_reason", "reachable", b"reachable", "scheduling_delay_seconds", b"scheduling_delay_seconds", "sync_seconds", b"sync_seconds"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds"]) -> typing.Literal["apply_delay_seconds"] | None: ...
     @typing.overload
@@ -3690,7 +3786,7 @@ global___CancelSplitRequest = CancelSplitRequest
 
 @typing.final
 class CancelSplitResponse(google.protobuf.message.Message):
-    """The cluster is unsplit, and no split is running."""
+    """The cluster keeps its shard count, and no resharding is running."""
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
@@ -4102,6 +4198,7 @@ class PendingSplit(google.protobuf.message.Message):
     WAITING_FOR_FIELD_NUMBER: builtins.int
     POSTPONED_FIELD_NUMBER: builtins.int
     EFFECTS_FIELD_NUMBER: builtins.int
+    REASON_FIELD_NUMBER: builtins.int
     shards: builtins.int
     """The number of shards after the split. 0 if the nodes' settings disagree."""
     remaining_seconds: builtins.float
@@ -4110,6 +4207,8 @@ class PendingSplit(google.protobuf.message.Message):
     """A human-readable reason why the countdown is not running. Empty while it runs."""
     postponed: builtins.bool
     """True if an operator has postponed the split, and that postponement has not ended."""
+    reason: builtins.str
+    """A human-readable reason why the cluster needs more shards."""
     @property
     def key_groups(self) -> global___KeyGroupRule:
         """The key group rule after the split. Absent if whole keys are hashed."""
@@ -4127,9 +4226,10 @@ class PendingSplit(google.protobuf.message.Message):
         waiting_for: builtins.str = ...,
         postponed: builtins.bool = ...,
         effects: collections.abc.Iterable[builtins.str] | None = ...,
+        reason: builtins.str = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_remaining_seconds", b"_remaining_seconds", "key_groups", b"key_groups", "remaining_seconds", b"remaining_seconds"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_remaining_seconds", b"_remaining_seconds", "effects", b"effects", "key_groups", b"key_groups", "postponed", b"postponed", "remaining_seconds", b"remaining_seconds", "shards", b"shards", "waiting_for", b"waiting_for"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_remaining_seconds", b"_remaining_seconds", "effects", b"effects", "key_groups", b"key_groups", "postponed", b"postponed", "reason", b"reason", "remaining_seconds", b"remaining_seconds", "shards", b"shards", "waiting_for", b"waiting_for"]) -> None: ...
     def WhichOneof(self, oneof_group: typing.Literal["_remaining_seconds", b"_remaining_seconds"]) -> typing.Literal["remaining_seconds"] | None: ...
 
 global___PendingSplit = PendingSplit
@@ -4200,20 +4300,42 @@ global___PredictSplitRequest = PredictSplitRequest
 
 @typing.final
 class PredictSplitResponse(google.protobuf.message.Message):
-    """The predicted shard sizes."""
+    """The predicted shard sizes and disk space."""
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     SHARDS_FIELD_NUMBER: builtins.int
     EXACT_FIELD_NUMBER: builtins.int
     WARNING_FIELD_NUMBER: builtins.int
+    DISKS_FIELD_NUMBER: builtins.int
+    OBSTACLE_FIELD_NUMBER: builtins.int
+    EFFECTS_FIELD_NUMBER: builtins.int
+    KEY_GROUPS_FIELD_NUMBER: builtins.int
     exact: builtins.bool
     """False if the sizes are estimates, because the cluster has too many keys to read them all."""
     warning: builtins.str
     """A human-readable warning about uneven shards. Empty if they are even enough."""
+    obstacle: builtins.str
+    """A human-readable reason why SplitCluster would be rejected now, such as too little disk space.
+    Empty if the resharding can start.
+    """
     @property
     def shards(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PredictedShard]:
         """The shards, in order."""
+
+    @property
+    def disks(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SplitDiskSpace]:
+        """The disk space for the copy, ordered by node. Below cluster version 4, only the responding node
+        is listed.
+        """
+
+    @property
+    def effects(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Human-readable descriptions of what the resharding changes."""
+
+    @property
+    def key_groups(self) -> global___KeyGroupRule:
+        """The key group rule of the predicted shards. Absent if whole keys are hashed."""
 
     def __init__(
         self,
@@ -4221,10 +4343,47 @@ class PredictSplitResponse(google.protobuf.message.Message):
         shards: collections.abc.Iterable[global___PredictedShard] | None = ...,
         exact: builtins.bool = ...,
         warning: builtins.str = ...,
+        disks: collections.abc.Iterable[global___SplitDiskSpace] | None = ...,
+        obstacle: builtins.str = ...,
+        effects: collections.abc.Iterable[builtins.str] | None = ...,
+        key_groups: global___KeyGroupRule | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["exact", b"exact", "shards", b"shards", "warning", b"warning"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["key_groups", b"key_groups"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["disks", b"disks", "effects", b"effects", "exact", b"exact", "key_groups", b"key_groups", "obstacle", b"obstacle", "shards", b"shards", "warning", b"warning"]) -> None: ...
 
 global___PredictSplitResponse = PredictSplitResponse
+
+@typing.final
+class SplitDiskSpace(google.protobuf.message.Message):
+    """The disk space that one node needs during a resharding."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: builtins.int
+    NEEDED_BYTES_FIELD_NUMBER: builtins.int
+    SPARE_BYTES_FIELD_NUMBER: builtins.int
+    SUFFICIENT_FIELD_NUMBER: builtins.int
+    node: builtins.str
+    """The node's id."""
+    needed_bytes: builtins.int
+    """The estimated bytes of the node's new replicas, with headroom for logs and compactions."""
+    spare_bytes: builtins.int
+    """The free bytes above `kvstore.storage.disk-free-min`. Absent if the node did not respond."""
+    sufficient: builtins.bool
+    """Whether the node has the space that it needs."""
+    def __init__(
+        self,
+        *,
+        node: builtins.str = ...,
+        needed_bytes: builtins.int = ...,
+        spare_bytes: builtins.int | None = ...,
+        sufficient: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_spare_bytes", b"_spare_bytes", "spare_bytes", b"spare_bytes"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_spare_bytes", b"_spare_bytes", "needed_bytes", b"needed_bytes", "node", b"node", "spare_bytes", b"spare_bytes", "sufficient", b"sufficient"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_spare_bytes", b"_spare_bytes"]) -> typing.Literal["spare_bytes"] | None: ...
+
+global___SplitDiskSpace = SplitDiskSpace
 
 @typing.final
 class PredictedShard(google.protobuf.message.Message):

@@ -389,10 +389,12 @@ class AdminServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def SplitCluster(self, request, context):
-        """Starts the split of the cluster's initial shard, which cannot be undone. Returns at once; poll
-        ListShards for the progress. Repeating a request changes nothing. FAILED_PRECONDITION if a node
-        is down, the node is standalone, or the request contradicts the nodes' settings or an earlier
-        split. Key groups, and a shard count other than the configured one, need cluster version 3.
+        """Changes the shard count, up or down, by copying all data into new shards and then switching to
+        them. Returns at once. GetClusterHealth reports the progress, and the same request with
+        `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
+        down or lacks disk space, the node is standalone, another resharding is running, or the request
+        contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
+        into at most `kvstore.hash-ring.shards` shards. Key groups and fewer shards need version 3.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1760,8 +1762,9 @@ class MaintenanceServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CancelSplit(self, request, context):
-        """Cancels a running split and erases its copies. The cluster then splits only on SplitCluster.
-        FAILED_PRECONDITION if the split is complete, and below cluster version 4.
+        """Cancels a resharding before its switch, and erases its copies. The shard count then changes
+        only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete, and below cluster
+        version 4.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1805,15 +1808,16 @@ class MaintenanceServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def PostponeSplit(self, request, context):
-        """Delays the automatic split. FAILED_PRECONDITION once the split has begun, and below cluster
-        version 4.
+        """Delays the next automatic split. FAILED_PRECONDITION while a resharding is running, and below
+        cluster version 4.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PredictSplit(self, request, context):
-        """Predicts the size of each shard after a split, from the stored keys. Changes nothing.
+        """Predicts the size of each shard after SplitCluster, and the disk space that each node needs.
+        Changes nothing, and succeeds even if a node lacks that space.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -156,10 +156,12 @@ class AdminServiceStub:
         kvstore.admin.v1.admin_pb2.SplitClusterRequest,
         kvstore.admin.v1.admin_pb2.SplitClusterResponse,
     ]
-    """Starts the split of the cluster's initial shard, which cannot be undone. Returns at once; poll
-    ListShards for the progress. Repeating a request changes nothing. FAILED_PRECONDITION if a node
-    is down, the node is standalone, or the request contradicts the nodes' settings or an earlier
-    split. Key groups, and a shard count other than the configured one, need cluster version 3.
+    """Changes the shard count, up or down, by copying all data into new shards and then switching to
+    them. Returns at once. GetClusterHealth reports the progress, and the same request with
+    `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
+    down or lacks disk space, the node is standalone, another resharding is running, or the request
+    contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
+    into at most `kvstore.hash-ring.shards` shards. Key groups and fewer shards need version 3.
     """
 
     StartCheck: grpc.UnaryUnaryMultiCallable[
@@ -506,10 +508,12 @@ class AdminServiceAsyncStub:
         kvstore.admin.v1.admin_pb2.SplitClusterRequest,
         kvstore.admin.v1.admin_pb2.SplitClusterResponse,
     ]
-    """Starts the split of the cluster's initial shard, which cannot be undone. Returns at once; poll
-    ListShards for the progress. Repeating a request changes nothing. FAILED_PRECONDITION if a node
-    is down, the node is standalone, or the request contradicts the nodes' settings or an earlier
-    split. Key groups, and a shard count other than the configured one, need cluster version 3.
+    """Changes the shard count, up or down, by copying all data into new shards and then switching to
+    them. Returns at once. GetClusterHealth reports the progress, and the same request with
+    `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
+    down or lacks disk space, the node is standalone, another resharding is running, or the request
+    contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
+    into at most `kvstore.hash-ring.shards` shards. Key groups and fewer shards need version 3.
     """
 
     StartCheck: grpc.aio.UnaryUnaryMultiCallable[
@@ -892,10 +896,12 @@ class AdminServiceServicer(metaclass=abc.ABCMeta):
         request: kvstore.admin.v1.admin_pb2.SplitClusterRequest,
         context: _ServicerContext,
     ) -> typing.Union[kvstore.admin.v1.admin_pb2.SplitClusterResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.SplitClusterResponse]]:
-        """Starts the split of the cluster's initial shard, which cannot be undone. Returns at once; poll
-        ListShards for the progress. Repeating a request changes nothing. FAILED_PRECONDITION if a node
-        is down, the node is standalone, or the request contradicts the nodes' settings or an earlier
-        split. Key groups, and a shard count other than the configured one, need cluster version 3.
+        """Changes the shard count, up or down, by copying all data into new shards and then switching to
+        them. Returns at once. GetClusterHealth reports the progress, and the same request with
+        `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
+        down or lacks disk space, the node is standalone, another resharding is running, or the request
+        contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
+        into at most `kvstore.hash-ring.shards` shards. Key groups and fewer shards need version 3.
         """
 
     @abc.abstractmethod
@@ -1193,8 +1199,9 @@ class MaintenanceServiceStub:
         kvstore.admin.v1.admin_pb2.CancelSplitRequest,
         kvstore.admin.v1.admin_pb2.CancelSplitResponse,
     ]
-    """Cancels a running split and erases its copies. The cluster then splits only on SplitCluster.
-    FAILED_PRECONDITION if the split is complete, and below cluster version 4.
+    """Cancels a resharding before its switch, and erases its copies. The shard count then changes
+    only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete, and below cluster
+    version 4.
     """
 
     RevokeLeases: grpc.UnaryUnaryMultiCallable[
@@ -1235,15 +1242,17 @@ class MaintenanceServiceStub:
         kvstore.admin.v1.admin_pb2.PostponeSplitRequest,
         kvstore.admin.v1.admin_pb2.PostponeSplitResponse,
     ]
-    """Delays the automatic split. FAILED_PRECONDITION once the split has begun, and below cluster
-    version 4.
+    """Delays the next automatic split. FAILED_PRECONDITION while a resharding is running, and below
+    cluster version 4.
     """
 
     PredictSplit: grpc.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.PredictSplitRequest,
         kvstore.admin.v1.admin_pb2.PredictSplitResponse,
     ]
-    """Predicts the size of each shard after a split, from the stored keys. Changes nothing."""
+    """Predicts the size of each shard after SplitCluster, and the disk space that each node needs.
+    Changes nothing, and succeeds even if a node lacks that space.
+    """
 
     GetEtcdMode: grpc.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.GetEtcdModeRequest,
@@ -1305,8 +1314,9 @@ class MaintenanceServiceAsyncStub:
         kvstore.admin.v1.admin_pb2.CancelSplitRequest,
         kvstore.admin.v1.admin_pb2.CancelSplitResponse,
     ]
-    """Cancels a running split and erases its copies. The cluster then splits only on SplitCluster.
-    FAILED_PRECONDITION if the split is complete, and below cluster version 4.
+    """Cancels a resharding before its switch, and erases its copies. The shard count then changes
+    only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete, and below cluster
+    version 4.
     """
 
     RevokeLeases: grpc.aio.UnaryUnaryMultiCallable[
@@ -1347,15 +1357,17 @@ class MaintenanceServiceAsyncStub:
         kvstore.admin.v1.admin_pb2.PostponeSplitRequest,
         kvstore.admin.v1.admin_pb2.PostponeSplitResponse,
     ]
-    """Delays the automatic split. FAILED_PRECONDITION once the split has begun, and below cluster
-    version 4.
+    """Delays the next automatic split. FAILED_PRECONDITION while a resharding is running, and below
+    cluster version 4.
     """
 
     PredictSplit: grpc.aio.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.PredictSplitRequest,
         kvstore.admin.v1.admin_pb2.PredictSplitResponse,
     ]
-    """Predicts the size of each shard after a split, from the stored keys. Changes nothing."""
+    """Predicts the size of each shard after SplitCluster, and the disk space that each node needs.
+    Changes nothing, and succeeds even if a node lacks that space.
+    """
 
     GetEtcdMode: grpc.aio.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.GetEtcdModeRequest,
@@ -1425,8 +1437,9 @@ class MaintenanceServiceServicer(metaclass=abc.ABCMeta):
         request: kvstore.admin.v1.admin_pb2.CancelSplitRequest,
         context: _ServicerContext,
     ) -> typing.Union[kvstore.admin.v1.admin_pb2.CancelSplitResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.CancelSplitResponse]]:
-        """Cancels a running split and erases its copies. The cluster then splits only on SplitCluster.
-        FAILED_PRECONDITION if the split is complete, and below cluster version 4.
+        """Cancels a resharding before its switch, and erases its copies. The shard count then changes
+        only on SplitCluster. FAILED_PRECONDITION if the last resharding is complete, and below cluster
+        version 4.
         """
 
     @abc.abstractmethod
@@ -1479,8 +1492,8 @@ class MaintenanceServiceServicer(metaclass=abc.ABCMeta):
         request: kvstore.admin.v1.admin_pb2.PostponeSplitRequest,
         context: _ServicerContext,
     ) -> typing.Union[kvstore.admin.v1.admin_pb2.PostponeSplitResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.PostponeSplitResponse]]:
-        """Delays the automatic split. FAILED_PRECONDITION once the split has begun, and below cluster
-        version 4.
+        """Delays the next automatic split. FAILED_PRECONDITION while a resharding is running, and below
+        cluster version 4.
         """
 
     @abc.abstractmethod
@@ -1489,7 +1502,9 @@ class MaintenanceServiceServicer(metaclass=abc.ABCMeta):
         request: kvstore.admin.v1.admin_pb2.PredictSplitRequest,
         context: _ServicerContext,
     ) -> typing.Union[kvstore.admin.v1.admin_pb2.PredictSplitResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.PredictSplitResponse]]:
-        """Predicts the size of each shard after a split, from the stored keys. Changes nothing."""
+        """Predicts the size of each shard after SplitCluster, and the disk space that each node needs.
+        Changes nothing, and succeeds even if a node lacks that space.
+        """
 
     @abc.abstractmethod
     def GetEtcdMode(
