@@ -105,7 +105,17 @@ impl fmt::Display for Version {
 #[doc(hidden)]
 pub type LeaseId = std::num::NonZeroU64;
 
-/// Identifies a shard, which owns one slice of the hash space. Ids start at 0.
+/// Maximum number of shards in a layout.
+pub const SHARDS_MAX: u32 = 4_096;
+
+/// The distance between the first shard ids of consecutive generations.
+pub const GENERATION_STRIDE: u32 = 10_000;
+
+// The initial shard's id, which is the configured shard count, belongs to generation 0.
+const _: () = assert!(SHARDS_MAX < GENERATION_STRIDE);
+
+/// Identifies a shard, which owns one slice of the hash space. Ids start at 0, and each resharding
+/// creates a new generation of shards: id = generation * 10,000 + position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardId(pub u32);
 
@@ -125,15 +135,35 @@ impl ShardId {
     /// Returns the number that `kvstore shard list` shows for this shard.
     #[doc(hidden)]
     pub fn public_number(self) -> u32 {
-        if UNSPLIT.get() == Some(&self) { 0 } else { self.0 }
+        if UNSPLIT.get() == Some(&self) { 0 } else { self.position() }
+    }
+}
+
+/// The methods of `ShardId` that are not released API.
+#[easy_ext::ext(ShardIdExt)]
+pub impl ShardId {
+    /// Returns the generation of the shard's layout.
+    fn generation(self) -> u32 {
+        self.0 / GENERATION_STRIDE
+    }
+
+    /// Returns the shard's position in its generation. For the initial shard, that is the configured
+    /// shard count instead of 0.
+    fn position(self) -> u32 {
+        self.0 % GENERATION_STRIDE
     }
 }
 
 impl fmt::Display for ShardId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // During the split, both the unsplit shard and its first child have the number 0.
-        let suffix = if UNSPLIT.get() == Some(self) { "(unsplit)" } else { "" };
-        write!(f, "shard-{}{suffix}", self.public_number())
+        write!(f, "shard-{}", self.public_number())?;
+
+        // During a resharding, a source and a target have the same number.
+        match self.generation() {
+            0 if UNSPLIT.get() == Some(self) => f.write_str("(unsplit)"),
+            0 => Ok(()),
+            generation => write!(f, "(gen{generation})"),
+        }
     }
 }
 
@@ -222,6 +252,12 @@ mod tests {
         assert!(Key::new(String::new()).is_err());
         assert!(Key::new("k".repeat(KEY_BYTES_MAX)).is_ok());
         assert!(Key::new("k".repeat(KEY_BYTES_MAX + 1)).is_err());
+    }
+
+    #[test]
+    fn shard_id_shows_its_position_and_generation() {
+        assert_eq!(ShardId(3).to_string(), "shard-3");
+        assert_eq!(ShardId(20_003).to_string(), "shard-3(gen2)");
     }
 
     #[test]

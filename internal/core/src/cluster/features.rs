@@ -101,6 +101,8 @@ pub enum Capability {
     FieldExpressions,
     /// Leaders waive their leases, and voters agree on an early election when a leader crashes.
     FastFailover,
+    /// The shard count can change at any time, in both directions.
+    Resharding,
 }
 
 impl Capability {
@@ -145,6 +147,7 @@ impl Capability {
             | Self::LeaseScopes
             | Self::FieldExpressions
             | Self::FastFailover
+            | Self::Resharding
             | Self::HistoryReplay => 5,
         }
     }
@@ -191,6 +194,7 @@ impl Capability {
             Self::FieldExpressions => "field expressions and query options",
             Self::LinkHealth => "link health reports",
             Self::FastFailover => "early elections",
+            Self::Resharding => "changes of the shard count",
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Key groups: hashing only the leading segments of a key, so that related keys share a shard.
 //!
-//! The idea is that of a partition key. The rule is chosen before the cluster is split and never
-//! changes afterwards.
+//! The idea is that of a partition key. The rule can change only while the cluster has a single
+//! shard.
 
 use std::fmt;
 

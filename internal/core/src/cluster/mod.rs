@@ -48,14 +48,14 @@ pub use self::indexes::{
 };
 pub use self::key_groups::{KeyGroups, placement_hash};
 #[doc(hidden)]
-pub use self::layout::{ShardLayout, describe_key_groups};
+pub use self::layout::{ShardGroups, ShardLayout, describe_key_groups};
 pub use self::members::{Member, Members, Weight, Zone};
 pub use self::placement::{Epoch, Placement, Topology};
 pub use self::ring::{key_hash, slice_of};
 #[doc(hidden)]
 pub use self::state::{
-    BackupJob, BackupJobs, CheckOutcome, ContinuousBackup, FailedBackup, SplitPostponement,
-    SplitPreference, SplitRequest,
+    BackupJob, BackupJobs, CheckOutcome, ClusterStateReshardingExt, ContinuousBackup, FailedBackup,
+    SplitPostponement, SplitPreference, SplitRequest,
 };
 pub use self::state::{
     BackupPlan, BaseRecords, ClusterState, CompletedBackup, EtcdMembers, JoiningNode, NODES_MAX,

@@ -27,13 +27,15 @@
 //! * A node may erase a replica only once the replica is absent from a cluster state that a quorum
 //!   of the meta group has confirmed.
 //! * A cluster may start with a single shard that holds all keys (`unsplit`). That shard's id
-//!   follows the ids of all other shards, which have no replicas until the split.
+//!   follows the ids of the configured shards, which have no replicas until the split.
+//! * Exactly one layout serves clients. A second layout exists during a `resharding`.
 //!
 //! # Encoding
 //!
 //! The state is JSON with `format` 1, 2 while the cluster is unsplit, 3 once it has a custom shard
-//! layout (`split_plan`), or 4 in etcd mode (`etcd_mode`). Unknown fields are preserved, because a
-//! node with a newer release may have written them.
+//! layout (`split_plan`), 4 in etcd mode (`etcd_mode`), or 5 once a `resharding` has created a new
+//! generation. Unknown fields are preserved, because a node with a newer release may have written
+//! them.
 //!
 //! Used by `node/meta` (stores the document), `node` (which replicas are local), `node/controller`
 //! (plans and reports) and `api`.
@@ -59,6 +61,7 @@ mod indexes;
 mod meta_voters;
 mod moves;
 mod renewed;
+mod resharding;
 mod split_cancellation;
 mod split_plan;
 mod split_postponement;
@@ -78,6 +81,8 @@ use self::checks::CheckRecord;
 pub use self::continuous_backup::ContinuousBackup;
 pub use self::etcd_members::{EtcdMembers, automatic_factor};
 use self::etcd_mode::EtcdMode;
+pub use self::resharding::ClusterStateReshardingExt;
+use self::resharding::Resharding;
 use self::split_cancellation::SplitCancellation;
 pub use self::split_plan::{SplitPreference, SplitRequest};
 #[doc(hidden)]
@@ -101,6 +106,10 @@ const FORMAT_CUSTOM_LAYOUT: u32 = 3;
 /// The format version of a state in etcd mode. It keeps older releases from reading the state,
 /// because they would split the shard.
 const FORMAT_ETCD: u32 = 4;
+
+/// The format version of a state that has used shard ids above generation 0. It keeps older
+/// releases from reading the state, because they would take positions for group ids.
+const FORMAT_GENERATIONS: u32 = 5;
 
 /// Maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 1_024;
@@ -129,7 +138,7 @@ pub struct ClusterState {
     pub members: BTreeMap<NodeName, NodeRecord>,
     /// The planned nodes of every shard.
     pub placement: Placement,
-    /// The actual replicas of every shard.
+    /// The actual replicas of every shard, by position.
     pub shards: Vec<Shard>,
     /// The unsplit shard, which holds all keys until it is split into `shards`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -157,10 +166,10 @@ pub struct ClusterState {
     /// The key group rule, which is set when the shards are created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key_groups: Option<KeyGroups>,
-    /// The value of `kvstore.hash-ring.shards`, if the cluster has fewer shards than that.
+    /// The value of `kvstore.hash-ring.shards`, if it differs from the length of `shards`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     configured_shards: Option<u32>,
-    /// The nodes' split settings, unless they are the defaults. Empty once the split has begun.
+    /// The nodes' split settings, unless they are the defaults.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     split_preferences: BTreeMap<NodeName, SplitPreference>,
     /// The last cancelled split. `None` below cluster version 4.
@@ -169,6 +178,9 @@ pub struct ClusterState {
     /// The latest postponement of the automatic split. `None` below cluster version 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     split_postponement: Option<SplitPostponement>,
+    /// The generations, and the running resharding. Unused below cluster version 5.
+    #[serde(default, skip_serializing_if = "Resharding::is_unused")]
+    resharding: Resharding,
     /// Set if the cluster was created in etcd mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     etcd: Option<EtcdMode>,
@@ -336,7 +348,7 @@ impl ClusterState {
     pub fn found(founders: Vec<JoiningNode>, shards: u32, settings: Settings) -> Self {
         let mut state = Self::empty(founders, shards, settings);
         state.update_placement();
-        state.create_initial_replicas();
+        state.shards = state.create_replicas(&state.placement.clone());
         state
     }
 
@@ -366,6 +378,7 @@ impl ClusterState {
             split_preferences: BTreeMap::new(),
             split_cancellation: None,
             split_postponement: None,
+            resharding: Resharding::default(),
             etcd: None,
             indexes: IndexCatalog::default(),
             last_replica: 0,
@@ -381,14 +394,28 @@ impl ClusterState {
         state
     }
 
-    /// Creates the initial replicas of every shard according to the placement.
-    fn create_initial_replicas(&mut self) {
-        for shard in 0..self.shards.len() {
-            for node in self.placement.shards[shard].clone() {
-                let replica = self.next_replica();
-                self.shards[shard].voters.insert(replica, node);
-            }
-        }
+    /// Returns new shards with their initial replicas according to `placement`.
+    fn create_replicas(&mut self, placement: &Placement) -> Vec<Shard> {
+        let create = |nodes: &Vec<NodeName>| {
+            let voters = nodes.iter().map(|node| (self.next_replica(), node.clone())).collect();
+            Shard { voters, ..Shard::default() }
+        };
+        placement.shards.iter().map(create).collect()
+    }
+
+    /// Selects the oldest format that can represent the state.
+    fn update_format(&mut self) {
+        self.format = if self.resharding.last_generation > 0 {
+            FORMAT_GENERATIONS
+        } else if self.is_etcd_mode() {
+            FORMAT_ETCD
+        } else if self.key_groups.is_some() || self.configured_shards.is_some() {
+            FORMAT_CUSTOM_LAYOUT
+        } else if self.whole.is_some() {
+            FORMAT_WHOLE
+        } else {
+            FORMAT
+        };
     }
 
     /// Parses a state from JSON.
@@ -398,11 +425,11 @@ impl ClusterState {
     /// Returns a message if the JSON is invalid or its format version is unsupported.
     pub fn from_json(text: &[u8]) -> Result<Self, String> {
         let state: Self = serde_json::from_slice(text).map_err(|error| error.to_string())?;
-        if (FORMAT..=FORMAT_ETCD).contains(&state.format) {
+        if (FORMAT..=FORMAT_GENERATIONS).contains(&state.format) {
             Ok(state)
         } else {
             Err(format!(
-                "the cluster state has format {}, but this binary supports {FORMAT} to {FORMAT_ETCD}",
+                "the cluster state has format {}, but this binary supports {FORMAT} to {FORMAT_GENERATIONS}",
                 state.format
             ))
         }
@@ -430,40 +457,56 @@ impl ClusterState {
         (1..).zip(names).find(|(_, name)| *name == node).map(|(number, _)| number)
     }
 
-    /// Returns all shards with their ids, including the unsplit shard.
+    /// Returns all shards with their ids, including the unsplit shard and the next layout.
     pub fn numbered(&self) -> impl Iterator<Item = (ShardId, &Shard)> {
         let whole = self.whole.iter().map(|whole| (self.unsplit_id(), &whole.shard));
-        (0..).map(ShardId).zip(&self.shards).chain(whole)
+        let next = self.resharding.next.iter().flat_map(|it| it.groups().ids().zip(&it.shards));
+        self.listed_groups().ids().zip(&self.shards).chain(whole).chain(next)
     }
 
     /// Returns the shards that serve clients, with their ids.
     pub fn serving(&self) -> impl Iterator<Item = (ShardId, &Shard)> {
-        let first = if self.whole.is_some() { self.shards.len() } else { 0 };
-        self.numbered().skip(first)
+        let shards = match &self.whole {
+            Some(whole) => std::slice::from_ref(&whole.shard),
+            None => self.shards.as_slice(),
+        };
+        self.current_groups().ids().zip(shards)
     }
 
-    /// Returns the shard, if there is one with this number.
+    /// Returns the shard, if there is one with this id.
     pub fn shard(&self, id: ShardId) -> Option<&Shard> {
-        let number = id.0 as usize;
-        let whole = || self.whole.as_ref().filter(|_| id == self.unsplit_id());
-        self.shards.get(number).or_else(|| Some(&whole()?.shard))
+        if id == self.unsplit_id() {
+            return self.whole.as_ref().map(|whole| &whole.shard);
+        }
+        if let Some(position) = self.listed_groups().position(id) {
+            return self.shards.get(position as usize);
+        }
+        let next = self.resharding.next.as_ref()?;
+        next.shards.get(next.groups().position(id)? as usize)
     }
 
     /// Returns the planned nodes of a shard, in order of leader preference.
     pub fn planned(&self, id: ShardId) -> &[NodeName] {
-        match &self.whole {
-            Some(whole) if id == self.unsplit_id() => whole.placement.nodes(ShardId(0)),
-            Some(whole) if !whole.is_splitting => &[],
-            _ => self.placement.nodes(id),
-        }
+        let (groups, placement) = match (&self.whole, &self.resharding.next) {
+            (_, Some(next)) if next.groups().contains(id) => (next.groups(), &next.placement),
+            (Some(whole), _) if id == self.unsplit_id() || !whole.is_splitting => {
+                (self.current_groups(), &whole.placement)
+            }
+            _ => (self.listed_groups(), &self.placement),
+        };
+        groups.position(id).map_or(&[], |position| placement.nodes(ShardId(position)))
     }
 
     fn shard_mut(&mut self, id: ShardId) -> Option<&mut Shard> {
-        let number = id.0 as usize;
         if id == self.unsplit_id() {
             return self.whole.as_mut().map(|whole| &mut whole.shard);
         }
-        self.shards.get_mut(number)
+        if let Some(position) = self.listed_groups().position(id) {
+            return self.shards.get_mut(position as usize);
+        }
+        let next = self.resharding.next.as_mut()?;
+        let position = next.groups().position(id)?;
+        next.shards.get_mut(position as usize)
     }
 
     fn next_replica(&mut self) -> ReplicaNumber {
@@ -505,6 +548,9 @@ impl ClusterState {
         if topology != self.placement.topology {
             if let Some(whole) = &mut self.whole {
                 whole.placement = whole.placement.next(topology.clone());
+            }
+            if let Some(next) = &mut self.resharding.next {
+                next.placement = next.placement.next(topology.clone());
             }
             self.placement = self.placement.next(topology);
         }

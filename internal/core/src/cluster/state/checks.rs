@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, NodeName, UnknownFields};
+use super::{ClusterState, ClusterStateReshardingExt as _, NodeName, UnknownFields};
 use crate::types::ShardId;
 
 /// The key of the meta group's check record. A shard's record uses the shard id as its key.
@@ -64,7 +64,19 @@ impl ClusterState {
     /// unsplit shard is number 0.
     #[doc(hidden)]
     pub fn client_number(&self, id: ShardId) -> Option<ShardId> {
-        (0..).zip(self.serving()).find(|(_, (other, _))| *other == id).map(|it| ShardId(it.0))
+        self.current_groups().position(id).map(ShardId)
+    }
+
+    /// Drops the records of the groups that no longer serve.
+    pub(super) fn forget_retired_checks(&mut self) {
+        let current = self.current_groups();
+        self.checks.retain(|group, _| *group == META || current.contains(ShardId(*group)));
+    }
+
+    /// Returns the record of `group`, or `None` if the group was retired during its check.
+    fn check_record(&mut self, group: u32) -> Option<&mut CheckRecord> {
+        let is_serving = group == META || self.current_groups().contains(ShardId(group));
+        is_serving.then(|| self.checks.entry(group).or_default())
     }
 
     fn checked_groups(&self) -> impl Iterator<Item = u32> {
@@ -72,7 +84,7 @@ impl ClusterState {
     }
 
     /// Among the Raft groups that are due for a check, returns the group whose last check is the
-    /// oldest. No group is due during a split, because the unsplit shard is about to be replaced.
+    /// oldest. No group is due during a resharding, because the sources are about to be replaced.
     #[doc(hidden)]
     pub fn due_check(&self, now_ms: u64, interval_ms: u64) -> Option<u32> {
         if self.is_splitting() {
@@ -97,7 +109,7 @@ impl ClusterState {
     /// Records the outcome of a check. A result for an older log index never overrides a newer one.
     #[doc(hidden)]
     pub fn finish_check(&mut self, group: u32, started_ms: u64, outcome: &CheckOutcome) {
-        let record = self.checks.entry(group).or_default();
+        let Some(record) = self.check_record(group) else { return };
         match outcome {
             CheckOutcome::Passed { index } | CheckOutcome::Mismatch { index, .. }
                 if *index < record.index =>
@@ -120,7 +132,7 @@ impl ClusterState {
     /// the group has a newer result.
     #[doc(hidden)]
     pub fn record_faulty_indexes(&mut self, group: u32, log_index: u64, names: &[String]) {
-        let record = self.checks.entry(group).or_default();
+        let Some(record) = self.check_record(group) else { return };
         if log_index >= record.index && !names.is_empty() {
             record.index = log_index;
             record.faulty_indexes = names.to_vec();

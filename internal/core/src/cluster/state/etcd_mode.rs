@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, FORMAT_ETCD, JoiningNode, NodeName, Settings, TransitionError, refuse};
+use super::{ClusterState, JoiningNode, NodeName, Settings, TransitionError, refuse};
 use crate::cluster::Capability;
 
 /// The part of the cluster state that exists only in etcd mode.
@@ -26,9 +26,9 @@ impl ClusterState {
     /// which is the id of the only shard.
     pub fn found_etcd(founders: Vec<JoiningNode>, shards: u32, settings: Settings) -> Self {
         let mut state = Self::found_whole(founders, shards, settings);
-        state.format = FORMAT_ETCD;
         state.version = state.version.max(Capability::EtcdMode.since());
         state.etcd = Some(EtcdMode::default());
+        state.update_format();
         state
     }
 

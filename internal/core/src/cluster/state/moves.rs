@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ClusterState, ReplicaChange, ReplicaNumber, Replicas, Shard, SplitPreference};
-use crate::cluster::NodeName;
+use crate::cluster::{Capability, NodeName, VersionGate as _};
 use crate::types::ShardId;
 
 /// Maximum number of replicas that a node receives concurrently. A limit of two would make
@@ -53,9 +53,17 @@ impl ClusterState {
             }
         }
 
+        // Rebalancing waits for the switch, because it would move data that is about to be erased,
+        // and moving a replica that is being copied restarts the copy.
+        let repairs_only = self.is_splitting() && self.has_capability(Capability::Resharding);
+        let healthy = self.usable().filter(|node| reached.contains(*node)).cloned().collect();
+
         for id in shards {
             if moving >= self.settings.moves_max as usize {
                 break;
+            }
+            if repairs_only && !self.needs_repair(id, &healthy) {
+                continue;
             }
             let Some((add, remove)) = self.next_change(id, reached, &arriving) else { continue };
             if let Some(node) = &add {
@@ -69,6 +77,16 @@ impl ClusterState {
             changed = true;
         }
         changed
+    }
+
+    /// True if the shard lacks a replica, or has one that lost its data or is not on a node in
+    /// `healthy`.
+    fn needs_repair(&self, id: ShardId, healthy: &BTreeSet<NodeName>) -> bool {
+        self.shard(id).is_some_and(|shard| {
+            shard.voters.len() < self.planned(id).len()
+                || !shard.void.is_empty()
+                || shard.voters.values().any(|node| !healthy.contains(node))
+        })
     }
 
     /// Returns the node to add and the replica to remove next, if the shard has no change in

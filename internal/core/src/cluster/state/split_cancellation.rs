@@ -1,21 +1,22 @@
-//! Cancels a split that is not complete.
+//! Cancels a resharding before its switch.
 //!
-//! Until [`ClusterState::end_split`] commits, no client has used a child shard and the unsplit shard
-//! has all data. Cancelling is therefore safe at any earlier time: it fences off the running attempt
-//! and removes the child shards' replicas, which their nodes then erase.
+//! Until [`ClusterState::end_split`] commits, no client has used a target and the sources have all
+//! data. Cancelling is therefore safe at any earlier time: it fences off the running attempt and
+//! removes the targets' replicas, which their nodes then erase.
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, FORMAT_WHOLE, ReplicaNumber, Shard, TransitionError, refuse};
-use crate::cluster::{Capability, Epoch, Placement, VersionGate as _};
-use crate::types::ShardId;
+use super::{ClusterState, ClusterStateReshardingExt as _, ReplicaNumber, TransitionError, refuse};
+use crate::cluster::{Capability, VersionGate as _};
+use crate::types::{ShardId, ShardIdExt as _};
 
 /// The record of a cancelled split.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SplitCancellation {
     /// An attempt number above those of all cancelled attempts.
     fence: u64,
-    /// The highest replica number at the time. A later split uses higher numbers.
+    /// The highest replica number when targets of generation 0 were last cancelled. A later split
+    /// reuses their group ids with higher replica numbers.
     last_replica: ReplicaNumber,
     reason: String,
 }
@@ -31,43 +32,43 @@ impl ClusterState {
     pub fn cancel_split(&mut self, reason: &str) -> Result<bool, TransitionError> {
         self.check_splittable()?;
 
-        let configured = self.unsplit_id().0;
-        let is_supported = self.has_capability(Capability::SplitCancellation);
-        let Some(whole) = &mut self.whole else {
-            return refuse(
-                "the split is complete and cannot be undone; to change the layout, restore a backup into a new cluster",
-            );
-        };
-        if !whole.is_splitting {
+        if self.awaits_split() || self.resharding.cancelled {
             return Ok(false);
         }
-        if !is_supported {
+        if !self.is_splitting() {
+            return refuse(
+                "the split is complete, so there is nothing to cancel; to change the shard count again, run `kvstore cluster split --shards N`",
+            );
+        }
+        if !self.has_capability(Capability::SplitCancellation) {
             return refuse(format!(
                 "cancelling a split needs cluster version {}; run `kvstore cluster upgrade`",
                 Capability::SplitCancellation.since()
             ));
         }
 
-        whole.is_splitting = false;
-        whole.attempt += 1;
-        self.split_cancellation = Some(SplitCancellation {
-            fence: whole.attempt,
-            last_replica: self.last_replica,
-            reason: reason.to_owned(),
-        });
+        let last_replica = if self.resharding.finish().is_some() {
+            self.placement.epoch.0 += 1;
+            // Generation 0 may be serving, so its replicas must not count as cancelled.
+            self.split_cancellation.as_ref().map_or(0, |earlier| earlier.last_replica)
+        } else {
+            self.remove_generation_0();
+            self.last_replica
+        };
 
-        let placement = Placement::first(configured, self.placement.topology.clone());
-        self.placement = Placement { epoch: Epoch(self.placement.epoch.0 + 1), ..placement };
-        self.shards = vec![Shard::default(); configured as usize];
-        self.format = FORMAT_WHOLE;
-        self.key_groups = None;
-        self.configured_shards = None;
+        let fence = self.switch_number() + 1;
+        self.raise_counter(fence);
+        self.split_cancellation =
+            Some(SplitCancellation { fence, last_replica, reason: reason.to_owned() });
+        self.resharding.cancelled = self.has_capability(Capability::Resharding);
+        self.update_format();
         Ok(true)
     }
 
     /// Returns why the last split was cancelled, unless another split has begun since.
     pub fn split_cancellation(&self) -> Option<&str> {
-        let cancellation = self.split_cancellation.as_ref().filter(|_| self.awaits_split())?;
+        let is_latest = self.awaits_split() || self.resharding.cancelled;
+        let cancellation = self.split_cancellation.as_ref().filter(|_| is_latest)?;
         Some(&cancellation.reason)
     }
 
@@ -77,8 +78,13 @@ impl ClusterState {
         self.split_cancellation.as_ref().map_or(0, |cancellation| cancellation.fence)
     }
 
-    /// True if `replica` belongs to a child shard of a cancelled split.
+    /// True if `replica` belongs to a target of a cancelled resharding. Generations above 0 count
+    /// only until a later generation becomes current.
     pub fn is_of_cancelled_split(&self, shard: ShardId, replica: ReplicaNumber) -> bool {
+        if shard.generation() > self.resharding.generation {
+            return shard.generation() <= self.resharding.last_generation
+                && self.shard(shard).is_none();
+        }
         shard.0 < self.unsplit_id().0
             && self.split_cancellation.as_ref().is_some_and(|it| replica <= it.last_replica)
     }

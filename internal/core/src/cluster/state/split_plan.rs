@@ -1,25 +1,19 @@
-//! Decides whether the initial shard may be split, and into which [`ShardLayout`].
-//!
-//! The configured shard count is part of the cluster's identity, and is the Raft group id of the
-//! unsplit shard. The child shards take the ids below it, so a split can create any number of
-//! shards up to the configured count, but not more.
+//! Decides whether the cluster may be resharded, and into which [`ShardLayout`].
 //!
 //! Each node publishes its split settings in the state, so that the outcome does not depend on
 //! which node leads the meta group. One node that is set to `manual` prevents the automatic split,
-//! and contradicting key group rules prevent any split.
+//! and contradicting key group rules prevent any split of a single shard.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ClusterState, FORMAT_CUSTOM_LAYOUT, JoiningNode, NodeName, Settings, TransitionError, refuse,
+    ClusterState, ClusterStateReshardingExt as _, JoiningNode, NodeName, Settings, TransitionError,
+    refuse,
 };
-use crate::cluster::{
-    Capability, Epoch, KeyGroups, Placement, ShardLayout, VersionGate as _, describe_key_groups,
-    list,
-};
-use crate::types::ShardId;
+use crate::cluster::{Capability, KeyGroups, ShardLayout, VersionGate as _, describe_key_groups};
+use crate::types::{SHARDS_MAX, ShardId};
 
 /// A node's settings for the split.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +24,7 @@ pub struct SplitPreference {
     pub key_groups: Option<KeyGroups>,
 }
 
-/// An operator's choices for the split. `None` selects the configured value.
+/// An operator's choices for the split. `None` selects the default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SplitRequest {
     /// The number of shards.
@@ -52,6 +46,7 @@ impl ClusterState {
     ) -> Self {
         let mut state = Self::found(founders, layout.shards, settings);
         state.record_layout(configured_shards, layout);
+        state.update_format();
         state
     }
 
@@ -60,23 +55,27 @@ impl ClusterState {
         self.key_groups.filter(|_| self.whole.is_none())
     }
 
-    /// The layout of the child shards. It is final once the split is complete.
+    /// The next layout during a resharding, and otherwise the current layout. An unsplit cluster
+    /// returns the configured layout.
     pub fn layout(&self) -> ShardLayout {
-        let shards = u32::try_from(self.shards.len()).expect("the shard count fits in a u32");
-        ShardLayout { shards, key_groups: self.key_groups }
+        self.next_groups().unwrap_or_else(|| self.listed_groups()).layout
     }
 
-    /// The layout of a split cluster, if it has key groups or fewer shards than configured.
+    /// The current layout of a split cluster, if it has key groups, another shard count than
+    /// configured, or a generation above 0.
     pub fn custom_layout(&self) -> Option<ShardLayout> {
-        (self.whole.is_none() && self.format == FORMAT_CUSTOM_LAYOUT).then(|| self.layout())
+        let current = self.current_groups();
+        let configured = ShardLayout::ungrouped(self.unsplit_id().0);
+        let is_custom = current.generation() > 0 || current.layout != configured;
+        (self.whole.is_none() && is_custom).then_some(current.layout)
     }
 
     /// The id of the unsplit shard, which equals the configured shard count.
     pub fn unsplit_id(&self) -> ShardId {
-        ShardId(self.configured_shards.unwrap_or_else(|| self.layout().shards))
+        ShardId(self.configured_shards.unwrap_or_else(|| self.listed_groups().layout.shards))
     }
 
-    /// True if the split has not begun, and may still begin.
+    /// True if the first split has not begun, and may still begin.
     pub fn awaits_split(&self) -> bool {
         self.whole.is_some() && !self.is_splitting() && !self.is_etcd_mode()
     }
@@ -89,7 +88,8 @@ impl ClusterState {
 
     /// True if [`Self::publish_split_preference`] would change the state.
     pub fn lacks_split_preference(&self, node: &NodeName, preference: SplitPreference) -> bool {
-        self.awaits_split()
+        let may_reshard = self.has_capability(Capability::Resharding) && !self.is_etcd_mode();
+        (self.awaits_split() || may_reshard)
             && self.has_capability(Capability::ShardLayouts)
             && self.members.contains_key(node)
             && self.split_preferences.get(node).copied().unwrap_or_default() != preference
@@ -142,14 +142,15 @@ impl ClusterState {
         reached: &BTreeSet<NodeName>,
     ) -> bool {
         self.has_outgrown_one_shard()
-            && self.automatic_layout(own).and_then(|it| self.begin_split(it, reached)).is_ok()
+            && self.automatic_layout(own).and_then(|it| self.begin_resharding(it, reached))
+                == Ok(true)
     }
 
-    /// Begins the split at an operator's request, and returns its layout. Idempotent.
+    /// Begins a resharding at an operator's request, and returns its layout. Idempotent.
     ///
     /// # Errors
     ///
-    /// Fails if the request contradicts the settings or an earlier split, needs a newer cluster
+    /// Fails if the request contradicts the settings or a running split, needs a newer cluster
     /// version, or a node that may hold shards is not in `reached`. Always fails in etcd mode.
     pub fn split_on_request(
         &mut self,
@@ -157,26 +158,9 @@ impl ClusterState {
         own: SplitPreference,
         reached: &BTreeSet<NodeName>,
     ) -> Result<ShardLayout, TransitionError> {
-        self.check_splittable()?;
-        if !self.awaits_split() {
-            let layout = self.layout();
-            let is_same = request.shards.is_none_or(|shards| shards == layout.shards)
-                && request.key_groups.is_none_or(|rule| Some(rule) == layout.key_groups);
-            if is_same {
-                return Ok(layout);
-            }
-            return refuse(format!(
-                "the cluster's layout is already fixed at {layout}; to change it, restore a backup into a new cluster"
-            ));
-        }
-
-        let layout = self.choose_layout(request, own)?;
-        if self.members.len() == 1 {
-            return refuse(
-                "a standalone node cannot be split; add nodes first, or create the node with kvstore.hash-ring.split-at-start: true",
-            );
-        }
-        self.begin_split(layout, reached).map(|()| layout)
+        let layout = self.requested_layout(request, own)?;
+        self.begin_resharding(layout, reached)?;
+        Ok(layout)
     }
 
     /// Returns all known split settings, each with its node's name for messages.
@@ -186,23 +170,38 @@ impl ClusterState {
         published.chain([("this node".to_owned(), own)])
     }
 
-    /// Returns the layout that `request` selects, given the nodes' settings.
+    /// Returns the layout that `request` selects, given the nodes' settings. The default count is
+    /// that of [`Self::layout`], and the default rule is the configured or else the current rule.
     ///
     /// # Errors
     ///
-    /// Fails if the request contradicts the settings, or needs a newer cluster version.
+    /// Fails if the request contradicts the settings or a running resharding, or needs a newer
+    /// cluster version.
     pub fn choose_layout(
         &self,
         request: SplitRequest,
         own: SplitPreference,
     ) -> Result<ShardLayout, TransitionError> {
-        let configured = self.unsplit_id().0;
-        if let Some(shards) = request.shards.filter(|it| !(2..=configured).contains(it)) {
-            return refuse(format!(
-                "the shard count is {shards}, but must be 2 to {configured}, the value of kvstore.hash-ring.shards with which the cluster was created; for more shards, restore a backup into a new cluster with a higher value"
-            ));
-        }
+        let default = self.layout();
+        let shards = request.shards.unwrap_or(default.shards);
 
+        // The nodes' rules matter only when a single shard is divided or gets a new rule.
+        let chooses_rule = !self.is_splitting()
+            && self.current_groups().layout.shards == 1
+            && (shards > 1 || request.key_groups.is_some());
+        let rule = if chooses_rule { self.agreed_rule(request, own)? } else { request.key_groups };
+
+        let layout = ShardLayout { shards, key_groups: rule.or(default.key_groups) };
+        self.check_layout(layout)?;
+        Ok(layout)
+    }
+
+    /// Returns the key group rule that the request or a node specifies, unless they disagree.
+    fn agreed_rule(
+        &self,
+        request: SplitRequest,
+        own: SplitPreference,
+    ) -> Result<Option<KeyGroups>, TransitionError> {
         let requested = request.key_groups.map(|rule| ("the request".to_owned(), rule));
         let rules = self.preferences(own).filter_map(|(node, it)| Some((node, it.key_groups?)));
         let mut rules = requested.into_iter().chain(rules);
@@ -216,56 +215,59 @@ impl ClusterState {
                 describe_key_groups(Some(other))
             ));
         }
-
-        let shards = request.shards.unwrap_or(configured);
-        let layout = ShardLayout { shards, key_groups: first.map(|(_, rule)| rule) };
-        if layout != ShardLayout::ungrouped(configured)
-            && !self.has_capability(Capability::ShardLayouts)
-        {
-            return refuse(format!(
-                "a split into {layout} needs cluster version {}; run `kvstore cluster upgrade` to find nodes with an older release",
-                Capability::ShardLayouts.since()
-            ));
-        }
-        Ok(layout)
+        Ok(first.map(|(_, rule)| rule))
     }
 
-    /// Fixes the layout, and creates the initial replicas of the child shards.
-    fn begin_split(
-        &mut self,
-        layout: ShardLayout,
-        reached: &BTreeSet<NodeName>,
-    ) -> Result<(), TransitionError> {
-        let down = self.missing_for_split(reached);
-        if !down.is_empty() {
+    /// Checks that the cluster has `layout`, is changing to it, or can change to it.
+    pub(super) fn check_layout(&self, layout: ShardLayout) -> Result<(), TransitionError> {
+        if !(1..=SHARDS_MAX).contains(&layout.shards) {
             return refuse(format!(
-                "a split needs all nodes, but cannot reach {}; start or remove the unreachable nodes",
-                list(down)
+                "the shard count is {}, but must be 1 to {SHARDS_MAX}",
+                layout.shards
             ));
         }
 
-        let configured = self.unsplit_id().0;
-        if layout.shards != configured {
-            self.shards.truncate(layout.shards as usize);
-            let placement = Placement::first(layout.shards, self.placement.topology.clone());
-            self.placement = Placement { epoch: Epoch(self.placement.epoch.0 + 1), ..placement };
+        let current = self.current_groups().layout;
+        match self.next_groups() {
+            Some(next) if next.layout == layout => return Ok(()),
+            Some(next) => {
+                return refuse(format!(
+                    "a split into {} is in progress; wait for it to finish, or run `kvstore cluster split --cancel`",
+                    next.layout
+                ));
+            }
+            None if current == layout => return Ok(()),
+            None => {}
         }
 
-        self.record_layout(configured, layout);
-        self.split_preferences.clear();
-        if let Some(whole) = &mut self.whole {
-            whole.is_splitting = true;
+        if current.shards > 1 && layout.key_groups != current.key_groups {
+            return refuse(format!(
+                "the cluster has {current}, and key groups can change only while it has one shard; run `kvstore cluster split --shards 1` first"
+            ));
         }
-        self.create_initial_replicas();
+
+        let needed = if !self.fits_generation_0(layout) {
+            Capability::Resharding
+        } else if layout == ShardLayout::ungrouped(self.unsplit_id().0) {
+            return Ok(());
+        } else {
+            Capability::ShardLayouts
+        };
+        if !self.has_capability(needed) {
+            return refuse(format!(
+                "changing from {current} to {layout} needs cluster version {}; run `kvstore cluster upgrade`, which also lists nodes with an older release",
+                needed.since()
+            ));
+        }
         Ok(())
     }
 
-    fn record_layout(&mut self, configured: u32, layout: ShardLayout) {
+    /// Records that [`Self::shards`] has `layout`.
+    pub(super) fn record_layout(&mut self, configured: u32, layout: ShardLayout) {
+        self.key_groups = layout.key_groups;
+        self.configured_shards = (configured != layout.shards).then_some(configured);
         if layout != ShardLayout::ungrouped(configured) {
-            self.format = FORMAT_CUSTOM_LAYOUT;
             self.version = self.version.max(Capability::ShardLayouts.since());
-            self.key_groups = layout.key_groups;
-            self.configured_shards = (configured != layout.shards).then_some(configured);
         }
     }
 }

@@ -36,7 +36,7 @@ impl ClusterState {
         if self.is_splitting() {
             return refuse("the split has begun; to stop it, run `kvstore cluster split --cancel`");
         }
-        if self.whole.is_none() {
+        if self.whole.is_none() && !self.has_capability(Capability::Resharding) {
             return refuse("the cluster is already split, so there is no split to postpone");
         }
         if !self.has_capability(Capability::SplitPostponement) {
@@ -46,12 +46,16 @@ impl ClusterState {
             ));
         }
 
+        self.replace_split_postponement(seconds);
+        Ok(())
+    }
+
+    pub(super) fn replace_split_postponement(&mut self, seconds: u32) {
         let current = self.split_postponement();
         if seconds > 0 || current.seconds > 0 {
             let request = current.request + 1;
             self.split_postponement = Some(SplitPostponement { request, seconds });
         }
-        Ok(())
     }
 
     /// Stores that `seconds` remain of the postponement `measured`. Returns false and changes

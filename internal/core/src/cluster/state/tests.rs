@@ -37,8 +37,8 @@ fn directories(state: &ClusterState) -> BTreeMap<&NodeName, Incarnation> {
 
 /// Carries out one step of every change in progress, as the leaders of the shards do.
 pub(super) fn advance_changes(state: &mut ClusterState) {
-    for index in 0..SHARDS {
-        let shard = state.shards[index as usize].clone();
+    let shards: Vec<_> = state.numbered().map(|(id, shard)| (id, shard.clone())).collect();
+    for (id, shard) in shards {
         let Some(change) = shard.change else { continue };
         let mut voters = shard.voters.clone();
         let undone = change.cancelled
@@ -49,8 +49,8 @@ pub(super) fn advance_changes(state: &mut ClusterState) {
                 voters.remove(&remove);
             }
         }
-        assert!(!voters.is_empty(), "shard {index} has nobody left");
-        assert!(state.report(ShardId(index), shard.as_of + 1, &voters, &Replicas::new()));
+        assert!(!voters.is_empty(), "{id} has no voter left");
+        assert!(state.report(id, shard.as_of + 1, &voters, &Replicas::new()));
     }
 }
 
@@ -240,9 +240,9 @@ fn unsupported_state_format_is_rejected() {
     let state = founded(&["n1"]);
     let text = String::from_utf8(state.to_json()).expect("JSON is text");
     assert_eq!(ClusterState::from_json(text.as_bytes()), Ok(state));
-    let later = text.replace("\"format\":1", "\"format\":5");
+    let later = text.replace("\"format\":1", "\"format\":6");
     let error = ClusterState::from_json(later.as_bytes()).expect_err("it is later");
-    assert_eq!(error, "the cluster state has format 5, but this binary supports 1 to 4");
+    assert_eq!(error, "the cluster state has format 6, but this binary supports 1 to 5");
     assert!(ClusterState::from_json(b"{}").is_err());
 }
 

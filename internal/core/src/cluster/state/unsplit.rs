@@ -2,24 +2,15 @@
 //!
 //! While a cluster has no more nodes than the replication factor, every node holds every key, so
 //! more shards would only add messages. A new cluster therefore has one shard for all keys, which
-//! is split when the cluster has grown (`split_plan` decides when and how). Shards are never merged.
+//! is the only source of the first `resharding`.
 //!
-//! | step | done by |
-//! |---|---|
-//! | `split_plan` creates the initial replicas of the child shards | the leader of the meta group, or an operator |
-//! | [`ClusterState::claim_split`] assigns a number to an attempt to copy all rows | the leader of the unsplit shard |
-//! | [`ClusterState::end_split`] removes the unsplit shard once the children have all rows | the leader of the unsplit shard |
-//!
-//! Starting a new copy attempt fences off all earlier attempts: [`ClusterState::end_split`] rejects
-//! their attempt numbers. As soon as the new attempt has started, the unsplit shard can accept
-//! writes again, because no outdated copy can complete the split. `node/controller/splitting`
-//! performs the copy.
+//! The configured shard count is part of the cluster's identity, and is the Raft group id of this
+//! shard. The targets of generation 0 take the ids below it.
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, FORMAT, FORMAT_WHOLE, Settings, Shard, TransitionError, refuse};
-use crate::cluster::JoiningNode;
-use crate::cluster::placement::Placement;
+use super::{ClusterState, Settings, Shard};
+use crate::cluster::{Epoch, JoiningNode, Placement, ShardLayout};
 
 /// The shard that holds all keys until the cluster is split, with the progress of the split.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,10 +19,9 @@ pub struct UnsplitShard {
     pub shard: Shard,
     /// The shard's planned nodes, as a single-shard placement.
     pub placement: Placement,
-    /// True once the child shards have replicas and can receive rows.
+    /// True once the targets of generation 0 have replicas and can receive rows.
     pub is_splitting: bool,
-    /// The sequence number of the latest attempt to copy data into the child shards, or 0 if there
-    /// was none.
+    /// The counter that numbers copy attempts, or 0 if there was none.
     pub attempt: u64,
 }
 
@@ -41,71 +31,42 @@ impl ClusterState {
     pub fn found_whole(founders: Vec<JoiningNode>, shards: u32, settings: Settings) -> Self {
         let mut state = Self::empty(founders, shards, settings);
         state.update_placement();
-        state.format = FORMAT_WHOLE;
+
         let placement = Placement::first(1, state.placement.topology.clone());
-        let mut shard = Shard::default();
-        for node in placement.shards[0].clone() {
-            shard.voters.insert(state.next_replica(), node);
-        }
+        let shard = state.create_replicas(&placement).remove(0);
         state.whole = Some(UnsplitShard { shard, placement, is_splitting: false, attempt: 0 });
+        state.update_format();
         state
     }
 
-    /// True if the unsplit shard's rows are being copied to the child shards.
-    pub fn is_splitting(&self) -> bool {
-        self.whole.as_ref().is_some_and(|whole| whole.is_splitting)
+    /// True if a resharding into `layout` uses the ids below the unsplit shard's id.
+    pub(super) fn fits_generation_0(&self, layout: ShardLayout) -> bool {
+        self.whole.is_some() && (2..=self.unsplit_id().0).contains(&layout.shards)
     }
 
-    /// Starts a new attempt to copy the unsplit shard's rows, and returns its number.
-    ///
-    /// # Errors
-    ///
-    /// Fails if no split is in progress.
-    pub fn claim_split(&mut self) -> Result<u64, TransitionError> {
-        match self.whole.as_mut().filter(|whole| whole.is_splitting) {
-            Some(whole) => {
-                whole.attempt += 1;
-                Ok(whole.attempt)
-            }
-            None => refuse("no shard is being split"),
+    /// Creates the targets in generation 0.
+    pub(super) fn create_generation_0(&mut self, layout: ShardLayout) {
+        let configured = self.unsplit_id().0;
+        if layout.shards != configured {
+            self.reset_placement(layout.shards);
         }
+
+        self.shards = self.create_replicas(&self.placement.clone());
+        self.record_layout(configured, layout);
+        self.whole.as_mut().expect("the source is the unsplit shard").is_splitting = true;
     }
 
-    /// Reserves a range of 2^32 fencing tokens for an import, such as a restore, and returns the
-    /// first token. Shard splits draw their attempt numbers from the same sequence. The range lies
-    /// above the `newest` argument and all earlier split attempts, and below all later split
-    /// attempts.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a split is in progress.
-    pub fn claim_copy(&mut self, newest: u64) -> Result<u64, TransitionError> {
-        if self.is_splitting() {
-            return refuse(
-                "the cluster's initial shard is being split; retry when the split is complete",
-            );
-        }
-        let newest = self.whole.as_ref().map_or(newest, |whole| whole.attempt.max(newest));
-        let first = ((newest >> 32) + 1) << 32;
-        if let Some(whole) = &mut self.whole {
-            whole.attempt = first | u64::from(u32::MAX);
-        }
-        Ok(first)
+    /// Reverts [`Self::create_generation_0`].
+    pub(super) fn remove_generation_0(&mut self) {
+        let configured = self.unsplit_id().0;
+        self.reset_placement(configured);
+        self.shards = vec![Shard::default(); configured as usize];
+        self.record_layout(configured, ShardLayout::ungrouped(configured));
+        self.whole.as_mut().expect("the source is the unsplit shard").is_splitting = false;
     }
 
-    /// Completes the split by removing the unsplit shard, after `attempt` has copied all its rows.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a later attempt exists, or the split is already complete.
-    pub fn end_split(&mut self, attempt: u64) -> Result<(), TransitionError> {
-        if !self.whole.as_ref().is_some_and(|it| it.is_splitting && it.attempt == attempt) {
-            return refuse(format!("split attempt {attempt} is not the current attempt"));
-        }
-        self.whole = None;
-        if self.format == FORMAT_WHOLE {
-            self.format = FORMAT;
-        }
-        Ok(())
+    fn reset_placement(&mut self, shards: u32) {
+        let placement = Placement::first(shards, self.placement.topology.clone());
+        self.placement = Placement { epoch: Epoch(self.placement.epoch.0 + 1), ..placement };
     }
 }

@@ -12,7 +12,7 @@
 //! ([`Settings::upgrade_by_hand`](super::Settings)).
 
 use super::{ClusterState, JoiningNode, TransitionError, refuse};
-use crate::cluster::features::VersionGate;
+use crate::cluster::features::{Capability, VersionGate};
 use crate::cluster::list;
 
 /// The version of a new cluster until all initial members have reported their releases.
@@ -35,8 +35,17 @@ impl ClusterState {
         self.version != UNDECIDED
     }
 
-    /// Returns the newest version that all nodes support.
+    /// Returns the newest version that all nodes support. Version 5 waits for a running split,
+    /// because it changes how a split is coordinated.
     pub fn next_version(&self) -> u32 {
+        let supported = self.supported_version();
+        if self.is_splitting() && !self.has_capability(Capability::Resharding) {
+            return supported.min(Capability::Resharding.since() - 1);
+        }
+        supported
+    }
+
+    fn supported_version(&self) -> u32 {
         let programs = self.members.values().map(|node| node.program.clone().unwrap_or_default());
         let newest = programs.map(|program| program.newest).min();
         newest.unwrap_or(self.version).max(self.version)
@@ -46,9 +55,16 @@ impl ClusterState {
     ///
     /// # Errors
     ///
-    /// Fails if some nodes support a newer version, but outdated nodes prevent any upgrade.
+    /// Fails if some nodes support a newer version, but outdated nodes or a running split prevent
+    /// any upgrade.
     pub fn upgrade(&mut self) -> Result<u32, TransitionError> {
         let next = self.next_version();
+        if next == self.version && next < self.supported_version() {
+            return refuse(format!(
+                "the cluster stays at version {next} while it is being split; retry when the split is complete, or run `kvstore cluster split --cancel`"
+            ));
+        }
+
         let newest =
             |node: &super::NodeRecord| node.program.as_ref().map_or(first(), |it| it.newest);
         if next == self.version && self.members.values().any(|node| newest(node) > next) {
@@ -77,7 +93,7 @@ impl ClusterState {
     /// Decides a new cluster's version once all initial members have reported their releases.
     pub(super) fn decide_version(&mut self) {
         if self.knows_all_releases() {
-            self.version = self.next_version();
+            self.version = self.supported_version();
         }
     }
 

@@ -35,14 +35,13 @@ fn split_into_fewer_shards_keeps_the_id_of_the_unsplit_shard() {
 
     assert_eq!(state.split_on_request(REQUEST, DEFAULTS, &reached), Ok(LAYOUT));
     assert_eq!(state, stored);
-    assert_rejected(&state, SplitRequest { shards: Some(4), ..REQUEST }, "already fixed");
 }
 
 #[test]
 fn impossible_requests_are_rejected() {
     let mut state = four_nodes();
-    for shards in [0, 1, 9] {
-        assert_rejected(&state, SplitRequest { shards: Some(shards), ..REQUEST }, "2 to 8");
+    for shards in [0, 4_097] {
+        assert_rejected(&state, SplitRequest { shards: Some(shards), ..REQUEST }, "1 to 4096");
     }
     let reached = ["n1", "n2", "n3"].map(NodeName::from).into();
     let error = state.split_on_request(REQUEST, DEFAULTS, &reached).expect_err("n4 is down");
@@ -95,7 +94,7 @@ fn cancellation_fences_the_split_and_resets_the_layout() {
     assert_eq!(state.cancel_split("why"), Ok(false));
     state.split_on_request(REQUEST, DEFAULTS, &reached).expect("begins");
     let attempt = state.claim_split().expect("the split has begun");
-    let child = state.shards[0].clone();
+    let target = state.shards[0].clone();
     ClusterState { version: 3, ..state.clone() }.cancel_split("why").expect_err("too old");
 
     assert_eq!(state.cancel_split("why"), Ok(true));
@@ -107,7 +106,7 @@ fn cancellation_fences_the_split_and_resets_the_layout() {
 
     let layout = state.split_on_request(SplitRequest::default(), DEFAULTS, &reached);
     assert_eq!(layout, Ok(ShardLayout::ungrouped(8)));
-    assert!(!state.report(ShardId(0), 5, &child.voters, &child.learners));
+    assert!(!state.report(ShardId(0), 5, &target.voters, &target.learners));
     state.end_split(attempt).expect_err("the attempt was cancelled");
 
     let attempt = state.claim_split().expect("the split has begun");
