@@ -57,6 +57,16 @@ impl Client {
 
     /// Stores one value.
     pub async fn put(&mut self, key: String, value: Bytes) -> Result<(), Status> {
+        self.put_with_id(key, value, None).await
+    }
+
+    /// Stores one value. Only kvstore has request ids.
+    pub async fn put_with_id(
+        &mut self,
+        key: String,
+        value: Bytes,
+        request_id: Option<String>,
+    ) -> Result<(), Status> {
         match self {
             Self::Etcd(client) => {
                 client
@@ -65,7 +75,8 @@ impl Client {
             }
             Self::Kvstore(client) => {
                 let content = Some(kvstore::put_request::Content::Value(text(value)?));
-                client.put(kvstore::PutRequest { key, content, ..Default::default() }).await?;
+                let put = kvstore::PutRequest { key, content, request_id, ..Default::default() };
+                client.put(put).await?;
             }
         }
         Ok(())

@@ -6,6 +6,7 @@
 
 use std::fs::{self, File};
 use std::net::TcpListener;
+use std::ops::Range;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -87,41 +88,53 @@ impl Cluster {
 
         let directory = options.directory.join(system.name());
         erase(&directory)?;
-        let ports = free_ports(2 * options.nodes)?;
-        let member = |(number, ports): (usize, &[u16])| Member {
-            name: format!("n{}", number + 1),
-            port: ports[0],
-            other_port: ports[1],
-        };
-        let members: Vec<Member> = ports.chunks_exact(2).enumerate().map(member).collect();
+        let members = new_members(0..options.nodes)?;
         let mut cluster = Self { system, nodes: Vec::new(), directory };
         for member in &members {
             let directory = cluster.directory.join(&member.name);
-            fs::create_dir_all(&directory)?;
             let mut command = server_command(words[0]);
             command.args(&words[1..]);
             match system {
                 System::Etcd => etcd(&mut command, member, &members, &directory),
                 System::Kvstore => kvstore(&mut command, member, &members, settings),
             }
-            let log = directory.join("log");
-            let output = File::create(&log)?;
-            command.current_dir(&directory).process_group(0).stdin(Stdio::null());
-            command.stdout(output.try_clone()?).stderr(output);
-            let child = command
-                .spawn()
-                .map_err(|error| format!("cannot run {}: {error}", words[0].display()))?;
-            let address = format!("http://127.0.0.1:{}", member.port);
-            cluster.nodes.push(Node {
-                name: member.name.clone(),
-                address,
-                other_port: member.other_port,
-                directory,
-                log,
-                child,
-            });
+            cluster.spawn(command, member)?;
         }
         Ok(cluster)
+    }
+
+    /// Joins nodes to a running kvstore cluster until it has `options.nodes`, without waiting for them.
+    pub fn grow(&mut self, options: &Options, settings: &[String]) -> Outcome<()> {
+        for member in new_members(self.nodes.len()..options.nodes)? {
+            let mut command = server_command(&options.kvstore);
+            kvstore(&mut command, &member, &[], settings);
+            command.arg("--join").arg(self.nodes[0].address.trim_start_matches("http://"));
+            self.spawn(command, &member)?;
+        }
+        Ok(())
+    }
+
+    fn spawn(&mut self, mut command: Command, member: &Member) -> Outcome<()> {
+        let directory = self.directory.join(&member.name);
+        fs::create_dir_all(&directory)?;
+        let log = directory.join("log");
+        let output = File::create(&log)?;
+
+        command.current_dir(&directory).process_group(0).stdin(Stdio::null());
+        command.stdout(output.try_clone()?).stderr(output);
+        let child = command
+            .spawn()
+            .map_err(|error| format!("cannot run {}: {error}", command.get_program().display()))?;
+
+        self.nodes.push(Node {
+            name: member.name.clone(),
+            address: format!("http://127.0.0.1:{}", member.port),
+            other_port: member.other_port,
+            directory,
+            log,
+            child,
+        });
+        Ok(())
     }
 
     /// Fails with the tail of a process's log if that process has exited.
@@ -237,6 +250,17 @@ fn kvstore(command: &mut Command, member: &Member, members: &[Member], settings:
     if members.len() > 1 {
         command.env("KVSTORE_CLUSTER_MEMBERS", all.join(","));
     }
+}
+
+/// Assigns names and free ports to the nodes at these positions.
+fn new_members(positions: Range<usize>) -> Outcome<Vec<Member>> {
+    let ports = free_ports(2 * positions.len())?;
+    let member = |(position, ports): (usize, &[u16])| Member {
+        name: format!("n{}", position + 1),
+        port: ports[0],
+        other_port: ports[1],
+    };
+    Ok(positions.zip(ports.chunks_exact(2)).map(member).collect())
 }
 
 /// Returns `count` loopback ports that are currently free.

@@ -39,7 +39,8 @@ cluster apps [name=value ...]
 cluster scaling [quick] [name=value ...]
   Measures kvstore clusters of several sizes, with a CPU quota for each node. Takes the options
   above except systems, etcd, idle and watchers. The defaults are n=20000 rounds=3 seconds=3.
-  nodes=LIST         cluster sizes, 1 to 100; ratios need 3; default 3,4,6,9
+  nodes=LIST         NODES grows from three nodes, NODES/SHARDS is then resharded, and
+                     NODES/SHARDS/new starts that way; ratios need 3; default 3,4,6/2,6/6,9/3,9/9
   clients=NUMBER     concurrent clients per node; default 128
   quota=PERCENT      share of one core for each node, at least 5, or none; default 15
   cgroup=PATH        parent of the nodes' cgroups; default: found in /sys/fs/cgroup

@@ -86,6 +86,8 @@ enum Calls {
         /// Percentage of requests that are reads. The rest are writes.
         reads_percent: u64,
     },
+    /// Single-key writes with a request id, as the client libraries send them.
+    PutWithId,
     /// Batch writes of this many keys.
     BatchPut(u32),
     /// Transactions that write two keys if the first key exists.
@@ -128,7 +130,7 @@ impl Row {
     pub fn keys_min(&self) -> u64 {
         match self.calls {
             _ if self.is_grouped => GROUP_KEYS,
-            Calls::Single { .. } => 1,
+            Calls::Single { .. } | Calls::PutWithId => 1,
             Calls::Txn => 2,
             Calls::BatchPut(count) | Calls::Range(count) => count.into(),
         }
@@ -173,10 +175,11 @@ pub const ROWS: [Row; 17] = [
 ];
 
 /// The workloads of the scaling benchmark.
-pub const SCALING_ROWS: [Row; 11] = [
+pub const SCALING_ROWS: [Row; 12] = [
     row("put", PUT),
     Row { spread: Spread::Replica, ..row("put-at-replica", PUT) },
     Row { spread: Spread::Leader, ..row("put-at-leader", PUT) },
+    Row { spread: Spread::Leader, ..row("put-with-id", Calls::PutWithId) },
     row("get", GET),
     Row { spread: Spread::Replica, ..row("get-at-replica", GET) },
     Row { spread: Spread::Leader, ..row("get-at-leader", GET) },
@@ -298,6 +301,7 @@ impl Caller {
         match self.calls {
             Calls::Single { reads_percent } => self.single(reads_percent).await,
             Calls::BatchPut(count) => self.batch_put(count).await,
+            Calls::PutWithId => self.put_with_id().await,
             Calls::Txn => self.txn().await,
             Calls::Range(count) => self.range(count).await,
         }
@@ -357,6 +361,16 @@ impl Caller {
             return Ok(());
         }
         Err(format!("reading {count} keys from {start} returned wrong data: {page:?}"))
+    }
+
+    async fn put_with_id(&mut self) -> Result<(), String> {
+        let index = self.random.below(self.keys);
+        let name = key(index);
+        let value = value(index, &mut self.random);
+        let id = format!("{:016x}{:016x}", self.random.next(), self.random.next());
+
+        let mut client = self.connections.next(&name);
+        client.put_with_id(name, value, Some(id)).await.map_err(|status| status.to_string())
     }
 
     async fn single(&mut self, reads_percent: u64) -> Result<(), String> {

@@ -2,8 +2,8 @@
 
 use std::fmt::{self, Write as _};
 
-use super::BASELINE_NODES;
 use super::results::{Cell, Results};
+use super::shape::Shape;
 use crate::svg;
 
 const COLUMNS: usize = 3;
@@ -16,10 +16,10 @@ const PLOT_HEIGHT: f64 = 135.0;
 pub fn draw(results: &Results) -> Result<String, fmt::Error> {
     let plan = results.plan;
     let baseline =
-        if plan.sizes.contains(&BASELINE_NODES) { BASELINE_NODES } else { plan.sizes[0] };
+        if plan.shapes.contains(&Shape::BASELINE) { Shape::BASELINE } else { plan.shapes[0] };
     let title = format!(
-        "Throughput by number of nodes, relative to {baseline} nodes. The dashed line is linear \
-         scaling."
+        "Throughput by number of nodes with the best shard count, relative to {baseline}. The \
+         dashed line is linear scaling."
     );
 
     let mut body = String::new();
@@ -35,16 +35,23 @@ pub fn draw(results: &Results) -> Result<String, fmt::Error> {
     svg::document(&title, results.binaries, (PANEL_WIDTH * COLUMNS, height), &body)
 }
 
-fn panel(svg: &mut String, results: &Results, row: &'static str, baseline: usize) -> fmt::Result {
-    let sizes = &results.plan.sizes;
+fn panel(svg: &mut String, results: &Results, row: &'static str, baseline: Shape) -> fmt::Result {
+    let shapes = &results.plan.shapes;
+    let mut sizes: Vec<_> = shapes.iter().map(|shape| shape.nodes).collect();
+    sizes.dedup();
+
     let curve = |binary| {
-        let rate = |nodes| results.rate(Cell { row, binary, nodes });
-        let points = sizes.iter().map(|&nodes| (nodes, rate(nodes) / rate(baseline)));
+        let rate = |shape| results.rate(Cell { row, binary, shape });
+        let best = |nodes| {
+            let of_size = shapes.iter().copied().filter(|shape| shape.nodes == nodes);
+            of_size.map(rate).fold(f64::NAN, f64::max)
+        };
+        let points = sizes.iter().map(|&nodes| (nodes, best(nodes) / rate(baseline)));
         points.filter(|(_, ratio)| ratio.is_finite()).collect()
     };
     let curves: Vec<Vec<_>> = (0..results.binaries.len()).map(curve).collect();
     let linear: Vec<_> =
-        sizes.iter().map(|&nodes| (nodes, nodes as f64 / baseline as f64)).collect();
+        sizes.iter().map(|&nodes| (nodes, nodes as f64 / baseline.nodes as f64)).collect();
     let highest = curves.iter().flatten().chain(&linear).map(|point| point.1).fold(1.0, f64::max);
     let span = (sizes[sizes.len() - 1] - sizes[0]).max(1);
     let x = |nodes: usize| (PLOT_WIDTH * (nodes - sizes[0]) as f64 / span as f64).round();
@@ -61,7 +68,7 @@ fn panel(svg: &mut String, results: &Results, row: &'static str, baseline: usize
         writeln!(svg, "<path d='M0 {}h{PLOT_WIDTH}' stroke='#ddd'/>", y(tick))?;
         writeln!(svg, "<text x='-16' y='{}'>{tick}×</text>", y(tick) + 4.0)?;
     }
-    for &nodes in sizes {
+    for &nodes in &sizes {
         writeln!(svg, "<text x='{}' y='{}'>{nodes}</text>", x(nodes), PLOT_HEIGHT + 16.0)?;
     }
     writeln!(svg, "{}", line(&linear, "stroke='#888' stroke-dasharray='4'"))?;

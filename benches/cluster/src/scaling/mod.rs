@@ -9,35 +9,29 @@ mod plan;
 mod profile;
 mod quota;
 mod results;
+mod setup;
+mod shape;
 
 use std::fs;
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use self::counters::{COUNTS, Counters, LEADER_CHANGES, idle_seconds};
 pub use self::plan::Plan;
 use self::profile::Profiler;
 use self::quota::{PERIOD_MICROS, Quotas};
 use self::results::{Cell, Results, Sample};
+use self::setup::{has_key_groups, start};
+use self::shape::Shape;
 use crate::binary::Binary;
 use crate::client::Connections;
-use crate::cluster::{Cluster, server_command};
-use crate::keys::{self, Random};
+use crate::keys::Random;
 use crate::options::Options;
 use crate::rows::{self, Row, SCALING_ROWS};
-use crate::{Outcome, System, machine, svg};
-
-/// The size that all others are compared with: the largest cluster that has one shard by default.
-const BASELINE_NODES: usize = 3;
-
-const KEY_GROUP_SETTING: &str = "kvstore.hash-ring.key-group-segments";
-
-/// How long to wait for the leaders to spread evenly over the nodes.
-const BALANCE_TIMEOUT: Duration = Duration::from_secs(15);
+use crate::{Outcome, machine, svg};
 
 /// Measures every selected row for every binary and cluster size, and reports the results.
 pub async fn run(plan: &Plan, options: &Options) -> Outcome<()> {
-    let largest = plan.sizes.last().copied().unwrap_or_default();
+    let largest = plan.shapes.last().map_or(0, |shape| shape.nodes);
     let create = |percent| Quotas::create(plan.cgroup.as_deref(), largest, percent);
     let quotas = plan.quota_percent.map(create).transpose()?;
     plan.profiles.as_ref().map(fs::create_dir_all).transpose()?;
@@ -70,11 +64,12 @@ pub async fn run(plan: &Plan, options: &Options) -> Outcome<()> {
     let mut seeds = Random::new(options.seed);
     for _ in 0..options.rounds {
         let seed = seeds.next();
-        for &nodes in &plan.sizes {
+        for &shape in &plan.shapes {
+            let nodes = shape.nodes;
             for (binary, rows) in binaries.iter().filter(|(_, rows)| !rows.is_empty()) {
                 let clients = options.clients * nodes;
                 let options = Options { clients, nodes, seed, ..options.with_binary(*binary) };
-                measure(*binary, rows, &options, quotas.as_ref(), &mut results).await?;
+                measure(*binary, shape, rows, &options, quotas.as_ref(), &mut results).await?;
             }
         }
         binaries.rotate_left(1);
@@ -88,33 +83,25 @@ pub async fn run(plan: &Plan, options: &Options) -> Outcome<()> {
     }
 }
 
-fn has_key_groups(binary: &Path) -> Outcome<bool> {
-    let output = server_command(binary).arg("config").output()?;
-    if !output.status.success() {
-        let error = String::from_utf8_lossy(&output.stderr);
-        return Err(format!("`{} config` failed: {error}", binary.display()).into());
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).contains(KEY_GROUP_SETTING))
-}
-
 /// Starts one cluster, measures `rows` on it, and kills it.
 async fn measure(
     binary: usize,
+    shape: Shape,
     rows: &[Row],
     options: &Options,
     quotas: Option<&Quotas>,
     results: &mut Results<'_>,
 ) -> Outcome<()> {
-    let (mut cluster, mut connections) = start(rows, options).await?;
+    let (mut cluster, mut connections) = start(shape, rows, options).await?;
     quotas.map_or(Ok(()), |quotas| quotas.attach(&cluster))?;
     let set_enforced = |on| quotas.map_or(Ok(()), |quotas| quotas.set_enforced(on));
     let mut seeds = Random::new(options.seed);
     for &row in rows {
-        let cell = Cell { row: row.name, binary, nodes: options.nodes };
+        let cell = Cell { row: row.name, binary, shape };
         let before = Counters::read(&cluster)?;
         let profiler = results.plan.profiles.as_ref().map(|directory| {
-            let name =
-                format!("{}-{}-{}.data", options.binaries[binary].label, cell.nodes, cell.row);
+            let shape = shape.to_string().replace('/', "-");
+            let name = format!("{}-{shape}-{}.data", options.binaries[binary].label, cell.row);
             Profiler::start(&cluster, &directory.join(name), options.warm_up + options.time)
         });
         let profiler = profiler.transpose()?;
@@ -137,41 +124,6 @@ async fn measure(
         results.add(cell, sample);
     }
     cluster.kill()
-}
-
-/// Starts a cluster, loads the keys that `rows` need, and waits for its leaders to be balanced.
-async fn start(rows: &[Row], options: &Options) -> Outcome<(Cluster, Connections)> {
-    let has_groups = rows.iter().any(|row| row.is_grouped);
-    let mut settings = Vec::new();
-    if options.nodes > BASELINE_NODES {
-        settings.push("kvstore.hash-ring.split-at-start=true".to_owned());
-        // The other rows can share the cluster, because their keys contain no delimiter.
-        settings.extend(has_groups.then(|| format!("{KEY_GROUP_SETTING}=1")));
-    }
-    settings.extend(options.settings.iter().cloned());
-    let started = Instant::now();
-    let mut cluster = Cluster::start(System::Kvstore, options, &settings)?;
-    // One read per node is enough, because loading reaches every shard.
-    let mut connections =
-        Connections::open_with_reads(&mut cluster, options.connections, 1).await?;
-    connections.learn(&mut cluster).await?;
-    let healthy = started.elapsed();
-    if rows.iter().any(|row| !row.is_grouped) {
-        rows::load_in_batches(&connections, keys::key, options).await?;
-    }
-    if has_groups {
-        rows::load_in_batches(&connections, keys::grouped_key, options).await?;
-    }
-    let loaded = started.elapsed();
-    while !is_balanced(&connections) && started.elapsed() < loaded + BALANCE_TIMEOUT {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        connections.learn(&mut cluster).await?;
-    }
-    let (leaders, ready) = (connections.leader_counts(), started.elapsed());
-    eprintln!(
-        "healthy at {healthy:.1?}, loaded at {loaded:.1?}, leaders {leaders:?} at {ready:.1?}"
-    );
-    Ok((cluster, connections))
 }
 
 /// True if no node leads more than its share of the shards, rounded up.

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use super::shape::Shape;
 use crate::Outcome;
 use crate::options::whole;
 
@@ -11,8 +12,8 @@ const QUOTA_PERCENT_MIN: usize = 5;
 /// The clusters to measure, and where the output goes.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// Node counts, in ascending order.
-    pub sizes: Vec<usize>,
+    /// The clusters, in ascending order of size.
+    pub shapes: Vec<Shape>,
     /// Each node's share of one core.
     pub quota_percent: Option<usize>,
     pub cgroup: Option<PathBuf>,
@@ -21,18 +22,14 @@ pub struct Plan {
 
 impl Plan {
     pub fn new() -> Self {
-        Self { sizes: vec![3, 4, 6, 9], quota_percent: Some(15), cgroup: None, profiles: None }
+        let shapes = shapes("3,4,6/2,6/6,9/3,9/9").expect("the default is valid");
+        Self { shapes, quota_percent: Some(15), cgroup: None, profiles: None }
     }
 
     /// Applies an option. Returns false if it is not specific to the scaling benchmark.
     pub fn take(&mut self, name: &str, value: &str) -> Outcome<bool> {
         match name {
-            "nodes" => {
-                self.sizes =
-                    value.split(',').map(|size| whole(size, 100)).collect::<Outcome<_>>()?;
-                self.sizes.sort_unstable();
-                self.sizes.dedup();
-            }
+            "nodes" => self.shapes = shapes(value)?,
             "quota" if value == "none" => self.quota_percent = None,
             "quota" => match whole(value, 100_000)? {
                 percent @ QUOTA_PERCENT_MIN.. => self.quota_percent = Some(percent),
@@ -49,6 +46,13 @@ impl Plan {
     }
 }
 
+fn shapes(list: &str) -> Outcome<Vec<Shape>> {
+    let mut shapes: Vec<_> = list.split(',').map(Shape::parse).collect::<Outcome<_>>()?;
+    shapes.sort_unstable();
+    shapes.dedup();
+    Ok(shapes)
+}
+
 #[cfg(test)]
 mod tests {
     use crate::options::Options;
@@ -59,9 +63,12 @@ mod tests {
         for line in ["quota=15", "rows=group-*", "scaling idle=3", "scaling quota=4"] {
             assert!(parse(line).is_err(), "{line}");
         }
-        let options = parse("scaling nodes=9,3,9 quota=none kvstore=a/k,b/k").expect("valid");
+        let options =
+            parse("scaling nodes=9/3/new,3,9/3,3 quota=none kvstore=a/k,b/k").expect("valid");
         assert_eq!(options.binaries.len(), 2);
         let plan = options.scaling.expect("the scaling mode");
-        assert_eq!((plan.sizes, plan.quota_percent), (vec![3, 9], None));
+        let shapes: Vec<_> = plan.shapes.iter().map(ToString::to_string).collect();
+        assert_eq!(shapes, ["3", "9/3", "9/3/new"]);
+        assert_eq!(plan.quota_percent, None);
     }
 }

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::Plan;
 use super::counters::COUNTS;
-use super::{BASELINE_NODES, Plan};
+use super::shape::Shape;
 use crate::binary::Binary;
 use crate::options::Options;
 use crate::report::{median, millis, number, per_call, rate, sorted};
@@ -19,7 +20,7 @@ pub struct Cell {
     pub row: &'static str,
     /// An index into [`Results::binaries`].
     pub binary: usize,
-    pub nodes: usize,
+    pub shape: Shape,
 }
 
 /// One round's measurement of a cell.
@@ -66,7 +67,7 @@ impl<'a> Results<'a> {
     pub fn add(&mut self, cell: Cell, sample: Sample) {
         let (name, rate) = (self.name(cell), rate(&sample.figures));
         let cpu = sample.micros_per_call(sample.figures.servers.cpu);
-        eprintln!("{} nodes  {name:20} {rate:>7.0}/s {cpu:>7.1} us/call", cell.nodes);
+        eprintln!("{}  {name:20} {rate:>7.0}/s {cpu:>7.1} us/call", cell.shape);
         self.samples.entry(cell).or_default().push(sample);
     }
 
@@ -80,7 +81,7 @@ impl<'a> Results<'a> {
     }
 
     pub fn print(&self) {
-        if self.plan.sizes.len() > 1 && self.plan.sizes.contains(&BASELINE_NODES) {
+        if self.plan.shapes.len() > 1 && self.plan.shapes.contains(&Shape::BASELINE) {
             self.print_ratios();
         }
         self.print_costs();
@@ -88,23 +89,23 @@ impl<'a> Results<'a> {
         for cell in self.cells() {
             let warnings = self.warnings(cell).join("; ");
             if !warnings.is_empty() {
-                println!("warning: {}, {} nodes: {warnings}", self.name(cell), cell.nodes);
+                println!("warning: {}, {}: {warnings}", self.name(cell), cell.shape);
             }
         }
     }
 
     fn print_ratios(&self) {
-        println!("\nThroughput relative to {BASELINE_NODES} nodes of the same binary:\n");
-        let sizes = || self.plan.sizes.iter().copied().filter(|nodes| *nodes != BASELINE_NODES);
-        print!("| row | {BASELINE_NODES} nodes, calls/s |");
-        sizes().for_each(|nodes| print!(" {nodes} nodes |"));
-        println!("\n|{}", "---|".repeat(self.plan.sizes.len() + 1));
-        for baseline in self.cells().filter(|cell| cell.nodes == BASELINE_NODES) {
+        println!("\nThroughput by nodes/shards, relative to 3 nodes of the same binary:\n");
+        let shapes = || self.plan.shapes.iter().copied().filter(|shape| *shape != Shape::BASELINE);
+        print!("| row | 3 nodes, calls/s |");
+        shapes().for_each(|shape| print!(" {shape} |"));
+        println!("\n|{}", "---|".repeat(self.plan.shapes.len() + 1));
+        for baseline in self.cells().filter(|cell| cell.shape == Shape::BASELINE) {
             let base = self.rate(baseline);
             let shown = if base.is_nan() { "skipped".to_owned() } else { number(base) };
             print!("| {} | {shown} |", self.name(baseline));
-            for nodes in sizes() {
-                print!(" {} |", number(self.rate(Cell { nodes, ..baseline }) / base));
+            for shape in shapes() {
+                print!(" {} |", number(self.rate(Cell { shape, ..baseline }) / base));
             }
             println!();
         }
@@ -114,13 +115,13 @@ impl<'a> Results<'a> {
         let unit = if self.plan.quota_percent.is_some() { "the quota" } else { "a core" };
         println!("\nCPU time and counts per call, over all nodes; node load in % of {unit}:\n");
         println!(
-            "| row | nodes | calls/s | p50 ms | p99 ms | busiest % | mean % | server us | client us | {} |",
+            "| row | nodes/shards | calls/s | p50 ms | p99 ms | busiest % | mean % | server us | client us | {} |",
             COUNTS.map(|(title, _)| title).join(" | ")
         );
         println!("|{}", "---|".repeat(COUNTS.len() + 9));
         for cell in self.cells() {
             let Some(samples) = self.samples.get(&cell) else { continue };
-            print!("| {} | {} | {}", self.name(cell), cell.nodes, number(self.rate(cell)));
+            print!("| {} | {} | {}", self.name(cell), cell.shape, number(self.rate(cell)));
             if let [low, .., high] = sorted(samples.iter().map(|it| rate(&it.figures)))[..] {
                 print!(" ({low:.0} to {high:.0})");
             }
@@ -128,7 +129,8 @@ impl<'a> Results<'a> {
                 self.median(cell, |it| millis(&it.figures, 0.5)),
                 self.median(cell, |it| millis(&it.figures, 0.99)),
                 100.0 * self.quota_share(cell, |figures| figures.busiest_cpu),
-                100.0 * self.quota_share(cell, |figures| figures.servers.cpu) / cell.nodes as f64,
+                100.0 * self.quota_share(cell, |figures| figures.servers.cpu)
+                    / cell.shape.nodes as f64,
                 self.median(cell, |it| it.micros_per_call(it.figures.servers.cpu)),
                 self.median(cell, |it| it.micros_per_call(it.figures.client.cpu)),
             ] {
@@ -186,10 +188,10 @@ impl<'a> Results<'a> {
 
     /// Returns all cells in table order, including skipped cells.
     fn cells(&self) -> impl Iterator<Item = Cell> {
-        let sizes = &self.plan.sizes;
+        let shapes = &self.plan.shapes;
         self.rows.iter().flat_map(move |row| {
-            sizes.iter().flat_map(move |&nodes| {
-                (0..self.binaries.len()).map(move |binary| Cell { row: row.name, binary, nodes })
+            shapes.iter().flat_map(move |&shape| {
+                (0..self.binaries.len()).map(move |binary| Cell { row: row.name, binary, shape })
             })
         })
     }
