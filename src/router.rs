@@ -7,9 +7,11 @@ pub use kvstore_internal_db::router::{
 
 pub use crate::compat::router::*;
 
-/// Fuzz targets for the decoders of remote reads and watch tokens.
+/// Fuzz targets for the decoders of remote reads, resharding messages and watch tokens.
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod fuzzing {
-    pub use kvstore_internal_db::router::fuzzing::{read_request, read_response, watch_token};
+    pub use kvstore_internal_db::router::fuzzing::{
+        read_request, read_response, resharding_message, watch_token,
+    };
 }

@@ -186,6 +186,16 @@ pub enum Bug {
     TrustedInexactKey,
     /// An ordered page of a snapshot omits the write intents of committed transactions.
     UnorderedIntents,
+    /// A source of a resharding closes although it holds a prepared transaction.
+    CloseWithPreparedTxn,
+    /// The targets of a resharding continue above the last version of the first source only.
+    OneSourceVersion,
+    /// The targets of a resharding align their clocks with the first source only.
+    OneSourceClock,
+    /// A resharding drops the fingerprint of a batch whose parts it merges into one target.
+    MergedBatchWithoutFingerprint,
+    /// A closed source reopens before the meta group has fenced the switch.
+    ReopenWithoutFence,
 }
 
 #[cfg(any(test, feature = "simulation"))]

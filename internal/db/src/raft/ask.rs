@@ -21,6 +21,8 @@ pub enum AskKind {
     Links = 27,
     LeaseWaiver = 28,
     FailoverPoll = 29,
+    Resharding = 30,
+    Workload = 40,
 }
 
 impl AskKind {
@@ -45,6 +47,8 @@ impl AskKind {
             Self::Links,
             Self::LeaseWaiver,
             Self::FailoverPoll,
+            Self::Resharding,
+            Self::Workload,
         ];
         all.into_iter().find(|kind| *kind as u8 == first)
     }
@@ -74,6 +78,8 @@ mod tests {
             (27, AskKind::Links),
             (28, AskKind::LeaseWaiver),
             (29, AskKind::FailoverPoll),
+            (30, AskKind::Resharding),
+            (40, AskKind::Workload),
         ] {
             assert_eq!(AskKind::of(&[byte, 0]), Some(kind));
         }

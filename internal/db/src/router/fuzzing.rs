@@ -1,10 +1,11 @@
-//! Fuzz targets for the decoders of remote reads and watch tokens. A decoder must not panic, and
-//! every message that it accepts must round-trip.
+//! Fuzz targets for the decoders of remote reads, resharding messages and watch tokens. A decoder
+//! must not panic, and every message that it accepts must round-trip.
 
 use bytes::Bytes;
 
 use super::remote::{RemoteRead, decode_response, encode_response};
 pub use super::watch::fuzzing::watch_token;
+use crate::node::controller::resharding::messages::check_round_trip;
 
 /// Fuzzes the decoder of another node's read request.
 pub fn read_request(data: &[u8]) {
@@ -23,16 +24,27 @@ pub fn read_response(data: &[u8]) {
     assert_eq!(decoded, response);
 }
 
+/// Fuzzes the decoders of the requests and responses of resharding.
+pub fn resharding_message(data: &[u8]) {
+    check_round_trip(data);
+}
+
 #[cfg(test)]
 mod tests {
     use kvstore_storage::fuzzing::Target;
     use kvstore_storage::fuzzing::seeds::{run_mutations, run_seeds};
 
     #[test]
+    fn resharding_seeds_are_valid() {
+        run_seeds(&[("resharding_message", |seed| assert!(super::check_round_trip(seed)))]);
+    }
+
+    #[test]
     fn seeds_and_mutations_are_handled() {
         let targets: &[(&str, Target)] = &[
             ("read_request", super::read_request),
             ("read_response", super::read_response),
+            ("resharding_message", super::resharding_message),
             ("watch_token", super::watch_token),
         ];
         run_seeds(targets);

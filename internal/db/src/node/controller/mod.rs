@@ -10,9 +10,8 @@
 //!   leader is authoritative.
 //! * [`reconcile_cluster`] acts while this node leads the **meta group**. It starts membership
 //!   changes, maintains the meta group's membership, declares nodes lost that have been unreachable
-//!   for too long, removes nodes that have left, and starts the automatic split (`split_policy`).
-//! * [`split`] acts while this node leads the **unsplit shard**, which holds all keys. It copies
-//!   the keys to the child shards.
+//!   for too long, removes nodes that have left, and starts automatic splits (`automatic_split`).
+//! * [`split`] acts during a **resharding**. It copies the current layout into the next layout.
 //!
 //! # How a replica moves
 //!
@@ -26,18 +25,19 @@
 //! | the cluster state lists R instead of S, which completes the change | the shard's leader | the same or the next leader reports again |
 //! | B erases S (`node/replicas`) | B | B erases S at startup |
 
+mod automatic_split;
 mod reconcile;
 mod replica_moves;
+pub(crate) mod resharding;
+pub(crate) mod shard_count;
 pub(crate) mod split_countdown;
 mod split_policy;
 pub(crate) mod split_prediction;
-pub(crate) mod split_space;
-mod splitting;
 
 pub(super) use self::reconcile::reconcile_cluster;
 pub(super) use self::replica_moves::move_replicas;
+pub(super) use self::resharding::space::SPLIT_SPACE_REQUEST;
+pub(super) use self::resharding::split;
 pub use self::split_countdown::Countdown;
 pub(super) use self::split_countdown::{PublishedCountdown, SPLIT_COUNTDOWN_REQUEST};
 pub use self::split_policy::SplitPolicy;
-pub(super) use self::split_space::SPLIT_SPACE_REQUEST;
-pub(super) use self::splitting::split;

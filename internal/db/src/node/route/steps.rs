@@ -1,4 +1,4 @@
-//! Proposes the steps that copy rows into a shard during a split or a backup restore.
+//! Proposes the steps that copy rows into a shard during a resharding or a backup restore.
 
 use std::time::Duration;
 
@@ -18,6 +18,9 @@ const RESEND_PAUSE: Duration = Duration::from_millis(100);
 /// which covers forwarding and replication.
 const BYTES_PER_SECOND_MIN: u32 = 16 << 10;
 
+/// How often a resharding sends a step. The timeout doubles each time.
+const PERSISTENT_TRIES: u32 = 3;
+
 impl ShardRoute {
     /// Commits one step of a split or restore to the shard's log. Steps are idempotent, so a failed
     /// proposal is retried until the timeout `patience` expires. A step that is queued or in flight
@@ -28,34 +31,32 @@ impl ShardRoute {
     /// FAILED_PRECONDITION if a later attempt to copy rows has begun; the errors of
     /// [`ShardRouteExt::propose_command`].
     pub async fn take_step(&self, step: Split, patience: Duration) -> Result<()> {
-        self.take_concurrent_step(step, patience, 0).await
+        check_accepted(&self.commit_with_retries(Change::Split(step).into(), patience, 0).await?)
     }
 
-    /// Like [`Self::take_step`], for one of several steps that send `total_bytes` over the same links.
-    pub(crate) async fn take_concurrent_step(
+    /// Like [`Self::take_step`], but outlasts several elections, because a failure restarts a
+    /// resharding. `total_bytes` is the size of all steps that share the links with this step.
+    pub(crate) async fn commit_persistently(
         &self,
-        step: Split,
-        patience: Duration,
+        step: Change,
+        mut patience: Duration,
         total_bytes: usize,
     ) -> Result<()> {
-        if self.commit_with_retries(Change::Split(step).into(), patience, total_bytes).await?
-            == (Outcome::Split { done: true })
-        {
-            return Ok(());
+        let command = Command::from(step);
+        let mut tries = 1;
+        loop {
+            let error = match self.commit_with_retries(command.clone(), patience, total_bytes).await
+            {
+                Ok(outcome) => return check_accepted(&outcome),
+                Err(error) => error,
+            };
+            if tries == PERSISTENT_TRIES || error.reason() == Reason::DiskFull {
+                return Err(error);
+            }
+
+            tries += 1;
+            patience *= 2;
         }
-
-        let message =
-            "this attempt to copy records into the shard was superseded by a newer attempt";
-        Err(Error::new(Reason::FailedPrecondition, message))
-    }
-
-    /// Proposes an idempotent command until it is committed, or until the timeout `patience` expires.
-    pub(crate) async fn commit_idempotent(
-        &self,
-        command: Command,
-        patience: Duration,
-    ) -> Result<Outcome> {
-        self.commit_with_retries(command, patience, 0).await
     }
 
     /// Proposes the command again only after the previous proposal has failed, because a second copy
@@ -87,6 +88,7 @@ impl ShardRoute {
 
             match answer {
                 Ok(outcome) => return Ok(outcome),
+                Err(error) if self.was_split() => return Err(error),
                 Err(error) if error.reason() == Reason::Overloaded && Instant::now() < deadline => {
                     sleep(RESEND_PAUSE).await;
                 }
@@ -100,6 +102,15 @@ impl ShardRoute {
             }
         }
     }
+}
+
+fn check_accepted(outcome: &Outcome) -> Result<()> {
+    if matches!(outcome, Outcome::Split { done: true } | Outcome::Done) {
+        return Ok(());
+    }
+
+    let message = "this attempt to copy records into the shard was superseded by a newer attempt";
+    Err(Error::new(Reason::FailedPrecondition, message))
 }
 
 #[easy_ext::ext(ShardRouteStepsExt)]

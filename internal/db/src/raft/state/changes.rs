@@ -1,12 +1,12 @@
-//! Tracks which rows change while a split copies them to the child shards.
+//! Tracks which rows change while a resharding copies them.
 //!
 //! A key is added to the set of changed keys only after its write has reached the engine. When the
-//! split removes a key from the set and then reads its row, it therefore sees that write or a later
-//! one. Any write that the split misses adds the key to the set again.
+//! copier removes a key from the set and then reads its row, it therefore sees that write or a later
+//! one. Any write that the copier misses adds the key to the set again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 
 use parking_lot::Mutex;
 
@@ -15,96 +15,141 @@ use crate::error::{Error, Reason, Result};
 use crate::state_machine::split::is_copied;
 use crate::storage::{Operation, WriteBatch};
 
-/// Maximum memory for the keys that change while a split copies the shard. If the limit is
-/// exceeded, the split must restart the copy.
-const BYTES_MAX: usize = 64 << 20;
+/// Maximum memory for the changed keys of all replicas of a node. If the limit is exceeded, the
+/// copy must restart.
+const BYTES_MAX: usize = 96 << 20;
 
 /// Memory overhead per tracked key.
 const NOTE_BYTES: usize = 64;
+
+/// Counts the memory of the changed keys of several replicas.
+#[derive(Default)]
+pub(crate) struct TrackingBudget(AtomicUsize);
+
+impl TrackingBudget {
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+}
 
 /// The set of keys that changed while tracking was enabled.
 #[derive(Default)]
 pub(super) struct ChangeTracker {
     is_on: AtomicBool,
-    noted: Mutex<ChangedKeys>,
+    /// `None` while tracking is off, and after the limit was exceeded.
+    noted: Mutex<Option<ChangedKeys>>,
 }
 
-#[derive(Default)]
 struct ChangedKeys {
     keys: BTreeSet<Vec<u8>>,
     bytes: usize,
-    /// True if some changes were not recorded.
-    is_incomplete: bool,
+    /// The size of the keys that the copier has taken and still holds.
+    taken_bytes: usize,
+    budget: Arc<TrackingBudget>,
+}
+
+impl Drop for ChangedKeys {
+    fn drop(&mut self) {
+        self.budget.0.fetch_sub(self.bytes + self.taken_bytes, Ordering::Relaxed);
+    }
 }
 
 impl ChangeTracker {
     /// Records the keys that `batch` changed, if tracking is enabled.
     pub(super) fn note(&self, batch: &WriteBatch) {
+        // Pairs with the fence in `track_changes`: the write is tracked, or visible to the scan.
+        fence(Ordering::SeqCst);
         if !self.is_on.load(Ordering::Acquire) {
             return;
         }
 
-        let mut noted = self.noted.lock();
+        let mut slot = self.noted.lock();
+        let Some(noted) = &mut *slot else { return };
+        let mut added = 0;
         for operation in batch.operations() {
             if let Operation::Put { key, .. } | Operation::Delete { key } = operation
                 && is_copied(key)
                 && noted.keys.insert(key.to_vec())
             {
-                noted.bytes += key.len() + NOTE_BYTES;
+                added += key.len() + NOTE_BYTES;
             }
         }
 
-        if noted.bytes > BYTES_MAX {
-            *noted = ChangedKeys { is_incomplete: true, ..ChangedKeys::default() };
+        noted.bytes += added;
+        if noted.budget.0.fetch_add(added, Ordering::Relaxed) + added > BYTES_MAX {
+            *slot = None;
         }
-    }
-
-    /// Marks the set of changed keys as incomplete. Called when any row may have changed, as after
-    /// installing a snapshot.
-    pub(super) fn mark_incomplete(&self) {
-        self.noted.lock().is_incomplete = true;
     }
 }
 
 /// Keeps change tracking enabled until it is dropped.
-pub(crate) struct TrackingGuard(Arc<ReplicaState>);
+pub(crate) struct TrackingGuard {
+    state: Arc<ReplicaState>,
+    /// The engine's generation. A snapshot replaces the engine, and may change any row.
+    generation: u64,
+}
 
 impl ReplicaState {
     /// Starts tracking changed rows. Only one guard may exist at a time.
-    pub(crate) fn track_changes(self: &Arc<Self>) -> TrackingGuard {
-        *self.changes.noted.lock() = ChangedKeys::default();
-        self.changes.is_on.store(true, Ordering::Release);
-        TrackingGuard(Arc::clone(self))
+    pub(crate) fn track_changes(self: &Arc<Self>, budget: &Arc<TrackingBudget>) -> TrackingGuard {
+        let budget = Arc::clone(budget);
+        let noted = ChangedKeys { keys: BTreeSet::new(), bytes: 0, taken_bytes: 0, budget };
+        *self.changes.noted.lock() = Some(noted);
+
+        let was_on = self.changes.is_on.swap(true, Ordering::AcqRel);
+        assert!(!was_on, "a replica has at most one copier");
+        fence(Ordering::SeqCst);
+
+        TrackingGuard { state: Arc::clone(self), generation: self.current.load().number }
     }
 }
 
 impl TrackingGuard {
-    /// Returns the memory size of the tracked keys.
-    pub(crate) fn bytes(&self) -> usize {
-        self.0.changes.noted.lock().bytes
+    pub(crate) fn tracks(&self, state: &Arc<ReplicaState>) -> bool {
+        Arc::ptr_eq(&self.state, state)
     }
 
-    /// Returns the keys of the rows that have changed since the last call.
+    /// Returns the memory size of the keys that [`Self::take`] would return, or its error.
+    pub(crate) fn bytes(&self) -> Result<usize> {
+        self.with_keys(|noted| noted.bytes)
+    }
+
+    /// Returns the keys of the rows that have changed since the last call. They count towards the
+    /// budget until [`Self::release_taken`].
     ///
     /// # Errors
     ///
     /// OVERLOADED if too many rows changed, or if the replica installed a snapshot.
     pub(crate) fn take(&self) -> Result<BTreeSet<Vec<u8>>> {
-        let noted = std::mem::take(&mut *self.0.changes.noted.lock());
-        if noted.is_incomplete {
-            let message = format!(
-                "{}: too many records changed while the shard was being copied",
-                self.0.group
-            );
-            return Err(Error::new(Reason::Overloaded, message));
+        self.with_keys(|noted| {
+            noted.taken_bytes += std::mem::take(&mut noted.bytes);
+            std::mem::take(&mut noted.keys)
+        })
+    }
+
+    pub(crate) fn release_taken(&self) {
+        if let Some(noted) = &mut *self.state.changes.noted.lock() {
+            noted.budget.0.fetch_sub(std::mem::take(&mut noted.taken_bytes), Ordering::Relaxed);
         }
-        Ok(noted.keys)
+    }
+
+    fn with_keys<T>(&self, access: impl FnOnce(&mut ChangedKeys) -> T) -> Result<T> {
+        let incomplete = |why: &str| {
+            let message = format!("{}: {why} while the shard was being copied", self.state.group);
+            Error::new(Reason::Overloaded, message)
+        };
+        if self.state.current.load().number != self.generation {
+            return Err(incomplete("the replica installed a snapshot"));
+        }
+
+        let mut noted = self.state.changes.noted.lock();
+        noted.as_mut().map(access).ok_or_else(|| incomplete("too many records changed"))
     }
 }
 
 impl Drop for TrackingGuard {
     fn drop(&mut self) {
-        self.0.changes.is_on.store(false, Ordering::Release);
-        *self.0.changes.noted.lock() = ChangedKeys::default();
+        self.state.changes.is_on.store(false, Ordering::Release);
+        *self.state.changes.noted.lock() = None;
     }
 }

@@ -220,7 +220,6 @@ impl ReplicaState {
         self.closed.store(!is_open, Ordering::Release);
         self.locked.after_write(is_locked);
 
-        self.changes.mark_incomplete();
         self.notify_watchers(&head);
 
         let name = old.name.clone();

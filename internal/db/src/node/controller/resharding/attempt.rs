@@ -1,0 +1,301 @@
+//! The coordinator's side of one attempt: prepares the shards, starts and monitors the copiers, and
+//! waits until the layout can switch.
+
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::clocks::FastestClock;
+use super::messages::{CopyReport, Goal, Request, Response, TargetsReport};
+use super::progress::ReshardingPhase;
+use super::survey::{self, Survey};
+use super::switch::Switch;
+use super::{FAN_OUT_MAX, Plan, rpc, run_all, superseded, until_state};
+use crate::cluster::{Capability, ClusterState, NodeName, ShardGroups, VersionGate as _};
+use crate::command::{Change, Command, IndexCommand, Split};
+use crate::error::{Error, Reason, Result};
+use crate::injected_bugs::{self, Bug};
+use crate::node::Node;
+use crate::prelude::*;
+
+/// How often the coordinator polls the copiers in one election timeout.
+const POLLS_PER_TIMEOUT: u32 = 4;
+
+/// How long a lagging follower of a target may delay a switch, in election timeouts.
+const FOLLOWER_TIMEOUTS: u32 = 30;
+
+/// One attempt to copy all rows and to switch.
+pub(super) struct Attempt<'a> {
+    pub(super) node: &'a Node,
+    pub(super) plan: Plan,
+    pub(super) number: u64,
+    /// True if the cluster state names this node as the coordinator, which needs cluster version 5.
+    pub(super) is_recorded: bool,
+    /// How far apart the sources' origins were sampled. `None` below cluster version 3.
+    pub(super) origin_spread: Option<Duration>,
+    copier_nodes: Vec<NodeName>,
+    fastest_clock: Mutex<FastestClock>,
+    /// The generation of the index catalog that the targets have received.
+    catalog_generation: AtomicU64,
+}
+
+impl<'a> Attempt<'a> {
+    /// Obtains the next attempt number, which fences off all earlier attempts.
+    pub(super) async fn claim(node: &'a Node, plan: Plan) -> Result<Self> {
+        let newest = Survey::newest_number(node, plan).await?;
+        let claim = |state: &mut ClusterState| {
+            Ok((state.claim_attempt(node.name(), newest)?, state.copy_attempt().is_some()))
+        };
+        let (number, is_recorded) = plan.change(node, claim).await?;
+
+        Ok(Self {
+            node,
+            plan,
+            number,
+            is_recorded,
+            origin_spread: None,
+            copier_nodes: Vec::new(),
+            fastest_clock: Mutex::default(),
+            catalog_generation: AtomicU64::new(0),
+        })
+    }
+
+    /// Runs the attempt until the layout has switched.
+    pub(super) async fn run(mut self) -> Result<()> {
+        let started = tokio::select! {
+            biased;
+            error = self.until_superseded() => Err(error),
+            started = self.start() => started,
+        };
+        let result = match started {
+            Ok(()) => Box::pin(self.copy_and_switch()).await,
+            Err(error) => Err(error),
+        };
+
+        if result.is_err() {
+            // A copier that misses this request stops at the next claim.
+            let stop = |peer| rpc::call(self.node, peer, Request::Stop { attempt: self.number });
+            let stops: Vec<_> = self.copier_nodes.iter().map(stop).collect();
+            let _ = timeout(self.node.settings.heartbeat_interval, join_all(stops)).await;
+        }
+        result
+    }
+
+    /// Reopens the sources, and discards the rows of the targets.
+    pub(super) async fn reset(&self) -> Result<()> {
+        self.step_sources(Split::Begin { attempt: self.number }).await?;
+        self.send_catalog().await?;
+        self.step_targets(Split::Receive { attempt: self.number }).await
+    }
+
+    async fn start(&mut self) -> Result<()> {
+        let Self { node, number: attempt, .. } = *self;
+        self.reset().await?;
+
+        let survey = Survey::sample_origins(node, self.plan).await?;
+        if node.has_capability(Capability::SplitClock)
+            && !injected_bugs::is(Bug::RelativeExpiryAtSplit)
+        {
+            self.origin_spread = Some(survey.spread);
+        } else {
+            logging::warn!(
+                "splitting a shard below cluster version 3: a key that expires during the split may reappear, because the time taken to copy the key extends its TTL"
+            );
+        }
+        self.align_clocks(0).await?;
+
+        let mut starts = Vec::new();
+        for (peer, assignment) in survey.assignments(self.origin_spread.is_some()) {
+            self.copier_nodes.push(peer.clone());
+            let request = Request::Start { attempt, assignment };
+            starts.push(async move { rpc::call_with_retries(node, &peer, request).await });
+        }
+        run_all(starts, usize::MAX).await.map(drop)
+    }
+
+    async fn copy_and_switch(&self) -> Result<()> {
+        self.node.resharder.enter(ReshardingPhase::Copying);
+        let mut switch = Switch::new(self);
+        let copy = async {
+            self.publish(self.reach(Goal::default()).await?);
+            switch.close_sources().await
+        };
+
+        // Once the targets have all rows, the loss of a copier no longer matters.
+        let closed = tokio::select! {
+            biased;
+            error = self.until_superseded() => Err(error),
+            closed = copy => closed,
+            error = self.monitor_copiers() => Err(error),
+            never = self.monitor_target_clocks() => match never {},
+        };
+        let result = match closed {
+            Ok(closed) => switch.commit(closed).await,
+            Err(error) => Err(error),
+        };
+
+        if result.is_err() {
+            switch.abandon().await;
+        }
+        result
+    }
+
+    /// Resolves once this attempt can no longer succeed. An attempt that is not recorded ends with
+    /// this node's leadership, because the next leader starts its own.
+    fn until_superseded(&self) -> impl Future<Output = Error> + use<'a> {
+        let Self { node, plan, number, is_recorded, .. } = *self;
+        async move {
+            while is_recorded || super::coordinator::leads_first_source(node, plan) {
+                let fenced = until_state(node, |state| !plan.runs_attempt(number, state));
+                if timeout(node.settings.heartbeat_interval, fenced).await.is_ok() {
+                    return superseded();
+                }
+            }
+            Error::new(Reason::NoLeader, "another node leads the shard now")
+        }
+    }
+
+    /// Publishes the progress and distributes the fastest clock, until a copier is lost.
+    async fn monitor_copiers(&self) -> Error {
+        loop {
+            let elapsed_ms = self.fastest_clock.lock().elapsed_ms();
+            let request = Request::Poll { attempt: self.number, elapsed_ms };
+            match self.ask_copiers(request, None).await {
+                Ok(report) => self.publish(report),
+                Err(error) => return error,
+            }
+            sleep(self.node.settings.election_timeout / POLLS_PER_TIMEOUT).await;
+        }
+    }
+
+    async fn monitor_target_clocks(&self) -> Infallible {
+        loop {
+            sleep(self.node.settings.election_timeout).await;
+            self.ask_targets(false).await;
+        }
+    }
+
+    fn publish(&self, report: CopyReport) {
+        self.node.resharder.update_status(|status| {
+            let progress = &mut status.progress;
+            if report.copied_bytes >= progress.copied_bytes {
+                progress.copied_keys = report.copied_keys;
+                progress.total_keys = report.total_keys;
+                progress.copied_bytes = report.copied_bytes;
+            }
+        });
+    }
+
+    /// Waits until all copiers have reached `goal`.
+    pub(super) async fn reach(&self, goal: Goal) -> Result<CopyReport> {
+        self.ask_copiers(Request::Reach { attempt: self.number, goal }, Some(goal)).await
+    }
+
+    async fn ask_copiers(&self, request: Request, goal: Option<Goal>) -> Result<CopyReport> {
+        let calls = self.copier_nodes.iter().map(|it| self.ask_node(it, &request, goal)).collect();
+        run_all(calls, usize::MAX).await.map(CopyReport::merge)
+    }
+
+    /// Repeats `request` until the copiers of `peer` have reached `goal`.
+    async fn ask_node(
+        &self,
+        peer: &NodeName,
+        request: &Request,
+        goal: Option<Goal>,
+    ) -> Result<CopyReport> {
+        loop {
+            let response = rpc::call_with_retries(self.node, peer, request.clone()).await?;
+            let Response::Copiers(report) = response else {
+                let message = format!("unexpected response from node {peer}: {response:?}");
+                return Err(Error::new(Reason::Internal, message));
+            };
+
+            self.fastest_clock.lock().observe(report.elapsed_ms);
+            if report.reached >= goal {
+                return Ok(report);
+            }
+        }
+    }
+
+    /// Returns the reports of the healthy nodes that respond.
+    async fn ask_targets(&self, catch_up: bool) -> Vec<TargetsReport> {
+        let calls = survey::healthy_members(self.node).into_iter().map(|peer| async move {
+            let request = Request::Targets { attempt: self.number, catch_up };
+            let Response::Targets(report) = rpc::call(self.node, &peer, request).await? else {
+                return None;
+            };
+            self.fastest_clock.lock().observe(report.elapsed_ms);
+            Some(report)
+        });
+        join_all(calls).await.into_iter().flatten().collect()
+    }
+
+    /// Waits until the targets have built the indexes that were created during the copy, and until
+    /// their followers can serve reads without a delay.
+    pub(super) async fn wait_for_targets(&self) -> Result<()> {
+        let settings = &self.node.settings;
+        let deadline = Instant::now() + settings.election_timeout * FOLLOWER_TIMEOUTS;
+        loop {
+            self.send_catalog().await?;
+            let reports = self.ask_targets(true).await;
+
+            let is_lagging = reports.iter().any(|it| it.is_lagging) && Instant::now() < deadline;
+            if !is_lagging && !reports.iter().any(|it| it.is_building_index) {
+                return Ok(());
+            }
+            sleep(settings.heartbeat_interval).await;
+        }
+    }
+
+    /// Sends the index catalog to the targets if it has changed. After a recovery, a source's catalog
+    /// can be newer than that of the cluster state.
+    pub(super) async fn send_catalog(&self) -> Result<()> {
+        let state = self.node.meta().state().filter(|it| it.has_capability(Capability::Indexes));
+        let source = super::coordinator::first_source(self.node, self.plan);
+        let of_state = state.map(|state| state.indexes().clone());
+        let of_source = source.and_then(|it| it.state().indexes()).map(|it| it.definitions());
+
+        let sent = self.catalog_generation.load(Ordering::Relaxed);
+        let newest = of_source.into_iter().chain(of_state).max_by_key(|it| it.generation);
+        let Some(catalog) = newest.filter(|it| it.generation > sent) else { return Ok(()) };
+
+        let generation = catalog.generation;
+        let command = Command::from(IndexCommand::SetCatalog(catalog));
+        self.commit_to_all(self.plan.targets, command.change).await?;
+        self.catalog_generation.store(generation, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Advances the targets' clocks to at least `elapsed_ms` after their origins. The first call
+    /// fixes those origins.
+    pub(super) async fn align_clocks(&self, elapsed_ms: u64) -> Result<()> {
+        if self.origin_spread.is_none() {
+            return Ok(());
+        }
+        self.step_targets(Split::AlignClock { attempt: self.number, elapsed_ms }).await
+    }
+
+    pub(super) async fn step_sources(&self, step: Split) -> Result<()> {
+        self.commit_to_all(self.plan.sources, Change::Split(step)).await
+    }
+
+    pub(super) async fn step_targets(&self, step: Split) -> Result<()> {
+        self.commit_to_all(self.plan.targets, Change::Split(step)).await
+    }
+
+    pub(super) async fn commit_to_all(&self, groups: ShardGroups, step: Change) -> Result<()> {
+        let routes = self.node.routes_of(groups);
+        if routes.len() != groups.layout.shards as usize {
+            return Err(superseded());
+        }
+
+        let patience = self.node.settings.patience();
+        let steps =
+            routes.iter().map(|it| it.commit_persistently(step.clone(), patience, 0)).collect();
+        run_all(steps, FAN_OUT_MAX).await.map(drop)
+    }
+}

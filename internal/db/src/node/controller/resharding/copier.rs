@@ -1,0 +1,379 @@
+//! Copies one source from its local replica: first all rows, and then the changed rows in rounds.
+//!
+//! Changes are tracked when they are applied, so the replica need not remain the leader. Only the scan
+//! is throttled, because the rounds must keep up with the clients. If they cannot, the source's writes
+//! pause during each chunk. On a narrow link, chunks shrink.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::chunk::{Chunk, ChunkReader};
+use super::clocks::{millis, millis_between};
+use super::job::{Job, Source};
+use super::messages::{Goal, Stage};
+use super::{FAN_OUT_MAX, rpc, run_all, superseded, survey};
+use crate::command::{Change, Reshard, Split};
+use crate::error::{Error, Reason, Result};
+use crate::injected_bugs::{self, Bug};
+use crate::node::Node;
+use crate::prelude::*;
+use crate::raft::blocking::offload;
+use crate::raft::replica::Replica;
+use crate::raft::state::changes::TrackingGuard;
+use crate::state_machine::row_router::RowRouter;
+use crate::util::caching::without_caching;
+use crate::util::time::Timestamp;
+
+/// Bounds on the weight of a chunk, which follows the measured throughput.
+const CHUNK_BYTES_MIN: usize = 32 << 10;
+const CHUNK_BYTES_MAX: usize = 1 << 20;
+
+/// The largest factor by which one chunk exceeds the previous chunk.
+const CHUNK_GROWTH_MAX: usize = 4;
+
+/// A scan is interrupted for a round once the source's changed keys take this much memory.
+const ROUND_BYTES: usize = 1 << 20;
+
+/// Writes are slowed down while the changed keys of all sources of a node take more memory.
+const BACKLOG_BYTES_MAX: usize = 16 << 20;
+
+/// The pause between rounds once a switch is near. The last round copies the writes of this time.
+const ROUND_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The pause between rounds while other sources are still being scanned.
+const IDLE_ROUND_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A copier has caught up after a round that took at most this long.
+const SHORT_ROUND: Duration = Duration::from_millis(100);
+
+/// Writes are slowed down after this many long rounds in a row.
+const FREE_ROUNDS_MAX: u32 = 4;
+
+/// After this many long rounds in a row, the switch begins regardless of the remaining rows.
+const ROUNDS_MAX: u32 = 20;
+
+/// Copies `source` until an error occurs.
+pub(super) async fn run(node: &Node, job: &Job, source: &Source) -> Result<Infallible> {
+    let total_keys = local_replica(source)?.state().engine().status().keys;
+    source.report.lock().total_keys = total_keys;
+
+    let permit = job.scans.acquire().await;
+    let mut copier = Copier {
+        node,
+        job,
+        source,
+        changes: local_replica(source)?.state().track_changes(&job.tracking),
+        parts: BTreeMap::new(),
+        chunk_bytes: CHUNK_BYTES_MIN,
+        slowest_chunk: Duration::ZERO,
+        long_rounds: 0,
+    };
+    Box::pin(copier.scan()).await?;
+    drop(permit);
+
+    Box::pin(copier.follow()).await
+}
+
+fn local_replica(source: &Source) -> Result<Arc<Replica>> {
+    let replica = source.route.local_replica().ok_or_else(|| unusable(source, "was removed"))?;
+    replica.check_alive()?;
+    Ok(replica)
+}
+
+fn unusable(source: &Source, why: &str) -> Error {
+    Error::new(Reason::NotServing, format!("its replica of shard {} {why}", source.position))
+}
+
+struct Copier<'a> {
+    node: &'a Node,
+    job: &'a Job,
+    source: &'a Source,
+    changes: TrackingGuard,
+    /// The number of parts sent to each target.
+    parts: BTreeMap<u32, u64>,
+    /// The weight of the next chunk.
+    chunk_bytes: usize,
+    /// The longest time that a chunk has taken, up to a step's timeout.
+    slowest_chunk: Duration,
+    /// The long rounds in a row, while the coordinator waits for this copier to catch up.
+    long_rounds: u32,
+}
+
+impl Copier<'_> {
+    /// Copies every row once.
+    async fn scan(&mut self) -> Result<()> {
+        let rate = self.job.rate.and_then(|rate| usize::try_from(rate.get()).ok());
+        let mut cursor = Some(Vec::new());
+        let mut due = Instant::now();
+
+        while let Some(start) = cursor {
+            self.copy_changes_until(due, &start).await?;
+
+            let started = Instant::now();
+            let reader = self.reader(self.chunk_bytes.min(rate.unwrap_or(usize::MAX)))?;
+            let (chunk, next) = read(move || without_caching(|| reader.scan(&start))).await?;
+            let documents = chunk.documents;
+            due = self.job.throttle(chunk.bytes, started);
+            cursor = next;
+            self.send(chunk).await?;
+
+            let mut report = self.source.report.lock();
+            report.copied_keys += documents;
+            let estimate = if cursor.is_some() { report.total_keys } else { 0 };
+            report.total_keys = estimate.max(report.copied_keys);
+        }
+
+        // Without this wait, the rate would not apply to sources that fit into one chunk.
+        self.copy_changes_until(due, &[u8::MAX]).await
+    }
+
+    /// Limits the backlog of changed keys until `due`. Drops the keys that the scan has yet to read,
+    /// which start at `cursor`.
+    async fn copy_changes_until(&mut self, due: Instant, cursor: &[u8]) -> Result<()> {
+        loop {
+            if self.changes.bytes()? > ROUND_BYTES {
+                let mut keys = self.changes.take()?;
+                keys.retain(|key| key.as_slice() < cursor);
+                self.copy_keys(keys).await?;
+            }
+
+            if Instant::now() >= due {
+                return Ok(());
+            }
+            sleep_until(due.min(Instant::now() + IDLE_ROUND_INTERVAL)).await;
+        }
+    }
+
+    /// Keeps copying the changed rows, and pursues the coordinator's goals.
+    async fn follow(&mut self) -> Result<Infallible> {
+        let job = self.job;
+        let lag_max = self.node.settings.election_timeout * rpc::SILENCE_TIMEOUTS;
+        let mut lagging_since = None;
+        self.publish(Goal::default());
+
+        loop {
+            let raised = job.goal_raised.notified();
+            let goal = job.goal();
+            let is_ready = tokio::select! {
+                biased;
+                () = raised => continue,
+                is_ready = self.wait_for_source(goal) => is_ready?,
+            };
+
+            match goal.stage {
+                Stage::CaughtUp if is_ready => {
+                    lagging_since = None;
+                    self.catch_up(goal).await?;
+                }
+                Stage::Drained if is_ready => self.publish(goal),
+                Stage::Closed if is_ready => self.finish(goal).await?,
+                stage => {
+                    if stage == Stage::CaughtUp
+                        && !self.has_reached(goal)
+                        && lagging_since.get_or_insert_with(Instant::now).elapsed() > lag_max
+                    {
+                        return Err(unusable(self.source, "lags behind or has no leader"));
+                    }
+                    self.copy_keys(self.changes.take()?).await?;
+                }
+            }
+        }
+    }
+
+    /// Returns true once the replica has applied what a pending `goal` needs, or false when the next
+    /// round is due.
+    async fn wait_for_source(&self, goal: Goal) -> Result<bool> {
+        let replica = self.replica()?;
+        if self.has_reached(goal) {
+            let is_idle = goal.stage == Stage::Scanned;
+            sleep(if is_idle { IDLE_ROUND_INTERVAL } else { ROUND_INTERVAL }).await;
+            return Ok(false);
+        }
+
+        let deadline = Instant::now() + IDLE_ROUND_INTERVAL;
+        loop {
+            let state = replica.state();
+            let applied = state.applied();
+            let is_ready = match goal.stage {
+                Stage::Scanned | Stage::CaughtUp => survey::is_caught_up(self.node, &replica).await,
+                Stage::Drained => {
+                    state.drained_by() == Some(goal.switch)
+                        && (!state.holds_prepared() || injected_bugs::is(Bug::CloseWithPreparedTxn))
+                }
+                Stage::Closed => state.closed_by() == Some(goal.switch),
+            };
+
+            if is_ready || Instant::now() >= deadline {
+                return Ok(is_ready);
+            }
+            replica.applied_beyond(applied, ROUND_INTERVAL).await;
+        }
+    }
+
+    /// Runs one round. The rows that remain were written during that round, so there are few if it
+    /// was short. A round of one chunk is as short as the network and the disks allow.
+    async fn catch_up(&mut self, goal: Goal) -> Result<()> {
+        let started = Instant::now();
+        let chunks = self.copy_keys(self.changes.take()?).await?;
+        let elapsed = started.elapsed();
+
+        let limit = if chunks > 1 { SHORT_ROUND } else { self.node.settings.election_timeout };
+        if elapsed > limit && self.long_rounds < ROUNDS_MAX {
+            self.long_rounds += 1;
+            return Ok(());
+        }
+
+        self.long_rounds = 0;
+        self.source.report.lock().round_ms = millis(elapsed.max(self.slowest_chunk));
+        self.publish(goal);
+        Ok(())
+    }
+
+    /// Copies the last rows of the closed source. If the source reopens meanwhile, the result is
+    /// harmless, because that switch has been fenced.
+    async fn finish(&mut self, goal: Goal) -> Result<()> {
+        self.copy_keys(self.changes.take()?).await?;
+
+        let replica = self.replica()?;
+        let clock = replica.state().engine().clock();
+        let closed_ms = self.origin().map_or(0, |origin| millis_between(origin, clock));
+        let last_version = replica.state().last_version().0;
+        let is_omitted = |bug| self.source.position > 0 && injected_bugs::is(bug);
+
+        let mut report = self.source.report.lock();
+        report.closed_ms = if is_omitted(Bug::OneSourceClock) { 0 } else { closed_ms };
+        report.last_version = if is_omitted(Bug::OneSourceVersion) { 0 } else { last_version };
+        drop(report);
+
+        self.publish(goal);
+        Ok(())
+    }
+
+    fn has_reached(&self, goal: Goal) -> bool {
+        self.source.report.lock().reached >= Some(goal)
+    }
+
+    fn publish(&self, goal: Goal) {
+        debug_assert!(!self.has_reached(goal), "goals only increase");
+        self.source.report.lock().reached = Some(goal);
+        self.job.progressed.notify_waiters();
+    }
+
+    /// Copies the current rows of `keys`, and returns the number of chunks.
+    async fn copy_keys(&mut self, mut keys: BTreeSet<Vec<u8>>) -> Result<usize> {
+        let Self { node, job, source, .. } = *self;
+        let mut chunks = 0;
+
+        while !keys.is_empty() && !injected_bugs::is(Bug::CopyOnce) {
+            let _permit = job.chunks.acquire().await;
+            let is_outpaced =
+                self.long_rounds >= FREE_ROUNDS_MAX || job.tracking.bytes() > BACKLOG_BYTES_MAX;
+
+            // The pause has a limit, because a target may have no leader.
+            let pause = timeout(node.settings.patience() / 2, async {
+                let _paused = source.route.pause().await;
+                std::future::pending::<()>().await;
+            });
+            let slow_down = async {
+                let _ = pause.await;
+                std::future::pending::<Infallible>().await
+            };
+
+            keys = tokio::select! {
+                biased;
+                never = slow_down, if is_outpaced => match never {},
+                rest = self.copy_chunk(keys) => rest?,
+            };
+            chunks += 1;
+        }
+
+        self.changes.release_taken();
+        Ok(chunks)
+    }
+
+    /// Copies the first of `keys`, and returns the rest.
+    async fn copy_chunk(&mut self, mut keys: BTreeSet<Vec<u8>>) -> Result<BTreeSet<Vec<u8>>> {
+        let reader = self.reader(self.chunk_bytes)?;
+        let (chunk, rest) = read(move || Ok((reader.look_up(&mut keys)?, keys))).await?;
+        self.send(chunk).await?;
+        Ok(rest)
+    }
+
+    /// Returns the replica whose changes are being tracked.
+    fn replica(&self) -> Result<Arc<Replica>> {
+        let replica = local_replica(self.source)?;
+        if !self.changes.tracks(replica.state()) {
+            return Err(unusable(self.source, "was replaced"));
+        }
+        Ok(replica)
+    }
+
+    fn origin(&self) -> Option<Timestamp> {
+        self.source.origin.as_ref().map(|origin| origin.lock().adjusted())
+    }
+
+    fn reader(&self, weight_max: usize) -> Result<ChunkReader> {
+        let replica = self.replica()?;
+        let plan = self.job.plan;
+        Ok(ChunkReader {
+            engine: replica.state().engine(),
+            router: RowRouter::new(self.source.position, plan.sources.layout, plan.targets.layout),
+            indexes: self.source.route.indexes(),
+            origin: self.origin(),
+            now: replica.now(),
+            weight_max,
+        })
+    }
+
+    /// Sends a chunk to the targets, and waits until it is applied.
+    async fn send(&mut self, chunk: Chunk) -> Result<()> {
+        let Job { plan, attempt, .. } = *self.job;
+        let targets = self.node.routes_of(plan.targets);
+        let patience = self.node.settings.patience();
+
+        let mut steps = Vec::new();
+        for (target, rows) in chunk.parts {
+            let sent = self.parts.entry(target).or_default();
+            let number = *sent;
+            *sent += 1;
+
+            let source = self.source.position;
+            let step = if plan.has_one_source() {
+                Change::Split(Split::Rows { attempt, number, rows })
+            } else {
+                Change::Reshard(Reshard::Rows { attempt, source, number, rows })
+            };
+            let route = targets.get(target as usize).ok_or_else(superseded)?;
+            steps.push(route.commit_persistently(step, patience, chunk.bytes));
+        }
+
+        let started = Instant::now();
+        run_all(steps, FAN_OUT_MAX).await?;
+        self.resize_chunks(chunk.weight, started.elapsed());
+        self.source.report.lock().copied_bytes += chunk.bytes as u64;
+        Ok(())
+    }
+
+    /// Sizes the next chunk to take half of a step's timeout, given that `bytes` took `elapsed`.
+    fn resize_chunks(&mut self, bytes: usize, elapsed: Duration) {
+        let target = self.node.settings.patience() / 2;
+        self.slowest_chunk = self.slowest_chunk.max(elapsed).min(2 * target);
+        // A partial chunk that was fast enough measures the latency rather than the throughput.
+        if bytes < self.chunk_bytes && elapsed <= target {
+            return;
+        }
+
+        let fitting = bytes as u128 * target.as_micros() / elapsed.as_micros().max(1);
+        let limit = CHUNK_BYTES_MAX.min(self.chunk_bytes * CHUNK_GROWTH_MAX);
+        self.chunk_bytes = usize::try_from(fitting).unwrap_or(limit).clamp(CHUNK_BYTES_MIN, limit);
+    }
+}
+
+/// Reads on another thread, because all copiers of a node share their task with the watchdog.
+async fn read<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    offload(work).await.map_err(|error| Error::new(Reason::Internal, error.to_string()))?
+}

@@ -1,0 +1,107 @@
+//! Sends and dispatches the requests in `messages`. A request to this node is a local call, so a
+//! split of the initial shard needs no peer that knows the protocol.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
+
+use super::messages::{Request, Response};
+use super::{job, survey};
+use crate::cluster::{Capability, NodeName, VersionGate as _};
+use crate::error::{Error, Reason, Result};
+use crate::node::Node;
+use crate::prelude::*;
+
+/// Time to wait for a response, in election timeouts. A long poll takes one.
+const RESPONSE_TIMEOUTS: u32 = 2;
+
+/// A node that has not responded for this many election timeouts counts as lost.
+pub(super) const SILENCE_TIMEOUTS: u32 = 12;
+
+impl Node {
+    /// Responds to an encoded request from another node.
+    pub(in crate::node) async fn respond_to_resharding(self: Arc<Self>, payload: Bytes) -> Bytes {
+        let response = match Request::decode(&payload) {
+            Some(request) => handle(&self, request).await,
+            None => failed(&Error::new(Reason::InvalidRequest, "malformed resharding request")),
+        };
+        response.encode()
+    }
+}
+
+async fn handle(node: &Node, request: Request) -> Response {
+    let jobs = &node.resharder.jobs;
+    let handled = async {
+        Ok(match request {
+            Request::Sources { first, is_linearizable } => Response::Sources {
+                process: jobs.process().to_owned(),
+                led: survey::led_sources(node, first, is_linearizable).await,
+            },
+            Request::Targets { attempt, catch_up } => {
+                Response::Targets(survey::local_targets(node, attempt, catch_up).await)
+            }
+            Request::Start { attempt, assignment } => {
+                job::start(node, attempt, assignment).await?;
+                Response::Done
+            }
+            Request::Poll { attempt, elapsed_ms } => {
+                Response::Copiers(jobs.find(attempt)?.poll(elapsed_ms)?)
+            }
+            Request::Reach { attempt, goal } => {
+                Response::Copiers(jobs.find(attempt)?.reach(goal).await?)
+            }
+            Request::Stop { attempt } => {
+                jobs.stop(attempt);
+                Response::Done
+            }
+            Request::Status => node.resharder.respond_with_status(),
+        })
+    };
+    handled.await.unwrap_or_else(|error: Error| failed(&error))
+}
+
+fn failed(error: &Error) -> Response {
+    let is_disk_full = error.reason() == Reason::DiskFull;
+    Response::Failed { message: error.message().to_owned(), is_disk_full }
+}
+
+/// Sends `request` to `peer` once. Returns `None` if there is no valid response.
+pub(super) async fn call(node: &Node, peer: &NodeName, request: Request) -> Option<Response> {
+    if peer == node.name() {
+        return Some(Box::pin(handle(node, request)).await);
+    }
+    if !node.has_capability(Capability::Resharding) {
+        return None;
+    }
+
+    let route = node.meta().route();
+    let limit = node.settings.election_timeout * RESPONSE_TIMEOUTS + route.round_trip_allowance();
+    let response = route.ask_control(peer, request.encode(), limit).ok()?;
+    Response::decode(&response.await.ok()?)
+}
+
+/// Repeats `request` until `peer` responds.
+///
+/// # Errors
+///
+/// NO_QUORUM if the peer counts as lost. DISK_FULL or FAILED_PRECONDITION if it reports a failure.
+pub(super) async fn call_with_retries(
+    node: &Node,
+    peer: &NodeName,
+    request: Request,
+) -> Result<Response> {
+    let deadline = Instant::now() + node.settings.election_timeout * SILENCE_TIMEOUTS;
+    while Instant::now() < deadline {
+        match call(node, peer, request.clone()).await {
+            Some(Response::Failed { message, is_disk_full }) => {
+                let reason =
+                    if is_disk_full { Reason::DiskFull } else { Reason::FailedPrecondition };
+                return Err(Error::new(reason, format!("node {peer}: {message}")));
+            }
+            Some(response) => return Ok(response),
+            None => sleep(node.settings.heartbeat_interval).await,
+        }
+    }
+    Err(Error::new(Reason::NoQuorum, format!("node {peer} does not respond")))
+}

@@ -1,0 +1,193 @@
+//! Scenarios that check which faults restart a resharding, and how long they block the sources.
+
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::NodeIndex;
+use super::access;
+use super::cluster::{Cluster, Shape};
+use super::run::simulate;
+use super::scenarios::{PATIENCE, shape, wait};
+use crate::cluster::{ClusterState, ShardGroups, ShardLayout};
+use crate::command::Split;
+use crate::node::{Node, ReshardingPhase, ReshardingProgress};
+use crate::prelude::*;
+use crate::raft::types::GroupId;
+use crate::types::Version;
+
+const SOURCES: [GroupId; 2] = [GroupId(0), GroupId(1)];
+const KEYS: u64 = 12;
+const VALUE_BYTES: usize = 1_000;
+
+fn node(cluster: &Cluster, index: NodeIndex) -> Arc<Node> {
+    cluster.running(index).expect("up").node
+}
+
+fn state(cluster: &Cluster) -> Arc<ClusterState> {
+    cluster.state().expect("a node is running")
+}
+
+fn owner(groups: ShardGroups, key: &str) -> GroupId {
+    GroupId(groups.id(groups.layout.slice_of(key.as_bytes())).0)
+}
+
+fn keys() -> impl Iterator<Item = String> {
+    (0..KEYS).map(|number| format!("k{number}"))
+}
+
+async fn put_all(cluster: &Cluster, value: u64) {
+    let (index, _) = cluster.all_running()[0];
+    for key in keys() {
+        let group = owner(state(cluster).current_groups(), &key);
+        let put = access::put(&key, value, VALUE_BYTES, None);
+        let id = format!("{key}-{value}");
+        cluster.propose(index, group, put, Some(&id), PATIENCE).await.expect("stored");
+    }
+}
+
+async fn two_shards() -> Arc<Cluster> {
+    let cluster = Cluster::new(Shape { groups: 2, ..shape() }, 1);
+    cluster.start_all().await.expect("empty disks that work");
+    wait("the version is decided", || cluster.state().is_some_and(|it| it.version >= 5)).await;
+    put_all(&cluster, 1).await;
+    cluster
+}
+
+async fn begin(cluster: &Cluster) -> ShardGroups {
+    let reached = state(cluster).members.keys().cloned().collect();
+    let begin =
+        |state: &mut ClusterState| state.begin_resharding(ShardLayout::ungrouped(3), &reached);
+    node(cluster, 0).meta().change(begin).await.expect("the resharding begins");
+    state(cluster).next_groups().expect("it runs")
+}
+
+/// Waits until a coordinator's progress meets `condition`, and returns that node and its progress.
+async fn reach(
+    cluster: &Cluster,
+    condition: impl Fn(&ReshardingProgress) -> bool,
+) -> (NodeIndex, ReshardingProgress) {
+    let deadline = Instant::now() + Duration::from_mins(1);
+    loop {
+        for (index, running) in cluster.all_running() {
+            if let Some(progress) = running.node.coordinated_resharding().filter(&condition) {
+                return (index, progress);
+            }
+        }
+        assert!(Instant::now() < deadline, "no coordinator made the expected progress");
+        sleep(Duration::from_millis(1)).await;
+    }
+}
+
+/// Waits for the switch, checks that all keys have `value`, and returns the final progress.
+async fn finish(cluster: &Cluster, value: u64) -> ReshardingProgress {
+    let (_, progress) = reach(cluster, |it| it.phase == ReshardingPhase::Switching).await;
+    wait("the layout switches", || !state(cluster).is_splitting()).await;
+
+    for key in keys() {
+        let group = owner(state(cluster).current_groups(), &key);
+        wait("the target has a leader", || cluster.leader(group).is_some()).await;
+        let leader = node(cluster, cluster.leader(group).expect("a leader"));
+        let engine = leader.replica(group).expect("a replica").state().engine();
+        assert_eq!(access::read(&*engine, &key).expect("reads").map(|it| it.0), Some(value));
+    }
+
+    cluster.end().await;
+    progress
+}
+
+fn is_any_source_closed(cluster: &Cluster) -> bool {
+    let nodes = cluster.all_running();
+    nodes.iter().any(|(_, it)| SOURCES.iter().any(|id| it.replica(*id).state().is_closed()))
+}
+
+#[test]
+fn throttled_copy_survives_elections_and_reports_progress_on_every_node() {
+    simulate(1, async || {
+        let cluster = two_shards().await;
+        for (_, running) in cluster.all_running() {
+            running.node.set_resharding_rate(NonZeroU64::new(VALUE_BYTES as u64).expect("not 0"));
+        }
+        let targets = begin(&cluster).await;
+        let started = Instant::now();
+        reach(&cluster, |it| it.copied_keys > 0).await;
+
+        for group in targets.ids().map(|id| GroupId(id.0)).chain(SOURCES) {
+            let leader = node(&cluster, cluster.leader(group).expect("a leader"));
+            leader.replica(group).expect("a replica").step_down().await;
+        }
+        put_all(&cluster, 2).await;
+        for (_, running) in cluster.all_running() {
+            let progress = running.node.resharding_progress().await.expect("a response");
+            assert_eq!(progress.phase, ReshardingPhase::Copying);
+        }
+
+        let progress = finish(&cluster, 2).await;
+        assert_eq!((progress.restarts, progress.copied_keys, progress.total_keys), (0, KEYS, KEYS));
+        assert!(started.elapsed() >= Duration::from_secs(KEYS / 2), "one key per second and node");
+    });
+}
+
+#[test]
+fn switch_that_times_out_reopens_the_sources_and_keeps_the_copies() {
+    simulate(1, async || {
+        let cluster = two_shards().await;
+        let targets = begin(&cluster).await;
+        reach(&cluster, |it| it.phase == ReshardingPhase::Draining).await;
+
+        cluster.network.stall(GroupId(targets.first));
+        put_all(&cluster, 2).await;
+        reach(&cluster, |it| it.failed_switches > 0).await;
+        cluster.network.heal();
+
+        let progress = finish(&cluster, 2).await;
+        assert_eq!((progress.restarts, progress.failed_switches), (0, 1));
+    });
+}
+
+#[test]
+fn closed_sources_reopen_soon_after_any_node_crashes() {
+    for victim in 0..3 {
+        simulate(1, async || {
+            let cluster = two_shards().await;
+            let targets = begin(&cluster).await;
+            reach(&cluster, |it| it.phase == ReshardingPhase::Draining).await;
+            cluster.network.stall(GroupId(targets.first));
+            wait("a source closes", || is_any_source_closed(&cluster)).await;
+
+            cluster.crash(victim, true);
+            let crashed = Instant::now();
+            wait("the sources reopen", || !is_any_source_closed(&cluster)).await;
+            let blocked = crashed.elapsed();
+            assert!(blocked < cluster.shape.election_timeout * 6, "node {victim}: {blocked:?}");
+
+            put_all(&cluster, 2).await;
+            cluster.network.heal();
+            finish(&cluster, 2).await;
+        });
+    }
+}
+
+#[test]
+fn resharding_waits_for_a_restore_into_any_source() {
+    simulate(1, async || {
+        let cluster = two_shards().await;
+        let node = node(&cluster, 0);
+        let route = node.route(SOURCES[1]).expect("a route");
+        let attempt = node.meta().change(|state| state.claim_copy(0)).await.expect("claimed");
+        route.take_step(Split::Receive { attempt }, PATIENCE).await.expect("accepted");
+
+        let targets = begin(&cluster).await;
+        reach(&cluster, |it| it.last_error.as_ref().is_some_and(|it| it.contains("restore"))).await;
+        assert_eq!(state(&cluster).copy_attempt(), None);
+
+        cluster.network.stall(GroupId(targets.first));
+        let serve = Split::Serve { attempt, last_version: Version::ABSENT };
+        route.take_step(serve, PATIENCE).await.expect("the restore was not fenced");
+        put_all(&cluster, 2).await;
+        cluster.network.heal();
+        finish(&cluster, 2).await;
+    });
+}
