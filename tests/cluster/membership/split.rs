@@ -42,7 +42,8 @@ async fn assert_intact(cluster: &Cluster, versions: &[u64]) {
 #[ignore = "long"]
 async fn replacing_a_machine_does_not_split_the_cluster() {
     let _turn = TURN.lock().await;
-    let mut cluster = Cluster::start(&Setup::of(3).whole()).await;
+    let setup = Setup::of(3).whole().with(&[("KVSTORE_HASHRING_SPLIT", "auto")]);
+    let mut cluster = Cluster::start(&setup).await;
     let new = cluster.join().await;
     cluster.logs(new, "will split into 4 shards").await;
     cluster.all_settle().await;
@@ -67,12 +68,11 @@ async fn layout_of_a_manual_split_survives_backup_and_recovery() {
     cluster.is_refused(&words(split), "add --yes").await;
     let cancelled = cluster.kvstore(&words("cluster split --cancel")).await;
     assert_eq!(cancelled.expect("idempotent").trim(), "no split is running");
-    cluster.is_refused(&words("cluster split --shards 9 --yes"), "must be 2 to 8").await;
     cluster.all_settle().await;
     cluster.kvstore_until_ok(&words(&format!("{split} --yes"))).await;
     cluster.shards = 3;
     cluster.all_settle().await;
-    cluster.is_refused(&words("cluster split --shards 4 --yes"), "already fixed").await;
+    cluster.is_refused(&words("cluster split --key-group-segments 2 --yes"), "--shards 1").await;
     cluster.is_refused(&words("cluster split --cancel"), "FAILED_PRECONDITION").await;
     assert_intact(&cluster, &versions).await;
 
@@ -95,7 +95,7 @@ async fn layout_of_a_manual_split_survives_backup_and_recovery() {
     cluster.nodes[0].set(SEGMENTS, "2");
     cluster.start_node(0);
     cluster.nodes[0].ready().await;
-    cluster.logs(0, "fixed at 3 shards with 1-segment key groups").await;
+    cluster.logs(0, "3 shards with 1-segment key groups").await;
     assert_intact(&cluster, &versions).await;
 }
 

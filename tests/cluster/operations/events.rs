@@ -11,12 +11,12 @@ use crate::support::scenario::TURN;
 
 const POSTPONE: &str = "kvstore cluster split --postpone";
 
-fn words(line: &str) -> Vec<&str> {
+pub(super) fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
 /// Repeats `command` at `node` until its JSON output satisfies `holds`.
-async fn until(
+pub(super) async fn until(
     cluster: &Cluster,
     node: usize,
     command: &str,
@@ -51,7 +51,8 @@ async fn until_countdown_exceeds(cluster: &Cluster, node: usize, seconds: f64) -
 #[ignore = "long"]
 async fn operator_sees_the_split_coming_and_what_happened_before() {
     let _turn = TURN.lock().await;
-    let mut cluster = Cluster::start(&Setup::of(3).whole()).await;
+    let setup = Setup::of(3).whole().with(&[("KVSTORE_HASHRING_SPLIT", "auto")]);
+    let mut cluster = Cluster::start(&setup).await;
     for number in 0..40 {
         let group = if number < 36 { "big" } else { "old" };
         cluster.kvstore_until_ok(&["put", &format!("{group}/{number}"), "1"]).await;
@@ -98,7 +99,7 @@ async fn operator_sees_the_split_coming_and_what_happened_before() {
     cluster.kvstore_until_ok(&words("cluster split --yes")).await;
     until_listed(&cluster, leader, "the cluster was split into 4 shards").await;
     until(&cluster, leader, "status", |status| status["pendingSplit"].is_null()).await;
-    cluster.is_refused(&words("cluster split --postpone 1h"), "already split").await;
+    cluster.kvstore_until_ok(&words("cluster split --postpone 1h")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

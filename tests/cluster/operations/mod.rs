@@ -7,4 +7,5 @@ pub(crate) mod inspect;
 mod links;
 pub(crate) mod readiness;
 mod revocation;
+mod shard_count;
 pub(crate) mod upgrade;

@@ -47,6 +47,8 @@ const REJECTED: &[(&str, &str)] = &[
     ("config --endpoint GRPC --data-dir elsewhere", "--data-dir would"),
     ("config --set server.port=1 --security security/admin", "--security would"),
     ("cluster split --key-group-delimiter :", "--key-group-segments"),
+    ("cluster split --shards 0", "1..=4096"),
+    ("cluster split --shards 4097", "1..=4096"),
     ("cluster split --dry-run --yes", "cannot be used with"),
     ("cluster split --postpone 1h --dry-run", "cannot be used with"),
     ("cert create --renew --name balancer", "--name would"),

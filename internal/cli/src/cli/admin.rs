@@ -9,7 +9,7 @@ use super::args::{Connection, OutputArgs};
 use super::error::{Error, Result};
 use super::findings::Finding;
 use super::output::{Output, age, count, print_message, size, time, to_count, visible};
-use super::pending_split;
+use super::{pending_split, shard_count};
 use crate::net::{Client, Failure};
 use crate::proto::admin::{
     CompactRequest, FlushRequest, GetClusterHealthRequest, GetClusterHealthResponse,
@@ -109,7 +109,8 @@ pub(super) async fn cluster_health_with_links(
     request_health(client, request).await
 }
 
-async fn request_health(
+/// Like [`cluster_health`], with the optional parts that `request` selects.
+pub(super) async fn request_health(
     client: &Client,
     request: GetClusterHealthRequest,
 ) -> Result<GetClusterHealthResponse, Failure> {
@@ -294,6 +295,8 @@ fn show_status(
             "etcdUrl": own.etcd_url,
             "splitCancellation": health.split_cancellation,
             "pendingSplit": pending_split::to_json(health.pending_split.as_ref()),
+            "resharding": shard_count::resharding_to_json(health),
+            "nodesWithoutReplicas": shard_count::empty_nodes_to_json(health),
             "shards": status.shards,
             "uptimeSeconds": status.uptime_seconds,
             "diskBytes": to_count(status.disk_bytes),
@@ -333,6 +336,8 @@ fn show_status(
         rows.push(pair("split cancelled", &health.split_cancellation));
     }
     rows.extend(health.pending_split.iter().map(|it| pair("split", pending_split::notice(it))));
+    rows.extend(shard_count::resharding_notice(health).map(|notice| pair("resharding", notice)));
+    rows.extend(shard_count::empty_node_rows(health));
     rows.extend(status.damage.into_iter().map(|damage| pair("damage", damage)));
 
     if status.backup_seconds > 0.0 {

@@ -265,7 +265,7 @@ async fn counted_shards(look: &InspectArgs) -> Result<Vec<(Shard, bool)>> {
     let (listed, stats) =
         tokio::join!(client.list_shards(ListShardsRequest {}), client.stats(StatsRequest {}));
     let shards = listed?.shards;
-    // Keep the listing's estimates unless both responses cover the same shards, because the split
+    // Keep the listing's estimates unless both responses cover the same shards, because a resharding
     // changes the meaning of shard numbers.
     let counts = stats.ok().map(|stats| stats.shards).filter(|it| it.len() == shards.len());
     let mut counts = counts.into_iter().flatten();
@@ -327,7 +327,7 @@ fn shard_object(shard: &Shard, exact: bool) -> Value {
 /// entries behind, about 2m 5s left`.
 fn format_change(change: &ShardChange) -> String {
     if change.step == SPLITTING {
-        return "it is being split".to_owned();
+        return "resharding".to_owned();
     }
     let route = match (change.from.as_str(), change.to.as_str()) {
         ("", to) => format!("to {to}"),
@@ -375,10 +375,10 @@ pub(super) enum ClusterCommand {
         #[command(flatten)]
         look: InspectArgs,
     },
-    /// Split the initial shard to spread the data over all nodes
+    /// Change the number of shards, up or down
     ///
-    /// A completed split cannot be undone. The cluster serves requests meanwhile. Waits until the
-    /// split is done; interrupting the command does not stop the split, but --cancel does.
+    /// Copies all data into new shards while the cluster serves requests, and waits until it has
+    /// switched to them. Interrupting the command does not stop the resharding, but --cancel does.
     Split(split::SplitArgs),
     /// Check replicas for consistency and replace faulty ones
     ///
@@ -539,7 +539,7 @@ mod tests {
         let words = "n1 to n4: copying, 43 %, 120 entries behind, about 2m 0s left";
         assert_eq!(format_change(&change), words);
         let split = ShardChange { step: SPLITTING.to_owned(), ..ShardChange::default() };
-        assert_eq!(format_change(&split), "it is being split");
+        assert_eq!(format_change(&split), "resharding");
         let grows = ShardChange { from: String::new(), step: "joining".to_owned(), ..change };
         let grows = ShardChange { entries_behind: 0, seconds_left: None, ..grows };
         assert_eq!(format_change(&grows), "to n4: joining, 43 %");

@@ -16,22 +16,23 @@ use serde_json::{Value, json};
 use tonic::Code;
 
 use self::network::Network;
-use super::admin::{InspectArgs, cluster_health, cluster_health_with_links};
+use super::admin::{InspectArgs, cluster_health, request_health};
 use super::args::{ConfigArgs, Connection};
 use super::error::{Error, Result};
 use super::findings::Finding;
 use super::output::{Output, count};
-use super::pending_split;
+use super::{pending_split, shard_count};
 use crate::net::Endpoint;
 use crate::proto::admin::{
-    Alarm, ListNodesRequest, ListShardsRequest, Node, NodeHealth, ObserveRequest, ObserveResponse,
-    StatusRequest,
+    Alarm, GetClusterHealthRequest, GetClusterHealthResponse, ListNodesRequest, ListShardsRequest,
+    Node, NodeHealth, ObserveRequest, ObserveResponse, StatusRequest,
 };
 use crate::util::time::{Clock as _, SystemClock};
 
 pub(super) const HELP: &str =
     "Collects alarms from all nodes, and checks their links to each other and to this machine. On a node's
 machine, also checks the data directory that `kvstore serve` would use with the same options.
+Recommends a shard count if the observed requests would gain from it; that advice is not a problem.
 Exit codes: 0 no problems, 1 problems found.";
 
 /// Maximum tolerated clock skew in seconds. Token and certificate expiry depend on the clocks.
@@ -68,22 +69,39 @@ struct Probe {
     view: Vec<NodeHealth>,
 }
 
+/// The result of checking the cluster.
+#[derive(Default)]
+struct Diagnosis {
+    findings: Vec<Finding>,
+    /// The number of nodes that responded.
+    answered: usize,
+    health: GetClusterHealthResponse,
+}
+
 impl Doctor {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let Self { look, config } = self;
-        let (mut findings, answered) = check_cluster(&look.connection).await?;
+        let Diagnosis { mut findings, answered, health } = check_cluster(&look.connection).await?;
         findings.extend(check_machine(config));
+
         if look.form.is_json() {
-            let findings: Vec<Value> = findings.iter().map(Finding::to_json).collect();
-            output.json(&json!({ "nodes": answered, "findings": findings }))?;
-        } else if findings.is_empty() {
-            let nodes = count(answered as u64, "node answers", "nodes answer");
-            output.line(&format!("nothing is wrong: {nodes}"))?;
+            output.json(&json!({
+                "nodes": answered,
+                "findings": findings.iter().map(Finding::to_json).collect::<Vec<Value>>(),
+                "resharding": shard_count::resharding_to_json(&health),
+                "recommendation": shard_count::recommendation_to_json(&health),
+            }))?;
         } else {
-            for line in findings.iter().flat_map(Finding::lines) {
-                output.line(&line)?;
+            let mut lines: Vec<_> = findings.iter().flat_map(Finding::lines).collect();
+            if findings.is_empty() {
+                let nodes = count(answered as u64, "node answers", "nodes answer");
+                lines.push(format!("nothing is wrong: {nodes}"));
             }
+            lines.extend(shard_count::resharding_notice(&health));
+            lines.extend(shard_count::recommendation_notice(&health));
+            lines.iter().try_for_each(|line| output.line(line))?;
         }
+
         if findings.is_empty() { Ok(()) } else { Err(Error::AlreadyReported) }
     }
 }
@@ -99,27 +117,31 @@ fn check_machine(config: ConfigArgs) -> Vec<Finding> {
     })
 }
 
-/// Returns the nodes' alarms and the problems detected from this machine, along with the number of
-/// nodes that responded.
-async fn check_cluster(connection: &Connection) -> Result<(Vec<Finding>, usize)> {
+/// Returns the nodes' alarms and the problems detected from this machine.
+async fn check_cluster(connection: &Connection) -> Result<Diagnosis> {
     let client = connection.client();
     let observed = match client.observe(ObserveRequest {}).await {
         Ok(observed) => observed,
         Err(failure) if failure.code == Code::Unimplemented => {
             let text = "the contacted node runs an older release that does not report alarms";
             let older = Finding::warn("older", &[], text.to_owned(), "upgrade it");
-            return Ok((vec![older], 1));
+            return Ok(Diagnosis { findings: vec![older], answered: 1, ..Diagnosis::default() });
         }
         Err(failure) if failure.is_unconnected() => {
             let remedy = "start the nodes, or pass a running node's address with --endpoint";
             let alone = Finding::warn("unreachable", &[], failure.to_string(), remedy);
-            return Ok((vec![alone], 0));
+            return Ok(Diagnosis { findings: vec![alone], ..Diagnosis::default() });
         }
         Err(failure) => return Err(failure.into()),
     };
+
+    let mut request = GetClusterHealthRequest::default();
+    request.all_links = true;
+    request.recommend_shards = true;
+
     let nodes = client.list_nodes(ListNodesRequest {}).await?.nodes;
     let probes = join_all(nodes.iter().map(|node| probe_node(connection, node)));
-    let (health, probes) = join(cluster_health_with_links(&client), probes).await;
+    let (health, probes) = join(request_health(&client, request), probes).await;
     let health = health?;
 
     let answered = observed.nodes.len();
@@ -142,7 +164,7 @@ async fn check_cluster(connection: &Connection) -> Result<(Vec<Finding>, usize)>
         }
         findings.extend(zones::check(&nodes, &listed.unwrap_or_default().shards));
     }
-    Ok((findings, answered))
+    Ok(Diagnosis { findings, answered, health })
 }
 
 /// Returns findings for all alarms, followed by those for links, unresponsive nodes and clocks.

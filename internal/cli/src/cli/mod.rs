@@ -43,6 +43,7 @@ mod range;
 mod recover;
 mod reference;
 mod serve;
+mod shard_count;
 mod split;
 mod syntax;
 mod top;

@@ -7,9 +7,10 @@ use super::admin::cluster_health;
 use super::error::Result;
 use super::findings::Finding;
 use super::output::{Output, age, print_message};
+use super::shard_count::resharding_notice;
 use crate::api::SPLITTING;
 use crate::backup::key_group_rule;
-use crate::cluster::{KeyGroups, ShardLayout};
+use crate::cluster::{Capability, KeyGroups, ShardLayout};
 use crate::net::{Client, Failure};
 use crate::proto::admin::{
     GetClusterSettingsRequest, GetConfigRequest, ListNodesRequest, ListShardsRequest, PendingSplit,
@@ -21,20 +22,19 @@ fn key_groups(split: &PendingSplit) -> Option<KeyGroups> {
     key_group_rule::decode(split.key_groups.as_ref()).ok().flatten()
 }
 
-/// Returns the split's layout and countdown.
+/// Returns the split's layout, countdown and reason.
 fn describe(split: &PendingSplit) -> String {
     let layout = ShardLayout { shards: split.shards, key_groups: key_groups(split) };
     let into = if split.shards == 0 { String::new() } else { format!(" into {layout}") };
     let postponed = if split.postponed { " (postponed)" } else { "" };
+    let because =
+        if split.reason.is_empty() { String::new() } else { format!(", because {}", split.reason) };
 
     match split.remaining_seconds {
         Some(seconds) => {
-            format!(
-                "the cluster splits{into} in {}{postponed}, which cannot be undone",
-                age(seconds)
-            )
+            format!("the cluster splits{into} in {}{postponed}{because}", age(seconds))
         }
-        None => format!("a split{into} is pending{postponed}: {}", split.waiting_for),
+        None => format!("a split{into} is pending{postponed}{because}: {}", split.waiting_for),
     }
 }
 
@@ -69,10 +69,15 @@ async fn outlook(client: &Client, joining: Option<&str>) -> Result<Option<String
         return Ok(Some(notice(split)));
     }
 
+    if let Some(notice) = resharding_notice(&health) {
+        return Ok(Some(notice));
+    }
+
+    // Releases up to 0.4.0 report a running split only in the listing.
     let shards = client.list_shards(ListShardsRequest {}).await?.shards;
     let [shard] = &shards[..] else { return Ok(None) };
     if shard.change.as_ref().is_some_and(|change| change.step == SPLITTING) {
-        let text = "the cluster is being split, which cannot be undone once it is complete; to cancel it, run: kvstore cluster split --cancel";
+        let text = "the cluster is being split; to cancel it, run: kvstore cluster split --cancel";
         return Ok(Some(text.to_owned()));
     }
 
@@ -87,7 +92,8 @@ async fn outlook(client: &Client, joining: Option<&str>) -> Result<Option<String
 /// Predicts from the responding node's settings whether a join makes an unsplit cluster split.
 async fn outlook_after_join(client: &Client, id: &str) -> Result<Option<String>, Failure> {
     let settings = client.get_cluster_settings(GetClusterSettingsRequest {}).await?.settings;
-    let mut nodes = client.list_nodes(ListNodesRequest {}).await?.nodes;
+    let listing = client.list_nodes(ListNodesRequest {}).await?;
+    let mut nodes = listing.nodes;
     nodes.retain(|node| node.weight > 0 && matches!(node.state.as_str(), "up" | "down"));
     if nodes.len() < settings.unwrap_or_default().replication_factor as usize {
         return Ok(None);
@@ -95,11 +101,18 @@ async fn outlook_after_join(client: &Client, id: &str) -> Result<Option<String>,
 
     let config = client.get_config(GetConfigRequest::default()).await?.values;
     let setting = |key: &str| config.iter().find(|it| it.key == key).map(|it| it.value.as_str());
-    let is_automatic = setting("kvstore.hash-ring.split") != Some("manual")
+
+    // With default settings, only size or load starts the countdown once the count can be changed.
+    let is_explicit = |key: &str| config.iter().any(|it| it.key == key && it.origin != "default");
+    let counts_nodes = listing.version < Capability::Resharding.since()
+        || is_explicit("kvstore.hash-ring.split")
+        || is_explicit("kvstore.hash-ring.split-after");
+    let is_automatic = counts_nodes
+        && setting("kvstore.hash-ring.split") != Some("manual")
         && setting("kvstore.hash-ring.shards") != Some("1");
 
     Ok(setting("kvstore.hash-ring.split-after").filter(|_| is_automatic).map(|delay| format!(
-        "unless {id} replaces another node, its join starts a countdown of {delay} to the cluster's split, which cannot be undone; to postpone it, run: {POSTPONE_COMMAND}"
+        "unless {id} replaces another node, its join starts a countdown of {delay} to the first split, if the cluster was never split; to postpone it, run: {POSTPONE_COMMAND}"
     )))
 }
 
@@ -136,10 +149,11 @@ mod tests {
         assert!(notice(&split).starts_with("a split is pending: node n2 is down; to postpone"));
 
         split.shards = 16;
+        split.reason = "node n1 is busy".to_owned();
         split.remaining_seconds = Some(1_750.5);
         assert_eq!(
             notice(&split),
-            "the cluster splits into 16 shards with no key groups in 29m 10s, which cannot be undone; to postpone it, run: kvstore cluster split --postpone 24h"
+            "the cluster splits into 16 shards with no key groups in 29m 10s, because node n1 is busy; to postpone it, run: kvstore cluster split --postpone 24h"
         );
     }
 }

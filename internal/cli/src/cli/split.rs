@@ -1,52 +1,51 @@
-//! `kvstore cluster split`: shows what a split changes, asks for confirmation, starts the split and
-//! follows its progress. Also postpones or cancels a split.
+//! `kvstore cluster split`: changes the shard count. Shows the consequences (`preview`), asks for
+//! confirmation, starts the resharding and waits for it (`follow`). Also postpones or cancels one.
 
-use std::io::{self, IsTerminal as _, Write as _};
-use std::time::Duration;
+mod follow;
+mod preview;
 
-use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use std::io::{self, IsTerminal as _};
 
-use super::admin::{InspectArgs, cluster_health, mark_estimate};
+use serde_json::json;
+use tonic::Code;
+
+use self::follow::follow;
+use super::admin::InspectArgs;
 use super::args::seconds;
 use super::error::{Error, Result};
-use super::output::{Output, is_confirmed, print_message, size, to_count};
-use crate::api::SPLITTING;
+use super::output::{Output, is_confirmed, print_message};
 use crate::backup::key_group_rule;
 use crate::backup::points::format_time;
 use crate::cluster::{KeyGroups, ShardLayout};
-use crate::net::Client;
+use crate::net::{Client, Failure};
 use crate::proto::admin::{
-    CancelSplitRequest, ListShardsRequest, PostponeSplitRequest, PredictSplitRequest,
-    PredictSplitResponse, SplitClusterRequest, SplitClusterResponse,
+    CancelSplitRequest, PostponeSplitRequest, PredictSplitRequest, PredictSplitResponse,
+    SplitClusterRequest, SplitClusterResponse,
 };
-
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// The interval between progress reports.
-const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+use crate::types::SHARDS_MAX;
 
 /// The options of `kvstore cluster split`.
 #[derive(clap::Args)]
 pub(super) struct SplitArgs {
-    /// Number of shards, from 2 to kvstore.hash-ring.shards, which is also the default
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(2..))]
+    /// Number of shards, from 1 to 4096. By default, a cluster that was never split chooses a
+    /// count, and any other cluster keeps its count
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(SHARDS_MAX)))]
     shards: Option<u32>,
     /// Hash only the first N segments of a key (1 to 16), so that keys which share them are in one
-    /// shard. Defaults to the nodes' settings
+    /// shard. Defaults to the nodes' settings. Only a cluster with one shard can change its rule
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
     key_group_segments: Option<u8>,
     /// ASCII punctuation character that separates the segments; defaults to /
     #[arg(long, value_name = "CHAR", value_parser = delimiter, requires = "key_group_segments")]
     key_group_delimiter: Option<char>,
-    /// Check the request and show what the split would change and how large each shard would be,
-    /// without starting it
+    /// Check the request and show its effects, the size of each shard and the disk space that each
+    /// node needs, without starting it
     #[arg(long)]
     dry_run: bool,
     /// Do not ask for confirmation
     #[arg(long, short, conflicts_with = "dry_run")]
     yes: bool,
-    /// Cancel a running split and erase its copies. The cluster then splits only on request
+    /// Cancel a running resharding and erase its copies. The count then changes only on request
     #[arg(long, conflicts_with_all = ["shards", "key_group_segments", "key_group_delimiter", "dry_run", "yes"])]
     cancel: bool,
     /// Do not split automatically for this long, such as 24h or 30d. 0 removes the postponement,
@@ -80,38 +79,73 @@ impl SplitArgs {
             .key_group_segments
             .map(|segments| key_group_rule::encode(KeyGroups { delimiter, segments }));
         let request = SplitClusterRequest { shards: self.shards, key_groups, dry_run: true };
-        let mut split = client.split_cluster(request).await?;
+        let mut split = match client.split_cluster(request.clone()).await {
+            Err(failure) if self.dry_run && failure.code == Code::FailedPrecondition => {
+                self.show_unmet_needs(&client, request, output).await?;
+                return Err(failure.into());
+            }
+            response => response?,
+        };
+
         if !self.dry_run && !split.started {
             if !self.yes {
                 confirm(&client, &split).await?;
             }
-            let (shards, key_groups) = (Some(split.shards), split.key_groups);
-            split = client
-                .split_cluster(SplitClusterRequest { shards, key_groups, dry_run: false })
-                .await?;
+            split = client.split_cluster(request_for(&split)).await?;
         }
         if !self.dry_run && !split.done {
-            follow(&client).await?;
+            follow(&client, request_for(&split)).await?;
             split.done = true;
         }
 
-        let layout = layout(&split)?;
-        let prediction = if split.started { None } else { predict(&client, &split).await };
-        if form.is_json() {
+        let prediction = if split.started { None } else { try_predict(&client, &split).await };
+        self.show(&split, prediction.as_ref(), output)
+    }
+
+    /// Shows the prediction for a rejected dry run, if the request itself is valid.
+    async fn show_unmet_needs(
+        &self,
+        client: &Client,
+        request: SplitClusterRequest,
+        output: &mut Output,
+    ) -> Result<()> {
+        let prediction = predict(client, request).await.unwrap_or_default();
+        if prediction.disks.is_empty() {
+            return Ok(());
+        }
+
+        let split = SplitClusterResponse {
+            shards: u32::try_from(prediction.shards.len()).unwrap_or(u32::MAX),
+            key_groups: prediction.key_groups.clone(),
+            ..SplitClusterResponse::default()
+        };
+        self.show(&split, Some(&prediction), output)?;
+        output.finish()
+    }
+
+    fn show(
+        &self,
+        split: &SplitClusterResponse,
+        prediction: Option<&PredictSplitResponse>,
+        output: &mut Output,
+    ) -> Result<()> {
+        let layout = layout(split)?;
+        if self.look.form.is_json() {
             return output.json(&json!({
                 "shards": layout.shards,
                 "keyGroups": layout.key_groups,
                 "started": split.started,
                 "done": split.done,
-                "prediction": prediction.as_ref().map(prediction_to_json),
+                "prediction": prediction.map(preview::to_json),
             }));
         }
+
         if split.done {
             output.line(&format!("the cluster has {layout}"))
         } else if split.started {
-            output.line(&format!("the cluster is being split into {layout}"))
+            output.line(&format!("the cluster is changing to {layout}"))
         } else {
-            describe(layout, prediction.as_ref()).lines().try_for_each(|line| output.line(line))
+            preview::describe(layout, prediction).lines().try_for_each(|line| output.line(line))
         }
     }
 
@@ -150,92 +184,42 @@ fn layout(split: &SplitClusterResponse) -> Result<ShardLayout> {
     Ok(ShardLayout { shards: split.shards, key_groups })
 }
 
-/// Returns the predicted shard sizes. A failure is only reported, because a node with an older
-/// release can split but not predict.
-async fn predict(client: &Client, split: &SplitClusterResponse) -> Option<PredictSplitResponse> {
-    let mut request = PredictSplitRequest::default();
-    request.shards = Some(split.shards);
-    request.key_groups.clone_from(&split.key_groups);
+/// Returns the request for exactly the layout that a dry run has chosen.
+fn request_for(split: &SplitClusterResponse) -> SplitClusterRequest {
+    let key_groups = split.key_groups.clone();
+    SplitClusterRequest { shards: Some(split.shards), key_groups, dry_run: false }
+}
 
-    let prediction = client.predict_split(request).await;
+async fn predict(
+    client: &Client,
+    split: SplitClusterRequest,
+) -> Result<PredictSplitResponse, Failure> {
+    let mut request = PredictSplitRequest::default();
+    request.shards = split.shards;
+    request.key_groups = split.key_groups;
+    client.predict_split(request).await
+}
+
+/// Only reports a failure, because a node with an older release can split but not predict.
+async fn try_predict(
+    client: &Client,
+    split: &SplitClusterResponse,
+) -> Option<PredictSplitResponse> {
+    let prediction = predict(client, request_for(split)).await;
     prediction
         .inspect_err(|why| print_message(&format!("cannot predict the shard sizes: {why}")))
         .ok()
 }
 
-fn prediction_to_json(prediction: &PredictSplitResponse) -> Value {
-    let shards = prediction.shards.iter().map(|it| json!({ "keys": it.keys, "bytes": it.bytes }));
-    json!({
-        "shards": shards.collect::<Vec<_>>(),
-        "exact": prediction.exact,
-        "warning": prediction.warning,
-    })
-}
-
-fn describe(layout: ShardLayout, prediction: Option<&PredictSplitResponse>) -> String {
-    let mut lines = vec![format!("the cluster would be split into {layout}:")];
-    lines.extend(layout.split_effects().map(|effect| format!("- {effect}")));
-    let Some(prediction) = prediction else { return lines.join("\n") };
-
-    let total = prediction.shards.iter().map(|shard| shard.keys).sum::<u64>().max(1);
-    lines.push(format!("\n{:<5}  {:>12}  {:>5}  {:>11}", "SHARD", "KEYS", "SHARE", "DATA"));
-    for (number, shard) in prediction.shards.iter().enumerate() {
-        let keys = mark_estimate(shard.keys, prediction.exact);
-        let percent = (100 * shard.keys + total / 2) / total;
-        let data = mark_estimate(size(shard.bytes), prediction.exact);
-        lines.push(format!("{number:<5}  {keys:>12}  {percent:>3} %  {data:>11}"));
-    }
-
-    if !prediction.exact {
-        lines.push("~ marks an estimate from a sample of the keys".to_owned());
-    }
-    if !prediction.warning.is_empty() {
-        lines.push(format!("warning: {}", prediction.warning));
-    }
-    lines.join("\n")
-}
-
 async fn confirm(client: &Client, split: &SplitClusterResponse) -> Result<()> {
     if !io::stdin().is_terminal() {
-        let message = "a split cannot be undone and needs confirmation, but there is no terminal: review it with --dry-run, then add --yes";
+        let message = "changing the shard count copies all data and needs confirmation, but there is no terminal: review it with --dry-run, then add --yes";
         return Err(Error::Usage(message.to_owned()));
     }
 
-    let description = describe(layout(split)?, predict(client, split).await.as_ref());
-    if is_confirmed(&format!("{description}\nsplit the cluster?"))? {
+    let description = preview::describe(layout(split)?, try_predict(client, split).await.as_ref());
+    if is_confirmed(&format!("{description}\nchange the shard count?"))? {
         return Ok(());
     }
     Err(Error::Failed("the split was not started".to_owned()))
-}
-
-/// Reports the progress on standard error until the split is complete or cancelled.
-async fn follow(client: &Client) -> Result<()> {
-    let mut reported = Instant::now();
-    loop {
-        let listed = client.list_shards(ListShardsRequest {}).await.map_err(|failure| {
-            Error::Failed(format!(
-                "{failure}; the split continues, so run this command again to follow it"
-            ))
-        })?;
-        if listed.shards.len() > 1 {
-            return Ok(());
-        }
-
-        let change = listed.shards.first().and_then(|shard| shard.change.as_ref());
-        if change.is_none() {
-            let reason = cluster_health(client).await?.split_cancellation;
-            if !reason.is_empty() {
-                return Err(Error::Failed(format!("the split was cancelled: {reason}")));
-            }
-        }
-
-        if let Some(change) = change.filter(|change| change.step == SPLITTING)
-            && reported.elapsed() >= REPORT_INTERVAL
-        {
-            let percent = to_count(100.0 * change.progress);
-            let _ = writeln!(io::stderr(), "splitting: about {percent} % of the keys are copied");
-            reported = Instant::now();
-        }
-        sleep(POLL_INTERVAL).await;
-    }
 }

@@ -16,14 +16,14 @@ pub struct Info {
     pub host: String,
     /// The name of the node's storage engine.
     pub engine: String,
-    /// How many shards the keys are spread over.
+    /// The configured shard count. `GetRing` reports the current count.
     pub shards: u32,
     /// Limits of one request.
     pub limits: RequestLimits,
 }
 
 impl Info {
-    /// Builds the response body, which is constant for the lifetime of the process.
+    /// Builds the response body.
     pub(super) fn into_document(self) -> Value {
         let name = "kvstore";
         let stamp = build_stamp::current();

@@ -152,7 +152,7 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     /// Raises the cluster version to the newest version that all nodes support, and returns it.
     fn finish_upgrade(&self) -> ClusterFuture<u32>;
 
-    /// Starts the split of the initial shard.
+    /// Starts to change the shard count.
     #[doc(hidden)]
     fn split(&self, _request: SplitClusterRequest) -> ClusterFuture<SplitClusterResponse> {
         refused("this server does not support splits")

@@ -1,15 +1,16 @@
 //! The maintenance service: node health, cordons, split cancellation and bulk lease revocation.
 
-use futures::future::{OptionFuture, join};
+use futures::future::{OptionFuture, join4};
 
 use super::handlers::Handler;
 use super::member::Member;
-use super::{AdminApi, CLUSTER, pending_split};
+use super::{AdminApi, CLUSTER, pending_split, split};
 use crate::api::call::Call;
 use crate::api::kv::validate;
 use crate::api::middleware::admin_call::describe_change;
-use crate::cluster::{Capability, NodeName};
+use crate::cluster::{Capability, ClusterState, NodeName};
 use crate::error::{Error, Reason, Result};
+use crate::node::Node;
 use crate::prelude::*;
 use crate::proto::admin::{
     CancelSplitRequest, CancelSplitResponse, CordonNodeRequest, CordonNodeResponse,
@@ -81,18 +82,29 @@ impl Handler<'_> {
     }
 }
 
-/// Like [`cluster_health`], and adds the pending split and the links, which may need requests to
-/// other nodes.
+/// Like [`cluster_health`], and adds the parts that may need requests to other nodes.
 pub(super) async fn collect_cluster_health(
     admin: &AdminApi,
     request: GetClusterHealthRequest,
 ) -> GetClusterHealthResponse {
-    let mut response = cluster_health(admin).unwrap_or_default();
-    let Some(Ok(node)) = admin.cluster().as_member().map(Member::node) else { return response };
+    let Some(member) = admin.cluster().as_member() else {
+        return GetClusterHealthResponse::default();
+    };
+    let (Ok(node), Ok(state)) = (member.node(), member.state()) else {
+        return GetClusterHealthResponse::default();
+    };
+    let mut response = describe_health(member, node, &state);
 
-    let links = OptionFuture::from(request.all_links.then(|| node.collect_links()));
-    let (split, links) = join(pending_split::describe(node), links).await;
-    response.pending_split = split;
+    let (pending, resharding, recommendation, links) = join4(
+        pending_split::describe(node),
+        split::describe(node, &state),
+        OptionFuture::from(request.recommend_shards.then(|| pending_split::recommend(node))),
+        OptionFuture::from(request.all_links.then(|| node.collect_links())),
+    )
+    .await;
+    response.pending_split = pending;
+    response.resharding = resharding;
+    response.recommendation = recommendation.flatten();
 
     let mut links = links.unwrap_or_default();
     links.insert(node.name().0.clone(), node.describe_links());
@@ -107,12 +119,16 @@ pub(super) fn cluster_health(admin: &AdminApi) -> Option<GetClusterHealthRespons
     let member = admin.cluster().as_member()?;
     let node = member.node().ok()?;
     let state = member.state().ok()?;
+    Some(describe_health(member, node, &state))
+}
 
+fn describe_health(member: &Member, node: &Node, state: &ClusterState) -> GetClusterHealthResponse {
     let describe = |name: &NodeName| {
         let mut health = NodeHealth::default();
         health.id.clone_from(&name.0);
         health.reachable = member.is_up(name);
         health.cordoned = state.is_cordoned(name);
+        health.no_replica_reason = node.why_no_replica(name).unwrap_or_default();
         state.etcd_url(name).unwrap_or_default().clone_into(&mut health.etcd_url);
 
         let Some(report) = node.health_of(name) else { return health };
@@ -130,8 +146,9 @@ pub(super) fn cluster_health(admin: &AdminApi) -> Option<GetClusterHealthRespons
     let mut response = GetClusterHealthResponse::default();
     response.nodes = state.members.keys().map(describe).collect();
     response.etcd_mode = state.is_etcd_mode();
-    if let Some(reason) = state.split_cancellation().filter(|_| state.awaits_split()) {
+    response.shards = state.current_groups().layout.shards;
+    if let Some(reason) = state.split_cancellation().filter(|_| !state.is_splitting()) {
         reason.clone_into(&mut response.split_cancellation);
     }
-    Some(response)
+    response
 }

@@ -31,7 +31,7 @@ use crate::raft::health::Degradation;
 use crate::raft::types::{GroupId, NodeName};
 use crate::types::ShardId;
 
-/// The progress label reported for a shard while a split copies its data to the child shards.
+/// The progress label reported for a shard while a resharding copies its data.
 pub const SPLITTING: &str = "splitting";
 
 /// How long the ring is cached before the leaders are looked up again.
@@ -76,6 +76,11 @@ impl Member {
         // A member that has lost its data directory counts as down, even if its process is
         // reachable.
         *node == self.own || (self.reaches)(node) && !(self.is_wiped)(node)
+    }
+
+    /// Returns the members that are up.
+    pub(super) fn reached(&self, state: &ClusterState) -> BTreeSet<NodeName> {
+        state.members.keys().filter(|name| self.is_up(name)).cloned().collect()
     }
 
     fn degradation(&self, name: &NodeName) -> Option<Degradation> {
@@ -265,9 +270,7 @@ impl ClusterAdmin for Member {
         request: admin::SplitClusterRequest,
     ) -> ClusterFuture<admin::SplitClusterResponse> {
         let node = self.node().cloned();
-        let reached = self.state().map(|state| {
-            state.members.keys().filter(|name| self.is_up(name)).cloned().collect::<BTreeSet<_>>()
-        });
+        let reached = self.state().map(|state| self.reached(&state));
         async move { split::start(&*node?, request, &reached?).await }.boxed()
     }
 

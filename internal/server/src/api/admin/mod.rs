@@ -17,10 +17,10 @@
 //! * `maintenance`: the maintenance service.
 //! * `observe`: alarms and metrics collected from all nodes.
 //! * `overview`: the status of this node, and the lists of nodes and shards.
-//! * `pending_split`: the countdown, postponement and prediction of a split.
+//! * `pending_split`: the countdown, recommendation, postponement and prediction of a resharding.
 //! * `preconditions`: conditional changes of users and roles.
 //! * `slow`: the slow request log.
-//! * `split`: the split of the initial shard.
+//! * `split`: the start and the progress of a resharding.
 //! * `users`: users, roles and tokens.
 
 mod authorize;

@@ -2,14 +2,19 @@
 
 use std::collections::HashMap;
 
+use futures::future::join;
+
 use super::maintenance::cluster_health;
 use super::member::SPLITTING;
-use super::{AdminApi, Operations};
+use super::{AdminApi, Operations, split};
 use crate::access::Grant;
 use crate::error::Result;
-use crate::proto::admin::{ListNodesResponse, ListShardsResponse, StatusResponse};
+use crate::proto::admin::{ListNodesResponse, ListShardsResponse, Shard, StatusResponse};
 use crate::telemetry::Status::Up;
 use crate::util::time::{Clock as _, SystemClock};
+
+/// A second attempt to measure the shards is needed only if the layout switches during the first.
+const MEASURE_ATTEMPTS: u32 = 2;
 
 impl AdminApi {
     /// Returns this node's status. If the disk hangs, omits the parts that depend on it.
@@ -76,23 +81,52 @@ impl AdminApi {
 
     #[expect(clippy::cast_precision_loss, reason = "the API documents precision up to 2^53")]
     pub(super) async fn shards(&self, granted: Grant) -> Result<ListShardsResponse> {
-        let mut shards = self.cluster().shards();
-        let figures = self.api.router(granted).figures().await?;
-        let figures: HashMap<u32, _> = figures.into_iter().map(|it| (it.shard.0, it)).collect();
-        for shard in &mut shards {
-            if let Some(figures) = figures.get(&shard.id) {
+        let (shards, reported) = join(self.measure_shards(granted), self.reported_progress()).await;
+        let mut shards = shards?;
+
+        let keys: f64 = shards.iter().map(|shard| shard.keys).sum();
+        let estimate = || Some(self.cluster().split_keys_copied()? as f64 / keys.max(1.0));
+        let progress = reported.or_else(estimate).unwrap_or(0.0).min(1.0);
+        for change in shards.iter_mut().filter_map(|shard| shard.change.as_mut()) {
+            if change.step == SPLITTING {
+                change.progress = progress;
+            }
+        }
+        Ok(ListShardsResponse { shards })
+    }
+
+    /// Returns the progress of a running resharding, if its coordinator reports it.
+    async fn reported_progress(&self) -> Option<f64> {
+        let member = self.cluster().as_member()?;
+        let state = member.state().ok()?;
+        split::describe(member.node().ok()?, &state).await?.progress
+    }
+
+    /// Lists the shards with the sizes and leaders that their replicas report. A switch changes the
+    /// meaning of shard numbers, so statistics that may belong to another layout are discarded.
+    #[expect(clippy::cast_precision_loss, reason = "the API documents precision up to 2^53")]
+    async fn measure_shards(&self, granted: Grant) -> Result<Vec<Shard>> {
+        let router = self.api.router(granted);
+        for _ in 0..MEASURE_ATTEMPTS {
+            let count = router.shard_count();
+            let mut shards = self.cluster().shards();
+            let figures = router.figures().await;
+            if shards.len() != count as usize || router.shard_count() != count {
+                continue;
+            }
+
+            let figures: HashMap<u32, _> =
+                figures?.into_iter().map(|it| (it.shard.0, it)).collect();
+            for shard in &mut shards {
+                let Some(figures) = figures.get(&shard.id) else { continue };
                 shard.keys = figures.keys as f64;
                 shard.bytes = figures.bytes as f64;
-                if let Some(change) = shard.change.as_mut().filter(|it| it.step == SPLITTING)
-                    && let Some(copied) = self.cluster().split_keys_copied()
-                {
-                    change.progress = (copied as f64 / shard.keys.max(1.0)).min(1.0);
-                }
                 if let Some(leader) = &figures.leader {
                     shard.leader.clone_from(&leader.0);
                 }
             }
+            return Ok(shards);
         }
-        Ok(ListShardsResponse { shards })
+        Ok(self.cluster().shards())
     }
 }

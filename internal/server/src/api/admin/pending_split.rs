@@ -1,18 +1,22 @@
-//! Describes, postpones and predicts a split that has not begun.
+//! Announces, recommends, postpones and predicts a resharding that has not begun.
 
 use std::time::Duration;
 
+use futures::future::join;
+
 use super::CLUSTER;
 use super::handlers::Handler;
+use super::member::Member;
+use super::split::rejected;
 use crate::access::Permission;
 use crate::backup::key_group_rule;
-use crate::cluster::SplitRequest;
+use crate::cluster::{ClusterState, ShardLayout, SplitRequest};
 use crate::error::{Error, Reason, Result};
-use crate::node::{Countdown, Node};
+use crate::node::{Countdown, DiskNeed, Node};
 use crate::prelude::*;
 use crate::proto::admin::{
     PendingSplit, PostponeSplitRequest, PostponeSplitResponse, PredictSplitRequest,
-    PredictSplitResponse, PredictedShard,
+    PredictSplitResponse, PredictedShard, ShardRecommendation, SplitDiskSpace,
 };
 
 /// The longest postponement: 366 days.
@@ -24,6 +28,7 @@ pub(super) async fn describe(node: &Node) -> Option<PendingSplit> {
 
     let mut message = PendingSplit::default();
     message.postponed = pending.is_postponed;
+    message.reason = pending.reason;
     if let Some(layout) = pending.layout {
         message.shards = layout.shards;
         message.key_groups = layout.key_groups.map(key_group_rule::encode);
@@ -34,6 +39,53 @@ pub(super) async fn describe(node: &Node) -> Option<PendingSplit> {
         Countdown::Waiting(reason) => message.waiting_for = reason,
     }
     Some(message)
+}
+
+/// Returns a shard count that would serve the observed requests better, if there is one.
+pub(super) async fn recommend(node: &Node) -> Option<ShardRecommendation> {
+    let recommendation = node.shard_recommendation().await?;
+
+    let mut message = ShardRecommendation::default();
+    message.shards = recommendation.shards;
+    message.reason = recommendation.reason;
+    Some(message)
+}
+
+/// Returns a response with the disk needs of a resharding into `layout`, and with the reason why it
+/// could not begin now.
+async fn assess(member: &Member, layout: ShardLayout) -> Result<PredictSplitResponse> {
+    let node = member.node()?;
+    let state = node.meta().confirmed().await?;
+    let mut response = PredictSplitResponse::default();
+
+    // Plan as if all nodes were up, so that an outage does not hide the needs of the other nodes.
+    let all = state.members.keys().cloned().collect();
+    let mut planned = ClusterState::clone(&state);
+    let reached = member.reached(&state);
+    let mut outcome =
+        planned.clone().begin_resharding(layout, &reached).map(drop).map_err(rejected);
+
+    if matches!(planned.begin_resharding(layout, &all), Ok(true)) {
+        let (needs, space) =
+            join(node.disk_needs(&planned), node.check_split_space(&planned)).await;
+        response.disks = needs.into_iter().map(describe_disk).collect();
+        response.effects = layout.split_effects().map(str::to_owned).into();
+        outcome = outcome.and(space);
+    }
+
+    if let Err(error) = outcome {
+        error.message().clone_into(&mut response.obstacle);
+    }
+    Ok(response)
+}
+
+fn describe_disk(need: DiskNeed) -> SplitDiskSpace {
+    let mut disk = SplitDiskSpace::default();
+    disk.sufficient = need.needed_bytes == 0 || need.available_bytes > Some(need.needed_bytes);
+    disk.needed_bytes = need.needed_bytes;
+    disk.spare_bytes = need.available_bytes;
+    disk.node = need.node.0;
+    disk
 }
 
 impl Handler<'_> {
@@ -66,9 +118,11 @@ impl Handler<'_> {
         self.admin.api.authorize(&self.caller, Permission::Admin).map(drop)?;
         let key_groups = key_group_rule::decode(request.key_groups.as_ref())?;
         let request = SplitRequest { shards: request.shards, key_groups };
-        let prediction = self.member("splits")?.node()?.predict_split(request).await?;
+        let member = self.member("splits")?;
+        let prediction = member.node()?.predict_split(request).await?;
 
-        let mut response = PredictSplitResponse::default();
+        let mut response = assess(member, prediction.layout).await?;
+        response.key_groups = prediction.layout.key_groups.map(key_group_rule::encode);
         response.exact = prediction.is_exact;
         response.warning = prediction.skew_warning().unwrap_or_default();
         for size in prediction.shards {

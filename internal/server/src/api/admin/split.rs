@@ -1,17 +1,25 @@
-//! Starts the split of the initial shard at an operator's request, and estimates its progress.
+//! Starts a resharding at an operator's request, and reports its progress.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use tokio::time::timeout;
+
+use crate::api::middleware::admin_call::describe_change;
 use crate::backup::key_group_rule;
-use crate::cluster::{ClusterState, NodeName, SplitRequest, TransitionError};
-use crate::error::Result;
-use crate::node::Node;
+use crate::cluster::{ClusterState, NodeName, ShardLayout, SplitRequest, TransitionError};
+use crate::error::{Error, Reason, Result};
+use crate::node::{Node, ReshardingPhase};
 use crate::prelude::*;
-use crate::proto::admin::{SplitClusterRequest, SplitClusterResponse};
+use crate::proto::admin::{Resharding, SplitClusterRequest, SplitClusterResponse};
 use crate::raft::types::GroupId;
 
+/// How long to wait for the coordinator's progress. The calls that report it are polled, and must
+/// respond while the coordinator is frozen.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Validates `request` against the current cluster state and, unless it is a dry run, begins the
-/// split. `reached` lists the reachable nodes.
+/// resharding. `reached` lists the reachable nodes.
 pub(super) async fn start(
     node: &Node,
     request: SplitClusterRequest,
@@ -19,45 +27,90 @@ pub(super) async fn start(
 ) -> Result<SplitClusterResponse> {
     let SplitClusterRequest { shards, key_groups, dry_run } = request;
     let key_groups = key_group_rule::decode(key_groups.as_ref())?;
-    let (request, own) = (SplitRequest { shards, key_groups }, node.split_policy().preference);
+    let preference = node.split_policy().preference;
 
-    // An invalid request skips the space check, and is rejected below.
-    let current = node.meta().confirmed().await?;
-    let mut planned = ClusterState::clone(&current);
-    let is_valid =
-        current.awaits_split() && planned.split_on_request(request, own, reached).is_ok();
-    if is_valid {
-        node.check_split_space(&planned).await?;
+    // A node with an outdated state must not choose a count for a cluster that is already split.
+    let checked = node.meta().confirmed().await?;
+    let mut request = SplitRequest { shards, key_groups };
+    if checked.awaits_split() {
+        request = node.complete_split_request(request).await;
     }
 
-    let changed = node.meta().change(|state: &mut ClusterState| {
-        let is_checked = is_valid && state.placement.epoch == current.placement.epoch;
-        if state.awaits_split() && !is_checked {
-            state.clone().split_on_request(request, own, reached)?;
+    let layout = checked.requested_layout(request, preference).map_err(rejected)?;
+    let mut planned = ClusterState::clone(&checked);
+    if !planned.begin_resharding(layout, reached).map_err(rejected)? {
+        return Ok(response(&checked, layout));
+    }
+    node.check_split_space(&planned).await?;
+    if dry_run {
+        return Ok(response(&checked, layout));
+    }
+
+    let begun = node.meta().change(|state: &mut ClusterState| {
+        // A cancellation raises the switch number, so a delayed request cannot undo it.
+        let is_checked = state.placement.epoch == checked.placement.epoch
+            && state.switch_number() == checked.switch_number()
+            && state.requested_layout(request, preference)? == layout;
+        if state.begin_resharding(layout, reached)? && !is_checked {
             let message = "the cluster changed while its disk space was being checked; retry";
             return Err(TransitionError(message.to_owned()));
         }
-
-        let layout = if dry_run {
-            state.clone().split_on_request(request, own, reached)?
-        } else {
-            state.split_on_request(request, own, reached)?
-        };
-        Ok(SplitClusterResponse {
-            shards: layout.shards,
-            key_groups: layout.key_groups.map(key_group_rule::encode),
-            started: !state.awaits_split(),
-            done: state.whole.is_none(),
-        })
+        Ok(response(state, layout))
     });
-    changed.await
+    let begun = begun.await?;
+
+    describe_change(format!("layout {} -> {layout}", checked.current_groups().layout));
+    Ok(begun)
 }
 
-/// Estimates how many keys a running split has copied, by extrapolating from this node's replicas
-/// of the child shards.
+/// Converts the error of a transition that was tried on a copy of the state.
+pub(super) fn rejected(TransitionError(why): TransitionError) -> Error {
+    Error::new(Reason::FailedPrecondition, why)
+}
+
+/// Reports how far `state` has advanced towards `layout`.
+fn response(state: &ClusterState, layout: ShardLayout) -> SplitClusterResponse {
+    let next = state.next_groups();
+    let started = next.unwrap_or_else(|| state.current_groups()).layout == layout;
+    SplitClusterResponse {
+        shards: layout.shards,
+        key_groups: layout.key_groups.map(key_group_rule::encode),
+        started,
+        done: started && next.is_none(),
+    }
+}
+
+/// Describes the resharding that runs in `state`. Sends at most one request, to its coordinator.
+#[expect(clippy::cast_precision_loss, reason = "an approximate fraction for display")]
+pub(super) async fn describe(node: &Node, state: &ClusterState) -> Option<Resharding> {
+    let layout = state.next_groups()?.layout;
+    let mut resharding = Resharding::default();
+    resharding.shards = layout.shards;
+    resharding.key_groups = layout.key_groups.map(key_group_rule::encode);
+
+    let Ok(Some(progress)) = timeout(PROGRESS_TIMEOUT, node.resharding_progress()).await else {
+        return Some(resharding);
+    };
+    let copied = progress.copied_keys as f64 / progress.total_keys.max(1) as f64;
+    let (phase, share) = match progress.phase {
+        ReshardingPhase::Preparing => ("preparing", 0.0),
+        ReshardingPhase::Copying => ("copying", copied.min(1.0)),
+        ReshardingPhase::CatchingUp => ("catching up", 1.0),
+        ReshardingPhase::Draining => ("waiting for transactions", 1.0),
+        ReshardingPhase::Closing | ReshardingPhase::Switching => ("switching", 1.0),
+    };
+
+    phase.clone_into(&mut resharding.phase);
+    resharding.progress = Some(share);
+    resharding.detail = progress.last_error.unwrap_or_default();
+    Some(resharding)
+}
+
+/// Estimates how many keys are copied, by extrapolating from this node's replicas of the targets.
+/// This also works below cluster version 5, where the coordinator does not report to other nodes.
 pub(super) fn keys_copied(node: &Node) -> Option<u64> {
-    let shards = node.meta().state()?.layout().shards;
-    let local: Vec<_> = (0..shards).filter_map(|id| node.replica(GroupId(id))).collect();
+    let targets = node.meta().state()?.next_groups()?;
+    let local: Vec<_> = targets.ids().filter_map(|id| node.replica(GroupId(id.0))).collect();
     let keys: u64 = local.iter().map(|replica| replica.state().engine().status().keys).sum();
-    keys.saturating_mul(shards.into()).checked_div(local.len() as u64)
+    keys.saturating_mul(targets.layout.shards.into()).checked_div(local.len() as u64)
 }

@@ -52,7 +52,7 @@ impl Member {
             let up = voters.clone().filter(|it| self.is_up(it) && shard.votes_on(it)).count();
             voters.clone().any(|voter| voter == name) && 2 * up <= voters.count()
         };
-        match state.numbered().filter(|(_, shard)| is_stuck(shard)).count() {
+        match state.serving().filter(|(_, shard)| is_stuck(shard)).count() {
             0 => "its shards remain available".to_owned(),
             1 => "1 shard has no majority: it rejects writes and reads".to_owned(),
             stuck => format!("{stuck} shards have no majority: they reject writes and reads"),
@@ -67,8 +67,7 @@ impl Member {
             return None;
         }
 
-        let reached = state.members.keys().filter(|node| self.is_up(node)).cloned().collect();
-        let reason = check_zone_diversity(state, name, &reached).err()?;
+        let reason = check_zone_diversity(state, name, &self.reached(state)).err()?;
         Some(format!("it is not replaced automatically, because {reason}"))
     }
 
@@ -268,7 +267,7 @@ fn describe_change(shard: &Shard, change: &ReplicaChange, status: Option<&Status
     }
 }
 
-/// Returns the `ShardChange` status that shows that the cluster's initial shard is being split.
+/// Returns the `ShardChange` status that shows that a resharding is copying a shard.
 fn being_split() -> ShardChange {
     ShardChange { step: SPLITTING.to_owned(), ..ShardChange::default() }
 }
