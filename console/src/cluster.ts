@@ -60,7 +60,8 @@ async function fetchCluster(signal: AbortSignal): Promise<Cluster> {
   const members = nodes.map((node) => {
     const report = reports.get(node.id);
     const { reachable = true, cordoned = false, degradationText = "", links = [] } = report ?? {};
-    const member = { ...node, reachable, cordoned, degradationText, links };
+    const noReplicaReason = report?.noReplicaReason ?? "";
+    const member = { ...node, reachable, cordoned, degradationText, links, noReplicaReason };
     if (reachable || !reached.has(node.id)) {
       return member;
     }
@@ -71,7 +72,17 @@ async function fetchCluster(signal: AbortSignal): Promise<Cluster> {
   const etcdUrls = health?.etcdMode
     ? health.nodes.map(({ etcdUrl }) => etcdUrl).filter((url) => url !== "")
     : undefined;
-  return { status, nodes: members, shards, settings, pendingSplit: health?.pendingSplit, etcdUrls };
+  const { pendingSplit, resharding, splitCancellation } = health ?? {};
+  return {
+    status,
+    nodes: members,
+    shards,
+    settings,
+    pendingSplit,
+    resharding,
+    splitCancellation,
+    etcdUrls,
+  };
 }
 
 function updated(last: Snapshot, cluster: Cluster): Snapshot {

@@ -6,6 +6,7 @@ import type {
   Node,
   NodeHealth,
   PendingSplit,
+  Resharding,
   Shard,
   StatusResponse,
 } from "../gen/kvstore/admin/v1/admin_pb.js";
@@ -14,7 +15,9 @@ import { count, listed, several, span } from "./text.js";
 
 /** A node and, if it is known, its health. */
 export type Member = Node &
-  Partial<Pick<NodeHealth, "reachable" | "cordoned" | "degradationText" | "links">>;
+  Partial<
+    Pick<NodeHealth, "reachable" | "cordoned" | "degradationText" | "links" | "noReplicaReason">
+  >;
 
 /** The combined responses of one poll of the node. */
 export interface Cluster {
@@ -24,6 +27,9 @@ export interface Cluster {
   readonly status: StatusResponse;
   readonly settings: ClusterSettings | undefined;
   readonly pendingSplit?: PendingSplit | undefined;
+  readonly resharding?: Resharding | undefined;
+  /** Why the last resharding was cancelled, if it was. */
+  readonly splitCancellation?: string | undefined;
   /** The published URLs of the etcd ports, or `undefined` if the cluster is not in etcd mode. */
   readonly etcdUrls?: readonly string[] | undefined;
 }

@@ -15,6 +15,8 @@ const cluster = await startCluster({
   auth: true,
   settings: {
     "kvstore.hash-ring.replication-factor": 1,
+    "kvstore.hash-ring.split": "auto",
+    "kvstore.hash-ring.shards": 16,
     "kvstore.hash-ring.key-group-segments": 1,
   },
 });
@@ -55,7 +57,7 @@ test("an observer sees the split on the overview, and what it waits for", () =>
   cluster.visit(
     "",
     async (page) => {
-      await page.getByText("The split cannot be undone").waitFor();
+      await page.getByText("more nodes than replicas").waitFor();
       await page.locator(".split-effects li").first().waitFor();
       assert.equal(await page.getByRole("button", { name: "postpone" }).count(), 0);
       const health = create(GetClusterHealthResponseSchema, {

@@ -78,7 +78,7 @@ test("the map shows a move and the split", () =>
     await page.getByText("42 %, 1 min 30 s left").waitFor();
     await assertAccessible(page, "move");
     await stubCluster(page, 4, 1, { change: { step: "splitting", progress: 0.5 } });
-    await page.getByRole("progressbar", { name: "Split" }).waitFor();
+    await page.getByRole("progressbar", { name: "Resharding" }).waitFor();
   }));
 
 test("the map shows each link, and a node behind a broken link is not down", () =>

@@ -9,6 +9,7 @@ import { CLUSTER_OVERVIEW, STANDALONE_OVERVIEW } from "../metrics/panels.js";
 import { useObserved } from "../observed.js";
 import { timestamp } from "../text.js";
 import { Moves } from "../topology/moves.js";
+import { ReshardingCard } from "../topology/resharding.js";
 import { SplitCountdown } from "../topology/split.js";
 import { CliHint, Failure, Loading, PageHeader, type PageProps } from "../ui/index.js";
 import { isAway, withAlarms, withSlowNodes } from "../verdict.js";
@@ -53,6 +54,7 @@ export function OverviewPage({ view, session }: PageProps) {
       )}
       <Warnings alarms={alarms} />
       <SplitCountdown view={view} session={session} />
+      <ReshardingCard cluster={cluster} view={view} session={session} />
       <EtcdMode cluster={cluster} />
       <Tiles cluster={cluster} history={history} />
       {!failure && <Failure error={polled.failure} retry={polled.again} />}

@@ -16,6 +16,7 @@ import { Moves } from "./moves.js";
 import { NodeCard } from "./node-card.js";
 import { type ClusterProps, clusterPage, ShardState, sizeOf, UnknownShard } from "./parts.js";
 import { leaderCandidates, replicasByNode, replicasOf, shardNamed, zonesOf } from "./placement.js";
+import { ReshardingCard } from "./resharding.js";
 import { SplitCountdown } from "./split.js";
 
 export const ClusterPage = clusterPage("Cluster map", ClusterMap);
@@ -44,6 +45,7 @@ function ClusterMap(props: ClusterProps) {
       />
       <UnknownShard {...props} />
       <SplitCountdown {...props} />
+      <ReshardingCard {...props} />
       <CheckCard {...props} />
       <div class="row map-toolbar">
         <Legend />

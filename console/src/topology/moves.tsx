@@ -1,4 +1,4 @@
-// The progress of replica moves and of the split.
+// The progress of replica moves.
 
 import "./topology.css";
 
@@ -17,18 +17,9 @@ const STEPS: Record<string, string> = {
 
 /** Renders nothing while every replica is in place. */
 export function Moves({ shards }: { shards: readonly Shard[] }) {
-  const moves = shards.flatMap(({ id, change }) => (change ? [{ ...change, id }] : []));
-  const split = moves.find(({ step }) => step === "splitting");
-  if (split) {
-    return (
-      <Card
-        title="Split in progress"
-        description="The initial shard is being copied into the new shards. Requests are still served."
-      >
-        <Progress label="Split" change={split} />
-      </Card>
-    );
-  }
+  const moves = shards.flatMap(({ id, change }) =>
+    change && change.step !== "splitting" ? [{ ...change, id }] : [],
+  );
   const queued = shards.filter(isQueued).length;
   if (moves.length + queued === 0) {
     return null;
@@ -61,12 +52,12 @@ export function Moves({ shards }: { shards: readonly Shard[] }) {
   );
 }
 
-function Progress({
+export function Progress({
   label,
   change: { progress, secondsLeft },
 }: {
   label: string;
-  change: ShardChange;
+  change: Pick<ShardChange, "progress" | "secondsLeft">;
 }) {
   // Only the shard's leader knows the progress of a move. Other nodes report 0.
   if (progress === 0) {

@@ -6,7 +6,7 @@ import type { Node, NodeFigures, ObserveResponse } from "../../gen/kvstore/admin
 import { formatted } from "../metrics/units.js";
 import { bytes, several } from "../text.js";
 import { Badge, Meter, NodeLink, NodeState } from "../ui/index.js";
-import { isAway } from "../verdict.js";
+import { isAway, type Member } from "../verdict.js";
 import { NodeReplicas } from "./chips.js";
 import { CordonButton } from "./cordon.js";
 import { DrainButton } from "./drain.js";
@@ -17,7 +17,7 @@ import { type Replica, summaryOf } from "./placement.js";
 const DISK_HIGH = 0.85;
 
 interface NodeCardProps extends ClusterProps {
-  readonly node: Node;
+  readonly node: Member;
   readonly observed: ObserveResponse | undefined;
   readonly replicas: readonly Replica[];
   readonly selected: number | undefined;
@@ -65,6 +65,7 @@ export function NodeCard({ observed, replicas, selected, onSelect, ...props }: N
       {!down && silent && <small>No metrics: {silent.reason}</small>}
       {!down && !silent && <Load metrics={observed?.nodes.find(({ id }) => id === node.id)} />}
       <small>{summaryOf(replicas)}</small>
+      {node.noReplicaReason && <small>No replicas, because {node.noReplicaReason}</small>}
       <NodeReplicas node={node.id} replicas={replicas} selected={selected} onSelect={onSelect} />
     </article>
   );

@@ -50,7 +50,7 @@ function stateOf(shard: Shard, nodes: readonly Node[]): [Tone, string] {
     return ["warn", "replica down"];
   }
   if (shard.change) {
-    return ["info", shard.change.step === "splitting" ? "splitting" : "moving"];
+    return ["info", shard.change.step === "splitting" ? "resharding" : "moving"];
   }
   return isQueued(shard) ? ["neutral", "move queued"] : ["good", "healthy"];
 }

@@ -15,6 +15,7 @@ import { MoveLeader } from "./leader.js";
 import { Moves } from "./moves.js";
 import { type ClusterProps, clusterPage, ShardState, sizeOf, UnknownShard } from "./parts.js";
 import { leaderCandidates, replicasOf, shardNamed, sorted } from "./placement.js";
+import { Cancellation, Recommendation, ReshardButton, ReshardingCard } from "./resharding.js";
 
 const PAGE_ROWS = 32;
 
@@ -35,9 +36,17 @@ function Shards(props: ClusterProps) {
       <PageHeader
         title="Shards"
         description={`The keys are stored in ${several(cluster.shards.length, "shard")}.`}
-        actions={<CheckButton {...props} />}
+        actions={
+          <>
+            <ReshardButton {...props} />
+            <CheckButton {...props} />
+          </>
+        }
       />
       <UnknownShard {...props} />
+      <Cancellation {...props} />
+      <Recommendation {...props} />
+      <ReshardingCard {...props} />
       <CheckCard {...props} />
       <Moves shards={cluster.shards} />
       <div class="row map-toolbar">
