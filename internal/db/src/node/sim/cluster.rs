@@ -403,7 +403,8 @@ impl Cluster {
     pub fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
         let state = self.state();
         let named = state.iter().flat_map(|state| state.numbered()).map(|(id, _)| id);
-        let later: Vec<_> = named.filter(|id| id.generation() > 0).map(|id| GroupId(id.0)).collect();
+        let later: Vec<_> =
+            named.filter(|id| id.generation() > 0).map(|id| GroupId(id.0)).collect();
         self.configured_groups().chain(later)
     }
 
@@ -470,7 +471,7 @@ impl Cluster {
     }
 
     /// Resizes the disks of all nodes, so that each has `bytes` free above its reserve.
-    pub(super) fn set_spare_space(&self, bytes: u64) {
+    pub(crate) fn set_spare_space(&self, bytes: u64) {
         for fs in self.present().into_iter().map(|node| self.fs(node)) {
             fs.set_capacity(fs.used() + self.disk_free_min() + bytes);
         }

@@ -386,8 +386,8 @@ impl Nemesis {
         tokio::spawn(async move {
             // Ignore errors, because a leadership transfer may not be possible at the moment.
             if let Some(route) = running.node.route(group) {
- let _ = route.move_leader(&name).await;
-}
+                let _ = route.move_leader(&name).await;
+            }
         });
     }
 

@@ -262,7 +262,7 @@ fn resharding_with_the_last_version_of_one_source_is_found() {
 #[ignore = "long"]
 fn resharding_with_the_clock_of_one_source_is_found() {
     let faults =
-        &[(Stage::Copying, Fault::SlowCoordinator), (Stage::Draining, Fault::SlowCoordinator)];
+        &[(Stage::Copying, Fault::PausedTarget), (Stage::Draining, Fault::SlowCoordinator)];
     assert_found_in_resharding(
         Bug::OneSourceClock,
         faults,

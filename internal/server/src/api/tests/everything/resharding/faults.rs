@@ -27,6 +27,8 @@ pub(in super::super) enum Fault {
     StalledShard,
     /// The coordinator's next step reaches other nodes much later than its own node.
     SlowCoordinator,
+    /// A target's leader pauses, while the sources keep their leaders.
+    PausedTarget,
     NarrowLinks,
     DegradedNode,
     /// A node is down or isolated until after the switch.
@@ -48,6 +50,7 @@ const LOCAL_FAULTS: &[Fault] = &[
     Fault::StalledMetaGroup,
     Fault::StalledShard,
     Fault::SlowCoordinator,
+    Fault::PausedTarget,
     Fault::NarrowLinks,
     Fault::DegradedNode,
 ];
@@ -121,7 +124,10 @@ impl Operator<'_> {
                 world.sleep_ms(100..2_500).await;
             }
             Fault::SlowCoordinator => {
-                self.delay_from(resharding.coordinator().unwrap_or(node)).await
+                self.delay_from(resharding.coordinator().unwrap_or(node)).await;
+            }
+            Fault::PausedTarget => {
+                self.pause(resharding.bystander().unwrap_or(node), 200..600).await;
             }
             Fault::NarrowLinks => self.narrow_links(resharding).await?,
             Fault::DegradedNode => {

@@ -28,6 +28,7 @@ use super::world::{SplitSpan, World};
 use super::{Check, run_seeds, workloads};
 use crate::cluster::{Capability, ShardLayout};
 use crate::node::sim::{NodeIndex, Shape, Weather};
+use crate::shard::ChangeLogLimits;
 
 /// The shard counts that follow the initial shard.
 const COUNTS: [u32; 4] = [4, 6, 2, 1];
@@ -71,9 +72,17 @@ pub(super) fn deploy(world: &World, seed: u64, is_scripted: bool) -> Arc<Deploym
 
     let version_max = is_old.then_some(4);
     let shape = Shape { founders, spares: 2, groups, version_max, ..random_shape(world) };
-    let deployment = Deployment::new(shape, random_history(world), seed);
+    deploy_manual(shape, random_history(world), seed)
+}
 
+/// A single node does not split its initial shard, so it starts with the first of the [`COUNTS`].
+fn deploy_manual(mut shape: Shape, history: ChangeLogLimits, seed: u64) -> Arc<Deployment> {
     let key_groups = has_key_groups(seed).then_some(KEY_GROUPS);
+    if shape.founders == 1 {
+        shape = Shape { whole: false, groups: COUNTS[0], key_groups, ..shape };
+    }
+
+    let deployment = Deployment::new(shape, history, seed);
     deployment.manual_split.get_or_init(|| ShardLayout { shards: COUNTS[0], key_groups });
     deployment
 }
@@ -137,7 +146,11 @@ impl Operator<'_> {
         // A slower network widens the races between nodes.
         let delay_ms = 1..=world.random(2..12);
         self.cluster.network.set_weather(Weather { delay_ms, lost_of_1000: 0 });
-        resharding.start().await?;
+        if self.absence.is_some() {
+            resharding.start_unchecked().await?;
+        } else {
+            resharding.start().await?;
+        }
 
         let disturb = async {
             for &(stage, fault) in faults {

@@ -12,11 +12,10 @@ use super::super::deployment::Deployment;
 use super::super::run::eventually;
 use super::super::workloads::requests::{add, batch, keys, put, txn};
 use super::super::world::World;
-use super::COUNTS;
 use super::stages::{Resharding, Stage};
+use super::{COUNTS, deploy_manual};
 use crate::access::Caller;
 use crate::api::call::Call;
-use crate::cluster::ShardLayout;
 use crate::node::sim::seeds::{run_all, selected};
 use crate::node::sim::{Shape, shape, simulate};
 use crate::proto::v1::{
@@ -66,7 +65,7 @@ impl Probe<'_> {
             2 => {
                 _ = self
                     .send(BatchPutRequest { per_shard: true, ..batch(&keys, 1, request_id) })
-                    .await?
+                    .await?;
             }
             3 | 4 => {
                 let adds = keys[..world.random(1..=4)].iter().map(|key| add(key, 1));
@@ -126,12 +125,11 @@ fn switch_pauses_requests_briefly_and_fails_none() {
     let failed = parking_lot::Mutex::new(Vec::new());
     run_all("everything::resharding::pause", selected(3, &[]), |seed| {
         let result = simulate(seed, async || {
-            let founders = [5, 3, 1][usize::try_from(seed % 3).expect("it is small")];
+            let founders = [3, 5, 1, 4][usize::try_from(seed % 4).expect("it is small")];
             let shape =
                 Shape { founders, groups: 4, whole: true, large_memtables: true, ..shape() };
             let history = ChangeLogLimits { time: Duration::from_mins(10), bytes: 1 << 20 };
-            let deployment = Deployment::new(shape, history, seed);
-            deployment.manual_split.get_or_init(|| ShardLayout::ungrouped(COUNTS[0]));
+            let deployment = deploy_manual(shape, history, seed);
             deployment.cluster.start_all().await.expect("empty disks that work");
 
             let world = World::new(seed);

@@ -93,6 +93,18 @@ impl<'a> Resharding<'a> {
         started.await.map(drop)
     }
 
+    /// Skips the check that all nodes respond. A node can pass that check although its cluster state
+    /// is outdated, and then miss a second switch.
+    pub(super) async fn start_unchecked(&self) -> Check {
+        let begin = |state: &mut ClusterState| {
+            let members = state.members.keys().cloned().collect();
+            state.begin_resharding(self.layout, &members)
+        };
+        let attempt =
+            async || self.client.call(async |at, _| at.node.meta().change(begin).await).await;
+        self.client.until_ok("beginning the resharding", attempt).await.map(drop)
+    }
+
     /// Sends CancelSplit until it gets a result. Returns false if the switch came first.
     pub(super) async fn cancel(&self) -> Check<bool> {
         let attempt = async || {
@@ -118,7 +130,7 @@ impl<'a> Resharding<'a> {
     /// Checks that the switch has installed the requested layout.
     pub(super) async fn check_layout(&self) -> Check {
         let found = confirmed_state(self.client).await?.current_groups().layout;
-        if found.shards != self.layout.shards || (found.shards > 1 && found != self.layout) {
+        if found != self.layout {
             return Err(format!("the cluster has {found} instead of {}", self.layout));
         }
         Ok(())
@@ -201,6 +213,17 @@ impl<'a> Resharding<'a> {
         let mut nodes = self.cluster.all_running().into_iter();
         let found = nodes.find(|(_, running)| running.node.coordinated_resharding().is_some());
         found.map(|(node, _)| node).or_else(|| self.cluster.leader(GroupId(self.sources.first)))
+    }
+
+    /// Returns a node that leads a target, but no source.
+    pub(super) fn bystander(&self) -> Option<NodeIndex> {
+        let leaders: Vec<_> =
+            self.sources.ids().map(|id| self.cluster.leader(GroupId(id.0))).collect();
+        let targets = self.cluster.state()?.next_groups()?.ids();
+        targets
+            .map(|id| self.cluster.leader(GroupId(id.0)))
+            .filter(|it| !leaders.contains(it))
+            .last()?
     }
 
     pub(super) fn random_source(&self) -> GroupId {

@@ -95,11 +95,8 @@ impl Workload for Backups {
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
         Box::pin(async move {
             let (world, started) = (client.world, client.world.now());
-            // Keep a layout with key groups, because another rule would scatter most batches, whose
-            // retries are then rejected (`backup/parts`).
-            let layout =
-                client.deployment.manual_split.get().copied().filter(|it| it.key_groups.is_some());
-            let layout = layout.unwrap_or_else(|| ShardLayout::ungrouped(world.random(1..=4)));
+            let key_groups = client.deployment.key_groups().filter(|_| !world.one_in(3));
+            let layout = ShardLayout { shards: world.random(1..=4), key_groups };
             let Some(backup) = create(client, layout).await else { return Ok(()) };
             world.count("backup");
             let snapshot = Snapshot { started, entries: contents(world, &backup), is_backup: true };

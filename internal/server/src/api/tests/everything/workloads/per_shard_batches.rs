@@ -1,7 +1,7 @@
 //! Retries of `per_shard` batches, which may be partly applied when the layout changes.
 //!
-//! An acknowledged retry has stored all keys, and no retry stores a key twice. After a merge, a shard
-//! may be unable to determine which keys are missing, so a retry may report an unknown outcome.
+//! An acknowledged retry has stored all keys, and no retry stores a key twice. At the end, a retry
+//! must complete every batch.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -128,6 +128,7 @@ impl Workload for PerShardBatches {
     fn finish<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
         Box::pin(async move {
             for batch in self.batches.take() {
+                client.send_until_ok(batch.request()).await?;
                 batch.send(client).await?;
             }
             client.world.check_finals(&client.read_all().await?)
