@@ -7,6 +7,7 @@ pub(crate) mod jobs;
 mod leases;
 mod node_copy;
 pub(crate) mod recovery;
+mod resharded;
 mod site;
 pub(crate) mod under_load;
 mod undo;

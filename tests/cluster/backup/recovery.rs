@@ -189,7 +189,7 @@ async fn repeated_recovery_reuses_no_version_even_in_lost_shards() {
     }
 }
 
-async fn run(cluster: &Cluster, line: &str) -> String {
+pub(super) async fn run(cluster: &Cluster, line: &str) -> String {
     let words: Vec<_> = line.split(' ').collect();
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
@@ -202,7 +202,7 @@ async fn run(cluster: &Cluster, line: &str) -> String {
 }
 
 /// Waits until `target` has a restorable point with all writes so far, and returns its cluster id.
-async fn wait_for_point(cluster: &Cluster, target: &str) -> String {
+pub(super) async fn wait_for_point(cluster: &Cluster, target: &str) -> String {
     let mut id = String::new();
     // A snapshot may precede its point's time, so only the second point is certain.
     for _ in 0..2 {

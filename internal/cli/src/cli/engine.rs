@@ -12,6 +12,7 @@ use super::args::OutputArgs;
 use super::error::{Error, Result};
 use super::output::{Content, Item, Output, count, print_message, size};
 use crate::error::Reason;
+use crate::node::stored_layout::engines_of_other_layouts;
 use crate::node::{held, is_engine_of};
 use crate::raft::log::ClosedLog;
 use crate::raft::state::{CatchUpReport, catch_up, finish_committed};
@@ -268,12 +269,22 @@ fn engine_object(engine: &EngineStats) -> Value {
 }
 
 fn dump(files: &Files, only: Option<&str>, raw: bool, output: &mut Output) -> Result<()> {
-    let (mut engines, found, mut is_damaged) = files.intact_engines()?;
+    let (mut engines, mut found, mut is_damaged) = files.intact_engines()?;
     if let Some(name) = only.filter(|name| !engines.iter().any(|engine| engine.name() == *name)) {
         let names: Vec<_> = engines.iter().map(ClosedEngine::name).collect();
         let message = format!("there is no engine {name}; available engines: {}", names.join(", "));
         return Err(Error::Failed(message));
     }
+
+    if only.is_none() && !raw {
+        for name in engines_of_other_layouts(&engines, &found) {
+            print_message(&format!(
+                "{name}: skipped, because it is a split's second copy of the keys; to dump it, add --engine {name}"
+            ));
+            found.others.insert(name);
+        }
+    }
+
     let is_wanted =
         |name: &str| only.map_or_else(|| raw || !found.others.contains(name), |only| only == name);
     report_uncommitted(&found, is_wanted);

@@ -8,8 +8,10 @@ use super::args::{ConfigArgs, OutputArgs};
 use super::error::{Error, Result};
 use super::output::{Output, age, count};
 use crate::backup::SavedSettings;
-use crate::cluster::{ClusterState, NodeLifecycle, NodeName, Release, list};
-use crate::server::{self, SurvivingCluster};
+use crate::cluster::{
+    Capability, ClusterState, NodeLifecycle, NodeName, Release, VersionGate as _, list,
+};
+use crate::server::{self, RecoveryReport, SurvivingCluster};
 
 pub(super) const HELP: &str =
     "Runs offline: all nodes must be stopped. The listed directories are not modified. Each shard is copied
@@ -35,9 +37,10 @@ pub(super) struct Recover {
 impl Recover {
     pub(super) fn run(self, output: &mut Output) -> Result<()> {
         let settings = self.config.load()?;
-        let (left, old) = server::recover_cluster(&self.directories, &settings, self.accept_loss)?;
+        let RecoveryReport { surviving: left, old_state: old, abandons_split, warnings } =
+            server::recover_cluster(&self.directories, &settings, self.accept_loss)?;
         let kept = kept_settings(&old);
-        let not_kept = lost_settings(&old);
+        let not_kept = lost_settings(&old, abandons_split);
 
         let data = settings.base.storage.data_dir.display();
         if self.form.is_json() {
@@ -49,12 +52,16 @@ impl Recover {
                 "lostShards": left.lost,
                 "damaged": left.damaged,
                 "uncertainEntries": left.uncertain,
+                "warnings": warnings,
                 "kept": kept,
                 "notKept": not_kept,
             }))?;
         } else {
             for line in describe_recovery(&left) {
                 output.line(&line)?;
+            }
+            for warning in warnings {
+                output.line(&format!("warning: {warning}"))?;
             }
             for setting in kept {
                 output.line(&format!("kept: {setting}"))?;
@@ -134,14 +141,14 @@ fn kept_settings(old: &ClusterState) -> Vec<String> {
     }
 
     let postponed = old.split_postponement().seconds;
-    if postponed > 0 && old.awaits_split() {
+    if postponed > 0 && (old.awaits_split() || old.has_capability(Capability::Resharding)) {
         lines.push(format!("the postponement of the automatic split by {}", age(postponed.into())));
     }
     lines
 }
 
 /// Describes what the new cluster does not inherit from the `old` one, and how to set it again.
-fn lost_settings(old: &ClusterState) -> Vec<String> {
+fn lost_settings(old: &ClusterState, abandons_split: bool) -> Vec<String> {
     let mut lines = Vec::new();
     for (name, node) in &old.members {
         let is_draining = node.life == NodeLifecycle::Draining;
@@ -160,7 +167,7 @@ fn lost_settings(old: &ClusterState) -> Vec<String> {
         lines.push(format!("the pending replacement of node {replaced}; join node {new} instead"));
     }
 
-    if old.is_splitting() {
+    if abandons_split {
         lines.push("the running split; once the nodes have joined, run `kvstore cluster split` with the same options".to_owned());
     }
     if old.split_cancellation().is_some() {

@@ -6,16 +6,22 @@
 //! of a standalone node, like a restored backup. It becomes a cluster with a new id, so a lost node
 //! that reappears can never vote in it.
 //!
+//! All shards come from one layout (`stored_layout`). They keep their group ids, because prepared
+//! transactions refer to them.
+//!
 //! Used by `server/recover`.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::held;
 use super::meta::documents;
+use super::stored_layout::{self, ReplicaProgress};
 use crate::access::Document;
-use crate::cluster::{ClusterState, NodeName, ShardLayout};
+use crate::cluster::{ClusterState, NodeName, ShardGroups, ShardLayout};
 use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
 use crate::raft::state::{StoredReplica, StoredReplicas};
 use crate::raft::types::GroupId;
 use crate::storage::Environment;
@@ -33,6 +39,7 @@ struct RecoverableShard {
     shard: ShardId,
     /// The index of the node, and its replica; `None` if no node has a replica.
     from: Option<(usize, StoredReplica)>,
+    progress: Option<ReplicaProgress>,
 }
 
 /// A recovery plan: the cluster's metadata, and the replica from which to copy each shard.
@@ -40,6 +47,7 @@ pub struct Recovery {
     left: Vec<SurvivingNode>,
     state: ClusterState,
     users: Option<Document>,
+    groups: ShardGroups,
     shards: Vec<RecoverableShard>,
 }
 
@@ -75,25 +83,8 @@ impl Recovery {
     /// # Errors
     ///
     /// CORRUPTION for corrupt files. FAILED_PRECONDITION if no node has the cluster state.
-    pub fn plan(mut left: Vec<SurvivingNode>) -> Result<Self> {
-        let meta = match latest(&left, GroupId::META)? {
-            Some((position, _)) => left[position].remains.take(GroupId::META)?,
-            None => None,
-        };
-        let (state, users) = meta.map_or(Ok((None, None)), |meta| documents(&meta))?;
-        let state = state.ok_or_else(|| {
-            if let Some(damage) = left.iter().flat_map(|left| left.remains.damaged()).next() {
-                let message = format!("no node has an intact copy of the cluster state: {damage}");
-                return Error::new(Reason::Corruption, message);
-            }
-            let message = "none of these nodes has received the cluster state, so there is no data to recover";
-            Error::new(Reason::FailedPrecondition, message)
-        })?;
-
-        let find =
-            |shard: ShardId| Ok(RecoverableShard { shard, from: latest(&left, GroupId(shard.0))? });
-        let shards = state.serving().map(|(shard, _)| find(shard)).collect::<Result<_>>()?;
-        Ok(Self { left, state, users, shards })
+    pub fn plan(left: Vec<SurvivingNode>) -> Result<Self> {
+        Self::plan_with_layout(left, None)
     }
 
     /// The members of the cluster, according to the recovered cluster state.
@@ -139,7 +130,7 @@ impl Recovery {
     ///
     /// Engine and I/O errors.
     pub fn fill(&self, environment: &dyn Environment, scratch: &Path) -> Result<()> {
-        for RecoverableShard { shard, from } in &self.shards {
+        for RecoverableShard { shard, from, .. } in &self.shards {
             let Some((position, _)) = from else { continue };
             let copy = scratch.join(format!("shard-{}", shard.0));
             self.left[*position].remains.copy(GroupId(shard.0), environment, &copy)?;
@@ -150,20 +141,105 @@ impl Recovery {
 
 #[easy_ext::ext(RecoveryExt)]
 pub impl Recovery {
+    /// Like [`Recovery::plan`]. `recorded` is the newest layout in the nodes' identity files.
+    ///
+    /// # Errors
+    ///
+    /// See [`Recovery::plan`].
+    fn plan_with_layout(left: Vec<SurvivingNode>, recorded: Option<ShardGroups>) -> Result<Self>
+    where
+        Self: Sized,
+    {
+        let mut left = left;
+        let (state, users) = metadata(&mut left)?;
+
+        // An error matters only if the shard's layout is chosen.
+        let mut inspected = BTreeMap::new();
+        let groups = stored_layout::choose(&state, recorded, |shard| {
+            let found = inspected.entry(shard).or_insert_with(|| inspect(&mut left, shard));
+            found.as_ref().ok()?.progress
+        });
+
+        let chosen = |shard| inspected.remove(&shard).expect("the chosen layout was inspected");
+        let shards = groups.ids().map(chosen).collect::<Result<_>>()?;
+        Ok(Self { left, state, users, groups, shards })
+    }
+
     /// The last known state of the old cluster.
     fn cluster_state(&self) -> &ClusterState {
         &self.state
     }
 
-    /// The layout of the recovered shards, unless the configured shard count implies it.
-    fn custom_layout(&self) -> Option<ShardLayout> {
-        self.state.custom_layout()
+    /// The recovered shards.
+    fn groups(&self) -> ShardGroups {
+        self.groups
+    }
+
+    /// The recovered shards, unless the configured shard count implies them.
+    fn custom_groups(&self) -> Option<ShardGroups> {
+        let configured = ShardLayout::ungrouped(self.state.unsplit_id().0);
+        let default = ShardGroups::of_generation(0, configured);
+        Some(self.groups).filter(|groups| !groups.is_initial() && *groups != default)
+    }
+
+    /// Describes the effects of an interrupted resharding or restore on the recovered data.
+    fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let layout = self.groups.layout;
+        if Some(self.groups) == self.state.previous_groups() {
+            warnings.push(format!(
+                "the last split had not reached these nodes completely, so the earlier {layout} will be recovered, without the writes since that split"
+            ));
+        } else if self.groups != self.state.current_groups() {
+            warnings.push(format!(
+                "a split had copied all data, so the new {layout} will be recovered"
+            ));
+        }
+
+        for (position, found) in self.shards.iter().enumerate() {
+            if found.progress.is_some_and(|progress| progress.lacks_rows(found.shard)) {
+                warnings.push(format!(
+                    "shard {position} may lack keys of any age, because a split or a restore was still filling its surviving replica; consider restoring a backup instead"
+                ));
+            }
+        }
+        warnings
     }
 
     /// True if the recovered cluster is in etcd mode.
     fn is_etcd_mode(&self) -> bool {
         self.state.is_etcd_mode()
     }
+}
+
+/// Returns the cluster state and the users from the most up-to-date replica of the meta group.
+fn metadata(left: &mut [SurvivingNode]) -> Result<(ClusterState, Option<Document>)> {
+    let meta = match latest(left, GroupId::META)? {
+        Some((position, _)) => left[position].remains.take(GroupId::META)?,
+        None => None,
+    };
+    if let (Some(state), users) = meta.map_or(Ok((None, None)), |meta| documents(&meta))? {
+        return Ok((state, users));
+    }
+
+    if let Some(damage) = left.iter().flat_map(|left| left.remains.damaged()).next() {
+        let message = format!("no node has an intact copy of the cluster state: {damage}");
+        return Err(Error::new(Reason::Corruption, message));
+    }
+    let message =
+        "none of these nodes has received the cluster state, so there is no data to recover";
+    Err(Error::new(Reason::FailedPrecondition, message))
+}
+
+/// Finds the most up-to-date replica of `shard`, and reads its progress.
+fn inspect(left: &mut [SurvivingNode], shard: ShardId) -> Result<RecoverableShard> {
+    let from = latest(left, GroupId(shard.0))?;
+    let engine = match from {
+        Some((position, _)) => left[position].remains.replay(GroupId(shard.0))?,
+        None => None,
+    };
+    let progress = engine.map(|engine| ReplicaProgress::read(engine)).transpose()?;
+    Ok(RecoverableShard { shard, from, progress })
 }
 
 /// Returns the node with the most up-to-date log of the group.

@@ -33,7 +33,7 @@ use super::target_check::PROBE_TIMEOUT;
 use super::throttle::Throttle;
 use crate::cluster::{Capability, NodeName, VersionGate as _};
 use crate::error::{Error, Reason, Result};
-use crate::node::{Admission, GATE, Node, PAUSE_MAX, pause_writes};
+use crate::node::{Admission, Node, PAUSE_MAX, pause_writes};
 use crate::peers::RequestHandler;
 use crate::prelude::*;
 use crate::raft::Replica;
@@ -419,7 +419,7 @@ impl Agent {
     }
 
     fn remove(&self, run: Uuid) {
-        for route in self.node().map_or(&[][..], |node| node.routes()) {
+        for route in self.node().into_iter().flat_map(|node| node.shard_routes()) {
             route.barrier().release(run);
         }
         self.0.runs.lock().remove(&run);
@@ -494,7 +494,7 @@ impl Agent {
 
     /// True if this backup run is still pausing writes on any local shard.
     fn holds_any(&self, run: Uuid) -> bool {
-        self.node().is_ok_and(|node| node.routes().iter().any(|it| it.barrier().is_held_by(run)))
+        self.node().is_ok_and(|node| node.shard_routes().any(|it| it.barrier().is_held_by(run)))
     }
 
     /// Releases a shard's write barrier. Returns true if the barrier was still in effect.
@@ -595,7 +595,10 @@ impl Agent {
 /// A request that names only shard 0 may be delayed, because the leader limits the fraction of time
 /// for which writes are paused. All other requests bypass that limit.
 fn admission(shards: &[u32]) -> (Admission, Duration) {
-    if shards == [GATE.0] { (Admission::Wait, GATE_TIMEOUT) } else { (Admission::Force, PAUSE_MAX) }
+    match shards {
+        [only] if ShardId(*only).position() == 0 => (Admission::Wait, GATE_TIMEOUT),
+        _ => (Admission::Force, PAUSE_MAX),
+    }
 }
 
 fn run_ended_error() -> Error {

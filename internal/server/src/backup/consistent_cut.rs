@@ -28,6 +28,9 @@
 //! visible before T and is also in the backup. No clocks are compared, and only the leaders take
 //! part. If a barrier times out, writes resume and the attempt is discarded.
 //!
+//! Each attempt uses one layout. A source of a resharding rejects the checkpoint once it has closed,
+//! so an attempt that overlaps a switch fails, and a later attempt uses the new layout.
+//!
 //! If none of [`TRIES`] attempts succeeds, each shard is checkpointed independently and the cut is
 //! marked as inconsistent. A backup discards such a cut unless the operator has allowed it.
 
@@ -43,7 +46,7 @@ use super::rpc::BackupRequest;
 use super::survey::Survey;
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
-use crate::node::{GATE, ShardRoute};
+use crate::node::ShardRoute;
 use crate::raft::types::{GroupId, random_id};
 
 /// Number of attempts at a consistent cut.
@@ -173,7 +176,7 @@ impl Agent {
         // Shards with the same known leader share one request.
         let mut by_leader = BTreeMap::<_, Vec<u32>>::new();
         for (&shard, candidates) in shards.iter().zip(candidates) {
-            if shard == GATE.0 {
+            if shard == shards[0] {
                 gate.push((candidates, vec![shard]));
             } else if candidates.len() == 1 {
                 by_leader.entry(candidates).or_default().push(shard);

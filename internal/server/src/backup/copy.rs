@@ -17,7 +17,8 @@
 //! | field | contents |
 //! |---|---|
 //! | `magic`, `version` | `"kvstore-backup"`, `1` |
-//! | `node`, `engine`, `shards` | the source. The restoring node needs the same engine, and the same shard count unless it is 1 |
+//! | `node`, `engine`, `shards` | the source. The restoring node needs the same engine, and the same shard count unless it is 1 or there is a `generation` |
+//! | `generation` | the generation of the shard ids, omitted if it is 0; release 0.4.0 rejects a backup that has it |
 //! | `users` | the access document, omitted if it is the default; releases without access control reject a backup that has it |
 //! | `key_groups` | the key group rule, omitted if there is none; releases without key groups reject a backup that has it |
 //! | `has_leases` | `true`, or omitted; releases without leases reject a backup that has it |
@@ -45,10 +46,11 @@ use serde::{Deserialize, Serialize};
 use super::manifest::{MAGIC, seal, unseal};
 use super::target::{check_name, free_name};
 use crate::access::Document;
-use crate::cluster::{Capability, KeyGroups};
+use crate::cluster::{Capability, KeyGroups, ShardGroups};
 use crate::config::Engine;
 use crate::error::{Error, Reason, Result};
 use crate::node::RESTORE;
+use crate::node::stored_layout::ReplicaProgress;
 use crate::prelude::*;
 use crate::shard::Shard;
 use crate::state_machine::indexes::rows::ShardCatalog;
@@ -101,6 +103,9 @@ pub struct Manifest {
     /// The rule by which keys were assigned to the shards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) key_groups: Option<KeyGroups>,
+    /// The generation of the shard ids, if it is above 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) generation: Option<u32>,
     /// True if the shards may have leases or leased keys.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_leases: bool,
@@ -227,7 +232,7 @@ fn check_all_here(shards: &[Shard]) -> Result<()> {
     let here: Vec<_> = shards
         .iter()
         .filter(|shard| shard.is_here())
-        .map(|shard| shard.id().0.to_string())
+        .map(|shard| shard.id().public_number().to_string())
         .collect();
     if here.len() == shards.len() {
         return Ok(());
@@ -248,11 +253,24 @@ fn write(
     users: &Document,
 ) -> Result<CopySummary> {
     check_all_here(shards)?;
+    let groups = shards.first().and_then(|shard| shard.route().current_groups());
+    if groups.is_some_and(|groups| !groups.contains(shards[0].id())) {
+        let message = "the cluster has just been split; start the backup again";
+        return Err(Error::new(Reason::NotServing, message));
+    }
+
     let (mut keys, mut has_leases) = (0, false);
     let mut index_version = None;
     let mut etcd = false;
     for (number, shard) in (0..).zip(shards) {
         let engine = shard.engine()?;
+        if ReplicaProgress::read(&*engine)?.lacks_rows(shard.id()) {
+            let message = format!(
+                "this node is still receiving shard {number} from a split or a restore; retry when that has finished"
+            );
+            return Err(Error::new(Reason::NotServing, message));
+        }
+
         // Check before and after, because a lease or an index may be added or removed in between.
         has_leases |= copied_leases::has_leases(&*engine)?;
         index_version = index_version.max(version_of_indexes(&*engine)?);
@@ -272,8 +290,8 @@ fn write(
         engine: engine.to_owned(),
         shards: u32::try_from(shards.len()).expect("the configuration allows few shards"),
         users: Some(users).filter(|users| **users != Document::default()).cloned(),
-        // The rule does not apply to the unsplit shard, even if the split has ended meanwhile.
-        key_groups: shards.get(1).and_then(|shard| shard.route().key_groups()),
+        key_groups: groups.and_then(|groups| groups.layout.key_groups),
+        generation: groups.map(ShardGroups::generation).filter(|generation| *generation > 0),
         has_leases,
         has_indexes: index_version.is_some(),
         index_version: index_version.filter(|version| *version > Capability::Indexes.since()),

@@ -15,12 +15,15 @@
 //! The client may stop at any point. The attempt number includes the backup's fingerprint, so
 //! restoring the same backup resumes after the parts already loaded, and restoring another backup
 //! starts over.
+//!
+//! A restore and a resharding exclude each other. A resharding that begins once all shards are
+//! receiving waits for the restore. If it begins earlier, the restore fails before it loads a row.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::agent::{Agent, RestoreState};
@@ -145,12 +148,8 @@ impl Agent {
             let is_current = state.serving().map(|(id, _)| id.0).eq(shards.iter().copied());
             (is_current && !state.is_splitting()).then(|| state.claim_copy(newest)).transpose()
         };
-        let first = self.node()?.meta().change(claim).await?.ok_or_else(|| {
-            Error::new(
-                Reason::NotServing,
-                "the cluster's initial shard is being split; retry when the split is complete",
-            )
-        })?;
+        let first = self.node()?.meta().change(claim).await?;
+        let first = first.ok_or_else(|| if waits { split_waits() } else { being_split() })?;
         let run = first + fingerprint;
 
         // Check for existing keys only in shards that still serve clients, because a shard that is
@@ -170,8 +169,27 @@ impl Agent {
             return Err(holds_keys());
         }
 
-        self.step_all(&shards, &Split::Receive { attempt: run }).await?;
+        self.begin_receiving(&shards, run).await?;
         Ok(RestoreProgress { run, parts: vec![Some(0); shards.len()] })
+    }
+
+    /// Clears the shards and makes them wait for the rows of `run`, unless a resharding has begun.
+    async fn begin_receiving(&self, shards: &[u32], run: u64) -> Result<()> {
+        let receive = Split::Receive { attempt: run };
+        let received = join_all(shards.chunks(1).map(|one| self.step_all(one, &receive))).await;
+
+        let meta = self.node()?.meta();
+        if !meta.confirmed().await?.is_splitting() {
+            return received.into_iter().collect();
+        }
+
+        // The resharding may already have checked for a restore, and would then reopen partly
+        // loaded shards. Reopen them while they are empty. A shard that rejects this step has been
+        // taken over by the resharding.
+        let last_version = version_floor(Version::ABSENT, meta.route().wall_clock()?);
+        let serve = Split::Serve { attempt: run, last_version };
+        join_all(shards.chunks(1).map(|one| self.step_all(one, &serve))).await;
+        Err(being_split())
     }
 
     /// Loads one numbered batch of documents (part `number`) into the shard that owns a hash slice.
@@ -247,7 +265,14 @@ impl Agent {
                 Error::new(Reason::InvalidRequest, message)
             })
         };
-        let rows = ids.into_iter().map(row).collect::<Result<_>>()?;
+        let rows: Vec<_> = ids.into_iter().map(row).collect::<Result<_>>()?;
+
+        if rows.iter().any(request_rows::is_merged)
+            && !self.node()?.has_capability(Capability::Resharding)
+        {
+            let message = "the request ids of merged shards need cluster version 5; run `kvstore cluster upgrade`, and repeat the restore";
+            return Err(Error::new(Reason::FailedPrecondition, message));
+        }
         self.load_part(run, slice, number, rows).await
     }
 
@@ -303,8 +328,8 @@ impl Agent {
         Ok(attempt)
     }
 
-    /// Waits for the split of the initial shard, which a new cluster with more nodes than replicas
-    /// runs just after it becomes ready.
+    /// Waits for a resharding, such as the one that a new cluster with more nodes than replicas runs
+    /// just after it becomes ready.
     async fn wait_for_split(&self) -> Result<()> {
         let start = Instant::now();
         while let Some(state) = self.node()?.meta().state() {
@@ -321,8 +346,12 @@ impl Agent {
             if shards.iter().any(|shard| shard.parts.is_some()) {
                 break;
             }
+            if state.is_splitting() && shards.iter().any(|shard| !shard.is_empty) {
+                return Err(holds_keys());
+            }
             if start.elapsed() > SPLIT_TIMEOUT {
-                let message = "the cluster's initial shard is still being split; check that all nodes are up, and retry";
+                let message =
+                    "the cluster is still being split; check that all nodes are up, and retry";
                 return Err(Error::new(Reason::FailedPrecondition, message));
             }
             sleep(POLL_INTERVAL).await;
@@ -342,6 +371,15 @@ impl Agent {
             async |shard: &u32| self.route(*shard)?.take_step(step.clone(), STEP_TIMEOUT).await;
         try_join_all(shards.iter().map(take)).await.map(drop)
     }
+}
+
+fn being_split() -> Error {
+    Error::new(Reason::NotServing, "the cluster is being split; retry when the split is complete")
+}
+
+fn split_waits() -> Error {
+    let message = "a split is waiting for an interrupted restore that this backup cannot resume; run `kvstore cluster split --cancel`, and retry";
+    Error::new(Reason::FailedPrecondition, message)
 }
 
 fn holds_keys() -> Error {

@@ -5,7 +5,7 @@
 //!
 //! | field | contents |
 //! |---|---|
-//! | `magic`, `version` | `"kvstore-backup"`; `2`, `3` with `keyGroups` or leases, `4` with `anchor`, or `5` with `etcd` |
+//! | `magic`, `version` | `"kvstore-backup"`; `2`, `3` with `keyGroups` or leases, `4` with `anchor`, `5` with `etcd`, or `6` with shard ids above generation 0 |
 //! | `cluster`, `engine` | the source; the backup can be restored into any cluster with any engine |
 //! | `madeMs` | start time, in milliseconds since the Unix epoch |
 //! | `consistent` | true if the backup is consistent across shards |
@@ -25,6 +25,7 @@ use super::settings::SavedSettings;
 use super::target::is_name;
 use crate::access::Document;
 use crate::cluster::KeyGroups;
+use crate::types::GENERATION_STRIDE;
 
 pub(super) const MAGIC: &str = "kvstore-backup";
 
@@ -44,6 +45,10 @@ const VERSION_ANCHOR: u32 = 4;
 
 /// The version of a backup in etcd mode, whose rows older releases cannot decode.
 const VERSION_ETCD: u32 = 5;
+
+/// The version of a backup of a resharded cluster, whose request id rows older releases cannot
+/// decode.
+const VERSION_GENERATIONS: u32 = 6;
 
 /// The contents of a backup.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -149,10 +154,10 @@ impl BackupManifest {
         users: Option<Document>,
         shards: Vec<ManifestShard>,
     ) -> Self {
-        let (magic, version) = (MAGIC.to_owned(), VERSION);
+        let is_resharded = shards.iter().any(|shard| shard.shard >= GENERATION_STRIDE);
         Self {
-            magic,
-            version,
+            magic: MAGIC.to_owned(),
+            version: if is_resharded { VERSION_GENERATIONS } else { VERSION },
             cluster,
             engine,
             made_ms,
@@ -167,10 +172,11 @@ impl BackupManifest {
         }
     }
 
-    /// Records the cluster's key group rule, unless the backup was taken before the split.
+    /// Records the cluster's key group rule, unless the backup has a single shard.
     pub(super) fn with_key_groups(mut self, rule: Option<KeyGroups>) -> Self {
         if rule.is_some() && self.shards.len() > 1 {
-            (self.version, self.key_groups) = (VERSION_KEY_GROUPS, rule);
+            self.version = self.version.max(VERSION_KEY_GROUPS);
+            self.key_groups = rule;
         }
         self
     }
@@ -231,10 +237,10 @@ impl BackupManifest {
         let read = serde_json::from_slice::<Self>(json);
         let listed =
             read.map_err(|error| format!("the manifest has an unsupported format: {error}"))?;
-        if listed.magic != MAGIC || !(VERSION..=VERSION_ETCD).contains(&listed.version) {
+        if listed.magic != MAGIC || !(VERSION..=VERSION_GENERATIONS).contains(&listed.version) {
             let version = listed.version;
             return Err(format!(
-                "the manifest has version {version}; this release reads versions {VERSION} to {VERSION_ETCD}"
+                "the manifest has version {version}; this release reads versions {VERSION} to {VERSION_GENERATIONS}"
             ));
         }
         let names = listed.shards.iter().flat_map(|shard| &shard.files).map(|file| &file.name);
@@ -336,6 +342,17 @@ mod tests {
         assert_eq!((etcd.version, etcd.etcd), (5, true));
         assert_eq!(BackupManifest::decode(&etcd.encode()), Ok(etcd));
         assert!(ordinary.contains(r#""version":2"#) && !ordinary.contains("etcd"), "{ordinary}");
+    }
+
+    #[test]
+    fn manifest_of_a_resharded_cluster_has_version_6() {
+        let json = r#"{"magic":"kvstore-backup","version":6,"engine":"lsm","madeMs":5,
+            "cluster":"00000000-0000-0000-0000-000000000000","consistent":true,"shards":[
+            {"shard":20000,"node":"n1","keys":3,"lastVersion":7,"nowMs":1,"files":[]}]}"#;
+        let stored = BackupManifest::decode(&seal(json.into())).expect("format 6");
+
+        let source = (Uuid::nil(), "lsm".to_owned());
+        assert_eq!(BackupManifest::new(source, 5, true, None, stored.shards.clone()), stored);
     }
 
     #[test]

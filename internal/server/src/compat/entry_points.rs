@@ -57,5 +57,5 @@ pub fn recover(
     is_confirmed: bool,
 ) -> Result<SurvivingCluster, Error> {
     recover_cluster(directories, &NodeSettings::from_config(config), is_confirmed)
-        .map(|(report, _)| report)
+        .map(|report| report.surviving)
 }

@@ -42,7 +42,8 @@
 //! | `members` | the last known members, name to incarnation; only when formed |
 //! | `secured` | `true`; only if authentication is required |
 //! | `cluster-version` | the last known cluster version (`cluster/state`); absent for 1 |
-//! | `layout` | the shard count and key group rule of the data; only with key groups or fewer shards than `shards`, and with `cluster-version` 3 or newer |
+//! | `layout` | the shard count and key group rule of the data; only with key groups, another count than `shards` or a `generation`, and with `cluster-version` 3 or newer |
+//! | `generation` | the generation of the shard ids; only above 0, with `layout` and with `cluster-version` 5 or newer |
 //! | `etcd` | `true`; only in etcd mode, with `cluster-version` 4 or newer, and not while forming or joining |
 //! | `revision` | the revision of the member list; absent for the initial list |
 
@@ -59,9 +60,11 @@ use uuid::Uuid;
 pub(super) use self::etcd_mode::records_etcd_mode;
 use super::{Error, unused};
 use crate::cluster::{
-    Capability, ClusterIdentity, Incarnation, MembershipState, NodeName, Release, ShardLayout, list,
+    Capability, ClusterIdentity, Incarnation, MembershipState, NodeName, Release, ShardGroups,
+    ShardLayout, list,
 };
 use crate::config::{Config, NodeSettings};
+use crate::types::GENERATION_STRIDE;
 use crate::util::fs::{DirLock, FileSystem, LOCK_FILE, read_sealed, write_sealed};
 
 pub const FILE: &str = "identity.json";
@@ -89,8 +92,8 @@ pub(super) struct Identity {
     pub(super) is_secured: bool,
     /// The last known cluster version.
     pub(super) cluster_version: u32,
-    /// The layout of the data, if it has key groups or fewer shards than `shards`.
-    pub(super) layout: Option<ShardLayout>,
+    /// The groups that hold the data, unless `shards` implies them.
+    pub(super) layout: Option<ShardGroups>,
     /// True if the data belongs to a cluster in etcd mode.
     pub(super) is_etcd_mode: bool,
 }
@@ -131,6 +134,8 @@ struct Record {
     cluster_version: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     layout: Option<ShardLayout>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    generation: Option<u32>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     etcd: bool,
 }
@@ -155,7 +160,10 @@ impl Record {
             _ => return None,
         };
 
-        let Self { incarnation, node, engine, shards, secured: is_secured, layout, .. } = self;
+        let first = self.generation.unwrap_or(0).checked_mul(GENERATION_STRIDE)?;
+        let layout = self.layout.map(|layout| ShardGroups { first, layout });
+
+        let Self { incarnation, node, engine, shards, secured: is_secured, .. } = self;
         let cluster_version = self.cluster_version.unwrap_or(1);
         Some(Identity {
             incarnation,
@@ -201,7 +209,8 @@ impl Record {
             revision: None,
             secured: is_secured,
             cluster_version: Some(cluster_version).filter(|version| *version > 1),
-            layout,
+            layout: layout.map(|groups| groups.layout),
+            generation: layout.map(ShardGroups::generation).filter(|generation| *generation > 0),
             etcd: is_etcd_mode,
         };
 
@@ -299,7 +308,7 @@ impl DataDirectory {
     pub(super) fn set_layout(
         &mut self,
         fs: &dyn FileSystem,
-        layout: Option<ShardLayout>,
+        layout: Option<ShardGroups>,
     ) -> Result<(), Error> {
         self.change(fs, self.identity.clone().with_layout(layout.or(self.identity.layout)))
     }
@@ -316,8 +325,12 @@ impl DataDirectory {
 impl Identity {
     /// Sets the layout. A custom layout raises the cluster version, so that older releases refuse
     /// to open the directory.
-    fn with_layout(self, layout: Option<ShardLayout>) -> Self {
-        let needed = layout.map_or(1, |_| Capability::ShardLayouts.since());
+    fn with_layout(self, layout: Option<ShardGroups>) -> Self {
+        let needed = match layout.map(ShardGroups::generation) {
+            None => 1,
+            Some(0) => Capability::ShardLayouts.since(),
+            Some(_) => Capability::Resharding.since(),
+        };
         Self { layout, cluster_version: self.cluster_version.max(needed), ..self }
     }
 
@@ -326,7 +339,7 @@ impl Identity {
         fs: &dyn FileSystem,
         directory: &Path,
         config: &Config,
-        layout: Option<ShardLayout>,
+        layout: Option<ShardGroups>,
         is_etcd_mode: bool,
     ) -> Result<(), Error> {
         let place = ClusterRole::Standalone(Uuid::new_v4());
@@ -340,7 +353,7 @@ impl Identity {
         &self,
         fs: &dyn FileSystem,
         directory: &Path,
-        layout: Option<ShardLayout>,
+        layout: Option<ShardGroups>,
     ) -> Result<(), Error> {
         let incarnation = Incarnation(Uuid::new_v4());
         let place = ClusterRole::Standalone(Uuid::new_v4());

@@ -31,7 +31,7 @@ use super::identity::DataDirectory;
 use super::{recovered_settings, restore};
 use crate::cluster::{
     ClusterIdentity, ClusterState, EtcdMembers as _, Incarnation, JoiningNode, MembershipState,
-    NodeName, Release, Settings, ShardLayout, Weight, Zone, automatic_factor, needs_renewal,
+    NodeName, Release, Settings, ShardGroups, Weight, Zone, automatic_factor, needs_renewal,
 };
 use crate::config::{Config, Renew};
 use crate::error::Reason;
@@ -58,7 +58,7 @@ pub(super) struct Membership {
     seeds: Vec<Endpoint>,
     local: Arc<LocalPeer>,
     /// The layout of a cluster that this node bootstraps, or `None` for one unsplit shard.
-    initial_layout: Option<ShardLayout>,
+    initial_layout: Option<ShardGroups>,
 }
 
 impl Membership {
@@ -73,7 +73,7 @@ impl Membership {
         fs: &Arc<dyn FileSystem>,
         grpc_port: u16,
         local: &Arc<LocalPeer>,
-        initial_layout: Option<ShardLayout>,
+        initial_layout: Option<ShardGroups>,
     ) -> Result<Self, Error> {
         let mut about = about(config, grpc_port);
         let members = &config.cluster.members;
@@ -232,7 +232,7 @@ impl Membership {
             MembershipState::Formed(known) => known.revision < formed.revision,
             MembershipState::Forming(_) | MembershipState::Joining => true,
         };
-        let layout = state.custom_layout();
+        let layout = state.custom_groups();
         let is_new_layout = layout.is_some() && layout != directory.identity.layout;
         let is_new_version = state.version > directory.identity.cluster_version;
         let is_new_mode = state.is_etcd_mode() && !directory.identity.is_etcd_mode;
@@ -367,7 +367,7 @@ pub(super) fn first_state(
     config: &Config,
     formed: &ClusterIdentity,
     address: &str,
-    layout: Option<ShardLayout>,
+    layout: Option<ShardGroups>,
     is_etcd_mode: bool,
     has_default_factor: bool,
 ) -> ClusterState {
@@ -405,7 +405,7 @@ pub(super) fn first_state(
             state
         }
         _ if is_etcd_mode => ClusterState::found_etcd(founders, ring.shards, settings),
-        Some(layout) => ClusterState::found_split(founders, ring.shards, layout, settings),
+        Some(layout) => ClusterState::found_with_groups(founders, ring.shards, layout, settings),
         None => ClusterState::found_whole(founders, ring.shards, settings),
     }
 }

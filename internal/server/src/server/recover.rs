@@ -28,7 +28,7 @@ pub struct SurvivingCluster {
     pub members: Vec<NodeName>,
     /// The number of shards.
     pub shards: usize,
-    /// The ids of the shards that are lost with all their keys.
+    /// The numbers of the shards that are lost with all their keys.
     pub lost: Vec<u32>,
     /// A description of each corrupt replica that was skipped.
     pub damaged: Vec<String>,
@@ -37,9 +37,21 @@ pub struct SurvivingCluster {
     pub uncertain: u64,
 }
 
+/// The result of [`recover_cluster`].
+pub struct RecoveryReport {
+    /// The data that can be recovered.
+    pub surviving: SurvivingCluster,
+    /// The last known state of the old cluster.
+    pub old_state: ClusterState,
+    /// True if the old cluster was resharding, and its sources are recovered.
+    pub abandons_split: bool,
+    /// The effects of an interrupted resharding or restore on the data.
+    pub warnings: Vec<String>,
+}
+
 /// Reports which data can be recovered from `directories`. If `is_confirmed` is set, also writes
 /// that data to the configured data directory, under the node id of the first source directory.
-/// Returns the report and the last state of the old cluster. Performs blocking I/O.
+/// Performs blocking I/O.
 ///
 /// # Errors
 ///
@@ -50,14 +62,16 @@ pub fn recover_cluster(
     directories: &[PathBuf],
     settings: &NodeSettings,
     is_confirmed: bool,
-) -> Result<(SurvivingCluster, ClusterState), Error> {
+) -> Result<RecoveryReport, Error> {
     let config = &settings.base;
     let failed = |error: crate::error::Error| Error::Foreign(error.to_string());
     let fs: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
     let mut first: Option<(Uuid, &Path, Identity)> = None;
     let mut nodes: Vec<node::SurvivingNode> = Vec::new();
+    let mut layouts = Vec::new();
     for directory in directories {
         let (cluster, identity) = member(directory)?;
+        layouts.extend(identity.layout);
         let name = NodeName(identity.node.clone());
         let (known, other, _) = first.get_or_insert((cluster, directory.as_path(), identity));
         if *known != cluster {
@@ -77,17 +91,19 @@ pub fn recover_cluster(
         ));
     };
 
-    let recovery = Recovery::plan(nodes).map_err(failed)?;
+    let recorded = layouts.into_iter().max_by_key(|groups| groups.generation());
+    let recovery = Recovery::plan_with_layout(nodes, recorded).map_err(failed)?;
     if settings.etcd.enabled && !recovery.is_etcd_mode() {
         let message = "the cluster was not in etcd mode, and a recovery cannot change the mode; remove --etcd (kvstore.etcd.enabled)";
         return Err(Error::Foreign(message.to_owned()));
     }
 
-    let left = SurvivingCluster {
+    let groups = recovery.groups();
+    let surviving = SurvivingCluster {
         nodes: recovery.nodes().cloned().collect(),
         members: recovery.members().cloned().collect(),
         shards: recovery.count(),
-        lost: recovery.lost().iter().map(|shard| shard.0).collect(),
+        lost: recovery.lost().iter().filter_map(|shard| groups.position(*shard)).collect(),
         damaged: recovery.damaged(),
         uncertain: recovery.uncertain(),
     };
@@ -107,7 +123,10 @@ pub fn recover_cluster(
         }
         populate::finish(data)?;
     }
-    Ok((left, recovery.cluster_state().clone()))
+
+    let old_state = recovery.cluster_state().clone();
+    let abandons_split = old_state.next_groups().is_some_and(|next| next != groups);
+    Ok(RecoveryReport { surviving, old_state, abandons_split, warnings: recovery.warnings() })
 }
 
 /// Returns the cluster and the identity of a data directory.
@@ -148,5 +167,5 @@ fn fill(recovery: &Recovery, identity: &Identity, config: &Config) -> Result<(),
     recovered_settings::write(&RealFileSystem, &config.storage.data_dir, recovery.cluster_state())?;
 
     let identity = identity.clone().with_etcd_mode(recovery.is_etcd_mode());
-    identity.recovered(&RealFileSystem, &config.storage.data_dir, recovery.custom_layout())
+    identity.recovered(&RealFileSystem, &config.storage.data_dir, recovery.custom_groups())
 }

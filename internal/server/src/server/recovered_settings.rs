@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Error;
 use crate::backup::SavedSettings;
-use crate::cluster::{ClusterState, EtcdMembers as _, TransitionError};
+use crate::cluster::{
+    Capability, ClusterState, EtcdMembers as _, TransitionError, VersionGate as _,
+};
 use crate::util::fs::{FileSystem, read_file, replace_file};
 
 /// The JSON file in the data directory.
@@ -31,7 +33,9 @@ impl RecoveredSettings {
     fn apply_to(&self, state: &mut ClusterState) -> Result<(), TransitionError> {
         self.settings.apply_to(state)?;
         state.set_automatic_factor(self.automatic_factor);
-        if self.split_postponed_seconds > 0 && state.awaits_split() {
+
+        let may_split = state.awaits_split() || state.has_capability(Capability::Resharding);
+        if self.split_postponed_seconds > 0 && may_split {
             state.postpone_split(self.split_postponed_seconds)?;
         }
         Ok(())

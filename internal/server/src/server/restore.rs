@@ -8,8 +8,9 @@ use super::identity::Identity;
 use super::populate::{self, DirectoryState};
 use crate::access::{DOCUMENT_BYTES_MAX, Document};
 use crate::backup::{self, Manifest, shard_directory};
-use crate::cluster::{Capability, ShardLayout};
-use crate::config::{Engine, NodeSettings};
+use crate::cluster::{Capability, ShardGroups, ShardLayout};
+use crate::config::{Config, Engine, NodeSettings};
+use crate::types::GENERATION_STRIDE;
 use crate::util::fs::{FileSystem, RealFileSystem, read_file, replace_file};
 
 /// The file in a data directory that holds the users of a restored backup. The first start
@@ -81,15 +82,7 @@ pub fn restore_node(path: &Path, settings: &NodeSettings) -> Result<Manifest, Er
         )));
     }
 
-    // An unsplit shard can be split into any number of shards.
-    let slices = config.hash_ring.shards;
-    if manifest.shards != slices && manifest.shards != 1 {
-        return Err(Error::Foreign(format!(
-            "the backup has {} shards; set kvstore.hash-ring.shards: {}",
-            manifest.shards, manifest.shards
-        )));
-    }
-
+    let groups = restored_groups(&manifest, config)?;
     if populate::classify(directory)? != DirectoryState::Free {
         return Err(Error::Foreign(format!(
             "{} is not empty; a backup must be restored into an empty data directory",
@@ -97,17 +90,47 @@ pub fn restore_node(path: &Path, settings: &NodeSettings) -> Result<Manifest, Er
         )));
     }
 
-    let first = if manifest.shards == slices && !manifest.etcd { 0 } else { slices };
     populate::fill(config, manifest.users.as_ref(), |environment, _| {
         let install = |shard| {
-            environment.install(&shard_directory(first + shard), &path.join(shard_directory(shard)))
+            environment
+                .install(&shard_directory(groups.id(shard).0), &path.join(shard_directory(shard)))
         };
         (0..manifest.shards).try_for_each(install).map_err(|error| error.to_string())
     })?;
 
-    let layout =
-        manifest.key_groups.map(|rule| ShardLayout { shards: slices, key_groups: Some(rule) });
+    let layout = Some(groups).filter(|it| it.generation() > 0 || it.layout.key_groups.is_some());
     Identity::restored(&RealFileSystem, directory, config, layout, manifest.etcd)?;
     populate::finish(directory)?;
     Ok(manifest)
+}
+
+/// Returns the groups into which the backup's shards are restored.
+fn restored_groups(manifest: &Manifest, config: &Config) -> Result<ShardGroups, Error> {
+    let layout = ShardLayout { shards: manifest.shards, key_groups: manifest.key_groups };
+    let configured = config.hash_ring.shards;
+    let needed = Capability::Resharding.since();
+
+    match manifest.generation {
+        Some(_) if config.cluster.version_max.is_some_and(|version| version < needed) => {
+            Err(Error::Foreign(format!(
+                "the backup is of a resharded cluster, which needs cluster version {needed}; unset kvstore.cluster.version-max"
+            )))
+        }
+        // The shards keep their ids, because prepared transactions refer to them.
+        Some(generation) if (1..u32::MAX / GENERATION_STRIDE).contains(&generation) => {
+            Ok(ShardGroups::of_generation(generation, layout))
+        }
+        Some(generation) => {
+            Err(Error::Foreign(format!("the backup has the invalid generation {generation}")))
+        }
+        None if layout.shards == configured && !manifest.etcd => {
+            Ok(ShardGroups::of_generation(0, layout))
+        }
+        // An unsplit shard can be split into any number of shards.
+        None if layout.shards == 1 => Ok(ShardGroups::initial(configured)),
+        None => Err(Error::Foreign(format!(
+            "the backup has {0} shards; set kvstore.hash-ring.shards: {0}",
+            layout.shards
+        ))),
+    }
 }

@@ -118,6 +118,13 @@ impl StoredReplicas {
         Ok(Some(engine))
     }
 
+    /// Like [`Self::take`], but keeps the engine for [`Self::copy`]. Afterwards, [`Self::find`] no
+    /// longer counts the group's uncertain entries.
+    pub(crate) fn replay(&mut self, id: GroupId) -> Result<Option<&ClosedEngine>> {
+        let Some(engine) = self.take(id)? else { return Ok(None) };
+        Ok(Some(self.engines.entry(engine.name().to_owned()).or_insert(engine)))
+    }
+
     /// Copies the replica of group `id`, with all log entries applied, into `environment`, where it
     /// becomes the group's initial storage engine (generation 0). The directory `scratch` must not
     /// exist.

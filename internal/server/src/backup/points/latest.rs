@@ -11,12 +11,16 @@ use super::format::{PointManifest, PointName, PointShard};
 use super::index::{CLOCK_TOLERANCE_MS, PointIndex, last_until};
 use crate::backup::{BackupManifest, BackupTarget};
 use crate::error::{Error, Result};
+use crate::prelude::*;
+use crate::types::ShardId;
 
 /// A summary of the shards' version counters, which never decreases within one cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DataVersion {
     /// Compared first, because it also orders the states before and after a split.
     highest: u64,
+    /// Compared before the sum, which falls when shards are merged.
+    generation: u32,
     sum: u128,
 }
 
@@ -26,7 +30,7 @@ pub struct LatestPoint(PointManifest);
 
 impl DataVersion {
     pub fn of_backup(backup: &BackupManifest) -> Self {
-        Self::new(backup.shards.iter().map(|shard| shard.last_version))
+        Self::new(backup.shards.iter().map(|shard| (shard.shard, shard.last_version)))
     }
 
     pub(super) fn of_point(point: &PointManifest) -> Self {
@@ -34,17 +38,18 @@ impl DataVersion {
     }
 
     pub(super) fn of_shards(shards: &[PointShard]) -> Self {
-        Self::new(shards.iter().map(|shard| shard.summary.last_version))
+        Self::new(shards.iter().map(|shard| (shard.shard, shard.summary.last_version)))
     }
 
-    /// True if this data has a version that no shard of `other` has reached.
+    /// True if this data has a version or a layout that `other` has not reached.
     pub(super) const fn exceeds(self, other: Self) -> bool {
-        self.highest > other.highest
+        self.highest > other.highest || self.generation > other.generation
     }
 
-    fn new(counters: impl Iterator<Item = u64>) -> Self {
-        counters.fold(Self::default(), |version, counter| Self {
+    fn new(counters: impl Iterator<Item = (u32, u64)>) -> Self {
+        counters.fold(Self::default(), |version, (shard, counter)| Self {
             highest: version.highest.max(counter),
+            generation: ShardId(shard).generation(),
             sum: version.sum + u128::from(counter),
         })
     }
@@ -92,5 +97,17 @@ impl PointIndex {
             (DataVersion::of_point(point), changes.sum::<u128>(), point.name)
         };
         Ok(candidates.into_iter().max_by_key(order).map(LatestPoint))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merged_data_is_newer_even_without_a_write() {
+        let before = DataVersion::new([(0, 7), (1, 9)].into_iter());
+        let after = DataVersion::new([(10_000, 9)].into_iter());
+        assert!(after > before && after.exceeds(before) && !before.exceeds(after));
     }
 }

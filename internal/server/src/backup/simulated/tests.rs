@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::*;
 use crate::backup::tests::Play;
-use crate::cluster::{Capability, KeyGroups, ShardLayout, VersionGate as _};
+use crate::cluster::{Capability, KeyGroups, ShardGroups, ShardLayout, VersionGate as _};
 use crate::command::{
     Change, Command, LeaseCommand, Operation, Outcome, TtlSeconds, Txn, new_lease_id,
 };
@@ -99,6 +99,24 @@ impl TestCluster {
         let keys = (0..KEYS).map(key).filter(|key| self.shard_of(key) == shard);
         let entries = keys.map(|key| (key, Value::Json("1".into()))).collect();
         self.propose(shard, Change::PutMany { entries, ttl: None }, Some("batch")).await
+    }
+
+    async fn begin_resharding(&self, shards: u32) {
+        let agent = self.agent();
+        let node = agent.node().expect("it runs");
+        wait("the cluster has its version", || node.has_capability(Capability::Resharding)).await;
+
+        let all = agent.members().into_iter().collect();
+        let layout = ShardLayout::ungrouped(shards);
+        node.meta().change(|state| state.begin_resharding(layout, &all)).await.expect("it begins");
+    }
+
+    fn groups(&self) -> Option<ShardGroups> {
+        Some(self.agent().node().ok()?.meta().state()?.current_groups())
+    }
+
+    fn has_shards(&self, shards: u32) -> bool {
+        self.groups().is_some_and(|groups| groups.layout.shards == shards)
     }
 
     async fn back_up(&self, slices: u32) -> SimBackup {
@@ -208,7 +226,9 @@ fn retry_of_a_partial_batch_is_never_falsely_acknowledged() {
     simulate(1, async || {
         let epoch = Instant::now();
         let source = TestCluster::start(2, 1, epoch).await;
-        assert!(matches!(source.put_batch_part(0).await, Outcome::PutMany { count: 1.. }));
+        let Outcome::PutMany { count: saved @ 1.. } = source.put_batch_part(0).await else {
+            panic!("the first shard stores its part");
+        };
         for shards in [1, 2, 4] {
             let backup = source.back_up(shards).await;
             let target = TestCluster::start(shards, 1, epoch).await;
@@ -222,7 +242,9 @@ fn retry_of_a_partial_batch_is_never_falsely_acknowledged() {
                 let outcome = target.put_batch_part(shard).await;
                 let written = leader.state().last_version().0 - before.0;
                 match outcome {
-                    Outcome::RequestIdReused => assert_eq!((shards, written), (1, 0)),
+                    Outcome::PutMany { count } if shards == 1 => {
+                        assert_eq!(written, u64::from(count - saved));
+                    }
                     Outcome::PutMany { count } if shard < shards / 2 => {
                         assert_eq!(written, 0, "{count} keys of shard {shard} were in the backup");
                     }
@@ -295,4 +317,80 @@ fn lease_moves_to_its_new_home_with_its_owner_and_remaining_time() {
         }
         target.play.cluster.end().await;
     });
+}
+
+#[test]
+fn backups_around_a_switch_have_every_key_once() {
+    simulate(1, async || {
+        let cluster = TestCluster::start(2, 1, Instant::now()).await;
+        cluster.put_all().await;
+
+        for shards in [5, 1, 3] {
+            cluster.begin_resharding(shards).await;
+            for attempt in 0.. {
+                assert!(attempt < 1_000, "the backups starve the switch");
+                let has_switched = cluster.has_shards(shards);
+                assert_eq!(cluster.back_up(1).await.documents().count(), KEYS as usize);
+                if has_switched {
+                    break;
+                }
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        }
+        cluster.play.cluster.end().await;
+    });
+}
+
+#[test]
+fn resharding_waits_for_a_restore_and_then_fences_it() {
+    simulate(1, async || {
+        let epoch = Instant::now();
+        let source = TestCluster::start(2, 1, epoch).await;
+        source.put_all().await;
+        let backup = source.back_up(3).await;
+        source.play.cluster.end().await;
+
+        // The restore waits for the first resharding, and the second one waits for the restore.
+        let target = TestCluster::start(2, 1, epoch).await;
+        let agent = target.agent();
+        target.begin_resharding(3).await;
+        let run = backup.load(&agent).await.expect("no faults").run;
+        target.begin_resharding(1).await;
+        tokio::time::sleep(Duration::from_secs(30)).await;
+        assert!(target.has_shards(3));
+
+        let error = agent.begin_load(8).await.expect_err("another backup");
+        assert!(error.message().contains("--cancel"), "{error}");
+        backup.restore(&agent).await.expect("it resumes");
+        wait("the layout switches", || target.has_shards(1)).await;
+
+        agent.load(run, 0, 0, Vec::new()).await.expect_err("the restore has ended");
+        agent.end_load(run, Version::ABSENT, true).await.expect_err("the restore has ended");
+        agent.begin_load(7).await.expect_err("the cluster holds keys");
+        assert_eq!(target.back_up(1).await.documents().count(), KEYS as usize);
+        target.play.cluster.end().await;
+    });
+}
+
+#[test]
+fn restore_that_races_with_a_resharding_blocks_neither() {
+    for delay in [0, 5, 10, 15, 20, 30, 50] {
+        simulate(delay, async || {
+            let cluster = TestCluster::start(3, delay, Instant::now()).await;
+            let agent = cluster.agent();
+            tokio::time::sleep(Duration::from_secs(2)).await;
+
+            let reshard = async {
+                tokio::time::sleep(Duration::from_millis(delay)).await;
+                cluster.begin_resharding(2).await;
+            };
+            if let (Ok(restore), ()) = tokio::join!(agent.begin_load(7), reshard) {
+                tokio::time::sleep(Duration::from_secs(5)).await;
+                let ended = agent.end_load(restore.run, Version::ABSENT, false).await;
+                ended.unwrap_or_else(|error| panic!("after {delay} ms: {error}"));
+            }
+            wait("the layout switches", || cluster.has_shards(2)).await;
+            cluster.play.cluster.end().await;
+        });
+    }
 }

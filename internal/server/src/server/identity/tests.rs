@@ -389,3 +389,17 @@ fn identity_in_etcd_mode_keeps_its_format() {
     let text = std::fs::read_to_string(ordinary.directory.path().join(FILE)).expect("a file");
     assert!(!text.contains("etcd"), "{text}");
 }
+
+#[test]
+fn generation_is_stored_and_excludes_older_releases() {
+    let world = World::new();
+    let groups = Some(ShardGroups::of_generation(2, ShardLayout::ungrouped(40)));
+    let mut directory = open_directory(&world.config).expect("a fresh directory");
+    directory.set_layout(&RealFileSystem, groups).expect("writable");
+    drop(directory);
+
+    let text = std::fs::read_to_string(world.directory.path().join(FILE)).expect("readable");
+    assert!(text.contains(r#""layout":{"shards":40},"generation":2"#), "{text}");
+    assert_eq!(world.open().map(|identity| identity.layout), Ok(groups));
+    assert!(world.refusal(|config| config.cluster.version_max = Some(4)).contains("version 5"));
+}
