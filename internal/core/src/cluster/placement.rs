@@ -30,8 +30,8 @@
 //! * If a weight is lowered, the replicas above the new bound move.
 //! * If the replication factor is lowered, nothing moves, and the most loaded nodes drop replicas.
 //!
-//! The first node in each shard's node list is its preferred leader. The list is reordered whenever
-//! that balances leaders better, because a leadership transfer is cheap. The order therefore
+//! The first node in each shard's node list is its preferred leader. The leaders are balanced
+//! optimally for the given replicas, because a leadership transfer is cheap. The order therefore
 //! changes more often than the replica set.
 //!
 //! The three constraints take priority. Additional replicas move only if a bound or zone limit
@@ -60,7 +60,7 @@
 //! 2. `fill` the empty slots.
 //! 3. Nodes that joined or gained weight `claim` their share.
 //! 4. `relieve` the nodes that are above their bound, and `fill` again.
-//! 5. `lead` orders the nodes of each shard.
+//! 5. `leaders` orders the nodes of each shard.
 //!
 //! The `fill` step picks the first node on the ring whose replica count is below a threshold. The
 //! threshold is first the node's share rounded down, then its share rounded up, and finally its
@@ -71,6 +71,8 @@
 //! because giving every node exactly its fair share is a feasible flow.
 //!
 //! Used by `state`, which the meta group stores.
+
+mod leaders;
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -124,10 +126,14 @@ impl Placement {
         plan.claim(&self.topology.members, &topology.members);
         plan.relieve();
         plan.fill();
-        plan.lead();
+
+        let mut shards: Vec<Vec<usize>> =
+            plan.shards.iter().map(|nodes| nodes.iter().flatten().copied().collect()).collect();
+        leaders::balance(&mut shards, topology.members.len());
+
         let names: Vec<&NodeName> = topology.members.keys().collect();
         let name = |node: &usize| names[*node].clone();
-        let shards = plan.shards.iter().map(|it| it.iter().flatten().map(name).collect()).collect();
+        let shards = shards.iter().map(|nodes| nodes.iter().map(name).collect()).collect();
         Self { epoch: Epoch(self.epoch.0 + 1), topology, shards }
     }
 
@@ -152,6 +158,9 @@ struct Plan {
     /// The nodes of each shard in the previous placement.
     before: Vec<Vec<usize>>,
 }
+
+/// Selects one of a node's replica counts.
+type Threshold = fn(&Load) -> usize;
 
 /// A position in a shard's node list.
 #[derive(Clone, Copy)]
@@ -227,13 +236,19 @@ impl Plan {
 
     /// Assigns a node to every empty slot.
     fn fill(&mut self) {
+        // With no more shards than nodes, one extra replica is a large part of a node's load. A
+        // first placement moves no data, so it keeps every node within its share.
+        let is_exact =
+            self.shards.len() <= self.held.len() && self.before.iter().all(Vec::is_empty);
+        let limit: Threshold = if is_exact { |it| it.ceil } else { |it| it.bound };
+
         for shard in 0..self.shards.len() {
             for index in 0..self.spread.replicas {
                 if self.shards[shard][index].is_none() {
                     let slot = Slot { shard, index };
-                    let placed = self.fill_from_ring(slot)
-                        || self.fill_by_chain(slot, Self::is_new)
-                        || self.fill_by_chain(slot, |_, _, _| true);
+                    let placed = self.fill_from_ring(slot, limit)
+                        || self.fill_by_chain(slot, limit, Self::is_new)
+                        || self.fill_by_chain(slot, |it| it.bound, |_, _, _| true);
                     debug_assert!(
                         placed,
                         "cannot place a replica of shard {shard}: no eligible node is below its replica limit"
@@ -243,8 +258,8 @@ impl Plan {
         }
     }
 
-    fn fill_from_ring(&mut self, slot: Slot) -> bool {
-        let levels: [fn(&Load) -> usize; 3] = [|it| it.floor, |it| it.ceil, |it| it.bound];
+    fn fill_from_ring(&mut self, slot: Slot, limit: Threshold) -> bool {
+        let levels: [Threshold; 3] = [|it| it.floor, |it| it.ceil, limit];
         let found = levels.iter().find_map(|level| {
             let room = |node: &usize| self.held[*node].len() < level(&self.spread.loads[*node]);
             let mut walk = self.ring.walk(self.places[slot.shard]);
@@ -257,9 +272,14 @@ impl Plan {
     }
 
     /// Assigns a node to the unassigned replica `gap`, using an augmenting path. A full node takes
-    /// the replica and passes one of its own replicas to another node, and so on until a node has
-    /// spare capacity. Only replicas for which `movable` returns true are passed on.
-    fn fill_by_chain(&mut self, gap: Slot, movable: impl Fn(&Self, Slot, usize) -> bool) -> bool {
+    /// the replica and passes one of its own replicas to another node, and so on until a node is
+    /// below `limit`. Only replicas for which `movable` returns true are passed on.
+    fn fill_by_chain(
+        &mut self,
+        gap: Slot,
+        limit: Threshold,
+        movable: impl Fn(&Self, Slot, usize) -> bool,
+    ) -> bool {
         // Breadth-first search, which records for each node the replica that would move to it. The
         // shortest chain moves the least data, and its steps never conflict with each other.
         let mut coming: Vec<Option<Slot>> = vec![None; self.held.len()];
@@ -270,7 +290,7 @@ impl Plan {
                     continue;
                 }
                 coming[node] = Some(slot);
-                if self.held[node].len() < self.spread.loads[node].bound {
+                if self.held[node].len() < limit(&self.spread.loads[node]) {
                     self.shift(node, &coming);
                     return true;
                 }
@@ -299,7 +319,7 @@ impl Plan {
                 let distances = self.ring.distances(&self.places, node);
                 let mut shards: Vec<usize> = (0..self.shards.len()).collect();
                 shards.sort_by_key(|shard| distances[*shard]);
-                let levels: [fn(&Load) -> usize; 3] = [|it| it.bound, |it| it.ceil, |it| it.floor];
+                let levels: [Threshold; 3] = [|it| it.bound, |it| it.ceil, |it| it.floor];
                 for level in levels {
                     self.claim_above(level, node, &shards);
                 }
@@ -307,7 +327,7 @@ impl Plan {
         }
     }
 
-    fn claim_above(&mut self, level: fn(&Load) -> usize, node: usize, shards: &[usize]) {
+    fn claim_above(&mut self, level: Threshold, node: usize, shards: &[usize]) {
         for shard in shards {
             if self.held[node].len() >= self.spread.loads[node].floor {
                 return;
@@ -331,35 +351,6 @@ impl Plan {
             let shards: Vec<usize> = self.held[node].iter().copied().take(excess).collect();
             for shard in shards {
                 self.put(self.slot_of(shard, node), None);
-            }
-        }
-    }
-
-    /// Balances preferred leaders in proportion to each node's replica count, by swapping until no
-    /// swap improves the balance.
-    fn lead(&mut self) {
-        let mut leads = vec![0; self.held.len()];
-        for first in self.shards.iter().filter_map(|nodes| *nodes.first()?) {
-            leads[first] += 1;
-        }
-
-        // The loop terminates, because each swap decreases the sum over all nodes of (shards led)^2
-        // / (replicas held).
-        let mut changed = true;
-        while changed {
-            changed = false;
-            for nodes in &mut self.shards {
-                for index in 1..nodes.len() {
-                    if let (Some(first), Some(other)) = (nodes[0], nodes[index])
-                        && (2 * leads[other] + 1) * self.held[first].len()
-                            < (2 * leads[first] - 1) * self.held[other].len()
-                    {
-                        leads[first] -= 1;
-                        leads[other] += 1;
-                        nodes.swap(0, index);
-                        changed = true;
-                    }
-                }
             }
         }
     }

@@ -451,3 +451,26 @@ fn a_lower_replication_factor_moves_nothing() {
     assert!(moved(&placement, &next).is_empty());
     assert_constraints(&next);
 }
+
+#[test]
+fn recommended_shard_counts_load_all_nodes_equally() {
+    for nodes in 3..=36_u32 {
+        let size = nodes as usize;
+        let mut topologies = vec![topology(size, 3)];
+        if nodes.is_multiple_of(3) {
+            topologies.push(cluster(size, |number, it| it.zone = zone([1, 2, 3][number % 3])));
+        }
+
+        for topology in topologies {
+            let one_leader_each = Placement::first(nodes, topology.clone());
+            let leaders: BTreeSet<_> = one_leader_each.shards.iter().map(|it| &it[0]).collect();
+            assert_constraints(&one_leader_each);
+            assert_eq!(counts(&one_leader_each), vec![3; size]);
+            assert_eq!(leaders.len(), size);
+
+            let one_replica_each = Placement::first(nodes / 3, topology);
+            assert_constraints(&one_replica_each);
+            assert_eq!(counts(&one_replica_each).into_iter().max(), Some(1), "{nodes} nodes");
+        }
+    }
+}
