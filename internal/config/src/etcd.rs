@@ -58,16 +58,6 @@ impl NodeSettings {
         self.listing.iter().find(|setting| needs_etcd_mode(setting))
     }
 
-    /// True unless the user, or a program that embeds the server, has chosen a replication factor.
-    pub fn has_default_replication_factor(&self) -> bool {
-        let is_explicit = |setting: &Setting| {
-            setting.key == "kvstore.hash-ring.replication-factor"
-                && setting.origin != Origin::Default
-        };
-        let default = Self::default().base.hash_ring.replication_factor;
-        self.base.hash_ring.replication_factor == default && !self.listing.iter().any(is_explicit)
-    }
-
     /// Returns this configuration for a node in etcd mode. Idempotent.
     ///
     /// # Errors

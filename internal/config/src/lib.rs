@@ -20,11 +20,13 @@ use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+mod cgroups;
 mod check;
 mod compat;
 mod decode;
 mod environment;
 mod etcd;
+mod explicit;
 mod files;
 mod json;
 mod keys;
@@ -51,6 +53,7 @@ use kvstore_internal_core::cluster;
 use kvstore_storage::util;
 
 #[doc(hidden)]
+pub use cgroups::cores;
 pub use etcd::EtcdSettings;
 pub use keys::Key;
 pub use memory::{DetectedMemory, Memory, memory};

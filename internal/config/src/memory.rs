@@ -5,8 +5,9 @@
 //! this amount.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use super::cgroups;
 use super::keys::show_size;
 use super::problem::Origin;
 use super::settings::Config;
@@ -133,64 +134,18 @@ pub fn memory() -> Option<DetectedMemory> {
 }
 
 fn memory_below(root: &Path) -> Option<DetectedMemory> {
-    let read = |path: &str| fs::read_to_string(root.join(path)).ok();
-    let text = read("proc/meminfo")?;
+    let text = fs::read_to_string(root.join("proc/meminfo")).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     let machine = line.trim().strip_suffix("kB")?.trim_end().parse::<u64>().ok()? * 1024;
-    let groups = read("proc/self/cgroup").unwrap_or_default();
-    let mounts = read("proc/self/mountinfo").unwrap_or_default();
-    let hierarchies = mounts.lines().filter_map(|mount| Hierarchy::of(mount, &groups));
-    let limit = hierarchies.filter_map(|hierarchy| hierarchy.limit(root)).min();
-    let bytes = limit.map_or(machine, |limit| limit.min(machine));
+
+    // An unlimited cgroup reports `max` (v2) or a huge number (v1).
+    let names = ["memory.max", "memory.high", "memory.limit_in_bytes"];
+    let directories = cgroups::directories(root, "memory");
+    let files = directories.iter().flat_map(|directory| names.map(|name| directory.join(name)));
+    let limits = files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse::<u64>().ok());
+
+    let bytes = limits.fold(machine, u64::min);
     Some(DetectedMemory { bytes, is_limited: bytes < machine })
-}
-
-/// A mounted cgroup hierarchy that may limit memory.
-struct Hierarchy {
-    mounted: PathBuf,
-    /// This process's cgroup, relative to the mount point.
-    group: PathBuf,
-    /// The names of the limit files in each cgroup directory.
-    files: &'static [&'static str],
-}
-
-impl Hierarchy {
-    /// Reads a line of `/proc/self/mountinfo`. `groups` is the text of `/proc/self/cgroup`.
-    fn of(mount: &str, groups: &str) -> Option<Self> {
-        let (mount, kind) = mount.split_once(" - ")?;
-        let (kind, options) = kind.split_once(' ')?;
-        let mut fields = mount.split(' ').skip(3);
-        let (mounted_group, mounted) = (fields.next()?, fields.next()?);
-        let has_memory = |list: &str| list.split([',', ' ']).any(|name| name == "memory");
-        // cgroup v2 has a single hierarchy, whose line lists no controllers.
-        let (controllers, files): (fn(&str) -> bool, _) = match kind {
-            "cgroup2" => (str::is_empty, &["memory.max", "memory.high"][..]),
-            "cgroup" if has_memory(options) => (
-                |list: &str| list.split(',').any(|it| it == "memory"),
-                &["memory.limit_in_bytes"][..],
-            ),
-            _ => return None,
-        };
-        let group = groups.lines().find_map(|line| {
-            let (_, rest) = line.split_once(':')?;
-            let (list, group) = rest.split_once(':')?;
-            controllers(list).then_some(group)
-        })?;
-        // In a container, `/proc/self/cgroup` may show the cgroup's full path on the host, although
-        // only the container's own cgroup is mounted. Make the path relative to the mounted cgroup.
-        let group = Path::new(group).strip_prefix(mounted_group).unwrap_or(Path::new(""));
-        Some(Self { mounted: mounted.into(), group: group.to_owned(), files })
-    }
-
-    /// Returns the lowest limit of the cgroup and its ancestors. An unlimited cgroup reports `max`
-    /// (v2) or a huge number (v1).
-    fn limit(&self, root: &Path) -> Option<u64> {
-        let mounted = root.join(self.mounted.strip_prefix("/").ok()?);
-        let directories = self.group.ancestors().map(|group| mounted.join(group));
-        let files =
-            directories.flat_map(|group| self.files.iter().map(move |file| group.join(file)));
-        files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).min()
-    }
 }
 
 #[cfg(test)]

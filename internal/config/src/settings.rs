@@ -90,9 +90,9 @@ words! {
 }
 
 words! {
-    /// What starts the split of a cluster's initial shard.
+    /// What starts a split.
     SplitMode {
-        /// The cluster, once it has had more nodes than replicas for `kvstore.hash-ring.split-after`.
+        /// The cluster, after a countdown of `kvstore.hash-ring.split-after`.
         #[default]
         Auto = "auto",
         /// Only `kvstore cluster split`.
@@ -331,10 +331,9 @@ pub struct HashRing {
     pub virtual_nodes_per_node: u32,
     /// `replication-factor`: the number of replicas of each shard.
     pub replication_factor: u32,
-    /// `shards`: the default and maximum shard count, which is fixed when the cluster is created.
+    /// `shards`: the configured shard count, which is part of the cluster's identity.
     pub shards: u32,
-    /// `split-at-start`: if false, a cluster starts with one shard, and splits that shard once the
-    /// number of nodes exceeds the replication factor.
+    /// `split-at-start`: if false, a cluster starts with one shard.
     pub split_at_start: bool,
     /// `split`: what starts the split.
     pub split: SplitMode,

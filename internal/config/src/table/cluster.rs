@@ -77,37 +77,37 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.hash-ring.shards",
         "16",
-        "number of shards that the data is split into, and the maximum for `kvstore cluster split --shards`; fixed when the cluster is created",
+        "if set, the number of shards that the first split creates, and the limit of automatic growth; otherwise the cluster chooses the count; must keep the value with which the cluster was created, so change the count with `kvstore cluster split --shards`",
         Kind::Count(1, 4_096, |s, v| s.base.hash_ring.shards = narrow(v)),
     ),
     key(
         "kvstore.hash-ring.split-at-start",
         "false",
-        "create all shards at bootstrap instead of starting with one shard, which is faster in a small cluster",
+        "create kvstore.hash-ring.shards shards at bootstrap instead of starting with one shard, which is faster in a small cluster",
         Kind::Switch(|s, v| s.base.hash_ring.split_at_start = v),
     ),
     key(
         "kvstore.hash-ring.split",
         "auto",
-        "what starts the irreversible split into shards: having more nodes than replicas for kvstore.hash-ring.split-after (auto), or only `kvstore cluster split` (manual)",
+        "whether the cluster adds shards when its size or load calls for them (auto), or only on `kvstore cluster split` (manual); if auto is set explicitly, more nodes than replicas are enough for the first split",
         Kind::Word(SplitMode::WORDS, |s, v| s.base.hash_ring.split = word(SplitMode::from_word(v))),
     ),
     key(
         "kvstore.hash-ring.split-after",
         "30m",
-        "how long a cluster must have more nodes than replicas, with all nodes up and no replica moving, before it splits automatically; leaves time to remove a replaced node",
+        "length of the countdown before an automatic split, which runs while all nodes are up and no replica is moving; if it is set explicitly, more nodes than replicas are enough for the first split",
         Kind::Duration(0, 365 * DAY, |s, v| s.base.hash_ring.split_after = v),
     ),
     key(
         "kvstore.hash-ring.key-group-segments",
         "0",
-        "hash only this many leading segments of a key, so that keys which share them are in one shard; 0 sets no rule; fixed at the split",
+        "hash only this many leading segments of a key, so that keys which share them are in one shard; 0 sets no rule; takes effect when a single shard is split",
         Kind::Count(0, 16, |s, v| s.base.hash_ring.key_group_segments = narrow(v)),
     ),
     key(
         "kvstore.hash-ring.key-group-delimiter",
         "/",
-        "character that separates the segments of a key for kvstore.hash-ring.key-group-segments; fixed at the split",
+        "character that separates the segments of a key for kvstore.hash-ring.key-group-segments",
         Kind::Text(
             "one ASCII punctuation character",
             |v| matches!(v.as_bytes(), [byte] if byte.is_ascii_punctuation()),
@@ -180,7 +180,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.cluster.move-rate",
         "64MB",
-        "rate limit for each snapshot transfer to another node, in bytes per second; 0 means unlimited",
+        "rate limit for each snapshot transfer to another node, and for each node's copy during resharding, in bytes per second; 0 means unlimited",
         Kind::Size(0, TB, |s, v| s.base.cluster.move_rate = NonZeroU64::new(v)),
     ),
     key(
