@@ -176,8 +176,15 @@ impl Inbound {
             Some(AskKind::SplitCountdown) if payload == SPLIT_COUNTDOWN_REQUEST => {
                 respond(node.respond_with_countdown())
             }
+            Some(AskKind::Workload) => {
+                reply(node.respond_with_workload(&payload).map_or_else(malformed, Reply::Told))
+            }
             Some(AskKind::SplitPrediction) => {
                 let response = Arc::clone(node).respond_with_prediction(payload);
+                Box::pin(async move { Reply::Told(response.await).encode() })
+            }
+            Some(AskKind::Resharding) => {
+                let response = Arc::clone(node).respond_to_resharding(payload);
                 Box::pin(async move { Reply::Told(response.await).encode() })
             }
             Some(AskKind::ReplicaSize) if payload == SIZE_REQUEST => {

@@ -1,22 +1,41 @@
 //! Derives a node's split policy and a new cluster's shard layout from the configuration.
 
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
+
 use super::Error;
 use super::identity::Identity;
-use crate::cluster::{ShardLayout, SplitPreference};
-use crate::config::{Config, SplitMode};
-use crate::node::{self, SplitPolicy};
+use crate::cluster::{ShardGroups, ShardLayout, SplitPreference};
+use crate::config::{Config, NodeSettings, SplitMode, cores};
+use crate::node::{self, AdaptivePolicy, CpuMeter, SplitPolicy};
 use crate::raft::types::GroupId;
 use crate::storage::Environment;
 
 /// Returns the node's settings for the split.
-pub(super) fn split_policy(config: &Config) -> SplitPolicy {
+pub(super) fn split_policy(settings: &NodeSettings) -> SplitPolicy {
+    let config = &settings.base;
     let ring = &config.hash_ring;
     let manual = ring.split == SplitMode::Manual;
     SplitPolicy {
         preference: SplitPreference { manual, key_groups: ring.key_groups() },
         grace_period: ring.split_after,
         starts_large: config.cluster.members.len() > ring.replication_factor as usize,
+        adaptive: Some(AdaptivePolicy {
+            has_explicit_trigger: !settings.has_default_split_trigger(),
+            has_explicit_count: !settings.has_default_shard_count(),
+            ..AdaptivePolicy::default()
+        }),
     }
+}
+
+/// Measures this process against the cores of its machine, or against its cgroup's limit.
+pub(super) fn cpu_meter() -> CpuMeter {
+    let cores = cores();
+    Box::new(move || {
+        let used = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime));
+        used.unwrap_or_default().div_f64(cores)
+    })
 }
 
 /// Returns the layout of a cluster that this node bootstraps, or `None` for one unsplit shard.
@@ -25,7 +44,7 @@ pub(super) fn initial_layout(
     config: &Config,
     identity: &Identity,
     environment: &dyn Environment,
-) -> Result<Option<ShardLayout>, Error> {
+) -> Result<Option<ShardGroups>, Error> {
     if identity.is_etcd_mode {
         return Ok(None);
     }
@@ -39,9 +58,9 @@ pub(super) fn initial_layout(
     Ok(if identity.layout.is_some() {
         identity.layout
     } else if shards == 1 || (0..shards).any(has_engine) {
-        Some(ShardLayout::ungrouped(shards))
+        Some(ShardGroups::of_generation(0, ShardLayout::ungrouped(shards)))
     } else if ring.split_at_start && !has_engine(shards) {
-        Some(ShardLayout { shards, key_groups: ring.key_groups() })
+        Some(ShardGroups::of_generation(0, ShardLayout { shards, key_groups: ring.key_groups() }))
     } else {
         None
     })

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::split_countdown::{Countdown, PostponementTimer};
-use super::split_policy::{SplitAnnouncer, SplitSpaceGate, SplitTimer};
+use super::automatic_split::AutomaticSplit;
+use super::split_countdown::PostponementTimer;
+use super::split_policy::SplitAnnouncer;
 use crate::cluster::{ClusterState, NodeLifecycle, NodeName, check_zone_diversity};
 use crate::error::Result;
 use crate::node::Node;
@@ -82,8 +83,7 @@ struct FailureDetector {
     /// The newer cluster version that all nodes support, and the time since which all nodes have
     /// been up and have supported that version.
     upgrade: Option<(u32, Instant)>,
-    split: SplitTimer,
-    split_space: SplitSpaceGate,
+    split: AutomaticSplit,
 }
 
 impl FailureDetector {
@@ -187,36 +187,17 @@ async fn reconcile_once(
     healthy.retain(|name| !node.meta().route().avoids(name));
 
     let gone = watch.silent_for(election_timeout * GONE_TIMEOUTS);
-    let policy = node.split_policy();
-    let epoch = state.placement.epoch;
-    let mut countdown = watch.split.countdown(policy, state, &healthy);
-    if let Countdown::Running(remaining) = &mut countdown {
-        *remaining = postponement.remaining().max(*remaining);
-    }
-    if countdown == Countdown::Running(Duration::ZERO)
-        && let Some(reason) = watch.split_space.obstacle(node, state, &reached).await
-    {
-        countdown = Countdown::Waiting(reason);
-    }
-    let is_split_due = countdown == Countdown::Running(Duration::ZERO);
-    node.publish_countdown(state, countdown);
-
-    let postponement_request = state.split_postponement().request;
-
+    let split =
+        watch.split.advance(node, state, &reached, &healthy, postponement.remaining()).await;
     let plan = |state: &mut ClusterState| {
-        // The countdown is void if the members or the postponement have changed since this pass read
-        // the state.
-        let has_begun = is_split_due
-            && state.placement.epoch == epoch
-            && state.split_postponement().request == postponement_request
-            && state.split_automatically(policy.preference, &reached);
+        let has_begun = split.as_ref().is_some_and(|split| split.begin(state, &reached));
         state.plan_moves(&reached, &gone) || has_begun
     };
     if plan(&mut state.clone()) {
         node.meta().change(|state| Ok(plan(state))).await?;
     }
 
-    if state.awaits_split() {
+    if !state.is_splitting() {
         postponement.checkpoint(node).await?;
     }
 

@@ -39,6 +39,8 @@ pub struct PendingSplit {
     pub layout: Option<ShardLayout>,
     pub countdown: Countdown,
     pub is_postponed: bool,
+    /// Why the cluster needs the split.
+    pub reason: String,
 }
 
 /// Measures the postponement from the time at which this node first saw it. That is never before
@@ -121,7 +123,7 @@ impl Node {
         }
         // The controller has not seen the latest postponement yet. A removal restarts the grace period.
         if postponement.seconds == 0 {
-            return Some(Countdown::Running(self.split_policy().delay(&state)));
+            return Some(Countdown::Running(self.split_proposal(&state)?.delay));
         }
         Some(Countdown::Running(remaining.max(Duration::from_secs(postponement.seconds.into()))))
     }
@@ -158,17 +160,14 @@ pub impl Node {
     /// Returns the automatic split that the cluster is heading for, if there is one.
     async fn pending_split(&self) -> Option<PendingSplit> {
         let state = self.meta.state()?;
-        let preference = self.split_policy().preference;
-        if !state.has_outgrown_one_shard() || state.splits_only_on_request(preference) {
-            return None;
-        }
+        let proposal = self.split_proposal(&state)?;
 
-        let layout = state.automatic_layout(preference);
+        let layout = proposal.layout(&state, self.split_policy().preference);
         let countdown = match &layout {
             Ok(_) => self.countdown_of_leader(&state).await,
             Err(why) => Countdown::Waiting(why.to_string()),
         };
         let is_postponed = state.split_postponement().seconds > 0;
-        Some(PendingSplit { layout: layout.ok(), countdown, is_postponed })
+        Some(PendingSplit { layout: layout.ok(), countdown, is_postponed, reason: proposal.reason })
     }
 }

@@ -160,8 +160,9 @@ impl ReplicaState {
             injected_bugs::begin_chunk(|| self.last_version().0);
 
             for (entry, waits) in entries.iter().zip(waiting) {
-                let outcomes =
-                    self.retry_while_disk_full("committed entries", || self.write(entry)).await;
+                let outcomes = self
+                    .retry_while_disk_full("committed entries", || self.timed_write(entry))
+                    .await;
                 answer(waits, outcomes.map_err(to_io)?);
                 // A long backlog of short entries must not delay heartbeats either.
                 if has_threads() {
@@ -172,6 +173,20 @@ impl ReplicaState {
             self.remove_retired();
         }
         Ok(())
+    }
+
+    fn timed_write(&self, entry: &Entry) -> Result<Outcomes> {
+        let start = tokio::time::Instant::now();
+        let outcomes = self.write(entry);
+
+        let micros = u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX);
+        self.apply_micros.fetch_add(micros, Ordering::Relaxed);
+        outcomes
+    }
+
+    /// Returns the time that applying entries has taken since the previous call.
+    pub(crate) fn take_apply_time(&self) -> std::time::Duration {
+        std::time::Duration::from_micros(self.apply_micros.swap(0, Ordering::Relaxed))
     }
 
     /// Executes one entry and writes its effects to the engine. Each log entry must be passed

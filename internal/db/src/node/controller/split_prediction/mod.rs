@@ -1,19 +1,24 @@
-//! Predicts the size of each shard after a split, from a replica of the unsplit shard.
+//! Predicts the size of each shard after a resharding, from one replica of each current shard.
 //!
-//! A node without a replica sends [`AskKind::SplitPrediction`] and the layout in JSON to a node that
-//! has one. The response is a [`SplitPrediction`] or an error message, also in JSON.
+//! The sources are divided among the nodes that hold them. Each node receives
+//! [`AskKind::SplitPrediction`] and a [`SurveyRequest`] in JSON. The response is a
+//! [`SplitPrediction`] or an error message, also in JSON.
 
 mod survey;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use self::survey::{RowVisitor, WorkLimit, survey};
-use crate::cluster::{Capability, ShardLayout, SplitRequest, VersionGate as _};
+use crate::cluster::{
+    Capability, ClusterState, NodeName, ShardLayout, SplitRequest, VersionGate as _,
+};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::prelude::*;
@@ -21,8 +26,9 @@ use crate::raft::ask::AskKind;
 use crate::raft::blocking::offload;
 use crate::raft::types::GroupId;
 use crate::storage::{Direction, KeyRange};
+use crate::types::SHARDS_MAX;
 
-/// The limit of each of the survey's two phases.
+/// The limit of each of the survey's two phases, for all sources of a node together.
 const PHASE_LIMIT: WorkLimit = WorkLimit { bytes: 1 << 30, time: Duration::from_secs(5) };
 
 /// How long to wait for another node's prediction.
@@ -49,13 +55,35 @@ pub struct ShardSize {
 /// The predicted contents of all shards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SplitPrediction {
-    pub(crate) layout: ShardLayout,
+    pub layout: ShardLayout,
     pub shards: Vec<ShardSize>,
     /// False if some of the keys were only sampled.
     pub is_exact: bool,
 }
 
+#[derive(Serialize, Deserialize)]
+struct SurveyRequest {
+    #[serde(flatten)]
+    layout: ShardLayout,
+    /// The groups to read. Release 0.4.0 omits them, and means the initial shard.
+    #[serde(default)]
+    sources: Vec<u32>,
+}
+
 impl SplitPrediction {
+    fn empty(layout: ShardLayout) -> Self {
+        Self { layout, shards: vec![ShardSize::default(); layout.shards as usize], is_exact: true }
+    }
+
+    /// Adds the prediction for other sources.
+    fn include(&mut self, other: &Self) {
+        self.is_exact &= other.is_exact;
+        for (sum, size) in self.shards.iter_mut().zip(&other.shards) {
+            sum.keys += size.keys;
+            sum.bytes += size.bytes;
+        }
+    }
+
     /// Returns a warning if one shard would be much larger than the average.
     #[expect(clippy::cast_precision_loss, reason = "shares need few digits")]
     pub fn skew_warning(&self) -> Option<String> {
@@ -90,17 +118,69 @@ impl Node {
     /// Returns the encoded response to another node's request.
     pub(in crate::node) async fn respond_with_prediction(self: Arc<Self>, payload: Bytes) -> Bytes {
         let prediction = match serde_json::from_slice(&payload[1..]) {
-            Ok(layout) => self.predict_locally(layout).await.map_err(|it| it.message().to_owned()),
+            Ok(request) => {
+                self.predict_locally(request).await.map_err(|it| it.message().to_owned())
+            }
             Err(error) => Err(error.to_string()),
         };
         serde_json::to_vec(&prediction).expect("a prediction is serializable").into()
     }
 
-    async fn predict_locally(self: &Arc<Self>, layout: ShardLayout) -> Result<SplitPrediction> {
-        let source = GroupId(self.meta.state().ok_or_else(no_replica)?.unsplit_id().0);
-        if !(1..=source.0).contains(&layout.shards) {
+    /// Assigns each source to the usable replica whose node has the least to read, preferably this node.
+    fn assign_sources(&self, state: &ClusterState) -> Result<BTreeMap<NodeName, Vec<u32>>> {
+        let is_usable = |node: &&NodeName| {
+            *node == self.name()
+                || self.settings.transport.reaches(node) && !self.meta.route().avoids(node)
+        };
+
+        let mut assigned = BTreeMap::<NodeName, Vec<u32>>::new();
+        for (id, shard) in state.serving() {
+            let work =
+                |node: &&NodeName| (assigned.get(*node).map_or(0, Vec::len), *node != self.name());
+            let intact = shard.voters.iter().filter(|(replica, _)| !shard.void.contains(replica));
+            let holder = intact.map(|(_, node)| node).filter(is_usable).min_by_key(work);
+            assigned.entry(holder.ok_or_else(no_replica)?.clone()).or_default().push(id.0);
+        }
+        Ok(assigned)
+    }
+
+    async fn predict_on(
+        self: &Arc<Self>,
+        holder: NodeName,
+        request: SurveyRequest,
+    ) -> Result<SplitPrediction> {
+        if holder == *self.name() {
+            return self.predict_locally(request).await;
+        }
+        if !self.has_capability(Capability::SplitPostponement) {
+            let message = format!(
+                "below cluster version {}, only a node that stores the keys can predict the shard sizes; send the request to node {holder}",
+                Capability::SplitPostponement.since()
+            );
+            return Err(Error::new(Reason::FailedPrecondition, message));
+        }
+
+        let mut payload = vec![AskKind::SplitPrediction as u8];
+        serde_json::to_writer(&mut payload, &request).expect("a request is serializable");
+        let response = self.meta.route().ask(&holder, payload.into(), RESPONSE_TIMEOUT)?.await;
+        let prediction: Result<SplitPrediction, String> = match response {
+            Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_else(|it| Err(it.to_string())),
+            Err(failure) => Err(failure.to_string()),
+        };
+        prediction.map_err(|why| {
+            let message = format!("node {holder} did not predict the shard sizes: {why}");
+            Error::new(Reason::NotServing, message)
+        })
+    }
+
+    async fn predict_locally(self: &Arc<Self>, request: SurveyRequest) -> Result<SplitPrediction> {
+        let SurveyRequest { layout, mut sources } = request;
+        if sources.is_empty() {
+            sources.push(self.meta.state().ok_or_else(no_replica)?.unsplit_id().0);
+        }
+        if !(1..=SHARDS_MAX).contains(&layout.shards) {
             let message =
-                format!("the shard count is {}, but must be 1 to {}", layout.shards, source.0);
+                format!("the shard count is {}, but must be 1 to {SHARDS_MAX}", layout.shards);
             return Err(Error::new(Reason::InvalidRequest, message));
         }
         let permit = Arc::clone(&self.split_predictions).try_acquire_owned().map_err(|_| {
@@ -111,19 +191,43 @@ impl Node {
         })?;
 
         // Include the latest writes if possible. A slightly stale replica is good enough otherwise.
-        let replica = self.replica(source).filter(|it| it.may_read(true)).ok_or_else(no_replica)?;
-        let _ = timeout(self.settings.election_timeout, replica.confirm()).await;
-        drop(replica);
+        let readable = |source: &u32| self.replica(GroupId(*source)).filter(|it| it.may_read(true));
+        let replicas =
+            sources.iter().map(readable).collect::<Option<Vec<_>>>().ok_or_else(no_replica)?;
+        let confirmed = join_all(replicas.iter().map(|replica| replica.confirm()));
+        let _ = timeout(self.settings.election_timeout, confirmed).await;
+        drop(replicas);
 
         let node = Arc::clone(self);
         let surveyed = offload(move || {
             let _permit = permit;
-            let scan = |range: KeyRange<'_>, direction, visit: &mut RowVisitor<'_>| {
-                node.scan_replica(source, range, direction, visit)
-            };
-            survey(&scan, layout, PHASE_LIMIT)
+            node.survey_sources(&sources, layout)
         });
         surveyed.await.map_err(|error| Error::new(Reason::Internal, error.to_string()))?
+    }
+
+    /// Surveys the local replicas of `sources` in turn. Performs blocking I/O.
+    fn survey_sources(&self, sources: &[u32], layout: ShardLayout) -> Result<SplitPrediction> {
+        let count = u32::try_from(sources.len()).unwrap_or(u32::MAX);
+        let limit = WorkLimit {
+            bytes: PHASE_LIMIT.bytes / u64::from(count),
+            time: PHASE_LIMIT.time / count,
+        };
+
+        // Sampling visits every level of the trie, so a very deep trie can exceed the limit.
+        let deadline = Instant::now() + 3 * PHASE_LIMIT.time;
+        let mut prediction = SplitPrediction::empty(layout);
+        for source in sources {
+            let scan = |range: KeyRange<'_>, direction, visit: &mut RowVisitor<'_>| {
+                if Instant::now() > deadline {
+                    let message = "the disk is too slow to sample the keys; retry under less load";
+                    return Err(Error::new(Reason::NotServing, message));
+                }
+                self.scan_replica(GroupId(*source), range, direction, visit)
+            };
+            prediction.include(&survey(&scan, layout, limit)?);
+        }
+        Ok(prediction)
     }
 
     /// Looks up the replica for each scan, so that a survey delays neither a shutdown nor the
@@ -155,49 +259,31 @@ pub impl Node {
     async fn predict_split(self: &Arc<Self>, request: SplitRequest) -> Result<SplitPrediction> {
         let rejected = |why: String| Error::new(Reason::FailedPrecondition, why);
         let state = self.meta.confirmed().await?;
-        state.check_splittable().map_err(|why| rejected(why.0))?;
-        let Some(whole) = state.whole.as_ref().filter(|_| state.awaits_split()) else {
+        if state.is_splitting() {
             return Err(rejected(
-                "the split has begun; `kvstore shard list` shows the shards".to_owned(),
+                "the split has begun; `kvstore status` shows its progress".to_owned(),
             ));
-        };
-        let layout = state.choose_layout(request, self.split_policy().preference);
+        }
+
+        let request = self.complete_split_request(request).await;
+        let layout = state.requested_layout(request, self.split_policy().preference);
         let layout = layout.map_err(|why| rejected(why.0))?;
 
-        let voters = &whole.shard.voters;
-        if voters.values().any(|node| node == self.name()) {
-            return self.predict_locally(layout).await;
+        let mut surveys = Vec::new();
+        for (holder, sources) in self.assign_sources(&state)? {
+            surveys.push(self.predict_on(holder, SurveyRequest { layout, sources }));
         }
 
-        let is_usable =
-            |node: &&_| self.settings.transport.reaches(node) && !self.meta.route().avoids(node);
-        let holder = voters.values().find(is_usable).ok_or_else(no_replica)?;
-        if !state.has_capability(Capability::SplitPostponement) {
-            return Err(rejected(format!(
-                "below cluster version {}, only a node that stores the keys can predict the shard sizes; send the request to node {holder}",
-                Capability::SplitPostponement.since()
-            )));
+        let mut prediction = SplitPrediction::empty(layout);
+        for part in try_join_all(surveys).await? {
+            prediction.include(&part);
         }
-
-        let mut payload = vec![AskKind::SplitPrediction as u8];
-        serde_json::to_writer(&mut payload, &layout).expect("a layout is serializable");
-        let response = self.meta.route().ask(holder, payload.into(), RESPONSE_TIMEOUT)?.await;
-        let prediction: Result<SplitPrediction, String> = match response {
-            Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_else(|it| Err(it.to_string())),
-            Err(failure) => Err(failure.to_string()),
-        };
-        prediction.map_err(|why| {
-            let message = format!("node {holder} did not predict the shard sizes: {why}");
-            Error::new(Reason::NotServing, message)
-        })
+        Ok(prediction)
     }
 }
 
 fn no_replica() -> Error {
-    Error::new(
-        Reason::NotServing,
-        "no replica of the unsplit shard is available; retry in a moment",
-    )
+    Error::new(Reason::NotServing, "a shard has no available replica; retry in a moment")
 }
 
 #[cfg(test)]
@@ -209,6 +295,16 @@ mod tests {
         let shards: Vec<_> = keys.iter().zip(bytes_per_key.iter().cycle()).map(size).collect();
         let layout = ShardLayout::ungrouped(u32::try_from(shards.len()).expect("few shards"));
         SplitPrediction { layout, shards, is_exact: true }.skew_warning()
+    }
+
+    #[test]
+    fn request_is_compatible_with_the_bare_layout_of_release_0_4_0() {
+        let released = r#"{"shards":4,"key_groups":{"delimiter":"/","segments":2}}"#;
+        let request: SurveyRequest = serde_json::from_str(released).expect("a request");
+        assert!(request.sources.is_empty() && request.layout.key_groups.is_some());
+
+        let sent = serde_json::to_string(&request).expect("serializable");
+        assert_eq!(serde_json::from_str::<ShardLayout>(&sent).ok(), Some(request.layout));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use xxhash_rust::xxh64::xxh64;
 
 use super::{ShardSize, SplitPrediction};
 use crate::cluster::ShardLayout;
-use crate::error::{Error, Reason, Result};
+use crate::error::Result;
 use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END, StoredDocument};
 use crate::storage::{Direction, KeyRange};
 use crate::util::caching::without_caching;
@@ -129,11 +129,6 @@ impl Survey<'_> {
         let mut weight = 1.0;
 
         while !level.is_empty() {
-            // Every level visits at least one prefix, so a very deep trie could take much longer.
-            if Instant::now() > deadline + limit.time {
-                let message = "the disk is too slow to sample the keys; retry under less load";
-                return Err(Error::new(Reason::NotServing, message));
-            }
             let now = Instant::now();
             let level_deadline = now + deadline.saturating_duration_since(now) / LEVEL_DIVISOR;
             let level_bytes = bytes_max.saturating_sub(self.bytes_read) / u64::from(LEVEL_DIVISOR);
