@@ -5,6 +5,7 @@
 //! `not_applied` are counts, and `unknown_keys` and `not_applied_keys` are JSON lists of the first
 //! few keys.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 
 use futures::FutureExt as _;
@@ -16,6 +17,7 @@ use super::{Router, rejection_error, wait};
 use crate::command::{Change, Command, Outcome, TtlSeconds};
 use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
+use crate::prelude::*;
 use crate::state_machine::Fingerprint;
 use crate::types::{Key, RequestId, Value};
 
@@ -25,6 +27,9 @@ const KEYS_NAMED_MAX: usize = 20;
 /// Maximum bytes of keys in each key list of a partial-write error. The lists must be short because
 /// error metadata is sent in headers.
 const KEYS_NAMED_BYTES_MAX: usize = 1024;
+
+/// The keys that were sent to one shard, and the shard's response.
+type PartResult = (Keys, Result<Outcome>);
 
 /// Values to store with one request.
 #[derive(Debug, Clone)]
@@ -101,12 +106,92 @@ impl Router {
                     if is_supported?? {
                         router.coordinate_batch(batch, deadline).await
                     } else {
-                        router.propose_parts(slices, batch, deadline)?.await
+                        router.store_parts(slices, batch, deadline)?.await
                     }
                 })
             }
-            _ => self.propose_parts(slices, batch, deadline)?.boxed(),
+            _ => self.store_parts(slices, batch, deadline)?.boxed(),
         })
+    }
+
+    /// Stores each shard's part independently. If a switch interrupts the batch after some parts, stores
+    /// the rest in the new layout.
+    fn store_parts(
+        &self,
+        slices: ShardMap,
+        batch: Batch,
+        deadline: Instant,
+    ) -> Result<impl Future<Output = Result<u32>> + use<>> {
+        let may_be_interrupted = self.expects_switch(slices)
+            && !slices.is_one_shard(batch.entries.iter().map(|(key, _)| key));
+        let kept = may_be_interrupted.then(|| Box::new((self.clone(), batch.clone())));
+        let request_id = batch.request_id.clone();
+        let proposed = self.propose_parts(slices, batch, deadline)?;
+
+        Ok(async move {
+            let mut parts = proposed.await;
+            if let Some(kept) = kept {
+                let (router, batch) = *kept;
+                parts = Box::pin(router.complete_parts(slices, batch, parts, deadline)).await;
+            }
+            outcome(parts, request_id.as_ref())
+        })
+    }
+
+    /// Retries the `parts` that a switch has interrupted, and returns the results for the whole batch.
+    async fn complete_parts(
+        &self,
+        slices: ShardMap,
+        mut batch: Batch,
+        mut parts: Vec<PartResult>,
+        deadline: Instant,
+    ) -> Vec<PartResult> {
+        let is_rejected = |(_, result): &PartResult| {
+            result.as_ref().is_err_and(|error| error.kind() == Kind::Unavailable)
+        };
+        // `put_batch` retries a batch that was not applied at all.
+        if !self.is_outdated(slices) || parts.iter().all(is_rejected) || parts.iter().all(is_stored)
+        {
+            return parts;
+        }
+
+        if batch.request_id.is_none() {
+            let position = |key: &Key| slices.position(key.as_bytes());
+            let rejected: BTreeSet<_> = parts
+                .iter()
+                .filter(|it| is_rejected(it))
+                .map(|(keys, _)| position(&keys.first[0]))
+                .collect();
+            batch.entries.retain(|(key, _)| rejected.contains(&position(key)));
+
+            if let Ok(retried) = self.propose_parts(self.slices(), batch, deadline) {
+                parts.retain(|part| !is_rejected(part));
+                parts.extend(retried.await);
+            }
+            return parts;
+        }
+
+        // No retry can complete a batch whose id a shard has rejected.
+        if parts.iter().any(|part| part.1.is_ok() && !is_stored(part)) {
+            return parts;
+        }
+
+        // Resend the whole batch, because a shard's record of the id stands for all of the batch's keys
+        // in that shard. The shards skip the keys that their sources have stored.
+        let Ok(retried) = self.propose_parts(self.slices(), batch, deadline) else { return parts };
+        let retried = retried.await;
+        if retried.iter().all(is_stored) {
+            return retried;
+        }
+
+        for (_, result) in &mut parts {
+            if let Err(error) = result {
+                let message =
+                    "the cluster was resharded, and not all new shards confirmed the keys";
+                *error = Error::new(Reason::OutcomeUnknown, message);
+            }
+        }
+        parts
     }
 
     /// Proposes one command to each shard that has keys of the batch.
@@ -115,7 +200,7 @@ impl Router {
         slices: ShardMap,
         batch: Batch,
         deadline: Instant,
-    ) -> Result<impl Future<Output = Result<u32>> + use<>> {
+    ) -> Result<impl Future<Output = Vec<PartResult>> + use<>> {
         let Batch { entries, ttl, request_id } = batch;
         let parts = if slices.count == 1 {
             vec![entries]
@@ -131,7 +216,7 @@ impl Router {
         let is_one_part = parts.iter().filter(|entries| !entries.is_empty()).count() == 1;
         let admission_deadline = is_one_part.then_some(deadline);
 
-        let shards = &self.all[slices.first as usize..];
+        let shards = self.shards_of(slices);
         let parts = shards.iter().zip(parts).filter(|(_, entries)| !entries.is_empty());
         let mut proposed = Vec::new();
         let mut refused = None;
@@ -162,14 +247,14 @@ impl Router {
                 };
                 (keys, answer)
             });
-            outcome(join_all(answers).await, request_id.as_ref())
+            join_all(answers).await
         })
     }
 }
 
 /// Written without `easy_ext`, because the trait and its implementation need different `use` bounds.
 pub trait RouterBatchExt {
-    /// Proposes a batch. If a concurrent split rejects the batch, retries it on the child shards.
+    /// Proposes a batch. If a switch rejects the batch, retries it in the new layout.
     fn put_batch(
         &self,
         batch: Batch,
@@ -185,27 +270,32 @@ impl RouterBatchExt for Router {
         atomicity: Atomicity,
         deadline: Instant,
     ) -> Result<impl Future<Output = Result<u32>> + use<>> {
+        self.sample_batch(&batch, &atomicity);
         let fingerprint = || Fingerprint::of_many(&batch.entries, batch.ttl);
         self.claim_id(batch.request_id.as_ref(), fingerprint)?;
 
-        let slices = self.slices();
-        // A split rejects the proposal, so keep a copy to propose to the child shards.
-        let kept = slices.may_split().then(|| (self.clone(), batch.clone()));
+        let mut slices = self.slices();
+        let may_retire = self.shards_of(slices)[0].route().may_retire();
+        let kept = (may_retire || self.is_outdated(slices)).then(|| (self.clone(), batch.clone()));
         let proposed = self.propose_batch(slices, batch, &atomicity, deadline)?;
 
         Ok(async move {
-            let stored = proposed.await;
-            let is_not_applied = stored.as_ref().is_err_and(|it| it.kind() == Kind::Unavailable);
-            match kept {
-                Some((router, batch)) if is_not_applied && router.slices() != slices => {
-                    let is_torn = injected_bugs::is(Bug::TornBatchAtSplit);
-                    let atomicity = if is_torn { Atomicity::PerShard } else { atomicity };
-                    router.propose_batch(router.slices(), batch, &atomicity, deadline)?.await
-                }
-                _ => stored,
+            let mut stored = proposed.await;
+            let Some((router, batch)) = kept else { return stored };
+
+            let is_torn = injected_bugs::is(Bug::TornBatchAtSplit);
+            let atomicity = if is_torn { Atomicity::PerShard } else { atomicity };
+            while stored.as_ref().is_err_and(|error| router.was_rejected_by_switch(slices, error)) {
+                slices = router.slices();
+                stored = router.propose_batch(slices, batch.clone(), &atomicity, deadline)?.await;
             }
+            stored
         })
     }
+}
+
+const fn is_stored((_, result): &PartResult) -> bool {
+    matches!(result, Ok(Outcome::PutMany { .. }))
 }
 
 /// A summary of a set of a batch's keys for error reporting: their count, and the first few keys.
@@ -242,7 +332,7 @@ impl Keys {
 ///
 /// Fails with a shard's own error if it is certain that no part was applied. Otherwise fails with a
 /// partial-write error that lists the keys (`partial_write_error`).
-fn outcome(answers: Vec<(Keys, Result<Outcome>)>, id: Option<&RequestId>) -> Result<u32> {
+fn outcome(answers: Vec<PartResult>, id: Option<&RequestId>) -> Result<u32> {
     let parts = answers.len();
     let mut stored = 0;
     let mut unknown = Keys::default();

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use crate::cluster::NodeName;
 use crate::prelude::*;
 use crate::shard::Shard;
+use crate::types::ShardId;
 
 /// How often the cover is compared with the placement.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,7 +30,7 @@ const REQUEST_COST: usize = 3;
 /// How often each node's cover is chosen. Later passes account for the choices of all other nodes.
 const PASSES: usize = 3;
 
-/// The node to read each shard from, by shard id. `None` for local shards and those without a host.
+/// The node to read each shard from, by position. `None` for local shards and those without a host.
 pub(super) type Cover = Arc<[Option<NodeName>]>;
 
 /// This node's current cover.
@@ -38,6 +39,8 @@ pub(super) struct CoverCache(Mutex<State>);
 
 #[derive(Default)]
 struct State {
+    /// The first shard of the layout that the cover is for.
+    first: Option<ShardId>,
     cover: Cover,
     /// The usable hosts of each shard, from which the cover was computed.
     hosts: Vec<BTreeSet<NodeName>>,
@@ -46,10 +49,17 @@ struct State {
 }
 
 impl CoverCache {
-    /// Returns the cover for the node `own`. `shards` are all shards of a split cluster.
+    /// Returns the cover for the node `own`. `shards` are all shards of a layout.
     pub(super) fn get(&self, own: &NodeName, shards: &[Shard]) -> Cover {
         let now = Instant::now();
         let mut state = self.0.lock();
+
+        let first = shards.first().map(Shard::id);
+        if state.first != first {
+            // No node is avoided either, because every node rejects reads during a switch.
+            *state = State { first, ..State::default() };
+        }
+
         if state.valid_until.is_none_or(|until| until <= now) {
             state.valid_until = Some(now + REFRESH_INTERVAL);
             state.avoided_until.retain(|_, until| *until > now);

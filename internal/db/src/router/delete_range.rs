@@ -4,11 +4,10 @@
 //! deletes them. This keeps commands small and lets other writes interleave.
 //!
 //! The first delete command in a shard returns the latest key version that the shard has assigned.
-//! Values with later versions were written after the deletion began, and are kept. The child shards
-//! of a split continue their parent's version sequence, so deletion resumes on them with the
-//! parent's position and version bound.
+//! Values with later versions were written after the deletion began, and are kept. Versions of
+//! different shards are unrelated, so after a resharding each key keeps the bound of its source.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -16,7 +15,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::shard_map::ShardMap;
-use super::{Freshness, PageLimits, Query, ReadPage, Router, rejection_error, wait};
+use super::{Freshness, PageLimits, Query, ReadItem, ReadPage, Router, rejection_error, wait};
 use crate::command::{Change, Command, Outcome};
 use crate::error::{Error, Kind, Reason, Result};
 use crate::raft::types::random_id;
@@ -39,7 +38,6 @@ pub enum DeleteCommands {
 }
 
 /// Deletion progress in one shard.
-#[derive(Clone)]
 struct Part {
     shard: ShardId,
     commands: DeleteCommands,
@@ -52,6 +50,27 @@ struct Part {
     deleted: u64,
     /// The number of keys that were removed in all shards.
     progress: Arc<AtomicU64>,
+}
+
+/// The work that remained in a layout when it was retired.
+struct Remainder {
+    slices: ShardMap,
+    /// The version bound of each unfinished shard, as in [`Part::upto`].
+    bounds: BTreeMap<ShardId, Option<Version>>,
+}
+
+impl Remainder {
+    /// True if the deletion would have removed `item` without the switch.
+    fn includes(&self, item: &ReadItem) -> bool {
+        let bound = self.bounds.get(&self.slices.shard_of(item.key.as_bytes()));
+        bound.is_some_and(|upto| upto.is_none_or(|upto| item.version <= upto))
+    }
+
+    /// Returns the bound for the next layout's commands, if all unfinished shards have one. Every
+    /// write after the switch has a higher version.
+    fn highest_bound(&self) -> Option<Version> {
+        self.bounds.values().try_fold(Version::ABSENT, |highest, upto| Some(highest.max((*upto)?)))
+    }
 }
 
 impl Router {
@@ -68,6 +87,7 @@ impl Router {
     async fn delete_part(
         &self,
         slices: ShardMap,
+        earlier: &[Remainder],
         part: &mut Part,
         deadline: Instant,
     ) -> Result<()> {
@@ -84,6 +104,7 @@ impl Router {
 
             let is_old = |version| part.upto.is_none_or(|upto| version <= upto);
             let old = items.into_iter().filter(|item| is_old(item.version));
+            let old = old.filter(|item| earlier.iter().all(|remainder| remainder.includes(item)));
             let keys: Vec<Key> = old.map(|item| item.key).collect();
             let stopped_at = match part.commands {
                 DeleteCommands::ManyKeys => self.delete_keys(part, keys, deadline).await?,
@@ -187,22 +208,31 @@ pub impl Router {
         let mut parts: Vec<Part> =
             slices.shards_in([range.range()]).into_iter().filter(has_keys).map(part).collect();
 
-        let mut before = 0;
+        let mut earlier = Vec::new();
+        let mut deleted = 0;
         let mut is_uncertain = false;
         loop {
-            let work = parts.iter_mut().map(|part| self.delete_part(slices, part, deadline));
-            let errors: Vec<_> = join_all(work).await.into_iter().filter_map(Result::err).collect();
+            let work =
+                parts.iter_mut().map(|part| self.delete_part(slices, &earlier, part, deadline));
+            let results = join_all(work).await;
 
-            // The call may report "not applied" only if no shard had an unknown outcome, including
-            // the parent shard before a split.
+            let mut remainder = Remainder { slices, bounds: BTreeMap::new() };
+            let mut errors = Vec::new();
+            for (part, result) in parts.iter().zip(results) {
+                deleted += part.deleted;
+                if let Err(error) = result {
+                    remainder.bounds.insert(part.shard, part.upto);
+                    errors.push(error);
+                }
+            }
+
+            // The call may report "not applied" only if no shard of any layout had an unknown outcome.
             is_uncertain |= errors.iter().any(|error| error.kind() == Kind::Unknown);
-            let deleted = before + parts.iter().map(|part| part.deleted).sum::<u64>();
             let Some(error) = errors.into_iter().next() else {
                 return if is_uncertain { Err(uncounted_error(deleted)) } else { Ok(deleted) };
             };
 
-            let now = self.slices();
-            if now == slices {
+            if !self.is_outdated(slices) {
                 return Err(if deleted > 0 || is_uncertain {
                     partial_delete_error(deleted, error)
                 } else {
@@ -210,13 +240,12 @@ pub impl Router {
                 });
             }
 
-            // The cluster's only shard was split during the deletion, so resume on its child
-            // shards.
-            let done = parts[0].clone();
-            let children = now.shards_in([range.range()]).into_iter();
-            parts = children.map(|shard| Part { shard, deleted: 0, ..done.clone() }).collect();
-            slices = now;
-            before = deleted;
+            // Scan the whole range again, because the sources have stopped at different keys.
+            let upto = remainder.highest_bound();
+            earlier.push(remainder);
+            slices = self.slices();
+            let targets = slices.shards_in([range.range()]).into_iter();
+            parts = targets.map(|shard| Part { upto, ..part(shard) }).collect();
         }
     }
 }
@@ -235,10 +264,10 @@ impl Part {
 }
 
 /// Builds the error for a range deletion whose count of deleted keys may be too low, because the
-/// shard was split before its response to a delete command arrived.
+/// shard was retired before its response to a delete command arrived.
 fn uncounted_error(deleted: u64) -> Error {
     let message = format!(
-        "the range is deleted, but a concurrent shard split made the exact count unavailable; the number of deleted keys is at least {deleted}"
+        "the range is deleted, but a concurrent resharding made the exact count unavailable; the number of deleted keys is at least {deleted}"
     );
     Error::new(Reason::OutcomeUnknown, message).with("deleted", deleted)
 }

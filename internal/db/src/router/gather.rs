@@ -11,7 +11,7 @@
 //! * It does not respond, or cannot read its disk.
 //! * Its response does not match the request (`validate_response.rs`).
 //!
-//! If the shard is split during the read, the read fails with NOT_SERVING and the caller retries.
+//! If the layout switches during the read, the read fails with NOT_SERVING and the caller retries.
 //!
 //! Once every replica has been tried, the rounds restart after [`RETRY_PAUSE`] with the shard's
 //! current replicas. A remote node reads only its local shards and never forwards, so a read takes
@@ -31,6 +31,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Router;
 use super::cover::Cover;
+use super::layouts::switched_error;
 use super::query::PageLimits;
 use super::remote::{
     EncounteredLock, ReadRequest, ReadResponse, ReadResult, RemoteRead, Step, UnservedShard,
@@ -158,7 +159,7 @@ impl Router {
         shards: usize,
         freshness: Freshness,
     ) -> Option<Cover> {
-        let route = self.all[0].route();
+        let route = self.base_route();
         let is_worthwhile = match request {
             _ if slices.count == 1 => false,
             ReadRequest::Page { .. } if shards > 1 => true,
@@ -171,15 +172,16 @@ impl Router {
             Freshness::Lease => false,
             Freshness::Stale => true,
         };
-        (is_worthwhile && suits_followers).then(|| self.cover.get(&settings.node, self.shards()))
+        (is_worthwhile && suits_followers)
+            .then(|| self.cover.get(&settings.node, self.shards_of(slices)))
     }
 }
 
 impl ScatterGather<'_> {
     async fn run(mut self) -> Result<GatherResult<ReadResult>> {
         while !self.found.left.is_empty() {
-            if self.slices != self.router.slices() {
-                return Err(Error::new(Reason::NotServing, "the shard was split during the read"));
+            if self.router.is_outdated(self.slices) {
+                return Err(switched_error());
             }
 
             let round = self.plan()?;
@@ -254,7 +256,7 @@ impl ScatterGather<'_> {
     }
 
     fn covering_node(&self, shard: ShardId) -> Option<&NodeName> {
-        self.cover.as_ref()?.get(shard.0 as usize)?.as_ref()
+        self.cover.as_ref()?.get(shard.0.checked_sub(self.slices.first)? as usize)?.as_ref()
     }
 
     async fn ask(&self, whom: Option<&NodeName>, shards: &[ShardId]) -> Result<ReadResponse> {
@@ -396,7 +398,7 @@ impl ScatterGather<'_> {
     /// a retryable error.
     fn has_crash_hint(&self, whom: &ReadTarget) -> bool {
         let Some(node) = whom else { return false };
-        let settings = self.router.all[0].route().node_settings();
+        let settings = self.router.base_route().node_settings();
         settings.is_some_and(|settings| settings.transport.crash_hints().contains(node))
     }
 

@@ -120,10 +120,11 @@ pub impl Router {
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<Option<ReadDocument>> {
+        self.sample_read([key]);
         loop {
             let slices = self.slices();
             let found = self.get_by(slices, key, freshness, deadline).await;
-            if !self.raced_with_split(slices, &found) {
+            if !self.raced_with_switch(slices, &found) {
                 return found;
             }
         }
@@ -151,6 +152,7 @@ pub impl Router {
 
         match without_disk(|| read_unlocked(shard, &handle, key, freshness)) {
             Some(Err(error)) if should_try_elsewhere(shard, &handle, &error) => Ok(Poll::Pending),
+            Some(found @ Ok(Poll::Ready(_))) => found.inspect(|_| self.sample_read([key])),
             Some(found) => found,
             None => Ok(Poll::Pending),
         }

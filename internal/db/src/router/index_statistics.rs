@@ -2,7 +2,7 @@
 //!
 //! Followers serve queries too, and replicas move, so each node counts its own reads in memory. A
 //! listing sends one request to every member, which returns those counts and the estimated sizes
-//! of its replicas. Nothing is retried: a total that depends on an unreachable node is unknown.
+//! of its replicas. No node is retried: a total that depends on an unreachable node is unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -72,7 +72,8 @@ impl Router {
         }
 
         if uses.len() > COUNTERS_MAX {
-            let handles = self.all.iter().filter_map(|shard| shard.read_handle(Freshness::Stale));
+            let handles =
+                self.shards().iter().filter_map(|shard| shard.read_handle(Freshness::Stale));
             let mut existing = BTreeSet::new();
             for catalog in handles.filter_map(|handle| handle.indexes()) {
                 existing.extend(catalog.indexes.iter().map(|index| index.id));
@@ -106,7 +107,7 @@ impl Router {
         slices: ShardMap,
         deadline: Instant,
     ) -> Option<IndexReport> {
-        let route = self.all[0].route();
+        let route = self.base_route();
         let shards: Vec<_> = slices.shards().collect();
         let freshness = Freshness::Stale;
 
@@ -141,21 +142,25 @@ pub impl Router {
             return BTreeMap::new();
         }
 
-        let timeout = NODE_TIMEOUT + self.all[0].route().round_trip_allowance();
+        let timeout = NODE_TIMEOUT + self.base_route().round_trip_allowance();
         let deadline = deadline.min(Instant::now() + timeout);
-        let slices = self.slices();
         let request = Arc::new(ReadRequest::IndexStatistics(ids.to_vec()));
 
-        let mut calls = Vec::with_capacity(members.len());
-        for node in members {
-            calls
-                .push(timeout_at(deadline, self.index_report_of(node, &request, slices, deadline)));
-        }
-        let reports: Vec<_> = join_all(calls).await.into_iter().flatten().flatten().collect();
+        loop {
+            let slices = self.slices();
+            let mut calls = Vec::with_capacity(members.len());
+            for node in members {
+                let report = self.index_report_of(node, &request, slices, deadline);
+                calls.push(timeout_at(deadline, report));
+            }
+            let reports: Vec<_> = join_all(calls).await.into_iter().flatten().flatten().collect();
 
-        let totals =
-            (0..ids.len()).map(|position| total(&reports, position, members.len(), slices));
-        ids.iter().copied().zip(totals).collect()
+            if !self.is_outdated(slices) {
+                let totals =
+                    (0..ids.len()).map(|position| total(&reports, position, members.len(), slices));
+                return ids.iter().copied().zip(totals).collect();
+            }
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Distributes the catalog of secondary indexes to the shards, runs their builds, and collects their
 //! progress.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ impl Router {
         let read = Read::index_catalogs();
         let deadline = shard_deadline(deadline);
 
-        self.across_split(async |slices| {
+        self.across_switches(async |slices| {
             let shards = (slices, slices.shards().collect());
             let gathered = self.gather(&read, shards, Freshness::Stale, deadline).await?;
             Ok((slices.count, gathered.result.into_iter().flatten().collect()))
@@ -63,15 +63,15 @@ impl Router {
 
 #[easy_ext::ext(RouterIndexesExt)]
 pub impl Router {
-    /// Sends a changed catalog to all shards, so that the next query sees the change. Errors are
-    /// ignored, because [`maintain_indexes`] updates the remaining shards.
+    /// Sends a changed catalog to all shards, so that the next query sees the change, even after a
+    /// switch. Errors are ignored, because [`maintain_indexes`] updates the remaining shards.
     async fn publish_indexes(&self, catalog: &IndexCatalog, deadline: Instant) {
         if catalog.is_unused() {
             return;
         }
 
         let deadline = shard_deadline(deadline);
-        let published = self.shards().iter().map(async |shard| {
+        let published = self.live_shards().map(async |shard| {
             wait(shard.propose_command(IndexCommand::SetCatalog(catalog.clone()).into())?, deadline)
                 .await
         });
@@ -140,22 +140,23 @@ pub async fn maintain_indexes(
 
     // Each shard has at most one future, so that a slow shard delays no other.
     let mut running = FuturesUnordered::new();
-    let mut is_running = vec![false; router.all.len()];
+    let mut busy = BTreeSet::new();
     loop {
         tokio::select! {
             biased;
             () = stopping.cancelled() => return,
-            Some(position) = running.next() => is_running[position] = false,
+            Some(shard) = running.next() => {
+                busy.remove(&shard);
+            }
             _ = ticks.tick() => {
                 let Some(node) = node() else { continue };
                 let Some(state) = node.meta().state() else { continue };
 
-                // This includes the children of a running split, so that their builds start early.
-                for (position, shard) in router.all.iter().enumerate() {
-                    if !is_running[position] && shard.has_index_work(state.indexes()) {
-                        is_running[position] = true;
+                // This includes the targets of a resharding, so that their builds start early.
+                for shard in router.live_shards() {
+                    if shard.has_index_work(state.indexes()) && busy.insert(shard.id()) {
                         let work = maintain_shard(shard, Arc::clone(&node), &metrics, &steps);
-                        running.push(work.map(move |()| position));
+                        running.push(work.map(move |()| shard.id()));
                     }
                 }
             }

@@ -23,7 +23,7 @@ const HISTORY_TICK: Duration = Duration::from_secs(1);
 const TRANSACTIONS_TICK: Duration = Duration::from_millis(250);
 
 /// Maintains the change log of each shard that this node leads, once all nodes support watches.
-/// Also releases idle snapshots.
+/// Also releases idle snapshots, and the cache entries of retired shards.
 pub async fn maintain_change_logs(
     router: Router,
     allows: impl Fn(Capability) -> bool,
@@ -40,10 +40,22 @@ pub async fn maintain_change_logs(
 
     let mut ticks = interval(HISTORY_TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
-        router.end_old_views();
+    let mut slices = router.slices();
+    loop {
+        tokio::select! {
+            biased;
+            () = stopping.cancelled() => return,
+            _ = ticks.tick() => {}
+            () = router.until_outdated(slices) => {}
+        }
 
-        let led = router.shards().iter().filter(|shard| {
+        slices = router.slices();
+        router.end_old_views();
+        router.prune_caches();
+
+        // The targets of a resharding start their change logs during the copy. Otherwise watches would
+        // wait after the switch until each target has scanned its keys for TTLs.
+        let led = router.live_shards().filter(|shard| {
             shard.route().local_replica().is_some_and(|replica| replica.is_leader())
         });
         let kept = join_all(led.map(|shard| shard.keep_history(limits())));

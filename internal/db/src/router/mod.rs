@@ -5,9 +5,8 @@
 //! accesses storage engines directly only to flush and compact them.
 //!
 //! An operation is atomic and linearizable within each shard. Across shards, transactions (`txn/`)
-//! make writes atomic and snapshots (`snapshot.rs`) make reads consistent. A cluster with no more
-//! nodes than replicas has a single shard (`shard_map.rs`). A read that races with the split of
-//! that shard is retried.
+//! make writes atomic and snapshots (`snapshot.rs`) make reads consistent. Resharding replaces all
+//! shards at once, and a request that races with that switch is retried (`layouts.rs`).
 //!
 //! Any node accepts any operation, whichever shards it hosts. Writes go through the shard's route
 //! (`node/route`). Reads are served locally or forwarded by one hop (`gather.rs`,
@@ -30,6 +29,7 @@ mod gather;
 pub(crate) mod get;
 pub(crate) mod index_statistics;
 pub(crate) mod indexes;
+mod layouts;
 pub(crate) mod leases;
 pub mod maintenance;
 mod merge;
@@ -43,6 +43,7 @@ mod remote;
 pub(crate) mod remote_server;
 mod request_ids;
 mod responses;
+mod sampling;
 mod select;
 mod selection;
 mod shard_map;
@@ -70,6 +71,7 @@ pub use self::etcd::{EtcdFailure, RangeReader, ReplicaHash, RevisionBounds};
 pub use self::index_statistics::IndexStatistics;
 use self::index_statistics::IndexUses;
 pub use self::indexes::IndexProgress;
+use self::layouts::ShardTable;
 use self::leases::shares::CensusCache;
 pub use self::leases::shares::LeaseLimit;
 pub use self::merge::{ReadItem, ReadPage};
@@ -79,7 +81,6 @@ pub use self::remote_server::RemoteReadServer;
 use self::request_ids::RequestIds;
 pub use self::select::ScanReport;
 pub use self::selection::{Order, Selection};
-use self::shard_map::ShardMap;
 pub use self::snapshot::Snapshot;
 use self::snapshot::Snapshots;
 pub use self::snapshot::etcd::{EtcdExport, EtcdExportItem};
@@ -107,9 +108,7 @@ use crate::types::{Key, RequestId, ShardId, Value, Version};
 /// Routes operations to shards, each of which owns a slice of the key hash space. Cheap to clone.
 #[derive(Clone)]
 pub struct Router {
-    /// One shard per slice, optionally followed by the unsplit shard that owns all keys.
-    all: Arc<[Shard]>,
-    slices: u32,
+    table: Arc<ShardTable>,
     request_ids: Arc<RequestIds>,
     txns: Arc<Transactions>,
     snapshots: Arc<Snapshots>,
@@ -118,8 +117,7 @@ pub struct Router {
     scan_pacer: Arc<ScanPacer>,
     etcd_counts: Arc<CountCache>,
     index_uses: Arc<IndexUses>,
-    /// One cache for each shard in `all`.
-    lease_censuses: Arc<[CensusCache]>,
+    lease_censuses: Arc<CensusCache>,
     /// The client's memory budget account, for background work; see [`Self::charging`].
     account: Option<Arc<Account>>,
 }
@@ -158,7 +156,7 @@ impl Router {
 
     /// Creates a router over `shards`, which must be in id order. `slices` is the number of regular
     /// shards, each of which owns one slice of the hash space. An optional extra shard at the end
-    /// owns all keys until it is split.
+    /// owns all keys until it is split. The router finds later layouts through these shards' routes.
     ///
     /// # Panics
     ///
@@ -174,9 +172,7 @@ impl Router {
         }
 
         Self {
-            lease_censuses: shards.iter().map(|_| CensusCache::default()).collect(),
-            all: shards.into(),
-            slices,
+            table: Arc::new(ShardTable::new(shards, slices)),
             request_ids: Arc::default(),
             txns: Arc::default(),
             snapshots: Arc::default(),
@@ -185,29 +181,14 @@ impl Router {
             scan_pacer: Arc::default(),
             etcd_counts: Arc::default(),
             index_uses: Arc::default(),
+            lease_censuses: Arc::default(),
             account: None,
         }
     }
 
     /// The shards that currently own keys, in id order.
     pub fn shards(&self) -> &[Shard] {
-        let ShardMap { first, count, .. } = self.slices();
-        &self.all[first as usize..][..count as usize]
-    }
-
-    fn slices(&self) -> ShardMap {
-        match self.all.get(self.slices as usize) {
-            Some(whole) if !whole.route().was_split() => ShardMap::ungrouped(self.slices, 1),
-            _ => {
-                // The operator may have chosen fewer shards than there are routes.
-                let layout = self.all[0].route().layout();
-                ShardMap {
-                    first: 0,
-                    count: layout.map_or(self.slices, |layout| layout.shards),
-                    key_groups: layout.and_then(|layout| layout.key_groups),
-                }
-            }
-        }
+        self.shards_of(self.slices())
     }
 
     /// Stores one value. Returns its version.
@@ -261,15 +242,26 @@ impl Router {
     ///
     /// FAILED_PRECONDITION if the shard does not exist or is not on this node, or an engine error.
     pub fn compact(&self, only: Option<ShardId>) -> Result<u32> {
+        loop {
+            let slices = self.slices();
+            let compacted = self.compact_current(only);
+            if !self.is_outdated(slices) {
+                return compacted;
+            }
+        }
+    }
+
+    fn compact_current(&self, only: Option<ShardId>) -> Result<u32> {
         let mut compacted = 0;
         for shard in self.chosen(only)?.iter().filter(|shard| shard.is_here()) {
             shard.engine()?.compact(KeyRange::ALL)?;
             compacted += 1;
         }
         match only {
-            Some(id) if compacted == 0 => {
-                let message =
-                    format!("{id} is not on this node; send the request to a node that hosts it");
+            Some(ShardId(position)) if compacted == 0 => {
+                let message = format!(
+                    "shard-{position} is not on this node; send the request to a node that hosts it"
+                );
                 Err(Error::new(Reason::FailedPrecondition, message))
             }
             _ => Ok(compacted),
@@ -282,8 +274,12 @@ impl Router {
     ///
     /// An engine error. The other shards are still flushed.
     pub fn flush(&self) -> Result<()> {
-        let flush = |shard: &Shard| shard.engine()?.flush().map_err(Error::from);
-        let flushed: Vec<_> = self.all.iter().filter(|shard| shard.is_here()).map(flush).collect();
+        let flush = |shard: &Shard| match shard.engine().and_then(|engine| Ok(engine.flush()?)) {
+            // A retired shard is erased, possibly during the flush.
+            Err(_) if shard.route().was_split() => Ok(()),
+            flushed => flushed,
+        };
+        let flushed: Vec<_> = self.live_shards().filter(|it| it.is_here()).map(flush).collect();
         flushed.into_iter().collect()
     }
 
@@ -303,21 +299,11 @@ impl Router {
         let position = id.0 as usize;
         shards.get(position..=position).ok_or_else(|| {
             let message = format!(
-                "there is no {id}; this cluster has {} shards, numbered from 0",
+                "there is no shard-{position}; this cluster has {} shards, numbered from 0",
                 shards.len()
             );
             Error::new(Reason::FailedPrecondition, message)
         })
-    }
-
-    fn shard_of_id(&self, id: ShardId) -> Result<&Shard> {
-        self.all.get(id.0 as usize).ok_or_else(|| {
-            Error::new(Reason::FailedPrecondition, format!("this cluster has no {id}"))
-        })
-    }
-
-    fn shard(&self, key: &[u8]) -> &Shard {
-        &self.all[self.slices().shard_of(key).0 as usize]
     }
 
     /// The number of shards that currently own keys.
@@ -332,6 +318,7 @@ pub impl Router {
     fn propose_put(&self, put: Put, deadline: Instant) -> Result<Ticket> {
         let Put { key, value, ttl, if_version, request_id } = put;
         let shard = self.shard(key.as_bytes());
+        self.sample_write([&key]);
         let change = Change::Put { key, value, ttl, if_version };
 
         self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
@@ -346,6 +333,7 @@ pub impl Router {
         request_id: Option<RequestId>,
     ) -> Result<Ticket> {
         let shard = self.shard(key.as_bytes());
+        self.sample_write([&key]);
         let change = Change::Delete { key, if_version };
 
         self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
@@ -395,6 +383,13 @@ pub fn rejection_error(outcome: Outcome, id: Option<&RequestId>) -> Error {
                 "the request id {id:?} was used for a different write in the last 10 minutes; use a unique id for each write"
             );
             Error::new(Reason::InvalidRequestId, message)
+        }
+        Outcome::RetryInDoubt => {
+            let id = id.map(RequestId::as_str).unwrap_or_default();
+            let message = format!(
+                "the request id {id:?} was used before the shards were merged, and that write may or may not be this one; read the keys, or repeat the write with a new id"
+            );
+            Error::new(Reason::OutcomeUnknown, message)
         }
         Outcome::Etcd(ref etcd) if let Err(error) = etcd.result => {
             Error::new(Reason::FailedPrecondition, error.to_string())

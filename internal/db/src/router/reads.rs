@@ -34,12 +34,6 @@ use crate::util::blocking::without_disk;
 pub(super) const SHORT_MAX: usize = 16;
 
 impl Router {
-    /// True if a read failed and its shard map `slices` is outdated, so it should be retried. The
-    /// map changes only once in a cluster's life, at the split.
-    pub(super) fn raced_with_split<T>(&self, slices: ShardMap, outcome: &Result<T>) -> bool {
-        outcome.is_err() && slices != self.slices()
-    }
-
     /// As [`Self::read_keys`], using the shard map `slices`. If the read fails, the keys remain in
     /// `unread`, so that the caller can retry.
     pub(super) async fn batch_get_by(
@@ -108,7 +102,7 @@ impl Router {
                     Box::pin(self.gathered_page(slices, &query, limits, freshness, deadline)).await
                 }
             };
-            if !self.raced_with_split(slices, &page) {
+            if !self.raced_with_switch(slices, &page) {
                 return page;
             }
         }
@@ -142,7 +136,7 @@ impl Router {
             let shards = (slices, slices.shards_in([query.range()]));
             self.page_of(shards, query.clone(), limits, Freshness::Linearizable, deadline)
         };
-        self.across_split(read).await
+        self.across_switches(read).await
     }
 
     /// As [`Self::read_page`], restricted to the given shards, and linearizable only per key.
@@ -183,7 +177,7 @@ impl Router {
         let mut handles = Vec::with_capacity(shards.len());
         let mut missing = Vec::new();
         for id in shards {
-            let handle = self.shard_of_id(*id)?.read_handle(freshness);
+            let handle = self.shard_of_id(*id).ok().and_then(|shard| shard.read_handle(freshness));
             match handle.filter(|_| self.may_serve(request, *id)) {
                 Some(handle) => handles.push((*id, handle)),
                 None => missing.push(self.missing(*id)),
@@ -447,7 +441,7 @@ impl Router {
     /// Counts the report of a local page in the metrics, and removes it unless `query` asks for it.
     pub(super) fn page_result(&self, mut page: ReadPage, query: &Query) -> ReadResult {
         if let Some(report) = &page.report
-            && let Some(settings) = self.all[0].route().node_settings()
+            && let Some(settings) = self.base_route().node_settings()
         {
             let metrics = &settings.metrics.indexes;
             metrics.count_page(report.scanned_shards == 0, report.rows_examined);
@@ -510,10 +504,11 @@ pub impl Router {
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<Vec<ReadItem>> {
+        self.sample_read(keys.iter().map(Key::as_bytes));
         loop {
             let slices = self.slices();
             let found = self.batch_get_by(slices, &mut keys, bytes_max, freshness, deadline).await;
-            if !self.raced_with_split(slices, &found) {
+            if !self.raced_with_switch(slices, &found) {
                 return found;
             }
         }
@@ -532,6 +527,7 @@ pub impl Router {
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<ReadPage> {
+        self.sample_range(&query);
         if query.may_tally() {
             return Box::pin(self.tallied_page(query, limits, freshness, deadline)).await;
         }

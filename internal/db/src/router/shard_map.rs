@@ -1,17 +1,16 @@
 //! The mapping from keys to shards.
 //!
-//! Normally each shard owns one equal slice of the hash space. A small cluster starts with a single
-//! unsplit shard that owns all keys, whose id follows the ids of the regular shards. The mapping
-//! changes once, when that shard is split. With key groups, only the group of a key is hashed.
+//! Each shard of a layout owns one equal slice of the hash space. No two layouts have the same first
+//! id, even if they have the same shard count. With key groups, only the group of a key is hashed.
 
 use std::collections::BTreeSet;
 
-use crate::cluster::{KeyGroups, placement_hash, slice_of};
+use crate::cluster::{KeyGroups, ShardGroups, placement_hash, slice_of};
 use crate::command::lease_hash;
 use crate::storage::KeyRange;
 use crate::types::{Key, LeaseId, ShardId};
 
-/// The consecutive range of shards that currently own the keys, one shard per hash slice.
+/// The consecutive range of shards of one layout, one shard per hash slice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ShardMap {
     /// The id of the shard that owns the first slice of the hash space.
@@ -20,6 +19,12 @@ pub(super) struct ShardMap {
     pub(super) count: u32,
     /// The key group rule, or `None` if whole keys are hashed.
     pub(super) key_groups: Option<KeyGroups>,
+}
+
+impl From<ShardGroups> for ShardMap {
+    fn from(ShardGroups { first, layout }: ShardGroups) -> Self {
+        Self { first, count: layout.shards, key_groups: layout.key_groups }
+    }
 }
 
 impl ShardMap {
@@ -79,9 +84,14 @@ impl ShardMap {
         shards.unwrap_or_else(|| self.shards().collect())
     }
 
-    /// True for the single shard of a cluster that has not been split yet.
-    pub(super) const fn may_split(self) -> bool {
-        self.first > 0
+    /// Returns the shard at position 0.
+    pub(super) const fn first_shard(self) -> ShardId {
+        ShardId(self.first)
+    }
+
+    /// True if `shard` belongs to this layout.
+    pub(super) fn contains(self, shard: ShardId) -> bool {
+        (self.first..self.first + self.count).contains(&shard.0)
     }
 
     /// Returns all shards in order.
@@ -90,7 +100,7 @@ impl ShardMap {
     }
 
     fn slice_of(self, key: &[u8]) -> u32 {
-        // An unsplit cluster does not need to hash the key.
+        // A single shard does not need to hash the key.
         if self.count == 1 { 0 } else { slice_of(placement_hash(key, self.key_groups), self.count) }
     }
 }

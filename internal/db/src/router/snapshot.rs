@@ -31,6 +31,7 @@ use uuid::Uuid;
 
 use super::Router;
 use super::gather::PAGE_BYTES_MAX;
+use super::layouts::switched_error;
 use super::merge::{self, ReadItem, ReadPage};
 use super::offload::{local_page, short_read};
 use super::query::{PageLimits, Query};
@@ -42,7 +43,7 @@ use crate::cluster::NodeName;
 use crate::command::TxnId;
 use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
-use crate::node::{Admission, GATE, PAUSE_MAX, PauseBudget, pause_writes};
+use crate::node::{Admission, PAUSE_MAX, PauseBudget, pause_writes};
 use crate::prelude::*;
 use crate::raft::state::views::View;
 use crate::raft::types::{random_id, spawn};
@@ -170,14 +171,15 @@ impl Router {
                         Err(error) => error,
                     }
                 }
-                Ok(_) => Error::new(
-                    Reason::NotServing,
-                    "the shard was split while the snapshot was being taken",
-                ),
+                Ok(_) => switched_error(),
                 Err(error) => error,
             };
 
             drop(unclaimed);
+            if self.is_outdated(slices) {
+                continue;
+            }
+
             let wait = budget_wait.or((error.kind() == Kind::Unavailable).then_some(backoff));
             match wait {
                 Some(wait) if Instant::now() + wait < deadline => sleep(wait).await,
@@ -203,7 +205,7 @@ impl Router {
 
         let read = Read::snapshot_page(id, query, limits);
         let pages = self.read_views(&read, slices, only, deadline).await;
-        if slices != self.slices() {
+        if self.is_outdated(slices) {
             return Err(snapshot_gone_error());
         }
         Ok(merge::join(pages?, direction, joined))
@@ -228,16 +230,18 @@ impl Router {
         spawn(async move {
             let after_ms = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
             let step = Step::End { after_ms };
-            let shards = router.slices().shards().collect();
+            // The views of an earlier layout are freed when its replicas are erased.
+            let current = router.shards();
+            let shards = current.iter().map(Shard::id).collect();
 
-            let holders = router.shards().iter().filter_map(|shard| shard.route().holders().ok());
+            let holders = current.iter().filter_map(|shard| shard.route().holders().ok());
             let others: BTreeSet<NodeName> = holders.flatten().collect();
             let request = ReadRequest::Snapshot { id, step: step.clone() };
             let left = END_WITHIN;
             let read = RemoteRead { request: &request, shards, freshness: Freshness::Stale, left };
             let question = read.encode();
 
-            let route = router.shards()[0].route();
+            let route = router.base_route();
             let asked =
                 others.iter().filter_map(|node| route.ask(node, question.clone(), left).ok());
             let here = router.snapshot_step(id, &step, &read.shards, Instant::now() + left);
@@ -308,7 +312,7 @@ impl Router {
         let busy = || {
             Error::overloaded("the deadline passed while waiting for other snapshots", BACKOFF_MAX)
         };
-        let gate = self.shard_of_id(GATE)?.route();
+        let gate = self.shards_of(slices)[0].route();
         let slot = timeout_at(deadline, self.snapshots.slots.acquire()).await;
         let slot = slot.map_err(|_| busy())?.expect("the semaphore is never closed");
 
@@ -334,17 +338,17 @@ impl Router {
                 .into_complete()?;
         }
 
-        // Pause shard 0 (`GATE`) first, because only its leader may delay a snapshot to rate-limit
+        // Pause position 0 (the gate) first, because only its leader may delay a snapshot to rate-limit
         // write pauses. If that leader does not respond, start again with a new snapshot id,
         // because the write barrier may have expired.
         let pause = Read::pause_writes(id);
         let until = Instant::now() + gate.ask_timeout()?;
-        self.gather(&pause, (slices, [GATE].into()), fresh, until.min(deadline))
+        self.gather(&pause, (slices, [slices.first_shard()].into()), fresh, until.min(deadline))
             .await?
             .into_complete()?;
         let turn = BarrierTurn { _slot: slot, mixed_budget, paused_since: Instant::now() };
 
-        shards.remove(&GATE);
+        shards.remove(&slices.first_shard());
         let until = deadline.min(turn.paused_since + PAUSE_MAX);
         self.gather(&pause, (slices, shards), fresh, until).await?.into_complete()?;
         Ok(turn)
@@ -416,8 +420,7 @@ impl Router {
             return self.pause_local_writes(id, shards, deadline).await;
         }
         if let Step::End { after_ms } = step {
-            for shard in shards {
-                let shard = self.shard_of_id(*shard)?;
+            for shard in shards.iter().filter_map(|shard| self.shard_of_id(*shard).ok()) {
                 shard.route().barrier().release(id);
                 shard.end_view(id, Duration::from_millis(*after_ms));
             }
@@ -427,7 +430,7 @@ impl Router {
         let mut views = Vec::new();
         let mut answer = ReadResponse::empty();
         for shard in shards {
-            match self.shard_of_id(*shard)?.view(id) {
+            match self.shard_of_id(*shard).ok().and_then(|shard| shard.view(id)) {
                 Some(view) => views.push((*shard, view)),
                 None => answer.missing.push(self.missing(*shard)),
             }
@@ -511,7 +514,9 @@ impl Router {
                 answer.missing.push(self.missing(*shard));
             }
         }
-        let admission = if shards == [GATE] { Admission::Wait } else { Admission::Reject };
+
+        let is_gate = matches!(shards, [only] if only.position() == 0);
+        let admission = if is_gate { Admission::Wait } else { Admission::Reject };
         pause_writes(&routes, id, admission, deadline).await?;
         Ok(answer)
     }
@@ -568,14 +573,16 @@ pub impl Router {
         bytes_max: usize,
         deadline: Instant,
     ) -> Result<Vec<ReadItem>> {
+        // Across shards, this read is a transaction.
+        self.sample_write(&keys);
         let fresh = Freshness::Linearizable;
 
         // Keys in a single shard are always read at one point in time. Loop, because a concurrent
-        // split can spread the keys over several shards.
+        // switch can spread the keys over several shards.
         let mut slices = self.slices();
         while slices.is_one_shard(&keys) {
             let found = self.batch_get_by(slices, &mut keys, bytes_max, fresh, deadline).await;
-            if !self.raced_with_split(slices, &found) {
+            if !self.raced_with_switch(slices, &found) {
                 return found;
             }
             if injected_bugs::is(Bug::TornSnapshotAtSplit) {
@@ -610,7 +617,7 @@ impl Snapshot {
 
 /// The error for a snapshot that has expired or was lost.
 pub(super) fn snapshot_gone_error() -> Error {
-    let message = "the snapshot has expired: it was idle for a minute or open for 10 minutes, its client opened too many newer snapshots, later writes made it too expensive to keep in memory, or a node that held part of it restarted or lost the shard; start again without page_token";
+    let message = "the snapshot has expired: it was idle for a minute or open for 10 minutes, its client opened too many newer snapshots, later writes made it too expensive to keep in memory, the cluster was resharded, or a node that held part of it restarted or lost the shard; start again without page_token";
     Error::new(Reason::SnapshotGone, message)
 }
 

@@ -41,7 +41,25 @@ impl Router {
     ///
     /// NOT_SERVING before this node has joined its cluster.
     pub async fn figures(&self) -> Result<Vec<ShardStatistics>> {
-        self.gather_statistics(self.slices(), &Read::statistics(), |it| &mut it.shard).await
+        self.across_switches(|slices| self.estimates_in(slices)).await
+    }
+
+    async fn estimates_in(&self, slices: ShardMap) -> Result<Vec<ShardStatistics>> {
+        self.gather_statistics(slices, &Read::statistics(), |it| &mut it.shard).await
+    }
+
+    async fn counts_in(&self, slices: ShardMap, peers_can_count: bool) -> Result<ClusterCounts> {
+        let is_local =
+            self.shards_of(slices).iter().all(|it| it.read_handle(Freshness::Stale).is_some());
+        let shards = if peers_can_count || is_local {
+            self.gather_statistics(slices, &Read::counts(), |it| &mut it.statistics.shard).await?
+        } else {
+            let estimated = |statistics| CountedShard { statistics, is_exact: false };
+            self.estimates_in(slices).await?.into_iter().map(estimated).collect()
+        };
+
+        let is_exact = shards.iter().filter(|it| it.is_exact).count() == slices.shards().count();
+        Ok(ClusterCounts { shards, is_exact })
     }
 
     /// Runs `read` on all shards. Sorts the results, and renumbers their shard ids from 0.
@@ -51,7 +69,7 @@ impl Router {
         read: &Read<Vec<T>>,
         id_of: fn(&mut T) -> &mut ShardId,
     ) -> Result<Vec<T>> {
-        let allowance = self.all[0].route().round_trip_allowance();
+        let allowance = self.base_route().round_trip_allowance();
         let deadline = Instant::now() + STATISTICS_TIMEOUT + allowance;
         let shards = (slices, slices.shards().collect());
         let gathered = self.gather(read, shards, Freshness::Stale, deadline).await?;
@@ -109,15 +127,6 @@ pub impl Router {
     /// Like [`Router::figures`], but counts the keys of idle shards. `peers_can_count` is false while
     /// the cluster version allows nodes that would reject the request.
     async fn counts(&self, peers_can_count: bool) -> Result<ClusterCounts> {
-        let slices = self.slices();
-        let is_local = self.shards().iter().all(|it| it.read_handle(Freshness::Stale).is_some());
-        let shards = if peers_can_count || is_local {
-            self.gather_statistics(slices, &Read::counts(), |it| &mut it.statistics.shard).await?
-        } else {
-            let estimated = |statistics| CountedShard { statistics, is_exact: false };
-            self.figures().await?.into_iter().map(estimated).collect()
-        };
-        let is_exact = shards.iter().filter(|it| it.is_exact).count() == slices.shards().count();
-        Ok(ClusterCounts { shards, is_exact })
+        self.across_switches(|slices| self.counts_in(slices, peers_can_count)).await
     }
 }

@@ -241,7 +241,23 @@ impl Shard {
     /// Returns a handle to the local replica if it may serve this read. `None` means that the read
     /// must be forwarded.
     pub fn read_handle(&self, freshness: Freshness) -> Option<ReadHandle> {
-        self.route.reader(freshness == Freshness::Stale).map(ReadHandle)
+        let is_stale = freshness == Freshness::Stale;
+        let replica = self.route.reader(is_stale)?;
+        if is_stale && self.lags_behind_copy(&replica) { None } else { Some(ReadHandle(replica)) }
+    }
+
+    /// True for a follower that has not applied the whole copy that created its shard. Its rows are no
+    /// earlier state of the store, so even a stale read must go to another replica.
+    fn lags_behind_copy(&self, replica: &Replica) -> bool {
+        let state = replica.state();
+        let is_incomplete = if state.is_closed() {
+            state.copying().is_some_and(|copying| copying.parts.is_some())
+        } else {
+            self.id.generation() > 0
+                && state.last_version() == Version::ABSENT
+                && state.copying().is_none()
+        };
+        is_incomplete && !replica.is_leader()
     }
 
     /// Returns true if `handle` still refers to the current local replica.

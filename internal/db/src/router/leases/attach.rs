@@ -21,7 +21,7 @@ impl Router {
     /// As [`Self::txn`]. If a lease must be verified, the returned future proposes the transaction.
     pub(in crate::router) fn leased_txn(
         &self,
-        mut txn: Txn,
+        txn: Txn,
         request_id: Option<RequestId>,
         deadline: Instant,
     ) -> Result<BoxFuture<'static, Result<TxnOutcome>>> {
@@ -35,16 +35,32 @@ impl Router {
         Ok(Box::pin(async move {
             if let Some(proposed) = proposed {
                 match proposed.await {
-                    Err(error) if router.was_rejected_by_split(slices, &error) => {}
+                    Err(error) if router.was_rejected_by_switch(slices, &error) => {}
                     outcome => return outcome,
                 }
             }
 
-            // The cluster is split at this point, so the map is final.
-            let slices = router.slices();
-            router.verify_leases(slices, &mut txn, deadline).await?;
-            router.txn_in(slices, txn, request_id, deadline)?.await
+            loop {
+                let slices = router.slices();
+                match router.verified_txn(slices, txn.clone(), request_id.clone(), deadline).await {
+                    Err(error) if router.was_rejected_by_switch(slices, &error) => {}
+                    outcome => return outcome,
+                }
+            }
         }))
+    }
+
+    /// Verifies the leases of `txn` and runs it in the same layout, because the layout determines which
+    /// keys are in their lease's home.
+    async fn verified_txn(
+        &self,
+        slices: ShardMap,
+        mut txn: Txn,
+        request_id: Option<RequestId>,
+        deadline: Instant,
+    ) -> Result<TxnOutcome> {
+        self.verify_leases(slices, &mut txn, deadline).await?;
+        self.txn_in(slices, txn, request_id, deadline)?.await
     }
 
     async fn verify_leases(

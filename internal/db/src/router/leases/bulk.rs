@@ -32,7 +32,7 @@ impl Router {
                 .await?;
         }
 
-        self.across_split(|slices| self.release_all(slices, ids, deadline)).await
+        self.across_switches(|slices| self.release_all(slices, ids, deadline)).await
     }
 }
 

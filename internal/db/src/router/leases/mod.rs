@@ -1,8 +1,8 @@
 //! Lease operations across shards. `docs/internals/leases.md` describes the protocol.
 //!
 //! This file serves clients' lease calls, `attach.rs` verifies the leases of puts, and `timers.rs`
-//! is the background task that expires leases. An operation that races with the split is retried on
-//! the child shards. `shares.rs` limits each user's leases, and `bulk.rs` revokes them.
+//! is the background task that expires leases. An operation that races with a switch is retried in
+//! the new layout. `shares.rs` limits each user's leases, and `bulk.rs` revokes them.
 
 mod attach;
 pub(crate) mod bulk;
@@ -25,7 +25,7 @@ use crate::command::{
     Change, Command, LeaseBacklog, LeaseCommand, LeaseOutcome, LeaseUser, Outcome, TtlSeconds,
     new_lease_id,
 };
-use crate::error::{Error, Kind, Reason, Result};
+use crate::error::{Error, Reason, Result};
 use crate::raft::types::random_id;
 use crate::shard::leases::{LeaseQuery, LeaseReport, LiveLease};
 use crate::state_machine::Fingerprint;
@@ -48,7 +48,7 @@ impl Router {
             let revoke = LeaseCommand::Revoke { id, user: user.clone() };
             match self.lease_step(slices.home_of(id), revoke, deadline).await {
                 Ok((ended, backlog)) => return Ok((slices, ended, backlog)),
-                Err(error) if self.was_rejected_by_split(slices, &error) => {}
+                Err(error) if self.was_rejected_by_switch(slices, &error) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -124,25 +124,6 @@ impl Router {
             other => Err(rejection_error(other, request_id.as_ref())),
         }
     }
-
-    /// Runs an idempotent operation, and repeats it if it failed while the shard was split.
-    pub(super) async fn across_split<T, F: Future<Output = Result<T>>>(
-        &self,
-        operation: impl Fn(ShardMap) -> F,
-    ) -> Result<T> {
-        loop {
-            let slices = self.slices();
-            let result = operation(slices).await;
-            if !self.raced_with_split(slices, &result) {
-                return result;
-            }
-        }
-    }
-
-    /// True if a write was definitely not applied, and its shard has been split since.
-    fn was_rejected_by_split(&self, slices: ShardMap, error: &Error) -> bool {
-        error.kind() == Kind::Unavailable && slices != self.slices()
-    }
 }
 
 #[easy_ext::ext(RouterLeasesExt)]
@@ -179,11 +160,11 @@ pub impl Router {
                     let count = |slices: ShardMap| {
                         self.leases_of_others(slices, slices.home_of(id), owner, deadline)
                     };
-                    others = Some(Box::pin(self.across_split(count)).await?);
+                    others = Some(Box::pin(self.across_switches(count)).await?);
                 }
                 Ok(LeaseOutcome::TooMany) => return Err(limit.exceeded()),
                 Ok(other) => return Err(lease_error(&other)),
-                Err(error) if self.was_rejected_by_split(slices, &error) => others = None,
+                Err(error) if self.was_rejected_by_switch(slices, &error) => others = None,
                 Err(error) => return Err(error),
             }
         }
@@ -212,7 +193,7 @@ pub impl Router {
             }
             Ok(all)
         };
-        self.across_split(renew).await
+        self.across_switches(renew).await
     }
 
     /// Ends a lease and removes its keys. Returns false if the lease had already ended, in which
@@ -221,7 +202,7 @@ pub impl Router {
         let (slices, ended, backlog) = self.end_lease(id, user, deadline).await?;
         if slices.count > 1 || backlog != LeaseBacklog::Empty {
             let ids = [id];
-            let released = self.across_split(|slices| self.release_all(slices, &ids, deadline));
+            let released = self.across_switches(|slices| self.release_all(slices, &ids, deadline));
             Box::pin(released).await.map_err(|error| {
                 let message = format!(
                     "lease {id} has ended, but some of its keys may not be deleted yet: {}; revoke it again to wait for them",
@@ -243,7 +224,7 @@ pub impl Router {
         let find = |slices: ShardMap| {
             self.read_leases(slices, slices.home_of(id), LeaseQuery::Find(vec![id]), deadline)
         };
-        match self.across_split(find).await?.leases.pop() {
+        match self.across_switches(find).await?.leases.pop() {
             Some(lease) if user.may_use(&lease.owner) => Ok(lease),
             Some(_) => Err(lease_error(&LeaseOutcome::NotOwner(id))),
             None => {
@@ -260,7 +241,7 @@ pub impl Router {
             let shards = (slices, slices.shards().collect());
             self.gather_resolved(read, &shards, Freshness::Linearizable, deadline).await
         };
-        Ok(merged(self.across_split(gather).await?))
+        Ok(merged(self.across_switches(gather).await?))
     }
 
     /// Returns up to `limit` leases that `user` may use, in id order and starting at `from`.
@@ -284,7 +265,7 @@ pub impl Router {
             }
             Ok(leases)
         };
-        self.across_split(list).await
+        self.across_switches(list).await
     }
 }
 

@@ -7,6 +7,8 @@
 //! fails at the plain limit, the router raises that maximum by half of the other users' leases.
 //! A cached count is safe for that, because every later lease counts as the requesting user's own.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Mutex;
@@ -58,8 +60,18 @@ impl LeaseLimit {
 }
 
 /// The latest census of one shard. Concurrent grants wait for the lock, and so share one scan.
+type CachedCensus = Mutex<Option<(Instant, LeaseCensus)>>;
+
+/// The censuses of the shards that have reached the plain limit.
 #[derive(Default)]
-pub(in crate::router) struct CensusCache(Mutex<Option<(Instant, LeaseCensus)>>);
+pub(in crate::router) struct CensusCache(parking_lot::Mutex<BTreeMap<ShardId, Arc<CachedCensus>>>);
+
+impl CensusCache {
+    /// Removes the censuses of other layouts.
+    pub(in crate::router) fn retain(&self, slices: ShardMap) {
+        self.0.lock().retain(|shard, _| slices.contains(*shard));
+    }
+}
 
 impl Router {
     /// Returns the recent number of leases in `home` that do not belong to `owner`.
@@ -70,8 +82,8 @@ impl Router {
         owner: &str,
         deadline: Instant,
     ) -> Result<u64> {
-        let lock = self.lease_censuses[home.0 as usize].0.lock();
-        let mut cached = timeout_at(deadline, lock).await.map_err(|_| {
+        let entry = Arc::clone(self.lease_censuses.0.lock().entry(home).or_default());
+        let mut cached = timeout_at(deadline, entry.lock()).await.map_err(|_| {
             Error::new(Reason::DeadlineExceeded, "the deadline passed; no lease was granted")
         })?;
         if let Some((taken, census)) = &*cached

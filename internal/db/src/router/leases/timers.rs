@@ -59,7 +59,7 @@ enum Duty {
 /// The state of one shard while this node leads it and accepts renewals without interruption.
 struct Tenure {
     leader: LeaderId,
-    /// Reveals a restore or split attempt that closed and reopened the shard between two ticks.
+    /// Reveals a restore or a failed switch that closed and reopened the shard between two ticks.
     copy_attempt: Option<u64>,
     since: Instant,
     /// No timer is earlier. Searches start here, to skip the tombstones of handled timers.
@@ -133,10 +133,9 @@ impl Scheduler<'_> {
             previous.clear();
         }
 
-        for shard in slices.shards() {
-            let Some(replica) = router.all[shard.0 as usize].route().local_replica() else {
-                continue;
-            };
+        for handle in router.shards_of(slices) {
+            let shard = handle.id();
+            let Some(replica) = handle.route().local_replica() else { continue };
             let Some(leader) = replica.serving_term() else { continue };
 
             let is_stalled =
@@ -154,7 +153,7 @@ impl Scheduler<'_> {
             self.tenures.insert(shard, tenure);
         }
 
-        if let Ok(metrics) = router.all[slices.first as usize].route().metrics() {
+        if let Ok(metrics) = router.base_route().metrics() {
             let leases: u64 = self.tenures.values().map(|tenure| tenure.leases).sum();
             metrics.leases.set(i64::try_from(leases).unwrap_or(i64::MAX));
         }

@@ -10,6 +10,7 @@ use crate::error::Result;
 use crate::raft::state::views::View;
 use crate::router::offload::blocking;
 use crate::router::remote::ReadResult;
+use crate::router::shard_map::ShardMap;
 use crate::router::typed_read::Read;
 use crate::router::{Freshness, Router};
 use crate::shard::export::{ExportPage, ExportRequest, export};
@@ -32,12 +33,14 @@ pub impl Router {
     ///
     /// As [`read_key`](crate::prelude::RouterGetExt::read_key).
     async fn change_log_ends(&self, deadline: Instant) -> Result<BTreeMap<ShardId, u64>> {
-        let slices = self.slices();
-        let all = (slices, slices.shards().collect());
+        let read = &Read::changes(None, 0);
+        let gather = |slices: ShardMap| async move {
+            let all = (slices, slices.shards().collect());
+            self.gather(read, all, Freshness::Linearizable, deadline).await?.into_complete()
+        };
 
-        let ends =
-            self.gather(&Read::changes(None, 0), all, Freshness::Linearizable, deadline).await?;
-        Ok(ends.into_complete()?.into_iter().flatten().map(|end| (end.shard, end.next)).collect())
+        let ends = self.across_switches(gather).await?;
+        Ok(ends.into_iter().flatten().map(|end| (end.shard, end.next)).collect())
     }
 
     /// Reads one export page from the view of `shard` in `snapshot`.
@@ -53,8 +56,11 @@ pub impl Router {
         deadline: Instant,
     ) -> Result<ExportPage> {
         let read = Read::export(snapshot.id, request);
-        let pages = self.read_views(&read, snapshot.slices, Some(shard), deadline).await?;
-        pages.into_iter().flatten().next().ok_or_else(snapshot_gone_error)
+        let pages = self.read_views(&read, snapshot.slices, Some(shard), deadline).await;
+        if self.raced_with_switch(snapshot.slices, &pages) {
+            return Err(snapshot_gone_error());
+        }
+        pages?.into_iter().flatten().next().ok_or_else(snapshot_gone_error)
     }
 }
 

@@ -88,25 +88,25 @@ impl Router {
 pub impl Router {
     /// As [`Router::snapshot`], but the snapshot is valid only for the range of `query`.
     async fn snapshot_for(&self, query: &Query, deadline: Instant) -> Result<Snapshot> {
-        let slices = self.slices();
-        if let Some(shard) = slices.shard_of_group(query.range()) {
-            let mut discarded = 0;
-            let mut backoff = FIRST_BACKOFF;
-            let mut late = BTreeSet::new();
-            while discarded < ATTEMPTS {
-                match Box::pin(self.try_snapshot((slices, shard), query, &mut late, deadline)).await
-                {
-                    Ok(Some(snapshot)) => return Ok(snapshot),
-                    Ok(None) => discarded += 1,
-                    Err(error)
-                        if error.kind() == Kind::Unavailable
-                            && Instant::now() + backoff < deadline => {}
-                    Err(error) => return Err(error),
+        self.sample_range(query);
+        let mut discarded = 0;
+        let mut backoff = FIRST_BACKOFF;
+        let mut late = BTreeSet::new();
+        while discarded < ATTEMPTS {
+            let slices = self.slices();
+            let Some(shard) = slices.shard_of_group(query.range()) else { break };
+            match Box::pin(self.try_snapshot((slices, shard), query, &mut late, deadline)).await {
+                Ok(Some(snapshot)) => return Ok(snapshot),
+                Ok(None) => discarded += 1,
+                Err(_) if self.is_outdated(slices) => continue,
+                Err(error)
+                    if error.kind() == Kind::Unavailable && Instant::now() + backoff < deadline => {
                 }
-
-                sleep(backoff).await;
-                backoff = BACKOFF_MAX.min(backoff * 2);
+                Err(error) => return Err(error),
             }
+
+            sleep(backoff).await;
+            backoff = BACKOFF_MAX.min(backoff * 2);
         }
 
         Box::pin(self.snapshot(deadline)).await

@@ -17,6 +17,8 @@
 //! * partially failed batches (`torn`)
 //! * the split of a cluster's only shard while nodes crash, join and leave (`split`), and requests
 //!   that race with it (`split_races`)
+//! * requests, watches and snapshots across later switches of the layout (`resharding_races`)
+//! * automatic splits for size and load, and the recommended count (`shard_count`)
 //! * responses that do not match the request (`invalid_responses`)
 //! * corrupt replicas (`corruption`)
 //! * exact and estimated key counts (`statistics`)
@@ -45,8 +47,10 @@ mod pages;
 mod quiescence;
 mod remote_server;
 mod remote_shards;
+mod resharding_races;
 mod scatter_gather;
 mod selections;
+mod shard_count;
 mod snapshot;
 mod snapshot_memory;
 mod split;

@@ -16,6 +16,7 @@ use crate::node::sim::{PATIENCE, simulate};
 use crate::prelude::*;
 use crate::router::merge::scan_order;
 use crate::router::remote::{ReadRequest, ReadResponse, ReadResult};
+use crate::router::shard_map::ShardMap;
 use crate::router::validate_response::validate_response;
 use crate::storage::Direction;
 

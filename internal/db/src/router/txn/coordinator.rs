@@ -21,6 +21,8 @@
 //! | Commit was not sent | the transaction is definitely not applied |
 //! | Commit gets no response | Commit is resent, and the primary applies it only once. The coordinator aborts only after the primary has confirmed that it will never commit |
 //! | a resent Commit has gets on the primary | the client gets OUTCOME_UNKNOWN. The decision does not store what was read, so the primary could only return later values than the participants did |
+//! | a participant is draining for a resharding | the attempt aborts, so that its other locks do not delay the switch, and retries until the deadline |
+//! | the layout switches | the next attempt uses the new layout. If a Commit had no response, the client gets OUTCOME_UNKNOWN, because decisions are not copied |
 //! | the coordinator dies | the participants' leaders query the primary (`orphans.rs`) |
 //!
 //! `not_after` bounds how long the primary must remember an aborted attempt. It is a time on the
@@ -36,6 +38,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::super::layouts::switched_error;
+use super::super::shard_map::ShardMap;
 use super::super::{Router, rejection_error, wait};
 use super::sub_txns::{PreparedSubTxn, SubTxn, participant_results, split_by_shard, with_found};
 use crate::command::{
@@ -95,6 +99,12 @@ impl Transactions {
         std::mem::take(&mut *self.followed.lock())
     }
 
+    /// Removes the clocks and scan times of other layouts.
+    pub(in crate::router) fn retain(&self, slices: ShardMap) {
+        self.clocks.lock().retain(|shard, _| slices.contains(*shard));
+        self.next_decision_scans.lock().retain(|shard, _| slices.contains(*shard));
+    }
+
     fn record_finished(&self, home: ShardId, id: TxnId) {
         let mut followed = self.followed.lock();
         let of_home = followed.entry(home).or_default();
@@ -113,6 +123,8 @@ pub(super) struct TxnRequest {
     /// with a request id. If one shard owned all the keys before a split or a restore, an earlier
     /// attempt may have recorded the request id with this fingerprint.
     pub(super) batch_fingerprint: Option<Fingerprint>,
+    /// The layout for which the transaction's leases were verified, if it has any. It runs in no other.
+    pub(super) verified_in: Option<ShardMap>,
 }
 
 impl TxnRequest {
@@ -148,7 +160,8 @@ struct Attempt {
 
 /// The primary shard's response to Commit.
 struct CommitResponse {
-    answer: TxnStepResult,
+    /// An error means that the primary shard will never commit this attempt.
+    answer: Result<TxnStepResult>,
     /// True if an earlier Commit of this attempt got no response, and may have been applied.
     was_resent: bool,
 }
@@ -176,7 +189,12 @@ impl Coordinator {
         let mut age = None;
         let mut pause = FIRST_PAUSE;
         loop {
-            let mut parts = split_by_shard(&self.request.txn, self.router.slices());
+            let slices = self.router.slices();
+            if self.request.verified_in.is_some_and(|verified| verified != slices) {
+                return Err(switched_error());
+            }
+
+            let mut parts = split_by_shard(&self.request.txn, slices);
             let Some((home, part)) = parts.pop_first() else {
                 return Err(Error::new(Reason::Internal, "the transaction has no keys"));
             };
@@ -191,8 +209,13 @@ impl Coordinator {
             let commit_within = COMMIT_WITHIN + self.request.transfer_time();
             let not_after = self.router.clock_of(home)?.saturating_add(commit_within);
             let this = Attempt { id, age: age.unwrap_or_default(), home, not_after };
-            if let Some(outcome) = self.try_once(this, part, parts).await? {
-                return Ok(outcome);
+            match self.try_once(this, part, parts).await {
+                Ok(Some(outcome)) => return Ok(outcome),
+                Ok(None) => {}
+                Err(error) if self.router.was_rejected_by_switch(slices, &error) => {
+                    pause = FIRST_PAUSE;
+                }
+                Err(error) => return Err(error),
             }
 
             let rested = pause.mul_f64(f64::from(bits(id, 1)) / f64::from(u16::MAX));
@@ -238,17 +261,17 @@ impl Coordinator {
             part: part.txn,
         };
 
-        let CommitResponse { answer, was_resent } = match self.commit(this, commit).await {
-            Ok(response) => response,
-            Err(error) => {
-                // If the outcome of Commit is unknown, leave the participants' locks in place. The
-                // participants will query the primary shard for the decision.
-                if error.kind() != Kind::Unknown || injected_bugs::is(Bug::BlindAbort) {
-                    self.abort(this.id, &shards);
-                }
-                return Err(error);
-            }
-        };
+        // If the outcome of Commit is unknown, leave the participants' locks in place. The
+        // participants will query the primary shard for the decision.
+        let response = self.commit(this, commit).await;
+        if response
+            .as_ref()
+            .map_or_else(|_| injected_bugs::is(Bug::BlindAbort), |it| it.answer.is_err())
+        {
+            self.abort(this.id, &shards);
+        }
+        let CommitResponse { answer, was_resent } = response?;
+        let answer = answer?;
 
         if let TxnStepResult::Answered { committed: true, outcome } = answer {
             self.broadcast_commit(this, &outcome, votes);
@@ -321,11 +344,11 @@ impl Coordinator {
     }
 
     /// Sends Commit to the primary shard, which records the decision. Any result other than
-    /// "committed" is final: the primary will never commit this attempt.
+    /// "committed" is final: the primary will never commit this attempt. Fails if the decision is unknown.
     async fn commit(&self, this: Attempt, commit: Commit) -> Result<CommitResponse> {
         let Attempt { id, home, not_after, .. } = this;
         let step = TxnStep::Commit(commit);
-        let mut doubt = None;
+        let mut doubt: Option<Error> = None;
         loop {
             let change = Change::TxnStep(Box::new(step.clone()));
             let command = Command { change, request_id: self.request.request_id.clone() };
@@ -334,6 +357,7 @@ impl Coordinator {
                 Err(error) => Err(error),
             };
 
+            let lost = answer.as_ref().err().filter(|error| error.kind() == Kind::Unknown).cloned();
             let answer = match answer {
                 Ok(Outcome::TxnStep(answer)) => Ok(*answer),
                 Ok(Outcome::Locked) => Ok(TxnStepResult::Done),
@@ -359,27 +383,24 @@ impl Coordinator {
                 answer,
                 Ok(TxnStepResult::Answered { committed: true, .. } | TxnStepResult::Over)
             );
-            let is_final = is_final || doubt.is_none() && !is_unknown(&answer);
-            let answer =
-                answer.map(|answer| CommitResponse { answer, was_resent: doubt.is_some() });
-            if is_final {
-                return answer;
-            }
+            let response = CommitResponse { answer, was_resent: doubt.is_some() };
+            let is_answered = lost.is_none();
+            let Some(unknown) = lost.or(doubt).filter(|_| !is_final) else { return Ok(response) };
 
-            if let Err(error) = &answer
-                && error.kind() == Kind::Unknown
-            {
-                doubt = Some(error.clone());
-            } else if let Ok(None) =
-                self.router.resolve_on_primary(home, id, not_after, self.deadline).await
+            if is_answered
+                && let Ok(None) =
+                    self.router.resolve_on_primary(home, id, not_after, self.deadline).await
             {
                 // An earlier Commit may still be in flight, but the primary will now reject it.
-                return answer;
+                return Ok(response);
             }
 
-            if Instant::now() + RETRY_PAUSE >= self.deadline {
-                return Err(doubt.unwrap_or_else(lock_timeout_error));
+            // The decision is erased with a retired primary shard.
+            let is_retired = !self.router.slices().contains(home);
+            if is_retired || Instant::now() + RETRY_PAUSE >= self.deadline {
+                return Err(unknown);
             }
+            doubt = Some(unknown);
             sleep(RETRY_PAUSE).await;
         }
     }
@@ -477,10 +498,6 @@ impl Router {
     }
 }
 
-fn is_unknown(answer: &Result<TxnStepResult>) -> bool {
-    answer.as_ref().is_err_and(|error| error.kind() == Kind::Unknown)
-}
-
 fn random() -> TxnId {
     TxnId(u128::from_str_radix(&random_id(), 16).expect("it has 32 hexadecimal digits"))
 }
@@ -493,6 +510,6 @@ const fn bits(id: TxnId, part: usize) -> u16 {
 }
 
 fn lock_timeout_error() -> Error {
-    let message = "other transactions kept the keys locked until the deadline; the transaction was not applied";
+    let message = "other transactions or a resharding kept the keys locked until the deadline; the transaction was not applied";
     Error::overloaded(message, PAUSE_MAX)
 }

@@ -16,7 +16,7 @@ mod sub_txns;
 use std::future::Future;
 
 use futures::FutureExt as _;
-use futures::future::Either;
+use futures::future::{BoxFuture, Either};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -52,10 +52,40 @@ impl Router {
         request_id: Option<RequestId>,
         deadline: Instant,
     ) -> Result<impl Future<Output = Result<TxnOutcome>> + use<>> {
+        self.sample_write(txn.keys());
         if txn.leases().next().is_some() {
             return self.leased_txn(txn, request_id, deadline).map(Either::Left);
         }
-        self.txn_in(self.slices(), txn, request_id, deadline).map(Either::Right)
+
+        let slices = self.slices();
+        if self.expects_switch(slices) && slices.is_one_shard(txn.keys()) {
+            return self.txn_across_switches(slices, txn, request_id, deadline).map(Either::Left);
+        }
+        self.txn_in(slices, txn, request_id, deadline).map(Either::Right)
+    }
+
+    /// As [`Self::txn_in`], but keeps a copy of `txn`, because a retired route cannot redirect a
+    /// command whose keys are now in several shards.
+    fn txn_across_switches(
+        &self,
+        mut slices: ShardMap,
+        txn: Txn,
+        request_id: Option<RequestId>,
+        deadline: Instant,
+    ) -> Result<BoxFuture<'static, Result<TxnOutcome>>> {
+        let router = self.clone();
+        let mut proposed = self.txn_in(slices, txn.clone(), request_id.clone(), deadline)?;
+
+        Ok(Box::pin(async move {
+            loop {
+                match proposed.await {
+                    Err(error) if router.was_rejected_by_switch(slices, &error) => {}
+                    outcome => return outcome,
+                }
+                slices = router.slices();
+                proposed = router.txn_in(slices, txn.clone(), request_id.clone(), deadline)?;
+            }
+        }))
     }
 
     /// Proposes a transaction to the shards of `slices`, without verifying its leases.
@@ -70,14 +100,16 @@ impl Router {
         if !slices.is_one_shard(txn.keys()) {
             let fingerprint = Fingerprint::of_txn(&txn);
             self.claim_id(request_id.as_ref(), || fingerprint)?;
-            let request = TxnRequest { txn, fingerprint, request_id, batch_fingerprint: None };
+            let verified_in = txn.leases().next().map(|_| slices);
+            let request =
+                TxnRequest { txn, fingerprint, request_id, batch_fingerprint: None, verified_in };
             return Ok(Either::Left(self.coordinate(request, deadline)));
         }
 
         let change = Change::Txn(Box::new(txn));
         self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
         let id = request_id.clone();
-        let shard = &self.all[slices.first as usize + shard];
+        let shard = &self.shards_of(slices)[shard];
         let ticket = shard.route().propose_until(Command { change, request_id }, Some(deadline))?;
 
         Ok(Either::Right(async move {
@@ -99,7 +131,8 @@ impl Router {
         let batch_fingerprint = request_id.as_ref().map(|_| Fingerprint::of_many(&entries, ttl));
         let txn = Txn::of_batch(entries, ttl);
         let fingerprint = Fingerprint::of_txn(&txn);
-        let request = TxnRequest { txn, fingerprint, request_id, batch_fingerprint };
+        let request =
+            TxnRequest { txn, fingerprint, request_id, batch_fingerprint, verified_in: None };
 
         let outcome = self.coordinate(request, deadline);
         async move {
@@ -121,7 +154,13 @@ impl Router {
         deadline: Instant,
     ) -> impl Future<Output = Result<TxnOutcome>> + use<> {
         let fingerprint = Fingerprint::of_txn(&txn);
-        let request = TxnRequest { txn, fingerprint, request_id: None, batch_fingerprint: None };
+        let request = TxnRequest {
+            txn,
+            fingerprint,
+            request_id: None,
+            batch_fingerprint: None,
+            verified_in: None,
+        };
         self.coordinate(request, deadline)
     }
 

@@ -139,6 +139,12 @@ impl Hub {
         self.cache_bytes.store(scale(RECENT_BYTES), Ordering::Relaxed);
     }
 
+    /// Removes the feeds and positions of other layouts.
+    pub(in crate::router) fn retain(&self, slices: ShardMap) {
+        self.feeds.lock().retain(|shard, _| slices.contains(*shard));
+        self.lookups.retain(slices);
+    }
+
     /// Returns the feed of `shard`, if the shard has watchers on this node.
     pub(super) fn running_feed(&self, shard: ShardId) -> Option<Arc<Feed>> {
         self.feeds.lock().get(&shard).and_then(Weak::upgrade)
@@ -168,8 +174,24 @@ impl Hub {
     }
 }
 
-/// Tails a shard's change log until the feed is dropped.
+/// Runs a feed until it is dropped or its shard is retired.
 async fn follow(router: Router, slices: ShardMap, shard: ShardId, feed: Weak<Feed>) {
+    tokio::select! {
+        biased;
+        () = router.until_outdated(slices) => {}
+        () = tail(&router, slices, shard, &feed) => return,
+    }
+
+    // Free the buffer now, because a watcher whose client has stalled keeps the feed.
+    if let Some(feed) = feed.upgrade() {
+        feed.restart(feed.next());
+    }
+    // The watchers reset, and scan the new layout.
+    router.hub.index.read().notify_all(shard, 0);
+}
+
+/// Tails a shard's change log until the feed is dropped.
+async fn tail(router: &Router, slices: ShardMap, shard: ShardId, feed: &Weak<Feed>) {
     while let Some(next) = feed.upgrade().map(|feed| feed.next()) {
         let told = router.changes_of(slices, shard, next, Freshness::Stale, FOLLOW_WITHIN).await;
         let Some(feed) = feed.upgrade() else { return };
@@ -191,11 +213,6 @@ async fn follow(router: Router, slices: ShardMap, shard: ShardId, feed: Weak<Fee
             Ok(ShardChanges { next: end, .. }) if end > 0 => {
                 feed.restart(end);
                 index.read().notify_all(shard, next);
-            }
-            // The shard was split. Wake the watchers, so that they restart with a scan of the child
-            // shards.
-            Ok(_) | Err(_) if router.slices() != slices => {
-                return index.read().notify_all(shard, 0);
             }
             Ok(_) | Err(_) => {
                 if feed.check().is_err() {

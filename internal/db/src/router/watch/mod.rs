@@ -22,8 +22,8 @@
 //! * The initial state is scanned page by page while writes continue, so changes that the scan
 //!   already reflects may be delivered again. The state is complete at the next token.
 //! * If the needed changes are no longer retained, the watcher sends a reset, which makes the
-//!   client discard its state, and then rescans. This also happens after a split, a restore or a
-//!   rollback of the data.
+//!   client discard its state, and then rescans. This also happens after a resharding, a restore
+//!   or a rollback of the data.
 
 pub(crate) mod etcd;
 mod feed;
@@ -232,12 +232,19 @@ impl Watcher {
                     self.slices = slices;
                     return Ok(());
                 }
+                // A watch that has cursors was already running, so the change logs are enabled.
+                Ok(_) if Instant::now() >= deadline && !self.cursors.is_empty() => {
+                    let message =
+                        "not all shards have started their change logs yet; resume the watch";
+                    return Err(Error::new(Reason::NotServing, message));
+                }
                 Ok(_) if Instant::now() >= deadline => {
                     let message = "watches are not available yet; check that kvstore.watch.history-time is above 0, and run `kvstore cluster upgrade` to find outdated nodes";
                     return Err(Error::new(Reason::FailedPrecondition, message));
                 }
-                Err(error) if slices == router.slices() => return Err(error),
-                Ok(_) | Err(_) => sleep(BEGIN_POLL).await,
+                Ok(_) => sleep(BEGIN_POLL).await,
+                Err(_) if router.is_outdated(slices) => {}
+                Err(error) => return Err(error),
             }
         }
     }
@@ -251,7 +258,7 @@ impl Watcher {
         deadline: Instant,
     ) -> Result<()> {
         // A different cluster id is not an error, because a restored cluster has a new id.
-        let fits = token.cluster == router.shards()[0].route().cluster()?
+        let fits = token.cluster == router.base_route().cluster()?
             && token.slices == ShardMap::ungrouped(self.slices.first, self.slices.count)
             && token.positions.len() == self.cursors.len();
         let mut verified: Option<Vec<Position>> = None;
@@ -259,7 +266,10 @@ impl Watcher {
             let checks = self.cursors.iter().zip(token.positions).map(|(cursor, claimed)| {
                 router.verify_position(self.slices, (cursor.shard, cursor.next), claimed, deadline)
             });
-            verified = try_join_all(checks).await?.into_iter().collect();
+            let checked = try_join_all(checks).await;
+            if !router.raced_with_switch(self.slices, &checked) {
+                verified = checked?.into_iter().collect();
+            }
         }
 
         let positions = verified.unwrap_or_else(|| vec![Position::INVALID; self.cursors.len()]);
@@ -428,11 +438,14 @@ pub impl Watcher {
 
             // Large and rarely needed futures are boxed, because they would otherwise enlarge this
             // function's future, which is created for every event.
-            if self.slices != router.slices() {
+            if router.is_outdated(self.slices) {
                 return Box::pin(self.reset(router)).await.map(WatchUpdate::Message);
             }
             if let Some(query) = self.state.front().cloned() {
-                return Box::pin(self.read_state(router, query)).await.map(WatchUpdate::Message);
+                match Box::pin(self.read_state(router, query)).await {
+                    Err(_) if router.is_outdated(self.slices) => continue,
+                    page => return page.map(WatchUpdate::Message),
+                }
             }
 
             if let Some(account) = &self.account
@@ -448,7 +461,11 @@ pub impl Watcher {
             }
 
             self.is_reading = true;
-            let Some(mut batch) = self.read_changes(router).await? else {
+            let changes = match self.read_changes(router).await {
+                Err(_) if router.is_outdated(self.slices) => None,
+                changes => changes?,
+            };
+            let Some(mut batch) = changes else {
                 return Box::pin(self.reset(router)).await.map(WatchUpdate::Message);
             };
             self.is_reading = false;
@@ -501,7 +518,7 @@ fn token_at(
     slices: ShardMap,
     positions: SmallVec<[Position; 1]>,
 ) -> Result<Token> {
-    let route = router.shards()[0].route();
+    let route = router.base_route();
     let format = if route.allows_token_checksums() { Format::WithChecksums } else { Format::Plain };
     Ok(Token { format, cluster: route.cluster()?, fingerprint, slices, positions })
 }

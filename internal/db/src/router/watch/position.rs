@@ -61,6 +61,13 @@ impl Default for Lookups {
     }
 }
 
+impl Lookups {
+    /// Removes the positions of other layouts.
+    pub(super) fn retain(&self, slices: ShardMap) {
+        self.ends.lock().retain(|shard, _| slices.contains(*shard));
+    }
+}
+
 impl Router {
     /// Converts each shard's next sequence number into a position.
     pub(in crate::router) async fn end_positions(
