@@ -4,7 +4,7 @@
 //!
 //! | bytes | what |
 //! |---|---|
-//! | 0 | version: `1`; `2` if its transactions follow the rules of cluster version 4; `3` in etcd mode; `4` in etcd mode from cluster version 5; `5` if its index commands follow the rules of cluster version 5 |
+//! | 0 | version: `1`; `2` if its transactions follow the rules of cluster version 4; `3` in etcd mode; `4` in etcd mode from cluster version 5; `5` if its index commands and begin steps follow the rules of cluster version 5 |
 //! | 1..9 | stamp: the leader's time when it proposed, in milliseconds since 1970 |
 //! | varint | number of commands, at least 1 |
 //! | rest | the commands, one after the other |
@@ -13,7 +13,7 @@
 //!
 //! | bytes | what |
 //! |---|---|
-//! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` change log update, `8` two-phase commit step, `9` delete many, `10` consistency check, `11` a command with a subtag |
+//! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` change log update, `8` two-phase commit step, `9` delete many, `10` consistency check, `11` a command with a subtag, `12` reshard |
 //! | 1 | flags: bit 0 a request id follows, bit 1 a ttl, bit 2 a condition |
 //! | slice | request id |
 //! | varint | ttl in seconds, at least 1 |
@@ -23,6 +23,7 @@
 //! | put many | number of entries (varint), then each as of a put |
 //! | delete many | number of keys (varint), each a slice |
 //! | split | step (1), attempt (varint); steps: `1` begin, `2` close, `3` receive, `4` rows, `5` serve, `6` align clock |
+//! | reshard | step (1), attempt (varint); steps: `1` drain, `2` the source's position (varint) and rows |
 //! | rows | batch number (varint), row count (varint), each: key (slice), flags (1): bit 0 it has a value, bit 1 it expires; value (slice), remaining lifetime in milliseconds (varint) |
 //! | serve | last version (varint) |
 //! | align clock | elapsed milliseconds (varint) |
@@ -40,7 +41,7 @@
 //! |---|---|
 //! | 0 | version, `1` |
 //! | varint | number of outcomes |
-//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` done; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn_encoding.rs`; `10` two-phase commit step, see `txn_step.rs`; `11` locked; `12` delete many: keys processed, keys deleted, highest version to delete (varints); `13` deferred; `14` too large; `15` retry too large; `16` and a subtag (1): `1` to `6` lease outcomes, see `lease.rs`; `7` etcd, see `etcd/encoding.rs` |
+//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` done; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn_encoding.rs`; `10` two-phase commit step, see `txn_step.rs`; `11` locked; `12` delete many: keys processed, keys deleted, highest version to delete (varints); `13` deferred; `14` too large; `15` retry too large; `16` and a subtag (1): `1` to `6` lease outcomes, see `lease.rs`; `7` etcd, see `etcd/encoding.rs`; `17` draining; `18` retry in doubt |
 //!
 //! Fixed-width numbers are little-endian, varints LEB128. Tags and versions are never reused for
 //! something else. Decoding never panics on invalid input, and never allocates more memory than the
@@ -54,9 +55,9 @@ use super::etcd::{EtcdCommand, EtcdOutcome};
 use super::fields::{put_value, read_bool, read_key, read_many, read_text, read_value};
 use super::{
     Change, ChangeLogUpdate, Command, CopiedRow, IndexCommand, LeaseCommand, LeaseOutcome, Outcome,
-    Split, TtlSeconds, Txn, TxnOutcome, TxnStep, TxnStepResult,
+    Reshard, Split, TtlSeconds, Txn, TxnOutcome, TxnStep, TxnStepResult,
 };
-use crate::types::{Key, RequestId, Value, Version};
+use crate::types::{Key, RequestId, SHARDS_MAX, Value, Version};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 use crate::util::time::Timestamp;
 
@@ -78,6 +79,7 @@ const TXN_STEP: u8 = 8;
 const CHECK: u8 = 10;
 /// Stored logs use this tag for lease, etcd and index commands. A new command gets its own tag.
 const SUBTAGGED: u8 = 11;
+const RESHARD: u8 = 12;
 
 const SUBTAG_ETCD: u8 = 7;
 const SUBTAG_INDEX: u8 = 8;
@@ -88,6 +90,9 @@ const RECEIVE: u8 = 3;
 const ROWS: u8 = 4;
 const SERVE: u8 = 5;
 const ALIGN_CLOCK: u8 = 6;
+
+const DRAIN: u8 = 1;
+const SOURCE_ROWS: u8 = 2;
 
 const WITH_VALUE: u8 = 1;
 const WITH_LIFE: u8 = 2;
@@ -112,15 +117,18 @@ const OUTCOME_DEFERRED: u8 = 13;
 const OUTCOME_TOO_LARGE: u8 = 14;
 const OUTCOME_RETRY_TOO_LARGE: u8 = 15;
 const OUTCOME_SUBTAGGED: u8 = 16;
+const OUTCOME_DRAINING: u8 = 17;
+const OUTCOME_RETRY_IN_DOUBT: u8 = 18;
 
 /// The input is not a valid proposal or outcome list in a supported version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("cannot decode {0} bytes: invalid data or unsupported encoding version")]
 pub struct DecodeError(pub(crate) usize);
 
-/// The cluster version whose rules apply to the transactions, two-phase commit steps and index
-/// commands of a log entry. The entry records this, because replicas learn the cluster version at
-/// different times. Outside etcd mode, the results of other commands must not depend on it.
+/// The cluster version whose rules apply to the transactions, two-phase commit steps, index
+/// commands and [`Split::Begin`] steps of a log entry. The entry records this, because replicas learn
+/// the cluster version at different times. Outside etcd mode, the results of other commands must not
+/// depend on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EntryRules {
     /// Only updates, field conditions and lease conditions count against the work budget.
@@ -128,7 +136,8 @@ pub enum EntryRules {
     /// Every document that a transaction reads counts against the work budget, and an update of the
     /// change log makes it record touches.
     Version4,
-    /// As `Version4`, and setting the index catalog upgrades the format of the shard's indexes.
+    /// As `Version4`, and setting the index catalog upgrades the format of the shard's indexes. A
+    /// shard that is receiving rows rejects [`Split::Begin`], except in etcd mode.
     Version5,
     /// As `Version4`, and the entry puts a shard that has never been written into etcd mode. No
     /// write can therefore precede the mode.
@@ -209,6 +218,7 @@ impl Proposal {
             TICK if flags == 0 => Change::Tick,
             CHECK if flags == 0 => Change::Check { id: cursor.varint()? },
             SPLIT if flags == 0 => Change::Split(self.split(cursor)?),
+            RESHARD if flags == 0 => Change::Reshard(self.reshard(cursor)?),
             TXN if ttl.is_none() && if_version.is_none() => {
                 Change::Txn(Box::new(Txn::read(&self.0, cursor)?))
             }
@@ -243,6 +253,21 @@ impl Proposal {
             }
             ALIGN_CLOCK => Split::AlignClock { attempt, elapsed_ms: cursor.varint()? },
             SERVE => Split::Serve { attempt, last_version: Version(cursor.varint()?) },
+            _ => return None,
+        })
+    }
+
+    fn reshard(&self, cursor: &mut Cursor<'_>) -> Option<Reshard> {
+        let step = cursor.u8()?;
+        let attempt = cursor.varint()?;
+        Some(match step {
+            DRAIN => Reshard::Drain { attempt },
+            SOURCE_ROWS => {
+                let source = u32::try_from(cursor.varint()?).ok().filter(|it| *it < SHARDS_MAX)?;
+                let number = cursor.varint()?;
+                let rows = read_many(cursor, |cursor| self.row(cursor))?;
+                Reshard::Rows { attempt, source, number, rows }
+            }
             _ => return None,
         })
     }
@@ -303,7 +328,9 @@ pub fn encode_proposal_with<'a>(
         EntryRules::Etcd5 => VERSION_IN_ETCD_MODE_5,
         EntryRules::Etcd => VERSION_IN_ETCD_MODE,
         EntryRules::Version5
-            if commands.clone().any(|it| matches!(it.change, Change::Index(_))) =>
+            if commands.clone().any(|it| {
+                matches!(it.change, Change::Index(_) | Change::Split(Split::Begin { .. }))
+            }) =>
         {
             VERSION_WITH_RULES_5
         }
@@ -337,6 +364,7 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
         Change::Check { .. } => (CHECK, None, None),
         Change::Lease(_) | Change::Etcd(_) | Change::Index(_) => (SUBTAGGED, None, None),
         Change::Split(_) => (SPLIT, None, None),
+        Change::Reshard(_) => (RESHARD, None, None),
         Change::Txn(_) => (TXN, None, None),
         Change::TxnStep(_) => (TXN_STEP, None, None),
         Change::History(_) => (HISTORY, None, None),
@@ -368,6 +396,7 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
         Change::Tick => {}
         Change::Check { id } => put_varint(buffer, *id),
         Change::Split(step) => put_split(buffer, step),
+        Change::Reshard(step) => put_reshard(buffer, step),
         Change::Lease(command) => command.put(buffer),
         Change::Etcd(command) => {
             buffer.push(SUBTAG_ETCD);
@@ -407,25 +436,42 @@ fn put_split(buffer: &mut Vec<u8>, step: &Split) {
     buffer.push(tag);
     put_varint(buffer, *attempt);
     match step {
-        Split::Rows { number, rows, .. } => {
-            put_varint(buffer, *number);
-            put_varint(buffer, rows.len() as u64);
-            for CopiedRow { key, value, lives_ms } in rows {
-                put_slice(buffer, key);
-                let flag = |present: bool, flag: u8| if present { flag } else { 0 };
-                buffer
-                    .push(flag(value.is_some(), WITH_VALUE) | flag(lives_ms.is_some(), WITH_LIFE));
-                if let Some(value) = value {
-                    put_slice(buffer, value);
-                }
-                if let Some(lives_ms) = lives_ms {
-                    put_varint(buffer, *lives_ms);
-                }
-            }
-        }
+        Split::Rows { number, rows, .. } => put_rows(buffer, *number, rows),
         Split::AlignClock { elapsed_ms, .. } => put_varint(buffer, *elapsed_ms),
         Split::Serve { last_version, .. } => put_varint(buffer, last_version.0),
         Split::Begin { .. } | Split::Close { .. } | Split::Receive { .. } => {}
+    }
+}
+
+fn put_reshard(buffer: &mut Vec<u8>, step: &Reshard) {
+    match step {
+        Reshard::Drain { attempt } => {
+            buffer.push(DRAIN);
+            put_varint(buffer, *attempt);
+        }
+        Reshard::Rows { attempt, source, number, rows } => {
+            assert!(*source < SHARDS_MAX, "a source is named by its position, not by its group id");
+            buffer.push(SOURCE_ROWS);
+            put_varint(buffer, *attempt);
+            put_varint(buffer, (*source).into());
+            put_rows(buffer, *number, rows);
+        }
+    }
+}
+
+fn put_rows(buffer: &mut Vec<u8>, number: u64, rows: &[CopiedRow]) {
+    put_varint(buffer, number);
+    put_varint(buffer, rows.len() as u64);
+    for CopiedRow { key, value, lives_ms } in rows {
+        put_slice(buffer, key);
+        let flag = |present: bool, flag: u8| if present { flag } else { 0 };
+        buffer.push(flag(value.is_some(), WITH_VALUE) | flag(lives_ms.is_some(), WITH_LIFE));
+        if let Some(value) = value {
+            put_slice(buffer, value);
+        }
+        if let Some(lives_ms) = lives_ms {
+            put_varint(buffer, *lives_ms);
+        }
     }
 }
 
@@ -499,6 +545,8 @@ pub fn encode_outcomes(outcomes: &[Outcome]) -> Bytes {
             Outcome::Deferred => buffer.push(OUTCOME_DEFERRED),
             Outcome::TooLarge => buffer.push(OUTCOME_TOO_LARGE),
             Outcome::RetryTooLarge => buffer.push(OUTCOME_RETRY_TOO_LARGE),
+            Outcome::Draining => buffer.push(OUTCOME_DRAINING),
+            Outcome::RetryInDoubt => buffer.push(OUTCOME_RETRY_IN_DOUBT),
         }
     }
     buffer.into()
@@ -549,6 +597,8 @@ fn outcome(cursor: &mut Cursor<'_>) -> Option<Outcome> {
         OUTCOME_DEFERRED => Outcome::Deferred,
         OUTCOME_TOO_LARGE => Outcome::TooLarge,
         OUTCOME_RETRY_TOO_LARGE => Outcome::RetryTooLarge,
+        OUTCOME_DRAINING => Outcome::Draining,
+        OUTCOME_RETRY_IN_DOUBT => Outcome::RetryInDoubt,
         _ => return None,
     })
 }
@@ -591,17 +641,19 @@ mod tests {
         let row = (part(), proptest::option::of(part()), any::<Option<u64>>());
         let row = row.prop_map(|(key, value, lives_ms)| CopiedRow { key, value, lives_ms });
         let rows = proptest::collection::vec(row, 0..4);
-        let step = (0..6, any::<u64>(), any::<u64>(), rows);
-        let step = step.prop_map(|(step, attempt, number, rows)| match step {
-            0 => Split::Begin { attempt },
-            1 => Split::Close { attempt },
-            2 => Split::Receive { attempt },
-            3 => Split::Rows { attempt, number, rows },
-            4 => Split::AlignClock { attempt, elapsed_ms: number },
-            _ => Split::Serve { attempt, last_version: Version(number) },
+        let step = (0..8, any::<u64>(), 0..SHARDS_MAX, any::<u64>(), rows);
+        let step = step.prop_map(|(step, attempt, source, number, rows)| match step {
+            0 => Change::Split(Split::Begin { attempt }),
+            1 => Change::Split(Split::Close { attempt }),
+            2 => Change::Split(Split::Receive { attempt }),
+            3 => Change::Split(Split::Rows { attempt, number, rows }),
+            4 => Change::Split(Split::AlignClock { attempt, elapsed_ms: number }),
+            5 => Change::Split(Split::Serve { attempt, last_version: Version(number) }),
+            6 => Change::Reshard(Reshard::Drain { attempt }),
+            _ => Change::Reshard(Reshard::Rows { attempt, source, number, rows }),
         });
         prop_oneof![
-            step.prop_map(|step| Command { change: Change::Split(step), request_id: None }),
+            step.prop_map(Command::from),
             (change, id).prop_map(|(change, id)| {
                 let request_id = id.map(|id| RequestId::new(&id).expect("1 to 64 bytes"));
                 Command { change, request_id }
@@ -667,6 +719,36 @@ mod tests {
         let bytes = encode_outcomes(&outcomes);
         assert_eq!(decode_outcomes(&bytes), Ok(outcomes.to_vec()));
         assert!((0..bytes.len()).all(|end| decode_outcomes(&bytes[..end]).is_err()));
+    }
+
+    #[test]
+    fn resharding_has_a_fixed_encoding_that_the_released_decoders_reject() {
+        use crate::compat::commands as released;
+
+        let rows = vec![CopiedRow { key: "k".into(), value: Some("v".into()), lives_ms: Some(9) }];
+        let rows = Reshard::Rows { attempt: 3, source: 4_095, number: 7, rows };
+        let proposal = |command: &[u8]| {
+            let header: &[u8] = &[1, 0, 0, 0, 0, 0, 0, 0, 0, 1];
+            Proposal::from_bytes([header, command].concat().into())
+        };
+        for (step, stored) in [
+            (Reshard::Drain { attempt: 3 }, proposal(&[12, 0, 1, 3])),
+            (rows, proposal(&[12, 0, 2, 3, 0xff, 0x1f, 7, 1, 1, b'k', 3, 1, b'v', 9])),
+        ] {
+            let commands = vec![Command::from(Change::Reshard(step))];
+            assert_eq!(decode_proposal(&stored), Ok((Timestamp::from_millis(0), commands)));
+            assert!(stored.decode().is_err());
+        }
+
+        let source_out_of_range = proposal(&[12, 0, 2, 3, 0x80, 0x20, 7, 0]);
+        assert!(decode_proposal(&source_out_of_range).is_err());
+
+        for (outcome, tag) in [(Outcome::Draining, 17), (Outcome::RetryInDoubt, 18)] {
+            let outcomes = vec![outcome];
+            assert_eq!(encode_outcomes(&outcomes)[..], [1, 1, tag]);
+            assert_eq!(decode_outcomes(&[1, 1, tag]), Ok(outcomes));
+            assert!(released::decode_outcomes(&[1, 1, tag]).is_err());
+        }
     }
 
     #[test]

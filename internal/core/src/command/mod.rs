@@ -37,7 +37,7 @@ pub use self::lease::{
     lease_hash, new_lease_id, put_lease_ids, read_lease_ids,
 };
 pub use self::lease_scope::LeaseScope;
-pub use self::split::{CopiedRow, Split};
+pub use self::split::{CopiedRow, Reshard, Split};
 pub use self::txn::{
     Condition, FoundValue, Operation, OperationError, OperationResult, Predicate, Txn, TxnOutcome,
 };
@@ -93,7 +93,10 @@ impl Command {
                 // The steps after the decision release locks and transaction records.
                 TxnStep::Finish { .. } | TxnStep::Settle { .. } | TxnStep::Forget { .. } => true,
             },
-            Change::Put { .. } | Change::PutMany { .. } | Change::Check { .. } => false,
+            Change::Put { .. }
+            | Change::PutMany { .. }
+            | Change::Check { .. }
+            | Change::Reshard(_) => false,
         }
     }
 
@@ -126,6 +129,7 @@ impl Command {
             | Change::Txn(_)
             | Change::Tick
             | Change::Split(_)
+            | Change::Reshard(_)
             | Change::History(_)
             | Change::Check { .. } => self.request_id.is_some(),
         }
@@ -182,7 +186,7 @@ pub enum Change {
     TxnStep(Box<TxnStep>),
     /// Only advances the shard's clock, so that keys expire even when there are no writes.
     Tick,
-    /// Executes a step of a shard split.
+    /// Executes a step of a resharding or a restore.
     Split(Split),
     /// Trims or initializes the shard's change log.
     History(ChangeLogUpdate),
@@ -199,6 +203,8 @@ pub enum Change {
     Etcd(Box<EtcdCommand>),
     /// Defines or builds secondary indexes. Needs cluster version 4.
     Index(Box<IndexCommand>),
+    /// Executes a step of a resharding with several sources. Needs cluster version 5.
+    Reshard(Reshard),
 }
 
 impl Change {
@@ -219,11 +225,22 @@ impl Change {
             },
             Self::Tick
             | Self::Split(_)
+            | Self::Reshard(_)
             | Self::History(_)
             | Self::Check { .. }
             | Self::Lease(_)
             | Self::Etcd(_)
             | Self::Index(_) => Vec::new(),
+        }
+    }
+
+    /// Returns the rows that the change copies into a target shard, if it is such a step.
+    pub fn copied_rows(&self) -> Option<&[CopiedRow]> {
+        match self {
+            Self::Split(Split::Rows { rows, .. }) | Self::Reshard(Reshard::Rows { rows, .. }) => {
+                Some(rows)
+            }
+            _ => None,
         }
     }
 
@@ -238,7 +255,10 @@ impl Change {
             Self::DeleteMany { keys, .. } => keys.iter().map(|key| key.as_bytes().len()).sum(),
             Self::Txn(txn) => txn.size_bytes(),
             Self::TxnStep(step) => step.size_bytes(),
-            Self::Tick | Self::Check { .. } => 0,
+            Self::Tick | Self::Check { .. } | Self::Reshard(Reshard::Drain { .. }) => 0,
+            Self::Reshard(Reshard::Rows { rows, .. }) => {
+                rows.iter().map(CopiedRow::size_bytes).sum()
+            }
             Self::Split(step) => step.size_bytes(),
             Self::History(step) => step.size_bytes(),
             Self::Lease(command) => command.size_bytes(),
@@ -292,13 +312,13 @@ pub enum Outcome {
     RequestIdReused,
     /// The shard applied a command that has no result, such as a tick or an index command.
     Done,
-    /// The result of a split step.
+    /// The result of a [`Split`] or [`Reshard`] step.
     Split {
-        /// False if the step was rejected because a newer attempt to split the shard has begun.
+        /// False if the step was rejected, for example because a newer attempt has begun.
         done: bool,
     },
     /// The shard is closed for writes because of a split; nothing changed. The write must go to the
-    /// child shards.
+    /// target shards.
     Closed,
     /// This command would have exceeded the limit on the bytes that one log entry may write;
     /// nothing changed. The proposing node proposes the command again in a later entry.
@@ -313,6 +333,12 @@ pub enum Outcome {
     Lease(Box<LeaseOutcome>),
     /// The outcome of a command of etcd mode, or of a native write that the mode does not allow.
     Etcd(Box<EtcdOutcome>),
+    /// The shard prepares no more transactions, because a resharding is about to close it; nothing
+    /// changed. The coordinator must abort the attempt, which releases its locks in other shards.
+    Draining,
+    /// The request id was recorded in shards that have since been merged, and the merged record
+    /// does not show whether this write was applied. The command itself changed nothing.
+    RetryInDoubt,
 }
 
 impl Outcome {

@@ -1,15 +1,15 @@
-//! The commands that split a shard by copying its rows into child shards.
+//! The commands of a resharding, which copies the rows of the **source** shards into the **target**
+//! shards. A restore uses the same steps to fill its targets.
 //!
-//! The shard that is split is the **source**. Copy attempts have increasing numbers, which act as
-//! fencing tokens: a step of an older attempt is rejected whenever it arrives. Steps are
-//! idempotent. `node/controller/splitting` proposes the steps, and `state_machine/split` applies
-//! them.
+//! Copy attempts have increasing numbers, which act as fencing tokens: a step of an older attempt is
+//! rejected whenever it arrives. Steps are idempotent. `node/controller` proposes the steps, and
+//! `state_machine/split` applies them.
 
 use bytes::Bytes;
 
 use crate::types::Version;
 
-/// One step of a shard split, applied to the source or to a child shard.
+/// One step of a shard split, applied to the source or to a target shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Split {
     /// Starts an attempt to copy the source shard's data. The source shard accepts writes during
@@ -18,17 +18,18 @@ pub enum Split {
         /// The sequence number of the split attempt.
         attempt: u64,
     },
-    /// The shard that is being split stops accepting writes.
+    /// A source stops accepting writes. A draining source rejects this step while it holds a
+    /// prepared transaction.
     Close {
         /// The sequence number of the split attempt.
         attempt: u64,
     },
-    /// A child shard discards all its data, and waits for the data that this split attempt copies.
+    /// A target shard discards all its data, and waits for the data that this split attempt copies.
     Receive {
         /// The sequence number of the split attempt.
         attempt: u64,
     },
-    /// A child shard receives a batch of rows.
+    /// A target shard receives a batch of rows.
     Rows {
         /// The sequence number of the split attempt.
         attempt: u64,
@@ -37,13 +38,13 @@ pub enum Split {
         /// The key/value pairs copied from the source shard's storage engine.
         rows: Vec<CopiedRow>,
     },
-    /// Aligns a child shard's clock (the time used for TTL checks) with the source shard's clock,
-    /// so that a key which has expired in the source does not reappear in the child. Needs cluster
+    /// Aligns a target shard's clock (the time used for TTL checks) with the source shard's clock,
+    /// so that a key which has expired in the source does not reappear in the target. Needs cluster
     /// version 3.
     ///
-    /// On the first `AlignClock` step of a split attempt, the child shard records its current time
+    /// On the first `AlignClock` step of a split attempt, the target shard records its current time
     /// as the *origin*, from which the TTLs of all copied rows are measured. Every `AlignClock`
-    /// step advances the child's clock to at least `elapsed_ms` after the origin.
+    /// step advances the target's clock to at least `elapsed_ms` after the origin.
     AlignClock {
         /// The sequence number of the split attempt.
         attempt: u64,
@@ -51,13 +52,35 @@ pub enum Split {
         /// first `AlignClock` step.
         elapsed_ms: u64,
     },
-    /// A child shard has received all rows, and starts accepting writes.
+    /// A target shard has received all rows, and starts accepting writes.
     Serve {
         /// The sequence number of the split attempt.
         attempt: u64,
-        /// The last key version that the source shard assigned. The child shard assigns higher
+        /// The last key version that the source shard assigned. The target shard assigns higher
         /// versions to its own writes.
         last_version: Version,
+    },
+}
+
+/// The steps that only a resharding with several sources needs. Needs cluster version 5.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Reshard {
+    /// A source rejects new Prepare steps, so that it can close without any lock. It serves all
+    /// other commands. A [`Split::Begin`] with a higher number ends the drain.
+    Drain {
+        /// The number of the source's last [`Split::Begin`].
+        attempt: u64,
+    },
+    /// A target receives a batch of rows from one of its sources.
+    Rows {
+        /// The number of the target's last [`Split::Receive`].
+        attempt: u64,
+        /// The position of the source in its layout.
+        source: u32,
+        /// The batch's sequence number for this attempt, source and target, starting at 0.
+        number: u64,
+        /// The key/value pairs copied from the source's storage engine.
+        rows: Vec<CopiedRow>,
     },
 }
 

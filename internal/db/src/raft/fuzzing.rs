@@ -5,9 +5,11 @@ use bytes::Bytes;
 
 use super::health::HealthReport;
 use super::message::{Reply, Request};
+use crate::cluster::ShardLayout;
 use crate::command::{
     Proposal, decode_outcomes, decode_proposal, encode_outcomes, encode_proposal,
 };
+use crate::state_machine::row_router::RowRouter;
 
 /// Fuzzes the request decoder.
 pub fn raft_request(data: &[u8]) {
@@ -35,6 +37,15 @@ pub fn proposal(data: &[u8]) {
     let Ok((stamp, commands)) = decode_proposal(&proposal) else {
         return;
     };
+
+    // Copied rows have their own encodings. Whatever a target receives must be valid there.
+    let router = RowRouter::new(1, ShardLayout::ungrouped(3), ShardLayout::ungrouped(4));
+    for row in commands.iter().filter_map(|command| command.change.copied_rows()).flatten() {
+        let _ = router.route(&row.key, row.value.as_deref(), |_, value| {
+            router.route(&row.key, value.as_deref(), |_, _| {}).expect("just routed");
+        });
+    }
+
     let encoded = encode_proposal(stamp, commands.iter());
     assert_eq!(decode_proposal(&encoded), Ok((stamp, commands)));
 }

@@ -1,8 +1,12 @@
-//! Copies leases into the shards of a split or a restore.
+//! Copies leases into the shards of a resharding or a restore.
 //!
 //! Only lease rows and documents are sent, and the receiving shard rebuilds the member, reference
 //! and timer rows from them. Each shard has its own clock, so a lease's deadline is sent like a
 //! key's TTL, in [`CopiedRow::lives_ms`]. The stored lease row never expires in the engine.
+//!
+//! A lease and its keys may come from different sources, in any order. Whichever arrives first creates
+//! the reference and its timer, and deleting a lease keeps both. The timer therefore removes the keys
+//! of an ended lease, even if the switch has interrupted its revocation.
 
 use std::time::Duration;
 

@@ -11,8 +11,12 @@
 //!
 //! No cost affects the result of a log entry, so the numbers can change without a cluster version.
 
+use super::etcd::replay::is_replay;
+use super::request_rows::is_merged;
 use crate::command::etcd::EtcdCommand;
-use crate::command::{Change, Command, EntryRules, Operation, Split, Txn, TxnStep, Update};
+use crate::command::{
+    Change, Command, EntryRules, Operation, Reshard, Split, Txn, TxnStep, Update,
+};
 use crate::types::Key;
 
 /// Covers a request id's row, the header of a change log row, and the shard's metadata rows.
@@ -61,14 +65,18 @@ pub(crate) fn estimate(command: &Command) -> usize {
             }
             TxnStep::Finish { .. } | TxnStep::Settle { .. } | TxnStep::Forget { .. } => 0,
         },
-        Change::Split(Split::Rows { rows, .. }) => {
+        Change::Split(Split::Rows { rows, .. }) | Change::Reshard(Reshard::Rows { rows, .. }) => {
             rows.iter().map(|row| 3 * row.key.len() + 3 * ROW_BYTES).sum()
         }
         // A key is also in the revision index, and in the rows that attach it to a lease.
         Change::Etcd(_) => size + OPERATION_BYTES,
         Change::Index(_) => size,
         Change::Lease(_) => size * LEASE_BYTES_PER_BYTE,
-        Change::Delete { .. } | Change::Tick | Change::Check { .. } | Change::Split(_) => 0,
+        Change::Delete { .. }
+        | Change::Tick
+        | Change::Check { .. }
+        | Change::Split(_)
+        | Change::Reshard(Reshard::Drain { .. }) => 0,
     };
 
     // Keys and values are stored in their rows, and again in the change log.
@@ -80,7 +88,7 @@ fn txn_overhead(txn: &Txn) -> usize {
     txn.keys().map(|key| 4 * key.as_bytes().len() + OPERATION_BYTES).sum()
 }
 
-/// True if the bytes that `command` writes depend on the size of stored documents.
+/// True if the bytes that `command` writes depend on the size of stored rows.
 pub(crate) fn may_rewrite(command: &Command, rules: EntryRules) -> bool {
     let rewrites = |operation: &Operation| match operation {
         Operation::Update { update, .. } => match &**update {
@@ -109,9 +117,12 @@ pub(crate) fn may_rewrite(command: &Command, rules: EntryRules) -> bool {
             TxnStep::Commit(commit) => has_rewrite(&commit.part),
             TxnStep::Finish { .. } | TxnStep::Settle { .. } | TxnStep::Forget { .. } => false,
         },
-        Change::Split(Split::Rows { rows, .. }) => super::etcd::replay::is_replay(rows),
+        Change::Split(Split::Rows { rows, .. }) | Change::Reshard(Reshard::Rows { rows, .. }) => {
+            is_replay(rows) || rows.iter().any(is_merged)
+        }
         Change::Tick
         | Change::Split(_)
+        | Change::Reshard(Reshard::Drain { .. })
         | Change::History(_)
         | Change::Check { .. }
         | Change::Lease(_)

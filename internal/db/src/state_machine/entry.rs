@@ -31,7 +31,7 @@ use super::etcd::replay::is_replay;
 use super::indexes::ENTRY_PARSED_BYTES_MAX;
 use super::{CommandBatch, EntryLimit, ShardHeader};
 use crate::command::etcd::EtcdCommand;
-use crate::command::{Change, Command, EntryRules, Outcome, Split, TxnStep};
+use crate::command::{Change, Command, EntryRules, Outcome, Reshard, Split, TxnStep};
 use crate::error::Error;
 use crate::injected_bugs::{self, Bug};
 use crate::storage::{BATCH_BYTES_MAX, Operation, Reader, VALUE_BYTES_MAX, WriteBatch};
@@ -195,6 +195,7 @@ fn is_mandatory(command: &Command, head: &ShardHeader) -> bool {
     match &command.change {
         Change::TxnStep(step) => matches!(**step, TxnStep::Finish { .. }),
         Change::Split(Split::Rows { rows, .. }) => head.indexes.is_some() && !is_replay(rows),
+        Change::Reshard(Reshard::Rows { .. }) => head.indexes.is_some(),
         // A backfill step bounds its own work, and must get past any single document.
         Change::Index(_) => head.indexes().is_some_and(|catalog| catalog.needs_version_5()),
         _ => false,

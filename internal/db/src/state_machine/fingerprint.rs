@@ -46,7 +46,7 @@ impl Fingerprint {
             Change::Tick | Change::Check { .. } => (TICK, 0, None, None),
             // Split steps need no content hash, because their attempt number and batch sequence
             // number identify a retry.
-            Change::Split(_) => (SPLIT, 0, None, None),
+            Change::Split(_) | Change::Reshard(_) => (SPLIT, 0, None, None),
             // Change log updates have no request id.
             Change::History(_) => (HISTORY, 0, None, None),
             // Each attempt of a grant proposes a different id.
@@ -80,9 +80,17 @@ impl Fingerprint {
 
     /// The fingerprint of [`Change::PutMany`].
     pub(crate) fn of_many(entries: &[(Key, Value)], ttl: Option<TtlSeconds>) -> Self {
+        Self::of_entries(entries.iter(), ttl)
+    }
+
+    /// The fingerprint of a [`Change::PutMany`] with these entries.
+    pub(super) fn of_entries<'a>(
+        entries: impl Iterator<Item = &'a (Key, Value)>,
+        ttl: Option<TtlSeconds>,
+    ) -> Self {
         // Sum the hashes to be independent of order, because batches arrive as maps and each retry
         // may have a different order.
-        let entries = entries.iter().map(|(key, value)| entry(key, value));
+        let entries = entries.map(|(key, value)| entry(key, value));
         Self::new(PUT_MANY, entries.fold(0, u128::wrapping_add), ttl, None)
     }
 

@@ -9,6 +9,7 @@
 
 pub(crate) mod change_log;
 pub mod copied_leases;
+mod coverage;
 mod delete_many;
 pub(crate) mod disk_cost;
 mod documents;
@@ -22,8 +23,13 @@ pub mod leases;
 pub mod locks;
 pub mod record;
 pub mod request_rows;
+mod retries;
+pub mod row_router;
 pub(crate) mod speculation;
 pub mod split;
+mod split_steps;
+#[cfg(test)]
+mod tests;
 mod txn;
 mod txn_step;
 mod update;
@@ -50,14 +56,13 @@ use self::change_log::ChangeLogWriter;
 use self::documents::DocumentWrite;
 use self::etcd::RevisionWriter;
 use self::indexes::IndexWork;
-use self::locks::UnresolvedCounts;
-use self::record::{RecordedOutcome, RowKey, StoredDocument};
-use self::split::SplitState;
+use self::record::{RowKey, StoredDocument};
+use self::request_rows::RequestRecord;
 use self::work::WorkBudget;
-use crate::command::{Change, Command, CopiedRow, EntryRules, Outcome, Split, TtlSeconds};
+use crate::command::{Change, Command, EntryRules, Outcome, TtlSeconds};
 use crate::error::{Error, Reason, Result};
 use crate::storage::{Reader, WriteBatch};
-use crate::types::{Key, LeaseId, REQUEST_ID_KEPT, RequestId, Value, Version};
+use crate::types::{Key, LeaseId, Value, Version};
 use crate::util::time::Timestamp;
 
 /// Returns the last version that the shard has assigned, according to `engine`.
@@ -86,14 +91,14 @@ struct PendingRow {
     version: Version,
     /// The value of a document.
     value: Option<Value>,
-    answered: Option<RecordedOutcome>,
+    answered: Option<RequestRecord>,
     expires_at: Option<Timestamp>,
     lease: Option<LeaseId>,
 }
 
 impl PendingRow {
     /// The row of a request id.
-    const fn request(answered: Option<RecordedOutcome>, expires_at: Option<Timestamp>) -> Self {
+    const fn request(answered: Option<RequestRecord>, expires_at: Option<Timestamp>) -> Self {
         Self { version: Version::ABSENT, value: None, answered, expires_at, lease: None }
     }
 }
@@ -217,10 +222,11 @@ impl<'a> CommandBatch<'a> {
     /// Engine read errors, after which the batch must be discarded.
     fn apply(&mut self, command: &Command) -> Result<Outcome> {
         match &command.change {
-            // Maintenance continues while a split has closed the shard.
+            // Maintenance continues while a resharding has closed the shard.
             Change::Tick
             | Change::Check { .. }
             | Change::Split(_)
+            | Change::Reshard(_)
             | Change::History(_)
             | Change::Index(_) => self.execute_command(command),
             // Two-phase commit has its own rules for locks and retries.
@@ -256,46 +262,6 @@ impl<'a> CommandBatch<'a> {
         Ok(outcome)
     }
 
-    /// Applies the change of `command`, or returns the recorded outcome if it is an idempotent
-    /// retry.
-    fn execute_once(&mut self, command: &Command) -> Result<Outcome> {
-        let Some(id) = &command.request_id else { return self.execute_unless_locked(command) };
-
-        if let Some(earlier) = self.recorded_outcome(id)? {
-            if !earlier.is_of(&command.change) {
-                return Ok(Outcome::RequestIdReused);
-            }
-            if self.is_reread_locked(&command.change, &earlier.outcome)? {
-                return Ok(Outcome::Locked);
-            }
-
-            return Ok(match (&command.change, earlier.outcome) {
-                (Change::Txn(txn), Outcome::Txn(outcome)) => self
-                    .repeat(txn, *outcome)?
-                    .map_or(Outcome::RetryTooLarge, |outcome| Outcome::Txn(Box::new(outcome))),
-                // Report the key count of the retry instead of the recorded count, because after a
-                // split the retry may hold only this shard's part of the original batch put.
-                (Change::PutMany { entries, .. }, _) => Outcome::put_many(entries.len()),
-                (_, outcome) => outcome,
-            });
-        }
-
-        let outcome = self.execute_unless_locked(command)?;
-        self.record_outcome(id, RecordedOutcome::new(outcome.clone(), &command.change));
-        Ok(outcome)
-    }
-
-    /// Records an outcome under its request id, for idempotent retries.
-    fn record_outcome(&mut self, id: &RequestId, answered: RecordedOutcome) {
-        if let Some(row) = answered.encode() {
-            let key = record::request_key(id);
-            let expires_at = Some(self.clock.saturating_add(REQUEST_ID_KEPT));
-            self.batch.put(&[&key], &[&row], expires_at);
-            let row = PendingRow::request(Some(answered), expires_at);
-            self.pending.insert(key, RowOverlay { row: Some(row) });
-        }
-    }
-
     /// Returns the engine batch and the updated shard metadata. `before` is the metadata that was
     /// passed to [`Self::new`].
     fn finish(mut self, before: &ShardHeader) -> (WriteBatch, ShardHeader) {
@@ -320,113 +286,6 @@ impl<'a> CommandBatch<'a> {
         }
 
         (self.batch, self.head)
-    }
-
-    /// Applies a split step. Returns false if the step is rejected because a newer split attempt
-    /// has begun.
-    fn split(&mut self, step: &Split) -> Result<bool> {
-        let Some(mut mark) = SplitState::after(self.head.mark, step) else { return Ok(false) };
-        if self.head.mark != Some(mark) && self.bypasses_replay(step)? {
-            return Ok(false);
-        }
-        if let Split::AlignClock { elapsed_ms, .. } = step {
-            let origin = *mark.origin.get_or_insert(self.now);
-            self.skip_to(origin.saturating_add(Duration::from_millis(*elapsed_ms)));
-        }
-
-        // A duplicate step leaves the state unchanged, and must not be applied twice.
-        if self.head.mark.replace(mark) == Some(mark) {
-            return Ok(true);
-        }
-
-        let is_etcd = self.is_etcd();
-        let had_copied = self.etcd.has_copied;
-        self.etcd.has_copied |=
-            is_etcd && matches!(step, Split::Receive { .. } | Split::Rows { .. });
-        match step {
-            Split::Receive { .. } => {
-                self.forget_documents();
-                self.batch.delete_range(&record::REQUEST, &record::REQUESTS_END);
-                self.batch.delete_range(&locks::DECISION, &locks::DECISIONS_END);
-                self.batch.delete_range(&locks::LOCK, &locks::HELD_END);
-                self.pending.clear();
-                self.rows.clear();
-                self.head.unfinished = UnresolvedCounts::default();
-                self.forgets = true;
-                self.forget_expiries();
-                self.forget_leases();
-                self.forget_index_rows();
-                if is_etcd {
-                    self.forget_history();
-                } else {
-                    self.write_resync_marker();
-                }
-            }
-            Split::Rows { rows, .. } if is_etcd && etcd::replay::is_replay(rows) => {
-                // A replay would not see the entry's earlier steps. Its sender checks the progress.
-                if !had_copied {
-                    self.replay(rows)?;
-                }
-            }
-            Split::Rows { rows, .. } => {
-                let origin = mark.origin.unwrap_or(self.clock);
-                for row in rows {
-                    self.copy(row, origin)?;
-                }
-            }
-            Split::Serve { last_version, .. } if is_etcd => self.open_history(last_version.0)?,
-            Split::Serve { last_version, .. } => {
-                self.head.last_version = self.head.last_version.max(*last_version);
-                self.write_resync_marker();
-            }
-            Split::Begin { .. } | Split::Close { .. } | Split::AlignClock { .. } => {}
-        }
-        Ok(true)
-    }
-
-    /// Stores a row copied from the source of a split. Its TTL is measured from `origin`.
-    fn copy(&mut self, row: &CopiedRow, origin: Timestamp) -> Result<()> {
-        if let Some(id) = leases::rows::id_of(&row.key) {
-            return self.copy_lease(id, row, origin);
-        }
-
-        let expires_at = row.lives_ms.map(|ms| origin.saturating_add(Duration::from_millis(ms)));
-        if let Some((&record::DOCUMENT, key)) = row.key.split_first() {
-            return self.copy_document(key, row.value.as_deref(), expires_at);
-        }
-
-        let key = RowKey::from_slice(&row.key);
-        let row = if let Some(value) = &row.value {
-            self.batch.put(&[&key], &[value], expires_at);
-            Some(PendingRow::request(RecordedOutcome::decode(value), expires_at))
-        } else {
-            self.batch.delete(&[&key]);
-            None
-        };
-        self.pending.insert(key, RowOverlay { row });
-        Ok(())
-    }
-
-    /// Stores or removes a copied document, and rebuilds its expiry index and lease rows.
-    fn copy_document(
-        &mut self,
-        key: &[u8],
-        row: Option<&[u8]>,
-        expires_at: Option<Timestamp>,
-    ) -> Result<()> {
-        if self.is_etcd() {
-            debug_assert!(expires_at.is_none(), "a restore in etcd mode rejects keys with a ttl");
-            self.index_copied(key, row)?;
-        }
-
-        let Some(row) = row else { return self.write_document(key, DocumentWrite::Delete) };
-        self.write_document(key, DocumentWrite::Copy { row, expires_at })?;
-
-        let stored = StoredDocument::decode(row);
-        if let Some(at) = expires_at {
-            self.note_expiry(key, stored.map_or(Version::ABSENT, |stored| stored.version), at);
-        }
-        stored.and_then(|stored| stored.lease).map_or(Ok(()), |id| self.attach_copied(key, id))
     }
 
     fn execute_unless_locked(&mut self, command: &Command) -> Result<Outcome> {
@@ -465,6 +324,7 @@ impl<'a> CommandBatch<'a> {
             Change::Etcd(command) => self.etcd_command(command).map(Outcome::from),
             Change::Index(command) => self.index_command(command).map(|()| Outcome::Done),
             Change::Split(step) => Ok(Outcome::Split { done: self.split(step)? }),
+            Change::Reshard(step) => Ok(Outcome::Split { done: self.reshard(step)? }),
             Change::History(update) => self.update_change_log(update).map(|()| Outcome::Done),
             Change::Tick | Change::Check { .. } => Ok(Outcome::Done),
         }
@@ -608,29 +468,6 @@ impl<'a> CommandBatch<'a> {
                 });
         })?;
         found
-    }
-
-    fn recorded_outcome(&self, id: &RequestId) -> Result<Option<RecordedOutcome>> {
-        let row_key = record::request_key(id);
-        if let Some(pending) = self.pending.get(&row_key) {
-            return Ok(self.live(pending).and_then(|row| row.answered.clone()));
-        }
-        if self.forgets {
-            return Ok(None);
-        }
-
-        let mut answered = Ok(None);
-        self.engine.get_with(&row_key, &mut |entry| {
-            if self.is_live(entry.expires_at) {
-                answered = RecordedOutcome::decode(entry.value).map(Some).ok_or_else(|| {
-                    Error::new(
-                        Reason::Corruption,
-                        "the stored result for a request id is malformed",
-                    )
-                });
-            }
-        })?;
-        answered
     }
 
     fn live<'p>(&self, pending: &'p RowOverlay) -> Option<&'p PendingRow> {

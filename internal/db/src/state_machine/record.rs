@@ -19,7 +19,8 @@
 //! Kinds: `1` JSON text, `2` raw bytes. Outcome tags: `1` put, version (8); `2` delete, deleted
 //! (1); `3` put many, count (4); `4` mismatch, expected and actual version (8 each); `5`
 //! transaction, its outcome (slice) without the documents that it read; `6` delete many, keys
-//! processed and keys deleted (4 each), newest version to delete (8); `7` lease grant, id (8).
+//! processed and keys deleted (4 each), newest version to delete (8); `7` lease grant, id (8);
+//! `8` a merged record, see `coverage.rs`.
 //!
 //! Numbers are little-endian, and tags are never renumbered. Older request rows lack the
 //! fingerprint or the key hash, and the request rows of batch puts have no key hash. The engine
@@ -265,7 +266,7 @@ pub(crate) struct RecordedOutcome {
     /// The fingerprint of the write. `None` in rows written by older releases, and in the row of a
     /// batch put that a split has copied.
     pub(crate) fingerprint: Option<Fingerprint>,
-    /// The hash of the written key, which a split uses to choose the child shard for this row.
+    /// The hash of the written key, which a resharding uses to choose the target for this row.
     /// `None` for a batch put, and in rows written by older releases.
     pub(crate) key_hash: Option<u64>,
 }
@@ -285,6 +286,7 @@ impl RecordedOutcome {
             | Change::Tick
             | Change::Check { .. }
             | Change::Split(_)
+            | Change::Reshard(_)
             | Change::History(_) => None,
         };
         Self { outcome, fingerprint: Some(Fingerprint::of(change)), key_hash }
@@ -295,8 +297,8 @@ impl RecordedOutcome {
     pub(crate) fn is_of(&self, change: &Change) -> bool {
         let Some(fingerprint) = self.fingerprint else { return same_kind(change, &self.outcome) };
         match (change, &self.outcome) {
-            // The batch put first ran as a cross-shard transaction, and a restore has since put all
-            // of its keys into one shard.
+            // The batch put first ran as a cross-shard transaction, and a resharding or restore has
+            // since put all of its keys into one shard.
             (Change::PutMany { entries, ttl }, Outcome::Txn(_)) => {
                 fingerprint == Fingerprint::of_txn(&Txn::of_batch(entries.clone(), *ttl))
             }
@@ -360,6 +362,8 @@ impl RecordedOutcome {
             | Outcome::Deferred
             | Outcome::TooLarge
             | Outcome::RetryTooLarge
+            | Outcome::RetryInDoubt
+            | Outcome::Draining
             | Outcome::Locked => return None,
         }
 

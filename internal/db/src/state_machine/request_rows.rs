@@ -1,11 +1,54 @@
-//! Gives a restore access to the request id rows of a shard. `record.rs` defines their format.
+//! Reads, writes and merges the request id rows of a shard. `record.rs` and `coverage.rs` define
+//! their formats.
 
 use bytes::Bytes;
 
-use super::record::{REQUEST, REQUESTS_END, RecordedOutcome, request_key};
-use crate::command::CopiedRow;
+use super::coverage::Coverage;
+use super::record::{REQUEST, REQUESTS_END, RecordedOutcome, RowKey, request_key};
+use super::{CommandBatch, PendingRow, RowOverlay};
+use crate::command::{CopiedRow, Outcome};
+use crate::error::{Error, Reason, Result};
 use crate::storage::KeyRange;
-use crate::types::RequestId;
+use crate::types::{REQUEST_ID_KEPT, RequestId};
+use crate::util::time::Timestamp;
+
+/// The value of a request row.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum RequestRecord {
+    Outcome(RecordedOutcome),
+    Merged(Coverage),
+}
+
+impl RequestRecord {
+    /// Returns `None` if the row is malformed.
+    pub(super) fn decode(row: &[u8]) -> Option<Self> {
+        if Coverage::is_encoded_in(row) {
+            Coverage::decode(row).map(Self::Merged)
+        } else {
+            RecordedOutcome::decode(row).map(Self::Outcome)
+        }
+    }
+
+    /// Combines a target's record with a copied record of the same request id.
+    fn merge(self, copied: Self) -> Self {
+        match (self, copied) {
+            (Self::Merged(stored), Self::Merged(copied)) => Self::Merged(stored.union(copied)),
+            (stored, copied) if stored == copied => stored,
+            // The outcome of a batch covers the target's whole slice.
+            (Self::Outcome(batch), Self::Merged(_)) | (Self::Merged(_), Self::Outcome(batch))
+                if matches!(batch.outcome, Outcome::PutMany { .. }) =>
+            {
+                Self::Outcome(batch)
+            }
+            (Self::Outcome(stored), Self::Outcome(copied))
+                if stored.is_of_split_batch() && copied.is_of_split_batch() =>
+            {
+                Self::Outcome(copied)
+            }
+            _ => Self::Merged(Coverage::CONFLICT),
+        }
+    }
+}
 
 /// The key range of all request id rows.
 pub const fn range() -> KeyRange<'static> {
@@ -20,6 +63,87 @@ pub fn id_of(key: &[u8]) -> Option<&str> {
 /// Builds the row that records `result` for `id`. Returns `None` if either is malformed.
 pub fn restored(id: &str, result: Bytes, lives_ms: u64) -> Option<CopiedRow> {
     let key = Bytes::copy_from_slice(&request_key(&RequestId::new(id)?));
-    RecordedOutcome::decode(&result)?;
+    RequestRecord::decode(&result)?;
     Some(CopiedRow { key, value: Some(result), lives_ms: Some(lives_ms) })
+}
+
+/// True if `row` is a request row for a merged shard. It needs cluster version 5, and the target
+/// combines it with the stored row.
+pub fn is_merged(row: &CopiedRow) -> bool {
+    row.key.starts_with(&REQUEST) && row.value.as_deref().is_some_and(Coverage::is_encoded_in)
+}
+
+impl CommandBatch<'_> {
+    pub(super) fn request_record(&self, id: &RequestId) -> Result<Option<RequestRecord>> {
+        Ok(self.request_row(&request_key(id))?.map(|(record, _)| record))
+    }
+
+    /// Records an outcome under its request id, for idempotent retries.
+    pub(super) fn record_outcome(&mut self, id: &RequestId, recorded: RecordedOutcome) {
+        let expires_at = self.clock.saturating_add(REQUEST_ID_KEPT);
+        self.put_request_row(request_key(id), RequestRecord::Outcome(recorded), expires_at);
+    }
+
+    /// Stores a copied record, of which the target may already have one from another source or from
+    /// an earlier round of the copy.
+    pub(super) fn merge_request_row(
+        &mut self,
+        key: RowKey,
+        copied: RequestRecord,
+        expires_at: Timestamp,
+    ) -> Result<()> {
+        if !self.is_live(Some(expires_at)) {
+            return Ok(());
+        }
+
+        // A record that expired before the other was written belongs to an earlier use of the id.
+        // It can still be live here, because the target's clock lags behind those of its sources.
+        let precedes = |one: Timestamp, other| one.saturating_add(REQUEST_ID_KEPT) <= other;
+        match self.request_row(&key)? {
+            Some((_, until)) if precedes(expires_at, until) => {}
+            Some((stored, until)) if !precedes(until, expires_at) => {
+                self.put_request_row(key, stored.merge(copied), expires_at.max(until));
+            }
+            _ => self.put_request_row(key, copied, expires_at),
+        }
+        Ok(())
+    }
+
+    /// Returns a live record and its expiry time.
+    fn request_row(&self, key: &RowKey) -> Result<Option<(RequestRecord, Timestamp)>> {
+        if let Some(pending) = self.pending.get(key) {
+            return Ok(self.live(pending).and_then(|row| {
+                Some((row.answered.clone()?, row.expires_at.unwrap_or(Timestamp::NEVER)))
+            }));
+        }
+        if self.forgets {
+            return Ok(None);
+        }
+
+        let mut found = Ok(None);
+        self.engine.get_with(key, &mut |entry| {
+            if self.is_live(entry.expires_at) {
+                let expires_at = entry.expires_at.unwrap_or(Timestamp::NEVER);
+                let record = RequestRecord::decode(entry.value).ok_or_else(malformed);
+                found = record.map(|record| Some((record, expires_at)));
+            }
+        })?;
+        found
+    }
+
+    fn put_request_row(&mut self, key: RowKey, record: RequestRecord, expires_at: Timestamp) {
+        let row = match &record {
+            RequestRecord::Outcome(recorded) => recorded.encode(),
+            RequestRecord::Merged(coverage) => Some(coverage.encode().into()),
+        };
+        let Some(row) = row else { return };
+
+        self.batch.put(&[&key], &[&row], Some(expires_at));
+        let row = PendingRow::request(Some(record), Some(expires_at));
+        self.pending.insert(key, RowOverlay { row: Some(row) });
+    }
+}
+
+fn malformed() -> Error {
+    Error::new(Reason::Corruption, "the stored result for a request id is malformed")
 }

@@ -1,30 +1,33 @@
-//! A shard's state during a split, and the rules for which rows are copied to which child shard.
+//! A shard's stage in a resharding or a restore, and the steps that each stage accepts.
 //!
-//! The row `00 73` stores the [`SplitState`]: stage (1), attempt (8), parts received (8), and
-//! optionally the clock origin (8). Stages: `1` open, `2` closed, `3` receiving. A shard without
-//! this row was never part of a split, and is open.
+//! | Row | Key | Value |
+//! |---|---|---|
+//! | [`SplitState`] | `00 73` | stage (1), attempt (8), parts received (8), optionally the clock origin (8) |
+//! | parts of one source, while merging | `00 73`, the source's position (4, big-endian) | parts received (8) |
+//!
+//! Stages: `1` open, `2` closed, `3` receiving, and from cluster version 5 `4` draining and `5`
+//! merging (receiving from several sources). A shard without a state is open.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::change_log::ChangeLogBounds;
 use super::indexes::ShardCatalog;
-use super::leases::rows::{self as lease_rows, LeaseRow};
+use super::leases::rows as lease_rows;
 use super::locks::UnresolvedCounts;
-use super::record::{DOCUMENT, REQUEST, RecordedOutcome, SPLIT, StoredDocument};
-use crate::cluster::{KeyGroups, placement_hash};
-use crate::command::{LeaseOutcome, Outcome, Split, lease_hash};
+use super::record::{DOCUMENT, REQUEST, RowKey, SPLIT};
+use crate::command::{Reshard, Split};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::storage::{Reader, WriteBatch};
-use crate::types::Version;
+use crate::types::{SHARDS_MAX, Version};
 use crate::util::coding::Cursor;
 use crate::util::time::Timestamp;
 
 const OPEN: u8 = 1;
 const CLOSED: u8 = 2;
 const RECEIVING: u8 = 3;
+const DRAINING: u8 = 4;
+const MERGING: u8 = 5;
 
 /// The shard metadata that every command depends on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -46,7 +49,7 @@ pub(crate) struct ShardHeader {
 pub(super) struct SplitState {
     stage: u8,
     attempt: u64,
-    /// The number of `Split::Rows` steps that a child shard has received.
+    /// The number of parts that a target has received from all sources.
     parts: u64,
     /// The time from which the TTLs of received rows are measured; see [`Split::AlignClock`].
     pub(super) origin: Option<Timestamp>,
@@ -68,11 +71,6 @@ impl ShardHeader {
     ///
     /// Engine read errors; CORRUPTION if a row is malformed.
     pub(crate) fn read(engine: &dyn Reader) -> Result<Self> {
-        let malformed = || {
-            let message = "the record that stores the shard's split state is malformed";
-            Error::new(Reason::Corruption, message)
-        };
-
         let last_version = super::last_version(engine)?;
         let history = ChangeLogBounds::read(engine)?;
         let unfinished = UnresolvedCounts::read(engine)?;
@@ -89,10 +87,20 @@ impl ShardHeader {
         self.mark.filter(|mark| mark.stage == CLOSED).map(|mark| mark.attempt)
     }
 
+    /// If the shard is draining, returns the number of its `Drain` step.
+    pub(crate) fn drained_by(&self) -> Option<u64> {
+        self.mark.filter(|mark| mark.stage == DRAINING).map(|mark| mark.attempt)
+    }
+
+    /// Returns the time from which a receiving shard measures the TTLs of copied rows.
+    pub(crate) fn copy_origin(&self) -> Option<Timestamp> {
+        self.mark?.origin
+    }
+
     /// Returns the progress of the latest copy attempt, if there was one.
     pub(crate) fn copying(&self) -> Option<CopyProgress> {
         let SplitState { stage, attempt, parts, .. } = self.mark?;
-        Some(CopyProgress { attempt, parts: (stage == RECEIVING).then_some(parts) })
+        Some(CopyProgress { attempt, parts: matches!(stage, RECEIVING | MERGING).then_some(parts) })
     }
 
     /// True if no version, split attempt or change number is lower than in `earlier`.
@@ -110,13 +118,32 @@ impl ShardHeader {
 
     /// Returns true if the shard serves reads and writes.
     pub(crate) fn is_open(&self) -> bool {
-        self.mark.is_none_or(|mark| mark.stage == OPEN)
+        self.mark.is_none_or(|mark| matches!(mark.stage, OPEN | DRAINING))
     }
 }
 
 /// Adds the deletion of the shard's split state to `batch`.
 pub(crate) fn forget(batch: &mut WriteBatch) {
     batch.delete(&[&SPLIT]);
+    forget_parts(batch);
+}
+
+/// Adds the deletion of all sources' part counts to `batch`.
+pub(super) fn forget_parts(batch: &mut WriteBatch) {
+    batch.delete_range(&parts_key(0), &parts_key(SHARDS_MAX));
+}
+
+/// Returns the key of the row that counts the parts received from `source`.
+pub(super) fn parts_key(source: u32) -> RowKey {
+    SPLIT.into_iter().chain(source.to_be_bytes()).collect()
+}
+
+pub(super) fn decode_parts(row: &[u8]) -> Result<u64> {
+    row.try_into().map(u64::from_le_bytes).map_err(|_| malformed())
+}
+
+fn malformed() -> Error {
+    Error::new(Reason::Corruption, "the record that stores the shard's split state is malformed")
 }
 
 impl SplitState {
@@ -135,7 +162,7 @@ impl SplitState {
             if cursor.is_empty() { None } else { Some(Timestamp::from_millis(cursor.u64()?)) };
 
         let mark = Self { stage, attempt, parts, origin };
-        (cursor.is_empty() && (OPEN..=RECEIVING).contains(&mark.stage)).then_some(mark)
+        (cursor.is_empty() && (OPEN..=MERGING).contains(&mark.stage)).then_some(mark)
     }
 
     /// Returns the split state that results from applying `step` to the current state `known`. A
@@ -146,12 +173,15 @@ impl SplitState {
         let in_stage = |stage: u8, attempt: u64| {
             known.filter(|known| known.stage == stage && known.attempt == attempt)
         };
+        let receiving =
+            |attempt| in_stage(RECEIVING, attempt).or_else(|| in_stage(MERGING, attempt));
         let mark = |stage: u8, attempt: u64| Self { stage, attempt, parts: 0, origin: None };
 
         match *step {
             Split::Begin { attempt } if is_newer(attempt) => Some(mark(OPEN, attempt)),
             Split::Begin { attempt } => in_stage(OPEN, attempt),
             Split::Close { attempt } => in_stage(OPEN, attempt)
+                .or_else(|| in_stage(DRAINING, attempt))
                 .map(|_| mark(CLOSED, attempt))
                 .or_else(|| in_stage(CLOSED, attempt)),
             Split::Receive { attempt } if is_newer(attempt) => Some(mark(RECEIVING, attempt)),
@@ -162,92 +192,37 @@ impl SplitState {
                 let known = in_stage(RECEIVING, attempt).filter(|known| number <= known.parts)?;
                 Some(Self { parts: known.parts.max(number + 1), ..known })
             }
-            Split::AlignClock { attempt, .. } => in_stage(RECEIVING, attempt),
-            Split::Serve { attempt, .. } => in_stage(RECEIVING, attempt)
-                .map(|_| mark(OPEN, attempt))
-                .or_else(|| in_stage(OPEN, attempt)),
-        }
-    }
-}
-
-/// The child shards to which a split copies a row of the source shard.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RowDestination {
-    /// The shard that owns this key hash.
-    At(u64),
-    /// Every shard.
-    Everywhere,
-    /// The row is not copied, because it is the source shard's own metadata, or because the child
-    /// shards rebuild it.
-    Nowhere,
-}
-
-/// Returns the child shards to which a split copies a row, and the value to store in them.
-/// `key_groups` is the child shards' rule.
-///
-/// # Errors
-///
-/// CORRUPTION if the row is malformed.
-pub fn copied(
-    key: &[u8],
-    value: &[u8],
-    key_groups: Option<KeyGroups>,
-) -> Result<(RowDestination, Bytes)> {
-    let malformed =
-        || Error::new(Reason::Corruption, "a record to be copied in a shard split is malformed");
-
-    let mut value = Bytes::copy_from_slice(value);
-    let needed = match needed_by_key(key, key_groups) {
-        RowDestination::At(hash) if key.starts_with(&lease_rows::LEASE) => {
-            LeaseRow::decode(&value).ok_or_else(malformed)?;
-            RowDestination::At(hash)
-        }
-        RowDestination::At(hash) => {
-            StoredDocument::decode(&value).ok_or_else(malformed)?;
-            RowDestination::At(hash)
-        }
-        _ if key.starts_with(&REQUEST) => {
-            let answered = RecordedOutcome::decode(&value).ok_or_else(malformed)?;
-            if let Outcome::Lease(outcome) = &answered.outcome
-                && let LeaseOutcome::Granted(id) = **outcome
-            {
-                // All attempts of a grant go to the same home.
-                RowDestination::At(lease_hash(id))
-            } else if let Some(hash) = answered.key_hash {
-                // The row stores only the hash of the whole key, which does not identify the key's
-                // group. The surplus copies expire with the request id.
-                if key_groups.is_some() {
-                    RowDestination::Everywhere
-                } else {
-                    RowDestination::At(hash)
-                }
-            } else if matches!(answered.outcome, Outcome::Txn(_)) {
-                RowDestination::Everywhere
-            } else {
-                // Drop the fingerprint, because after the split a retried batch put arrives in
-                // per-shard parts, whose fingerprints differ from that of the whole batch.
-                let plain = RecordedOutcome { fingerprint: None, ..answered };
-                value = Bytes::copy_from_slice(&plain.encode().ok_or_else(malformed)?);
-                RowDestination::Everywhere
+            Split::AlignClock { attempt, .. } => receiving(attempt),
+            Split::Serve { attempt, .. } => {
+                receiving(attempt).map(|_| mark(OPEN, attempt)).or_else(|| in_stage(OPEN, attempt))
             }
         }
-        _ => RowDestination::Nowhere,
-    };
-    Ok((needed, value))
-}
+    }
 
-/// Returns a row's destination based only on its `key`. This is needed to copy a deletion, which
-/// has no value.
-pub(crate) fn needed_by_key(key: &[u8], key_groups: Option<KeyGroups>) -> RowDestination {
-    match key.split_first() {
-        Some((&DOCUMENT, name)) => RowDestination::At(placement_hash(name, key_groups)),
-        _ => lease_rows::id_of(key)
-            .map(lease_hash)
-            .map_or(RowDestination::Nowhere, RowDestination::At),
+    /// As [`Self::after`]. The caller checks the number of a part, which is counted per source.
+    pub(super) fn after_reshard(self, step: &Reshard) -> Option<Self> {
+        let (Reshard::Drain { attempt } | Reshard::Rows { attempt, .. }) = *step;
+        if attempt != self.attempt {
+            return None;
+        }
+
+        match (step, self.stage, self.parts) {
+            (Reshard::Drain { .. }, OPEN, _) => Some(Self { stage: DRAINING, ..self }),
+            (Reshard::Drain { .. }, DRAINING | CLOSED, _) => Some(self),
+            (Reshard::Rows { .. }, RECEIVING, 0) | (Reshard::Rows { .. }, MERGING, _) => {
+                Some(Self { stage: MERGING, parts: self.parts + 1, ..self })
+            }
+            _ => None,
+        }
+    }
+
+    /// True if the shard is receiving rows from several sources.
+    pub(super) const fn is_merging(self) -> bool {
+        self.stage == MERGING
     }
 }
 
-/// Returns true if a split copies the row with this key to a child shard.
+/// Returns true if a resharding copies the row with this key.
 pub(crate) fn is_copied(key: &[u8]) -> bool {
     key.first() == Some(&DOCUMENT)
         || key.starts_with(&REQUEST)

@@ -21,6 +21,8 @@ use super::locks::{
     Decision, Lock, PreparedTxn, Write, decision_key, lock_key, malformed, prepared_key,
 };
 use super::record::{DOCUMENT, RecordedOutcome, RowKey};
+use super::request_rows::RequestRecord;
+use super::retries::merged_commit;
 use super::txn::{LiveDocument, ValidatedOperation};
 use super::{CommandBatch, Lifetime, Removal};
 use crate::command::{
@@ -42,6 +44,9 @@ impl CommandBatch<'_> {
     /// Applies one two-phase commit step. `command` is the command that contains the step.
     pub(super) fn txn_step(&mut self, command: &Command, step: &TxnStep) -> Result<Outcome> {
         let answer = match step {
+            TxnStep::Prepare(_) if self.head.drained_by().is_some() => {
+                return Ok(Outcome::Draining);
+            }
             TxnStep::Prepare(_) if self.is_locked(&command.change)? => return Ok(Outcome::Locked),
             TxnStep::Prepare(prepare) => return self.prepare_txn(prepare),
             TxnStep::Commit(commit) => return self.commit_txn(command, commit),
@@ -252,8 +257,13 @@ impl CommandBatch<'_> {
         }
 
         if let Some(id) = &command.request_id
-            && let Some(earlier) = self.recorded_outcome(id)?
+            && let Some(record) = self.request_record(id)?
         {
+            let earlier = match record {
+                RequestRecord::Outcome(earlier) => earlier,
+                RequestRecord::Merged(coverage) => return Ok(merged_commit(commit, &coverage)),
+            };
+
             // The request id belongs to a batch put whose keys a split has since spread over
             // several shards. Return the batch's recorded outcome, because only the coordinator can
             // determine whether this transaction is a retry of that batch.

@@ -6,32 +6,14 @@
 //! Document parts therefore have the same numbers as in releases that restored no request ids, and
 //! either release can resume a restore that the other started.
 //!
-//! # Routing request ids
-//!
-//! Request ids are routed as in a split (`state_machine/split`). The id of a single-key write goes
-//! to the slice of its key, and any other id goes to every slice that takes over keys of the source
-//! shard. For a transaction, those slices include its new primary shard, which is the shard of its
-//! lowest key hash.
-//!
-//! A split also drops the fingerprint (the content hash) of a batch, so that any subset of the
-//! batch counts as a retry. That is only safe if all keys of the target slice come from one source
-//! shard. Otherwise the backup may contain only some shards' writes of a non-atomic (`per_shard`)
-//! batch, and a retry would be acknowledged without writing the rest. Slices with several source
-//! shards therefore keep the fingerprint, and reject a retry that differs.
-//!
-//! If the target has key groups, the id of a single-key write is routed like any other id, because
-//! its row does not identify the key's group. If the backup and the target have different rules,
-//! every slice takes over keys of every source shard.
+//! Request ids are routed as in a resharding ([`RowRouter`]).
 
-use std::ops::Range;
-
-use bytes::Bytes;
 use kvstore_json::Field;
 
 use super::prepared::VerifiedBackup;
 use super::restore::{Row, read};
 use super::{indexes, leases};
-use crate::cluster::{ShardLayout, slice_of};
+use crate::cluster::{Capability, ShardLayout, slice_of};
 use crate::command::etcd::RecordMeta;
 use crate::command::lease_hash;
 use crate::error::{Error, Reason, Result};
@@ -39,7 +21,7 @@ use crate::proto::admin::loaded_row::Value as LoadedValue;
 use crate::proto::admin::{LoadedEtcdRow, LoadedLease, LoadedRequestId, LoadedRow};
 use crate::state_machine::indexes::cost::copy_surcharge;
 use crate::state_machine::request_rows;
-use crate::state_machine::split::{RowDestination, copied};
+use crate::state_machine::row_router::{RoutedRequest, RowRouter};
 use crate::storage::{EntryRef, KeyRange};
 use crate::types::{LeaseId, Value};
 use crate::util::time::Timestamp;
@@ -93,11 +75,12 @@ pub(super) fn scheme(prepared: &VerifiedBackup) -> Result<u32> {
     Ok(SCHEME + (u32::from(has_elements) << 16))
 }
 
-/// Divides the backup into batches of rows for a cluster with this `layout`, and calls `emit`
-/// with each batch. Returns the total number of documents in the batches.
+/// Divides the backup into batches of rows for a cluster with this `layout` and cluster `version`,
+/// and calls `emit` with each batch. Returns the total number of documents in the batches.
 pub(super) fn partition(
     prepared: &VerifiedBackup,
     layout: ShardLayout,
+    version: u32,
     mut emit: impl FnMut(RestorePart) -> Result<()>,
 ) -> Result<u64> {
     let mut next = vec![0; layout.shards as usize];
@@ -124,7 +107,9 @@ pub(super) fn partition(
 
     // The base of a restore point has the ids of its own time.
     if prepared.overlay.is_none() {
-        request_ids(prepared, layout, |slice, ids| emit(slice, PartRows::RequestIds(ids)))?;
+        request_ids(prepared, layout, version, |slice, ids| {
+            emit(slice, PartRows::RequestIds(ids))
+        })?;
     }
     Ok(keys)
 }
@@ -190,70 +175,39 @@ pub fn loaded_etcd_row(key: String, value: Value, meta: &RecordMeta) -> LoadedEt
 fn request_ids(
     prepared: &VerifiedBackup,
     layout: ShardLayout,
+    version: u32,
     emit: impl FnMut(u32, Vec<LoadedRequestId>) -> Result<()>,
 ) -> Result<()> {
-    let slices = layout.shards;
-    let mut batcher = Batcher::new(slices, emit);
+    let mut batcher = Batcher::new(layout.shards, emit);
     let count = u32::try_from(prepared.shards.len()).expect("a cluster has few shards");
+    let source = ShardLayout { shards: count, key_groups: prepared.contents.key_groups };
+
     let shards = prepared.contents.shards.iter().zip(&prepared.shards);
-    for (index, (shard, rows)) in (0..).zip(shards) {
-        let source = HashSlice { index, count };
+    for (position, (shard, rows)) in (0..).zip(shards) {
+        let mut router = RowRouter::new(position, source, layout);
+        if version < Capability::Resharding.since() {
+            router = router.below_version_5();
+        }
+
         rows.read(request_rows::range(), |entry: EntryRef<'_>| {
             let expires_ms = entry.expires_at.map_or(u64::MAX, Timestamp::as_millis);
             let lives_ms = expires_ms.saturating_sub(shard.now_ms);
             if lives_ms == 0 {
-                return Ok(());
+                return Ok::<(), Error>(());
             }
 
             let id = request_rows::id_of(entry.key).ok_or_else(|| {
                 let message = format!("shard {} has a malformed request id", shard.shard);
                 Error::new(Reason::Corruption, message)
             })?;
-            let mut push = |slice: u32, result: &Bytes| {
-                let row = LoadedRequestId { id: id.to_owned(), result: result.clone(), lives_ms };
-                batcher.push(slice, row, id.len() + result.len())
-            };
-
-            let (needed, split_result) = copied(entry.key, entry.value, layout.key_groups)?;
-            if let RowDestination::At(hash) = needed {
-                return push(slice_of(hash, slices), &split_result);
+            for RoutedRequest { target, value, weight } in router.route_request(entry.value)? {
+                let row = LoadedRequestId { id: id.to_owned(), result: value, lives_ms };
+                batcher.push(target, row, id.len() + weight)?;
             }
-
-            let original = Bytes::copy_from_slice(entry.value);
-            if count > 1 && prepared.contents.key_groups != layout.key_groups {
-                return (0..slices).try_for_each(|index| push(index, &original));
-            }
-            source.overlapping(slices).try_for_each(|index| {
-                let is_split = source.strictly_contains(HashSlice { index, count: slices });
-                push(index, if is_split { &split_result } else { &original })
-            })
+            Ok(())
         })?;
     }
     batcher.finish()
-}
-
-/// One of `count` equal slices of the hash space.
-#[derive(Debug, Clone, Copy)]
-struct HashSlice {
-    index: u32,
-    count: u32,
-}
-
-impl HashSlice {
-    /// Divides the hash space into `count` equal slices, and returns the indexes of the slices that
-    /// overlap `self`.
-    fn overlapping(self, count: u32) -> Range<u32> {
-        let scaled = |index: u32| u64::from(index) * u64::from(count);
-        let start = scaled(self.index) / u64::from(self.count);
-        let end = scaled(self.index + 1).div_ceil(u64::from(self.count));
-        let narrow = |index: u64| u32::try_from(index).expect("a slice index fits in u32");
-        narrow(start)..narrow(end)
-    }
-
-    /// True if `other` is smaller than this slice and lies entirely within it.
-    fn strictly_contains(self, other: Self) -> bool {
-        other.count > self.count && other.overlapping(self.count) == (self.index..self.index + 1)
-    }
 }
 
 /// Buffers rows for each target shard, and emits a shard's rows once they fill a restore request.
@@ -288,32 +242,5 @@ impl<T, F: FnMut(u32, Vec<T>) -> Result<()>> Batcher<T, F> {
             }
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cluster::key_hash;
-
-    #[test]
-    fn every_key_moves_to_an_overlapping_slice() {
-        let counts = [1, 2, 3, 4, 7, 16, 64];
-        for (from, to) in counts.into_iter().flat_map(|from| counts.map(|to| (from, to))) {
-            for number in 0..500_u32 {
-                let hash = key_hash(&number.to_le_bytes());
-                let source = HashSlice { index: slice_of(hash, from), count: from };
-                assert!(source.overlapping(to).contains(&slice_of(hash, to)), "{from} to {to}");
-            }
-        }
-    }
-
-    #[test]
-    fn only_smaller_slices_inside_the_source_count_as_a_split() {
-        let source = HashSlice { index: 1, count: 2 };
-        let contains = |index, count| source.strictly_contains(HashSlice { index, count });
-        assert_eq!((source.overlapping(2), source.overlapping(3)), (1..2, 1..3));
-        assert!(contains(2, 3) && contains(2, 4) && contains(3, 4));
-        assert!(!contains(0, 1) && !contains(1, 2) && !contains(1, 3) && !contains(1, 4));
     }
 }

@@ -91,6 +91,7 @@ use crate::state_machine::locks::UnresolvedCounts;
 use crate::state_machine::{self, ChangeLogBounds, CopyProgress, ShardHeader};
 use crate::storage::{Durability, Environment, StorageEngine, WriteBatch};
 use crate::types::Version;
+use crate::util::time::Timestamp;
 
 /// Retry interval while the disk is full.
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -124,6 +125,8 @@ pub struct ReplicaState {
     /// The generation number that will identify the engine of the next received snapshot.
     next_generation: AtomicU64,
     writes: AtomicU64,
+    /// The time spent applying entries since it was last taken, in microseconds.
+    apply_micros: AtomicU64,
     /// True if a split has closed the shard to writes and linearizable reads.
     closed: AtomicBool,
     locked: LockFlag,
@@ -188,6 +191,7 @@ impl ReplicaState {
             log,
             current: ArcSwap::from_pointee(generation),
             next_generation: AtomicU64::new(number + 1),
+            apply_micros: AtomicU64::new(0),
             writes: AtomicU64::new(0),
             closed: AtomicBool::new(!head.is_open()),
             locked: LockFlag::new(head.unfinished.held > 0),
@@ -398,13 +402,30 @@ impl ReplicaState {
         self.head().closed_by()
     }
 
+    /// If the shard is draining and not yet closed, returns the number of its `Drain` step, as of
+    /// the last applied entry.
+    pub(crate) fn drained_by(&self) -> Option<u64> {
+        self.head().drained_by()
+    }
+
+    /// Returns true if the shard holds a prepared transaction, as of the last applied entry. A
+    /// draining shard then rejects `Close`.
+    pub(crate) fn holds_prepared(&self) -> bool {
+        self.unfinished().held > 0
+    }
+
+    /// Returns the origin that the first `AlignClock` step recorded, while the shard is receiving.
+    pub(crate) fn copy_origin(&self) -> Option<Timestamp> {
+        self.head().copy_origin()
+    }
+
     /// Returns true if a split or restore is still copying data into the shard, as of the last
     /// applied entry.
     pub fn is_receiving(&self) -> bool {
         self.copying().is_some_and(|copying| copying.parts.is_some())
     }
 
-    /// Returns true if a split has closed the shard, as of the last applied entry. Its child shards
+    /// Returns true if a split has closed the shard, as of the last applied entry. Its targets
     /// may have newer writes.
     pub fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire)
@@ -475,6 +496,11 @@ impl ReplicaState {
 
 #[easy_ext::ext(ReplicaStateExt)]
 pub impl ReplicaState {
+    /// Returns true if a resharding is draining the shard, as of the last applied entry.
+    fn is_draining(&self) -> bool {
+        self.drained_by().is_some()
+    }
+
     /// Returns the progress of the latest attempt to copy rows from or to this shard, for example
     /// during a split. Returns `None` if there was no attempt.
     fn copying(&self) -> Option<CopyProgress> {

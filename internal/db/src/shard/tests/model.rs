@@ -164,6 +164,7 @@ impl Model {
             | Change::Txn(_)
             | Change::TxnStep(_)
             | Change::Split(_)
+            | Change::Reshard(_)
             | Change::Lease(_)
             | Change::Etcd(_)
             | Change::Index(_)

@@ -8,7 +8,7 @@ use super::entries::{
 };
 use super::{BACKFILL_BYTES_MAX, ENTRY_PARSED_BYTES_MAX, ShardCatalog, ShardIndex};
 use crate::cluster::{INDEX_FIELDS_MAX, INDEXES_PER_KEY_MAX, IndexCatalog, IndexDefinition};
-use crate::command::{Change, Command, IndexCommand, Operation, Split};
+use crate::command::{Change, Command, IndexCommand, Operation, Reshard, Split};
 use crate::state_machine::entry::ENTRY_WRITE_BYTES_MAX;
 use crate::state_machine::record::{DOCUMENT, StoredDocument};
 use crate::types::Value;
@@ -164,7 +164,10 @@ fn visit_keys(command: &Command, mut visit: impl FnMut(&[u8], Content<'_>)) {
                 visit(key.as_bytes(), known(value));
             }
         }
-        (Change::Split(Split::Rows { rows, .. }), _) => {
+        (
+            Change::Split(Split::Rows { rows, .. }) | Change::Reshard(Reshard::Rows { rows, .. }),
+            _,
+        ) => {
             for row in rows {
                 let Some(key) = row.key.strip_prefix(&[DOCUMENT]) else { continue };
                 let stored = row.value.as_deref().and_then(StoredDocument::decode);

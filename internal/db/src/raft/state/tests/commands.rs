@@ -11,18 +11,20 @@ use serde_json::json;
 
 use super::updates;
 use super::*;
-use crate::cluster::{IndexCatalog, IndexDefinition};
+use crate::cluster::{IndexCatalog, IndexDefinition, ShardLayout};
 use crate::command::etcd::{Record, RecordMeta};
 use crate::command::{
     self, Backfill, Commit, CommitDecision, Condition, CopiedRow, IndexCommand, LeaseCommand,
     LeaseRef, LeaseScope, LeaseUser, MIGRATED_OWNER, Operation, ParticipantResults, Postponement,
-    Predicate, Prepare, PrepareNumber, Split, Txn, TxnId, TxnStep, TxnStepResult, Update,
+    Predicate, Prepare, PrepareNumber, Reshard, Split, Txn, TxnId, TxnStep, TxnStepResult, Update,
 };
 use crate::state_machine::etcd::replay::{ReplayedWrite, replay_rows};
 use crate::state_machine::etcd::tests::EtcdGenerator;
 use crate::state_machine::indexes::{ELEMENTS_MAX, ShardCatalog, ShardIndex};
 use crate::state_machine::leases::rows::scan_timers;
-use crate::state_machine::record::{document_key, document_row};
+use crate::state_machine::record::{RecordedOutcome, document_key, document_row};
+use crate::state_machine::request_rows;
+use crate::state_machine::row_router::RowRouter;
 use crate::types::{LeaseId, RequestLimits, ShardId};
 
 macro_rules! command_kinds {
@@ -39,7 +41,7 @@ macro_rules! command_kinds {
 command_kinds! {
     Put: 30, Delete: 4, PutMany: 10, DeleteMany: 12, Txn: 10, Tick: 3, Check: 1, History: 3,
     Prepare: 6, Commit: 6, Finish: 12, Settle: 2, Forget: 2,
-    Begin: 1, Close: 1, Receive: 1, AlignClock: 1, Rows: 1, Serve: 1,
+    Begin: 1, Close: 1, Receive: 1, AlignClock: 1, Rows: 1, Serve: 1, Drain: 1, SourceRows: 1,
     Update: 20, Grant: 5, Renew: 2, Revoke: 2, Expire: 3, Release: 2, Postpone: 2,
     SetCatalog: 2, Backfill: 6,
 }
@@ -82,6 +84,8 @@ impl CommandKind {
             Change::Split(Split::AlignClock { .. }) => Self::AlignClock,
             Change::Split(Split::Rows { .. }) => Self::Rows,
             Change::Split(Split::Serve { .. }) => Self::Serve,
+            Change::Reshard(Reshard::Drain { .. }) => Self::Drain,
+            Change::Reshard(Reshard::Rows { .. }) => Self::SourceRows,
         }
     }
 }
@@ -113,6 +117,8 @@ pub(super) struct Generator {
     prepared: Vec<(TxnId, PrepareNumber)>,
     /// The leases' timers, because a postponement must name a timer's exact time.
     timers: Vec<(LeaseId, Timestamp)>,
+    /// A key to which the previous entry has put a large value.
+    large_put: Option<Key>,
     last_txn: u128,
     last_version: Version,
     copying: Option<CopyProgress>,
@@ -133,6 +139,7 @@ impl Generator {
             sent: Vec::new(),
             prepared: Vec::new(),
             timers: Vec::new(),
+            large_put: None,
             last_txn: 0,
             last_version: Version::ABSENT,
             copying: None,
@@ -164,6 +171,12 @@ impl Generator {
             {
                 self.prepared.push((prepare.id, *vote));
             }
+            if let (Change::Put { key, value, .. }, Outcome::Put { .. }) =
+                (&command.change, outcome)
+                && (self.noise.len() / 2..self.noise.len()).contains(&value.bytes().len())
+            {
+                self.large_put = Some(key.clone());
+            }
         }
         self.timers.clear();
         let scanned = scan_timers(&*state.engine(), Timestamp::from_millis(0), |timer| {
@@ -178,6 +191,13 @@ impl Generator {
     }
 
     pub(super) fn command(&mut self) -> Command {
+        // Let a new value decide where a bulk delete stops reading, which rarely happens by chance.
+        if let Some(first) = self.large_put.take() {
+            let others = (0..self.workload.keys).map(key).filter(|other| *other != first);
+            let keys = std::iter::once(first.clone()).chain(others).collect();
+            return Change::DeleteMany { keys, upto: Some(Version::ABSENT) }.into();
+        }
+
         if self.random.random_ratio(1, 10)
             && let Some(earlier) = self.sent.choose(&mut self.random)
         {
@@ -198,11 +218,14 @@ impl Generator {
     }
 
     fn kind(&mut self) -> CommandKind {
-        use CommandKind::{AlignClock, Begin, Rows, Serve};
+        use CommandKind::{AlignClock, Begin, Rows, Serve, SourceRows};
         // Reopen a closed shard soon, because it rejects most commands.
         if self.is_closed && self.random.random_ratio(3, 4) {
             let is_receiving = self.copying.is_some_and(|copying| copying.parts.is_some());
-            let kinds = if is_receiving { &[AlignClock, Rows, Rows, Serve][..] } else { &[Begin] };
+            let is_merging = !self.workload.is_etcd
+                && self.copying.is_some_and(|copying| copying.attempt.is_multiple_of(2));
+            let rows = if is_merging { SourceRows } else { Rows };
+            let kinds = if is_receiving { &[AlignClock, rows, rows, Serve][..] } else { &[Begin] };
             return *kinds.choose(&mut self.random).expect("some");
         }
         if self.workload.is_etcd && self.random.random() {
@@ -285,10 +308,34 @@ impl Generator {
                 };
                 Change::Split(Split::Rows { attempt, number, rows })
             }
+            CommandKind::Drain => Change::Reshard(Reshard::Drain { attempt }),
+            CommandKind::SourceRows => Change::Reshard(self.source_rows(attempt)),
             CommandKind::Serve => {
                 Change::Split(Split::Serve { attempt, last_version: self.last_version.next() })
             }
         }
+    }
+
+    /// Returns a part with documents and the request ids of batches.
+    /// The part may be a duplicate or follow a gap.
+    fn source_rows(&mut self, attempt: u64) -> Reshard {
+        let source = self.random.random_range(0..3);
+        let number = u64::from(self.random.random_ratio(1, 4));
+        let mut rows: Vec<_> = self.keys(8).iter().map(|key| self.row(key)).collect();
+
+        let router = RowRouter::new(source, ShardLayout::ungrouped(3), ShardLayout::ungrouped(1));
+        let outcome = Outcome::put_many(2);
+        let batch = RecordedOutcome { outcome, fingerprint: None, key_hash: None };
+        let copies = router.route_request(&batch.encode().expect("recorded")).expect("valid");
+        for id in (0..50).choose_multiple(&mut self.random, 10) {
+            let lives_ms = self.random.random_range(0..20_000);
+            rows.extend(request_rows::restored(
+                &format!("{id}"),
+                copies[0].value.clone(),
+                lives_ms,
+            ));
+        }
+        Reshard::Rows { attempt, source, number, rows }
     }
 
     /// Returns a catalog with some of three indexes. It may be outdated, or redefine an id.

@@ -51,6 +51,8 @@ impl Ledger {
                     self.prepaid.insert(prepare.id, charged.saturating_sub(written));
                     0
                 }
+                // A closed shard keeps the transaction for a later Finish.
+                TxnStep::Finish { .. } if state.is_closed() => 0,
                 TxnStep::Finish { id, .. } => self.prepaid.remove(id).unwrap_or(0),
                 TxnStep::Forget { .. } => self.balance,
                 TxnStep::Commit(_) | TxnStep::Settle { .. } => 0,

@@ -377,6 +377,7 @@ impl Model {
             Change::Tick | Change::Check { .. } | Change::History(_) => Outcome::Done,
             Change::TxnStep(_)
             | Change::Split(_)
+            | Change::Reshard(_)
             | Change::Lease(_)
             | Change::Etcd(_)
             | Change::Index(_) => {

@@ -1,0 +1,189 @@
+//! Decides which targets of a resharding or a restore receive a row of a source, and in which form.
+//!
+//! | Row | Targets |
+//! |---|---|
+//! | document | the owner of its key |
+//! | lease, and the request id of its grant | the lease's home |
+//! | request id of a single-key write | the owner of the key. With key groups, as in the next line, because the row does not identify the key's group |
+//! | any other request id | each target that takes over keys of the source. These include a transaction's new primary shard, which owns its lowest key hash |
+//! | locks, decisions, metadata and derived rows | none |
+//!
+//! The record of a batch put covers the source's slice. A target within that slice receives it without
+//! the fingerprint, because a retry arrives in smaller parts. Any other target receives a [`Coverage`].
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+
+use super::coverage::{Coverage, HashRange, WrittenRange};
+use super::fingerprint::{FINGERPRINT_BYTES, Fingerprint};
+use super::leases::rows::{self as lease_rows, LeaseRow};
+use super::record::{DOCUMENT, REQUEST, RecordedOutcome, StoredDocument};
+use super::request_rows::RequestRecord;
+use crate::cluster::{ShardLayout, slice_of};
+use crate::command::{LeaseOutcome, Outcome, TxnOutcome, lease_hash};
+use crate::error::{Error, Reason, Result};
+use crate::injected_bugs::{self, Bug};
+
+/// Routes the rows of one source.
+#[derive(Debug, Clone, Copy)]
+pub struct RowRouter {
+    source: HashRange,
+    target: ShardLayout,
+    /// False if the targets cannot read a [`Coverage`].
+    has_coverage: bool,
+}
+
+/// The record of a request id for one target.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RoutedRequest {
+    /// The position of the target.
+    pub target: u32,
+    pub value: Bytes,
+    /// The bytes that the value counts towards a part of a restore. This is its size in release
+    /// 0.4.0, so that the parts depend on neither the release nor the cluster version.
+    pub weight: usize,
+}
+
+impl RowRouter {
+    /// Creates the router of the shard at `position` in `source`. The split of an initial shard
+    /// needs no cluster version, because each target is within its slice.
+    pub fn new(position: u32, source: ShardLayout, target: ShardLayout) -> Self {
+        Self { source: HashRange::of_shard(position, source), target, has_coverage: true }
+    }
+
+    /// Restricts the router to the rows that cluster versions below 5 can read. A merged target
+    /// then rejects the retry of a batch, unless the retry equals one source's part.
+    #[must_use]
+    pub const fn below_version_5(self) -> Self {
+        Self { has_coverage: false, ..self }
+    }
+
+    /// Calls `emit` with the position of each target that needs the row, and the value to store
+    /// there. A `value` of `None` is a deletion.
+    ///
+    /// # Errors
+    ///
+    /// CORRUPTION if the row is malformed.
+    pub fn route(
+        &self,
+        key: &[u8],
+        value: Option<&[u8]>,
+        mut emit: impl FnMut(u32, Option<Bytes>),
+    ) -> Result<()> {
+        if let Some((&DOCUMENT, name)) = key.split_first() {
+            if value.is_some_and(|value| StoredDocument::decode(value).is_none()) {
+                return Err(malformed());
+            }
+            emit(self.target.slice_of(name), value.map(Bytes::copy_from_slice));
+        } else if let Some(id) = lease_rows::id_of(key) {
+            if value.is_some_and(|value| LeaseRow::decode(value).is_none()) {
+                return Err(malformed());
+            }
+            emit(self.owner(lease_hash(id)), value.map(Bytes::copy_from_slice));
+        } else if let Some(value) = value.filter(|_| key.starts_with(&REQUEST)) {
+            // A missing request row has expired, and its copies expire too.
+            for routed in self.route_request(value)? {
+                emit(routed.target, Some(routed.value));
+            }
+        }
+        Ok(())
+    }
+
+    /// Routes the value of a request row.
+    ///
+    /// # Errors
+    ///
+    /// CORRUPTION if the value is malformed.
+    pub fn route_request(&self, value: &[u8]) -> Result<Vec<RoutedRequest>> {
+        Ok(match RequestRecord::decode(value).ok_or_else(malformed)? {
+            RequestRecord::Outcome(recorded) => {
+                let original = Bytes::copy_from_slice(value);
+                let targets = self.targets_of(&recorded);
+                targets.map(|target| self.outcome_for(target, &recorded, &original)).collect()
+            }
+            RequestRecord::Merged(coverage) => {
+                let targets = self.overlapping();
+                targets.filter_map(|target| self.coverage_for(target, &coverage)).collect()
+            }
+        })
+    }
+
+    fn owner(&self, hash: u64) -> u32 {
+        slice_of(hash, self.target.shards)
+    }
+
+    /// Returns the targets that take over keys of the source.
+    fn overlapping(&self) -> RangeInclusive<u32> {
+        if self.source.key_groups == self.target.key_groups {
+            self.owner(self.source.first)..=self.owner(self.source.last)
+        } else {
+            0..=self.owner(u64::MAX)
+        }
+    }
+
+    fn targets_of(&self, recorded: &RecordedOutcome) -> RangeInclusive<u32> {
+        let hash = if let Outcome::Lease(outcome) = &recorded.outcome
+            && let LeaseOutcome::Granted(id) = **outcome
+        {
+            Some(lease_hash(id))
+        } else {
+            recorded.key_hash.filter(|_| self.target.key_groups.is_none())
+        };
+        hash.map_or_else(|| self.overlapping(), |hash| self.owner(hash)..=self.owner(hash))
+    }
+
+    fn outcome_for(
+        &self,
+        target: u32,
+        recorded: &RecordedOutcome,
+        original: &Bytes,
+    ) -> RoutedRequest {
+        let slice = HashRange::of_shard(target, self.target);
+        let is_merged = !self.source.includes(slice);
+        let is_divided = !is_merged && !slice.includes(self.source);
+
+        let is_of_batch = recorded.key_hash.is_none()
+            && !matches!(recorded.outcome, Outcome::Txn(_) | Outcome::Lease(_));
+        let omits_fingerprint = is_divided && is_of_batch && recorded.fingerprint.is_some();
+        let weight = original.len() - if omits_fingerprint { FINGERPRINT_BYTES } else { 0 };
+
+        let Outcome::PutMany { count } = recorded.outcome else {
+            return RoutedRequest { target, value: original.clone(), weight };
+        };
+        let value = if is_divided || injected_bugs::is(Bug::MergedBatchWithoutFingerprint) {
+            encode(Outcome::PutMany { count }, None)
+        } else if is_merged && self.has_coverage {
+            let written = WrittenRange { hashes: self.source, fingerprint: recorded.fingerprint };
+            let ranges = written.within(slice).into_iter().collect();
+            Coverage { ranges, largest_part: count, is_incomplete: false }.encode().into()
+        } else if is_merged && recorded.fingerprint.is_none() {
+            unmatched_record()
+        } else {
+            original.clone()
+        };
+        RoutedRequest { target, value, weight }
+    }
+
+    fn coverage_for(&self, target: u32, coverage: &Coverage) -> Option<RoutedRequest> {
+        let row = coverage.within(HashRange::of_shard(target, self.target))?.encode();
+        let weight = row.len();
+        let value = if self.has_coverage { row.into() } else { unmatched_record() };
+        Some(RoutedRequest { target, value, weight })
+    }
+}
+
+/// Returns a record with which every release rejects every retry, also after a split.
+fn unmatched_record() -> Bytes {
+    let outcome = TxnOutcome::Done { succeeded: true, failed: Vec::new(), results: Vec::new() };
+    encode(Outcome::Txn(Box::new(outcome)), Some(Fingerprint([0; FINGERPRINT_BYTES])))
+}
+
+fn encode(outcome: Outcome, fingerprint: Option<Fingerprint>) -> Bytes {
+    let row = RecordedOutcome { outcome, fingerprint, key_hash: None }.encode();
+    Bytes::copy_from_slice(&row.expect("batches and transactions are recorded"))
+}
+
+fn malformed() -> Error {
+    Error::new(Reason::Corruption, "a record to be copied to another shard is malformed")
+}

@@ -1,0 +1,164 @@
+//! Tests the routing, merging and encoding of request id records.
+
+use proptest::prelude::{any, prop_assert_eq, proptest};
+
+use super::super::coverage::{Coverage, HashRange, WrittenRange};
+use super::*;
+use crate::cluster::{KeyGroups, slice_of};
+
+/// Returns one key for each of `count` shards.
+fn key_per_shard(count: u32) -> Vec<Key> {
+    let layout = ShardLayout::ungrouped(count);
+    let keys = || (0..u32::MAX).map(|number| key(&number.to_string()));
+    let of = |position| keys().find(|key| layout.slice_of(key.as_bytes()) == position);
+    (0..count).filter_map(of).collect()
+}
+
+/// Applies each change under the request id `id` in one of `count` shards, and merges the shards.
+fn merged(count: u32, changes: impl IntoIterator<Item = (u32, Change)>) -> Shard {
+    let target = Shard::receiving();
+    for (position, change) in changes {
+        let source = Shard::new();
+        source.apply(with_id("id", change));
+        assert!(target.receive(position, 0, source.merged_rows(position, count)));
+    }
+    target.serve(Version(100));
+    target
+}
+
+#[test]
+fn merged_batch_detects_a_different_write_and_waits_for_locks() {
+    let keys = key_per_shard(2);
+    let target = merged(2, [(0, put_many(&keys[..1]))]);
+    let other_batch = Change::PutMany { entries: entries(&keys), ttl: Some(TtlSeconds::MIN) };
+    for other in [other_batch, put(&keys[0])] {
+        assert_eq!(target.apply(with_id("id", other)), Outcome::RequestIdReused);
+    }
+
+    target.apply(prepare(TxnId(1), Txn::of_batch(entries(&keys[1..]), None)));
+    assert_eq!(target.apply(with_id("id", put_many(&keys))), Outcome::Locked);
+    target.apply(finish(TxnId(1), None));
+    assert_eq!(target.apply(with_id("id", put_many(&keys))), Outcome::put_many(2));
+    assert_eq!(target.version(&keys[0]), Some(Version(1)));
+    assert!(target.version(&keys[1]).is_some());
+}
+
+#[test]
+fn different_writes_under_one_id_are_in_doubt_after_a_merge() {
+    let keys = key_per_shard(2);
+    for second in [put(&keys[1]), put_many(&keys[1..])] {
+        let changes = [put(&keys[0]), second];
+        let target = merged(2, (0..).zip(changes.clone()));
+        for change in changes {
+            assert_eq!(target.apply(with_id("id", change)), Outcome::RetryInDoubt);
+        }
+    }
+}
+
+#[test]
+fn record_of_an_earlier_use_of_the_id_is_replaced() {
+    let keys = key_per_shard(2);
+    for order in [[0, 1], [1, 0]] {
+        let target = Shard::receiving();
+        for position in order {
+            let source = Shard::new();
+            source.apply(with_id("id", put(&keys[position as usize])));
+            let mut rows = source.merged_rows(position, 2);
+            rows[0].lives_ms = Some(5 + 600_000 * u64::from(position));
+            assert!(target.receive(position, 0, rows));
+        }
+
+        target.serve(Version(100));
+        let outcome = target.apply(with_id("id", put(&keys[1])));
+        assert_eq!(outcome, Outcome::Put { version: Version(1) });
+    }
+}
+
+#[test]
+fn too_many_ranges_are_coalesced_or_in_doubt() {
+    let keys = key_per_shard(140);
+    for (stride, expected) in [(1, Outcome::put_many(140)), (2, Outcome::RetryInDoubt)] {
+        let target = merged(140, (0..).zip(keys.chunks(1).map(put_many)).step_by(stride));
+        assert_eq!(target.apply(with_id("id", put_many(&keys))), expected);
+        assert_eq!(target.head().last_version, Version(100));
+    }
+}
+
+#[test]
+fn batch_has_the_targets_and_weights_of_release_0_4_0_at_every_version() {
+    let row = [&[3, 2, 0, 0, 0][..], &[7; 16]].concat();
+    for (shards, expected) in
+        [(1, &[(0, 21)][..]), (2, &[(1, 21)]), (3, &[(1, 21), (2, 5)]), (4, &[(2, 5), (3, 5)])]
+    {
+        let router = RowRouter::new(1, ShardLayout::ungrouped(2), ShardLayout::ungrouped(shards));
+        let released = router.below_version_5().route_request(&row).expect("valid");
+        assert!(released.iter().all(|it| it.value == row[..it.weight]));
+
+        for copies in [released, router.route_request(&row).expect("valid")] {
+            assert!(copies.iter().map(|it| (it.target, it.weight)).eq(expected.iter().copied()));
+        }
+    }
+}
+
+#[test]
+fn below_version_5_a_merged_shard_rejects_what_it_cannot_verify() {
+    let router = RowRouter::new(0, ShardLayout::ungrouped(2), ShardLayout::ungrouped(1));
+    for row in [vec![3, 2, 0, 0, 0], Coverage::CONFLICT.encode()] {
+        let copy = router.below_version_5().route_request(&row).expect("valid").remove(0);
+        let row = request_rows::restored("id", copy.value, 9).expect("valid");
+        assert!(!request_rows::is_merged(&row));
+
+        let target = Shard::receiving();
+        assert!(target.split(Split::Rows { attempt: 1, number: 0, rows: vec![row] }));
+        target.serve(Version(1));
+        let outcome = target.apply(with_id("id", put_many(&key_per_shard(2))));
+        assert_eq!(outcome, Outcome::RequestIdReused);
+    }
+}
+
+const STORED_COVERAGE: [u8; 60] = [
+    8, 3, 0, 0, 0, 1, // The header.
+    1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, // A range of whole keys.
+    4, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0, 2, 47, 1, // A range of key groups.
+    7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, // Its fingerprint.
+];
+
+#[test]
+fn coverage_has_a_fixed_encoding() {
+    let key_groups = Some(KeyGroups { delimiter: '/', segments: 2 });
+    let ranges = vec![
+        WrittenRange {
+            hashes: HashRange { first: 1, last: 2, key_groups: None },
+            fingerprint: None,
+        },
+        WrittenRange {
+            hashes: HashRange { first: 4, last: 5, key_groups },
+            fingerprint: Some(Fingerprint([7; 16])),
+        },
+    ];
+    let coverage = Coverage { ranges, largest_part: 3, is_incomplete: true };
+    assert_eq!(coverage.encode(), STORED_COVERAGE);
+    assert_eq!(Coverage::decode(&STORED_COVERAGE), Some(coverage));
+}
+
+proptest! {
+    #[test]
+    fn accepted_coverage_round_trips(at in 0..60_usize, byte in any::<u8>()) {
+        let mut row = STORED_COVERAGE;
+        row[at] = byte;
+        for end in 0..=row.len() {
+            if let Some(coverage) = Coverage::decode(&row[..end]) {
+                prop_assert_eq!(coverage.encode(), &row[..end]);
+            }
+        }
+    }
+
+    #[test]
+    fn hash_range_has_exactly_the_hashes_of_its_shard(shards in 1..=4_096_u32, hash in any::<u64>()) {
+        let position = slice_of(hash, shards);
+        let range = HashRange::of_shard(position, ShardLayout::ungrouped(shards));
+        prop_assert_eq!(slice_of(range.first, shards), position);
+        prop_assert_eq!(slice_of(range.last, shards), position);
+        prop_assert_eq!(slice_of(range.last.wrapping_add(1), shards), (position + 1) % shards);
+    }
+}
