@@ -41,7 +41,7 @@ test("an administrator predicts the shard sizes and postpones the split", () =>
     await page.getByRole("row", { name: /200.*100 %/ }).waitFor();
     await page.locator("dialog .notice.tone-warn").waitFor();
     await assertAccessible(page);
-    const command = await page.getByText("kvstore cluster split").last().innerText();
+    const command = await page.getByText("kvstore cluster split --postpone").innerText();
     await click("Postpone");
     await page.locator(".notice", { hasText: /postponed.*1 day 1[12] hours/ }).waitFor();
 

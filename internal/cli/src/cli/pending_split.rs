@@ -133,6 +133,7 @@ pub(super) fn to_json(split: Option<&PendingSplit>) -> Value {
         "remainingSeconds": split.remaining_seconds,
         "waitingFor": split.waiting_for,
         "postponed": split.postponed,
+        "reason": split.reason,
         "effects": split.effects,
         "postponeCommand": POSTPONE_COMMAND,
     })

@@ -111,7 +111,10 @@ impl AdminApi {
             let count = router.shard_count();
             let mut shards = self.cluster().shards();
             let figures = router.figures().await;
-            if shards.len() != count as usize || router.shard_count() != count {
+
+            // Only a member's listing is known to cover all shards.
+            let differs = self.cluster().as_member().is_some() && shards.len() != count as usize;
+            if differs || router.shard_count() != count {
                 continue;
             }
 
