@@ -33,6 +33,13 @@ impl NodeSettings {
         self.archived_history_limits_on(self.volume_bytes())
     }
 
+    /// Returns the space that the change logs of all shards may take, unless their size is set. The
+    /// default size assumes the configured shard count, which a resharding can exceed.
+    pub fn history_budget(&self) -> Option<u64> {
+        let volume_bytes = self.volume_bytes()?;
+        self.is_default("kvstore.watch.history-size").then_some(volume_bytes / 4)
+    }
+
     fn archived_history_limits_on(&self, volume_bytes: Option<u64>) -> (Duration, u64) {
         let watch = &self.base.watch;
         let raised_bytes = volume_bytes.map_or(0, |bytes| bytes / self.history_divisor());

@@ -4,13 +4,18 @@
 //! are released API. A method that only the other internal crates need is in one of these traits,
 //! which no facade exports.
 
+pub use kvstore_internal_core::cluster::ClusterStateReshardingExt;
+pub use kvstore_internal_core::types::ShardIdExt;
+
 pub use crate::node::NodeExt;
 pub use crate::node::check::coordinator::NodeCheckCoordinatorExt;
 pub use crate::node::check::runs::NodeCheckRunsExt;
 pub use crate::node::check::worker::NodeCheckWorkerExt;
+pub use crate::node::controller::resharding::progress::NodeReshardingExt;
+pub use crate::node::controller::resharding::space::NodeSplitSpaceExt;
+pub use crate::node::controller::shard_count::NodeShardCountExt;
 pub use crate::node::controller::split_countdown::NodeSplitCountdownExt;
 pub use crate::node::controller::split_prediction::NodeSplitPredictionExt;
-pub use crate::node::controller::split_space::NodeSplitSpaceExt;
 pub use crate::node::corruption::NodeCorruptionExt;
 pub use crate::node::diagnostics::NodeDiagnosticsExt;
 pub use crate::node::events::replication::NodeEventsExt;
@@ -20,6 +25,8 @@ pub use crate::node::recovery::RecoveryExt;
 pub use crate::node::route::ShardRouteExt;
 pub use crate::node::route::reads::ShardRouteReadsExt;
 pub use crate::node::route::steps::ShardRouteStepsExt;
+pub use crate::node::route::table::NodeRoutesExt;
+pub use crate::node::route::table::ShardRouteTableExt;
 pub use crate::node::saved_clocks::NodeSavedClocksExt;
 pub use crate::node::shutdown::NodeShutdownExt;
 pub use crate::node::users::NodeUsersExt;

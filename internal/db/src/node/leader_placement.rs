@@ -129,6 +129,7 @@ impl Node {
             next_heartbeat(POLL_INTERVAL * 3).await;
             let Some(state) = self.meta.state() else { continue };
 
+            misplaced.retain(|group, _| self.replica(*group).is_some());
             for replica in self.replicas() {
                 let group = replica.group();
                 let preferred = state.preferred_leader(ShardId(group.0));

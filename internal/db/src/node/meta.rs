@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
@@ -34,7 +34,7 @@ use crate::cluster::{ClusterState, TransitionError};
 use crate::command::{Change, Command, Outcome};
 use crate::error::{Error, Kind, Reason, Result};
 use crate::node::events::{Event, EventQueue, events_between};
-use crate::node::route::ShardRoute;
+use crate::node::route::{RouteTable, ShardRoute};
 use crate::prelude::*;
 use crate::raft::replica::Replica;
 use crate::raft::types::random_id;
@@ -112,7 +112,7 @@ struct VersionedDocument<D> {
 pub struct Meta {
     route: Arc<ShardRoute>,
     /// The routes to all shards.
-    shards: Vec<Arc<ShardRoute>>,
+    shards: Arc<RouteTable>,
     known: RwLock<Option<VersionedDocument<ClusterState>>>,
     /// Notified when `known` changes. A tokio watch channel would wake the waiters in random order,
     /// which makes simulations nondeterministic.
@@ -131,7 +131,7 @@ impl Meta {
     /// `access` is updated whenever the users change.
     pub(super) fn new(
         route: Arc<ShardRoute>,
-        shards: Vec<Arc<ShardRoute>>,
+        shards: Arc<RouteTable>,
         access: Arc<Access>,
         change_timeout: Duration,
         events: EventQueue,
@@ -332,11 +332,12 @@ impl Meta {
     /// NOT_SERVING; CORRUPTION if the document is not a valid cluster state.
     fn reload(&self) -> Result<Option<VersionedDocument<ClusterState>>> {
         if let Some(newer) = self.read::<ClusterState>(self.version())? {
-            self.note_split(&newer.document);
-            let mut known = self.known.write();
+            // The lock orders concurrent reloads without blocking readers. The routes change first,
+            // so that they exist for every state that becomes visible.
+            let known = self.known.upgradable_read();
             if known.as_ref().is_none_or(|known| known.version < newer.version) {
-                *known = Some(newer);
-                drop(known);
+                self.shards.apply(&newer.document)?;
+                *RwLockUpgradableReadGuard::upgrade(known) = Some(newer);
                 self.updated.notify_waiters();
             }
         }
@@ -382,21 +383,6 @@ impl Meta {
             engine.get_with(&key, &mut |entry| found = decode(entry.value, known))?;
             found
         })
-    }
-
-    /// After a split, redirects the parent shard's route to the child shards. This must happen
-    /// before the new state becomes visible on this node.
-    fn note_split(&self, state: &ClusterState) {
-        if state.whole.is_some() {
-            return;
-        }
-        for route in &self.shards {
-            route.set_layout(state.layout());
-        }
-        // A split into fewer shards than configured leaves the routes before the last one unused.
-        if let Some((heirs, [.., whole])) = self.shards.split_at_checked(state.shards.len()) {
-            whole.redirect_to_children(heirs);
-        }
     }
 
     /// Replaces the document if its version is `version` (compare-and-set). Returns false on a

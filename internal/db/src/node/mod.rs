@@ -23,6 +23,7 @@
 //! | the replicated list of recent events | `events/` |
 //! | propagating user changes, and bounding their staleness | `users` |
 //! | moving replicas, replacing nodes, splitting the first shard | `controller/` |
+//! | sampling requests to choose the shard count | `request_mix` |
 //! | adopting data that was written without Raft | `takeover` |
 //! | recovery after permanent loss of quorum | `recovery` |
 //!
@@ -61,6 +62,7 @@ mod pause_budget;
 pub(crate) mod recovery;
 mod replica_table;
 mod replicas;
+pub(crate) mod request_mix;
 pub(crate) mod route;
 pub(crate) mod saved_clocks;
 mod shared_barrier;
@@ -69,6 +71,7 @@ pub(crate) mod shutdown;
 pub mod sim;
 mod space_recovery;
 mod standalone;
+pub mod stored_layout;
 mod takeover;
 #[cfg(any(test, feature = "simulation"))]
 pub mod testing;
@@ -92,6 +95,11 @@ use uuid::Uuid;
 use self::activity::ClientActivity;
 use self::check::Checks;
 use self::controller::PublishedCountdown;
+use self::controller::resharding::Resharder;
+pub use self::controller::resharding::progress::{ReshardingPhase, ReshardingProgress};
+pub use self::controller::resharding::space::DiskNeed;
+use self::controller::shard_count::Workload;
+pub use self::controller::shard_count::{AdaptivePolicy, CpuMeter, Recommendation};
 pub use self::controller::{Countdown, SplitPolicy};
 use self::corruption::CorruptReplicas;
 pub use self::corruption::{RESTORE, check_meta, lose_log, lost_meta};
@@ -106,10 +114,12 @@ pub use self::recovery::{Recovery, SurvivingNode};
 use self::replica_table::ReplicaTable;
 pub use self::replica_table::{FILE as TABLE, held};
 use self::replicas::Bootstrap;
+pub(crate) use self::route::PerGeneration;
+use self::route::RouteTable;
 pub use self::route::ShardRoute;
 pub use self::saved_clocks::Downtime;
 use self::saved_clocks::SavedClocks;
-pub use self::shared_barrier::{Admission, GATE, PAUSE_MAX, pause_writes};
+pub use self::shared_barrier::{Admission, PAUSE_MAX, pause_writes};
 pub use self::takeover::{is_empty, take_over};
 pub use self::write_barrier::{WriteBarrier, hold};
 use crate::access::{Access, Document};
@@ -124,6 +134,7 @@ use crate::raft::replica::{Replica, Settings, Status};
 pub use crate::raft::state::is_engine_of;
 use crate::raft::types::{GroupId, NodeName, ReplicaId, spawn};
 use crate::storage::Environment;
+use crate::types::ShardId;
 use crate::util::fs::FileSystem;
 
 /// The size thresholds for log compaction.
@@ -161,8 +172,8 @@ pub enum Origin {
 
 /// Everything that a node needs to start.
 pub struct NodeOptions {
-    /// The routes to all shards, in order. The last route may belong to the unsplit shard, which
-    /// holds all keys until it is split into the other shards.
+    /// The routes to the configured shards, in order. The last route may belong to the initial shard,
+    /// which holds all keys until it is split. The node creates the routes of later layouts.
     pub routes: Vec<Arc<ShardRoute>>,
     /// How the node became a member of its cluster.
     pub origin: Origin,
@@ -191,7 +202,7 @@ type ReplicaMap = BTreeMap<GroupId, Arc<Replica>>;
 /// A running node, which owns the local replicas and the routes to all groups.
 pub struct Node {
     settings: Settings,
-    routes: Vec<Arc<ShardRoute>>,
+    routes: Arc<RouteTable>,
     peer_handlers: OnceLock<PeerHandlers>,
     activity: ClientActivity,
     meta: Arc<Meta>,
@@ -211,7 +222,9 @@ pub struct Node {
     health: Arc<HealthTable>,
     links: Mutex<LinkMonitor>,
     failover: Failover,
+    resharder: Resharder,
     split_policy: OnceLock<SplitPolicy>,
+    workload: Workload,
     /// The countdown of the automatic split, while this node leads the meta group.
     split_countdown: Mutex<Option<PublishedCountdown>>,
     /// Allows one prediction of the shard sizes at a time.
@@ -285,6 +298,7 @@ impl Node {
             run(Box::pin(Arc::clone(self).replicate_events())),
             run(Box::pin(Arc::clone(self).collect_lease_waivers())),
             run(Box::pin(Arc::clone(self).react_to_crash_hints())),
+            run(Box::pin(Arc::clone(self).measure_workload())),
         ]
     }
 
@@ -340,13 +354,14 @@ impl Node {
     pub fn route(&self, id: GroupId) -> Option<&Arc<ShardRoute>> {
         match id {
             GroupId::META => Some(self.meta.route()),
-            GroupId(number) => self.routes.get(number as usize),
+            GroupId(number) => self.routes.get(ShardId(number)),
         }
     }
 
-    /// The routes to all shards, in order, whether this node has a replica or not.
+    /// The routes of [`NodeOptions::routes`], whether this node has a replica or not. [`Self::route`]
+    /// also finds the shards that a later resharding has created.
     pub fn routes(&self) -> &[Arc<ShardRoute>] {
-        &self.routes
+        self.routes.generation_0()
     }
 
     /// The status of each replica of a shard, in order.
@@ -380,13 +395,13 @@ impl Node {
         join_all(replicas.values().map(|replica| replica.step_down())).await;
     }
 
-    fn all_routes(&self) -> impl Iterator<Item = &Arc<ShardRoute>> {
-        self.routes.iter().chain([self.meta.route()])
-    }
-
     /// Stops all replicas.
     pub async fn stop(&self) {
-        join_all(self.all_routes().map(|route| route.close())).await;
+        self.routes.stop();
+        let mut routes = self.routes.all();
+        routes.push(self.meta.route());
+        join_all(routes.into_iter().map(|route| route.close())).await;
+
         let replicas = self.replicas.load_full();
         join_all(replicas.values().map(|replica| replica.stop())).await;
     }
@@ -421,10 +436,16 @@ pub impl Node {
             Origin::Member => (None, None),
         };
 
+        let health = Arc::<HealthTable>::default();
+        let meta_route = ShardRoute::new(GroupId::META);
+        let held = table.held().into_keys();
+        let routes = RouteTable::start(routes, held, &meta_route, &settings, Arc::clone(&health));
+        let routes = Arc::new(routes);
+
         let node = Arc::new(Self {
             meta: Arc::new(Meta::new(
-                ShardRoute::new(GroupId::META),
-                routes.clone(),
+                meta_route,
+                Arc::clone(&routes),
                 options.access,
                 patience,
                 EventQueue::new(settings.node.clone(), Arc::clone(&settings.clock)),
@@ -445,10 +466,12 @@ pub impl Node {
             table: Mutex::new(table),
             corrupt_replicas: Mutex::default(),
             checks: Checks::default(),
-            health: Arc::default(),
+            health,
             links: Mutex::default(),
             failover: Failover::new(),
+            resharder: Resharder::default(),
             split_policy: OnceLock::new(),
+            workload: Workload::default(),
             split_countdown: Mutex::default(),
             split_predictions: Arc::new(Semaphore::new(1)),
             directory,
@@ -456,13 +479,6 @@ pub impl Node {
             has_entered_etcd_mode: AtomicBool::new(is_etcd_mode),
             bootstrap: founding,
         });
-
-        let pacers = Arc::default();
-        for route in node.all_routes() {
-            route.set_health_table(&node.health);
-            route.activate(&node.settings, Arc::clone(&pacers));
-        }
-        ShardRoute::share_reads(&node.routes, &node.settings);
 
         node.open_held(meta_replica).await?;
         Ok(node)
@@ -486,7 +502,7 @@ pub impl Node {
 
     /// The cluster's key group rule, once this node knows that the cluster is split.
     fn key_groups(&self) -> Option<KeyGroups> {
-        self.routes.first()?.key_groups()
+        self.routes().first()?.key_groups()
     }
 
     /// Sets the node's split settings. Must be called at most once, before [`Node::start_tasks`].

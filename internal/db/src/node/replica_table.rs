@@ -6,6 +6,9 @@
 //! tombstone before erasing any part of it. It never again creates a replica of that group with the
 //! same or a smaller id. Ids only increase, so one tombstone per group is enough.
 //!
+//! A generation of shards never returns after a switch or a cancellation. Two numbers therefore replace
+//! the tombstones of all such generations, and the table does not grow with each resharding.
+//!
 //! A wiped data directory has no tombstones. However, the node receives a new meta group replica
 //! when it rejoins, and that replica's id is larger than all of the node's earlier replica ids. All
 //! smaller ids therefore count as erased too.
@@ -22,7 +25,8 @@
 //! `replicas.json` (`util/fs/sealed`) is an object with `magic` (`kvstore-replicas`) and `version`;
 //! `held`, `erased` and `lost`, which map group ids to replica ids; and `since`, the id of the
 //! first replica of the meta group. `lost` is absent in version 1. A table with `lost` has version
-//! 2, because older releases would otherwise open a lost replica.
+//! 2, because older releases would otherwise open a lost replica. A table with `generations`
+//! ([`RetiredGenerations`]) has version 3.
 //!
 //! Used by `node/replicas.rs`, `node/corruption.rs` and `node/takeover.rs`.
 
@@ -34,7 +38,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::injected_bugs::{self, Bug};
+use crate::prelude::*;
 use crate::raft::types::{GroupId, ReplicaId};
+use crate::types::ShardId;
 use crate::util::fs::{FileSystem, inspect_sealed, read_sealed, write_sealed};
 
 /// The table's file in the data directory.
@@ -44,6 +50,9 @@ const VERSION: u32 = 1;
 
 /// The file format version that is written if the table lists replicas that have lost their logs.
 const VERSION_LOST: u32 = 2;
+
+/// The file format version that is written once whole generations count as erased.
+const VERSION_GENERATIONS: u32 = 3;
 
 /// Maximum file size. Each group needs a few dozen bytes.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -58,18 +67,34 @@ struct Record {
     since: ReplicaId,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     lost: BTreeMap<u32, ReplicaId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    generations: Option<RetiredGenerations>,
+}
+
+/// All generations up to `last` are retired or cancelled, except possibly `current`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct RetiredGenerations {
+    current: u32,
+    last: u32,
+}
+
+impl RetiredGenerations {
+    fn contains(self, group: GroupId) -> bool {
+        let generation = ShardId(group.0).generation();
+        group != GroupId::META && generation <= self.last && generation != self.current
+    }
 }
 
 impl Record {
     /// Parses the contents of the replica table's file. An error describes the corruption.
     fn read(text: &[u8]) -> Result<Self, String> {
         let record: Self = serde_json::from_slice(text).map_err(|error| error.to_string())?;
-        if record.magic == MAGIC && (VERSION..=VERSION_LOST).contains(&record.version) {
+        if record.magic == MAGIC && (VERSION..=VERSION_GENERATIONS).contains(&record.version) {
             return Ok(record);
         }
         let version = record.version;
         Err(format!(
-            "unsupported format version {version}; this release reads versions {VERSION} to {VERSION_LOST}"
+            "unsupported format version {version}; this release reads versions {VERSION} to {VERSION_GENERATIONS}"
         ))
     }
 }
@@ -144,6 +169,7 @@ impl ReplicaTable {
             return false;
         }
         replica < self.record.since
+            || self.record.generations.is_some_and(|retired| retired.contains(group))
             || self.record.erased.get(&group.0).is_some_and(|last| replica <= *last)
     }
 
@@ -217,8 +243,32 @@ impl ReplicaTable {
         self.store(record)
     }
 
+    /// Durably records that no replica of an earlier or cancelled generation may be created again.
+    /// `current` and `next` are the generations of a cluster state that was confirmed after the last
+    /// call of [`Self::hold`].
+    ///
+    /// # Errors
+    ///
+    /// I/O errors, which leave the table unchanged.
+    pub(super) fn retire_generations(&mut self, current: u32, next: Option<u32>) -> io::Result<()> {
+        let known = self.record.generations.unwrap_or_default();
+        let shards = self.record.held.keys().filter(|id| **id != GroupId::META.0);
+        let held = shards.map(|id| ShardId(*id).generation()).filter(|it| Some(*it) != next);
+        let last = held.fold(current.max(known.last), u32::max);
+
+        let mut record = self.record.clone();
+        let current = current.max(known.current);
+        record.generations = (last > 0).then_some(RetiredGenerations { current, last });
+        self.store(record)
+    }
+
     fn store(&mut self, mut record: Record) -> io::Result<()> {
         record.version = if record.lost.is_empty() { VERSION } else { VERSION_LOST };
+        if let Some(retired) = record.generations {
+            record.version = VERSION_GENERATIONS;
+            record.erased.retain(|group, _| !retired.contains(GroupId(*group)));
+        }
+
         if record != self.record {
             let text = serde_json::to_vec(&record)?;
             write_sealed(&*self.fs, &self.directory, FILE, text)?;
@@ -276,6 +326,39 @@ mod tests {
         let table = open(&fs.restart(1)).expect("table reopens");
         assert!(table.was_erased(GroupId(4), 39) && table.was_erased(GroupId::META, 40));
         assert!(!table.was_erased(GroupId(4), 42));
+    }
+
+    #[test]
+    fn retired_generations_need_no_tombstones() {
+        let fs = world();
+        let mut table = open(&fs).expect("table opens");
+        let group = |generation: u32| GroupId(generation * crate::types::GENERATION_STRIDE + 2);
+        table.hold(GroupId::META, 1).expect("write succeeds");
+        table.hold(group(0), 2).expect("write succeeds");
+        table.retire_generations(0, None).expect("write succeeds");
+        assert_eq!(table.record.version, VERSION, "older releases can still read the table");
+
+        // Two of three reshardings are cancelled.
+        let mut current = 0;
+        for next in 1..=8_u32 {
+            table.hold(group(next), u64::from(next) + 2).expect("write succeeds");
+            table.retire_generations(current, Some(next)).expect("write succeeds");
+            assert!(!table.was_erased(group(next), 99));
+
+            let is_switched = next.is_multiple_of(3);
+            let retired = if is_switched { std::mem::replace(&mut current, next) } else { next };
+            table.retire_generations(current, None).expect("write succeeds");
+            table.erase(group(retired)).expect("write succeeds");
+        }
+
+        let table = open(&fs.restart(1)).expect("table reopens");
+        let usable: Vec<_> = (0..=9).filter(|it| !table.was_erased(group(*it), 99)).collect();
+        assert_eq!(usable, [6, 9]);
+
+        let fixture =
+            br#"{"magic":"kvstore-replicas","version":3,"held":{"60002":8,"4294967295":1},
+            "erased":{},"since":1,"generations":{"current":6,"last":8}}"#;
+        assert_eq!(Record::read(fixture), Ok(table.record));
     }
 
     #[test]

@@ -9,7 +9,8 @@
 //! * **Erase**: a quorum confirms that the cluster state no longer lists the replica, and the
 //!   replica table records a tombstone. The replica is detached from its route and stopped, and its
 //!   log is discarded. Its engines are removed once no read uses them; corrupt engines are
-//!   quarantined (`corruption`).
+//!   quarantined (`corruption`). This includes the replicas of retired and cancelled layouts, even
+//!   if no state of this process has named them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,11 +21,12 @@ use tokio::time::{Instant, timeout};
 
 use super::Node;
 use crate::access::Document;
-use crate::cluster::{Capability, ClusterState, Replicas, VersionGate as _};
+use crate::cluster::{ClusterState, Replicas, ShardGroups};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
 use crate::raft::blocking::blocking;
+use crate::raft::files::remove_files;
 use crate::raft::replica::Replica;
 use crate::raft::state::ReplicaState;
 use crate::raft::types::{GroupId, ReplicaId};
@@ -52,6 +54,8 @@ struct ReconcileState {
     /// Groups whose replica was erased but whose engines may still exist. The value is true if the
     /// engines are corrupt, so their files must be moved aside instead of deleted.
     leftovers: BTreeMap<GroupId, bool>,
+    /// The retired sources that still run, and when this task noticed the switch.
+    retired_since: BTreeMap<GroupId, Instant>,
     /// The last error, so that it is logged once.
     failed: String,
 }
@@ -176,7 +180,9 @@ impl Node {
             }
             work.failed = failed;
 
-            let busy = !work.new_since.is_empty() || !work.leftovers.is_empty();
+            let busy = !work.new_since.is_empty()
+                || !work.leftovers.is_empty()
+                || !work.retired_since.is_empty();
             let pause = if busy { BUSY_INTERVAL } else { POLL_INTERVAL };
             let changed = timeout(pause, self.meta.changed(version));
             // Shutdown cancels only this wait. The reconciliation steps above always run to
@@ -199,53 +205,84 @@ impl Node {
             return Ok(());
         }
 
-        let own = &self.settings.node;
-        let mut unwanted = Vec::new();
-        for route in &self.routes {
-            let id = route.id();
-            let shard = ShardId(id.0);
-            let voters = state.shard(shard).map(|shard| &shard.voters);
-            if voters.is_none_or(|voters| *route.replicas() != *voters) {
-                route.set_replicas(voters.cloned().unwrap_or_default());
-            }
-
-            route.barrier().set_mixed(!state.has_capability(Capability::SharedBarriers));
-            route.set_token_checksums(state.has_capability(Capability::TokenChecksums));
-            route.set_indexes(state.indexes());
-            route.set_names_limits(state.has_capability(Capability::NamedLimits));
-            if let Some(replica) = self.replica(id) {
-                replica.state().set_version_4_rules(self.has_version_4_rules());
-                replica.state().set_version_5_rules(self.has_version_5_rules());
-            }
-
-            let held = self.table.lock().replica(id);
-            let wanted = state.replica_on(shard, own);
-            match (held, wanted) {
-                (Some(held), wanted) if wanted != Some(held) => unwanted.push((id, held)),
-                (None, Some(wanted)) if !work.leftovers.contains_key(&id) => {
-                    self.make(id, wanted).await?;
-                }
-                (Some(held), Some(_)) if self.replica(id).is_none() && !self.does_without(id) => {
-                    self.open_unless_corrupt(id, held).await?;
-                }
-                _ => {}
-            }
-            self.bootstrap_shard(work, id, &state).await?;
+        for replica in self.replicas() {
+            replica.state().set_version_4_rules(self.has_version_4_rules());
+            replica.state().set_version_5_rules(self.has_version_5_rules());
         }
 
-        if !unwanted.is_empty() {
-            // Erasure is irreversible, so confirm the cached state with a linearizable read.
-            let blind = injected_bugs::is(Bug::BlindErase);
-            let confirmed = if blind { Arc::clone(&state) } else { self.meta.confirmed().await? };
-            for (id, held) in unwanted {
-                if confirmed.replica_on(ShardId(id.0), own) != Some(held) {
-                    self.erase(work, id).await?;
-                }
-            }
-        }
+        // Erase even if a creation fails, because it may need the space.
+        let created = self.create_wanted(work, &state).await;
+        self.erase_unwanted(work, state).await?;
 
         self.record_runtime_corruption();
+        created
+    }
+
+    /// Creates and bootstraps this node's replicas of the current and the next layout.
+    async fn create_wanted(&self, work: &mut ReconcileState, state: &ClusterState) -> Result<()> {
+        for route in self.shard_routes() {
+            let id = route.id();
+            let wanted = state.replica_on(ShardId(id.0), self.name());
+            let Some(wanted) = wanted.filter(|_| !route.was_split()) else { continue };
+
+            let held = self.table.lock().replica(id);
+            if held.is_none() && !work.leftovers.contains_key(&id) {
+                self.make(id, wanted).await?;
+            } else if held == Some(wanted) && self.replica(id).is_none() && !self.does_without(id) {
+                self.open_unless_corrupt(id, wanted).await?;
+            }
+            self.bootstrap_shard(work, id, state).await?;
+        }
         Ok(())
+    }
+
+    /// Erases the local replicas that the cluster state no longer lists.
+    async fn erase_unwanted(
+        &self,
+        work: &mut ReconcileState,
+        state: Arc<ClusterState>,
+    ) -> Result<()> {
+        let is_unwanted = |state: &ClusterState, id: GroupId, held: ReplicaId| {
+            id != GroupId::META && state.replica_on(ShardId(id.0), self.name()) != Some(held)
+        };
+        let mut unwanted = self.table.lock().held();
+        unwanted.retain(|id, held| is_unwanted(&state, *id, *held));
+        unwanted.retain(|id, _| !self.is_in_grace_period(work, &state, *id));
+        if unwanted.is_empty() {
+            return Ok(());
+        }
+
+        // Erasure is irreversible, so confirm the cached state with a linearizable read.
+        let is_blind = injected_bugs::is(Bug::BlindErase);
+        let state = if is_blind { state } else { self.meta.confirmed().await? };
+        unwanted.retain(|id, held| is_unwanted(&state, *id, *held));
+
+        let current = state.current_groups().generation();
+        let next = state.next_groups().map(ShardGroups::generation);
+        blocking(|| self.table.lock().retire_generations(current, next)).map_err(disk)?;
+
+        for id in unwanted.into_keys() {
+            self.erase(work, id).await?;
+        }
+        Ok(())
+    }
+
+    /// True for a moment after a switch has retired the source `id`. The source must still reject the
+    /// writes that any node has in flight, because their outcome would otherwise be unknown.
+    fn is_in_grace_period(
+        &self,
+        work: &mut ReconcileState,
+        state: &ClusterState,
+        id: GroupId,
+    ) -> bool {
+        let is_source = ShardId(id.0).generation() <= state.current_groups().generation()
+            && self.route(id).is_some_and(|route| route.was_split());
+        if !is_source || self.replica(id).is_none_or(|replica| replica.leader().is_none()) {
+            return false;
+        }
+
+        let since = work.retired_since.entry(id).or_insert_with(Instant::now);
+        since.elapsed() < self.settings.election_timeout / 2
     }
 
     async fn make(&self, id: GroupId, replica: ReplicaId) -> Result<()> {
@@ -275,11 +312,26 @@ impl Node {
         let was_damaged = self.clear_corruption(id);
         work.leftovers.insert(id, was_damaged);
         work.new_since.remove(&id);
+        work.retired_since.remove(&id);
 
         if let Some(replica) = replica {
             replica.stop().await;
         }
+        blocking(|| self.remove_partial_snapshots(id));
         self.log.forget(id).await.map_err(disk)
+    }
+
+    /// Removes the files of interrupted snapshot transfers to the group `id`, which no later transfer
+    /// would replace. Errors are ignored, because the next startup clears the whole directory.
+    fn remove_partial_snapshots(&self, id: GroupId) {
+        let fs = &*self.settings.fs;
+        let prefix = format!("{}-", id.0);
+
+        for name in fs.list(&self.inbox).unwrap_or_default() {
+            if name.starts_with(&prefix) {
+                let _ = remove_files(fs, &self.inbox.join(name));
+            }
+        }
     }
 
     /// Removes the engines of erased replicas, unless a read still uses them.

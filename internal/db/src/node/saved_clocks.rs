@@ -44,7 +44,9 @@ use crate::util::time::Timestamp;
 
 const FILE: &str = "clocks.json";
 const VERSION: u32 = 1;
-const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// A shard needs up to 200 bytes, and a node can have two layouts of 4,096 shards.
+const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// Interval between comparisons of the current offsets with the saved offsets.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -11,7 +11,7 @@
 //! Each leader limits the time for which its writes are paused with a [`PauseBudget`]. A
 //! coordinator must never wait for one shard's budget while it has paused other shards, because
 //! that would prolong their pauses and exhaust their budgets too. A coordinator therefore first
-//! pauses shard 0, called the **gate**, and then all other shards:
+//! pauses shard 0 of the current layout, called the **gate**, and then all other shards:
 //!
 //! * The gate's leader delays a request until its budget allows a pause, and then admits all
 //!   waiting requests together. The gate is paused first, so pacing the gate paces every shard.
@@ -43,19 +43,15 @@ use super::write_barrier::{WriteBarrier, hold, not_led};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::raft::types::{LeaderId, spawn};
-use crate::types::ShardId;
 
 /// Maximum duration of one write pause, regardless of how many snapshots and backups share it.
 pub const PAUSE_MAX: Duration = Duration::from_millis(500);
-
-/// The shard whose writes a snapshot or backup pauses before those of any other shard.
-pub const GATE: ShardId = ShardId(0);
 
 /// What a leader does with a request to pause writes if the rate limit for pauses is exceeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
     /// Waits until the rate limit allows a pause. Used only for requests that pause shard 0
-    /// (`GATE`) and no other shard.
+    /// (the gate) and no other shard.
     Wait,
     /// Rejects the request if it would start a pause while the hard limit on pause time is
     /// exceeded.

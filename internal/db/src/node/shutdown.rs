@@ -4,17 +4,28 @@
 //! that wait only delays its restart, which the quorum may need.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use futures::future::join_all;
 
 use super::{Node, ShardRoute};
+use crate::prelude::*;
 use crate::raft::types::NodeName;
+
+impl Node {
+    /// Returns the routes on which clients' requests can wait.
+    fn client_routes(&self) -> Vec<&Arc<ShardRoute>> {
+        let shards = self.shard_routes().filter(|route| !route.was_split() && !route.is_target());
+        shards.chain([self.meta.route()]).collect()
+    }
+}
 
 #[easy_ext::ext(NodeShutdownExt)]
 pub impl Node {
     /// Probes the voters of all groups, and returns the nodes that respond, including this node.
     async fn responding_voters(&self) -> BTreeSet<NodeName> {
-        let nodes: BTreeSet<_> = self.all_routes().flat_map(|route| voters(route)).collect();
+        let nodes: BTreeSet<_> =
+            self.client_routes().into_iter().flat_map(|route| voters(route)).collect();
         let probes = nodes.into_iter().map(|node| async move {
             (node == *self.name() || self.settings.responds(&node).await).then_some(node)
         });
@@ -23,7 +34,7 @@ pub impl Node {
 
     /// Returns true if the `responding` nodes are a majority of every group that is in use.
     fn has_all_quorums(&self, responding: &BTreeSet<NodeName>) -> bool {
-        self.all_routes().filter(|route| !route.was_split()).all(|route| {
+        self.client_routes().into_iter().all(|route| {
             let voters = voters(route);
             voters.is_empty() || has_quorum(&voters, responding)
         })
@@ -34,11 +45,11 @@ pub impl Node {
     /// group has a quorum.
     async fn stop_groups_without_quorum(&self, responding: &BTreeSet<NodeName>) -> bool {
         let mut any_has_quorum = false;
-        for route in self.all_routes() {
+        for route in self.client_routes() {
             let voters = voters(route);
             if has_quorum(&voters, responding) {
                 any_has_quorum = true;
-            } else if !voters.is_empty() && !route.was_split() {
+            } else if !voters.is_empty() {
                 route.close().await;
                 if let Some(replica) = route.local_replica() {
                     replica.stop().await;

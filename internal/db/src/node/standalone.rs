@@ -67,7 +67,7 @@ impl Node {
 
     /// Restarts every replica whose mode does not match the cluster's size.
     pub(super) async fn reconcile_mode(&self, state: &ClusterState) -> Result<()> {
-        // Stay in replicated mode during a shard split, because a split requires replicas that run
+        // Stay in replicated mode during a resharding, because the copy requires replicas that run
         // under openraft.
         let is_standalone = state.members.len() == 1 && !state.is_splitting();
         if self.is_standalone.swap(is_standalone, Ordering::AcqRel) != is_standalone {
@@ -97,7 +97,7 @@ impl Node {
     /// Restarts a replica in the other mode.
     async fn restart_in_other_mode(&self, old: &Arc<Replica>, is_standalone: bool) -> Result<()> {
         let id = old.group();
-        let Some(route) = self.route(id) else { return Ok(()) };
+        let Some(route) = self.route(id).filter(|it| !it.was_split()) else { return Ok(()) };
         route.divert(None);
         let Ok(_paused) = timeout(self.settings.election_timeout, route.pause()).await else {
             // An in-flight command did not finish in time. The next reconciliation pass retries the

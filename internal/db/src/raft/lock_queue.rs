@@ -88,7 +88,7 @@ impl LockWaitQueue {
         all.extend(commands.into_iter().map(|queued| (false, queued)));
         // Restore arrival order, because `commands` may include older commands that were already
         // proposed once and hit a lock in the state machine.
-        all.sort_by_key(|(_, queued)| queued.since);
+        all.sort_by_key(|(_, queued)| queued.rank());
 
         let decide = |engine: &dyn Reader| {
             let mut claims = AwaitedKeys {

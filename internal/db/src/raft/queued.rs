@@ -8,6 +8,7 @@
 //! Each shard's queue (`node/route/queue.rs`) creates the items, and the leader responds to them.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -46,6 +47,9 @@ const URGENT_COMMIT_BYTES_MAX: usize = 2 << 20;
 
 /// 1/`BUDGET_RESERVE_DIVISOR` of the [`Budget`] is kept for small commands.
 const BUDGET_RESERVE_DIVISOR: usize = 8;
+
+/// Numbers the commands of all shards, so that they keep their order when they change queues.
+static ARRIVALS: AtomicU64 = AtomicU64::new(0);
 
 /// The classes of commands that are admitted separately (`node/route/window.rs`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -109,6 +113,8 @@ impl Budget {
 pub(crate) struct QueuedCommands {
     pub(crate) origin: Origin,
     pub(crate) since: Instant,
+    /// Increases in the order of arrival. Unlike `since`, it is unique.
+    arrival: u64,
     /// When the local client stops waiting, if that is known.
     pub(crate) deadline: Option<Instant>,
     /// The class of the largest command.
@@ -153,6 +159,7 @@ impl QueuedCommands {
             size_class: SizeClass::of(largest),
             held_back_bytes: None,
             since: Instant::now(),
+            arrival: ARRIVALS.fetch_add(1, Ordering::Relaxed),
             traced: current::traced(),
             was_delayed: false,
             deferred: Vec::new(),
@@ -224,6 +231,17 @@ impl QueuedCommands {
     /// Returns true if the command is a two-phase commit step of a cross-shard transaction.
     pub(crate) fn is_step(&self) -> bool {
         matches!(self.commands(), [Command { change: Change::TxnStep(_), .. }])
+    }
+
+    /// Returns true if all commands are steps of a resharding or restore.
+    pub(crate) fn is_copy_step(&self) -> bool {
+        self.commands().iter().all(|it| matches!(it.change, Change::Split(_) | Change::Reshard(_)))
+    }
+
+    /// Returns the key by which queues are sorted. The steps of a copy come first, because the commands
+    /// that a closed shard rejects must neither delay its reopening nor be divided by it.
+    pub(crate) fn rank(&self) -> (bool, u64) {
+        (!self.is_copy_step(), self.arrival)
     }
 
     /// Returns true if this node must propose the command again. That is the case if the command

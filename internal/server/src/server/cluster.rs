@@ -25,7 +25,7 @@ use super::identity::{self, DataDirectory};
 use super::log;
 use super::membership::{Admission, Membership, first_state};
 use super::readiness;
-use super::sharding::{initial_layout, split_policy};
+use super::sharding::{cpu_meter, initial_layout, split_policy};
 use super::staging;
 use crate::access::Access;
 use crate::api::{Member, Observer};
@@ -40,7 +40,7 @@ use crate::peers::{LocalPeer, PeerService, PeerTransport, SentBytes};
 use crate::prelude::*;
 use crate::raft::log::LogStore;
 use crate::raft::types::GroupId;
-use crate::raft::{self, Budget, CommitterRuntime, Committers, DiskSpace, Settings};
+use crate::raft::{Budget, CommitterRuntime, Committers, DiskSpace, Settings};
 use crate::router::{RemoteReadServer, Router};
 use crate::shard::Shard;
 use crate::storage::Environment;
@@ -89,6 +89,7 @@ pub(super) struct Cluster {
     config: Config,
     /// True unless `kvstore.hash-ring.replication-factor` is set.
     has_default_factor: bool,
+    split_policy: node::SplitPolicy,
     fs: Arc<dyn FileSystem>,
     /// The data directory, until `join` takes it and hands it to the membership task.
     directory: Mutex<Option<DataDirectory>>,
@@ -163,7 +164,7 @@ impl Cluster {
         let transport = Arc::new(PeerTransport::new(Arc::clone(&local), Arc::clone(&fs), rate));
 
         // Create one route for each range of key hashes, plus a last route for the single unsplit
-        // shard with which a cluster starts.
+        // shard with which a cluster starts. The node creates the routes of later layouts.
         let slices = config.hash_ring.shards;
         let routes: Vec<_> = (0..=slices).map(|id| ShardRoute::new(GroupId(id))).collect();
         let shard = |route: &Arc<ShardRoute>| Shard::new(ShardId(route.id().0), Arc::clone(route));
@@ -173,6 +174,7 @@ impl Cluster {
         Ok(Self {
             config: config.clone(),
             has_default_factor: settings.has_default_replication_factor(),
+            split_policy: split_policy(settings),
             fs,
             directory: Mutex::new(Some(directory)),
             local,
@@ -270,11 +272,6 @@ impl Cluster {
         &self.metrics
     }
 
-    /// Returns the state of each local shard.
-    pub(super) fn shards(&self) -> Vec<raft::Status> {
-        self.node.get().map(|node| node.status()).unwrap_or_default()
-    }
-
     /// Returns the recent round-trip time to each peer.
     pub(super) fn round_trips(&self) -> Vec<(NodeName, Duration)> {
         self.transport.round_trips()
@@ -343,8 +340,12 @@ impl Cluster {
             Reason::Corruption => Error::Foreign(format!("{error}; {}", node::RESTORE)),
             _ => Error::Storage(error.to_string()),
         })?;
-        node.set_split_policy(split_policy(config));
+        node.set_split_policy(self.split_policy);
+        node.set_cpu_meter(cpu_meter());
         node.set_check_rate(config.check.rate);
+        if let Some(rate) = config.cluster.move_rate {
+            node.set_resharding_rate(rate);
+        }
         if !config.raft.leases {
             node.disable_lease_reads();
         }
@@ -481,10 +482,7 @@ impl Cluster {
             return Some(why);
         }
 
-        let waits = |(id, _): (ShardId, &cluster::Shard)| {
-            node.replica(GroupId(id.0)).is_some_and(|replica| replica.state().is_receiving())
-        };
-        if state.serving().any(waits) {
+        if node.current_routes().iter().any(|route| route.is_restoring()) {
             return Some(RESTORING.to_owned());
         }
 
@@ -629,7 +627,7 @@ fn convert_to_cluster(
     // Only the replicas of this state are used, and a single node has one at any replication factor.
     let state =
         first_state(config, &formed, &address, layout, directory.identity.is_etcd_mode, false);
-    directory.set_layout(&**fs, state.custom_layout())?;
+    directory.set_layout(&**fs, state.custom_groups())?;
 
     let node = NodeName(config.node.id.clone());
     let data = config.storage.data_dir.clone();

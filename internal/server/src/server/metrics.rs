@@ -7,14 +7,16 @@ use prometheus::core::Collector;
 use prometheus::{Gauge, IntCounter, IntGauge, IntGaugeVec, Opts};
 
 use super::storage::Storage;
-use crate::cluster::BackupPlan;
+use crate::cluster::{BackupPlan, ShardGroups};
 use crate::peers::SentBytes;
+use crate::prelude::*;
 use crate::raft;
 use crate::telemetry::{ExternalCounters, ExternalGauges, Health, Metrics, Status};
+use crate::types::ShardId;
 use crate::util::fs::{FileSystem as _, RealFileSystem};
 
-/// Per-shard metrics are omitted in clusters with more shards than this.
-const SHARDS_MAX: u32 = 256;
+/// Per-shard metrics are omitted for a layout with more shards than this.
+const LABELLED_SHARDS_MAX: u32 = 256;
 
 /// The metrics of each shard.
 const OF_SHARD: [(&str, &str); 4] = [
@@ -43,11 +45,16 @@ pub(super) fn watch(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Stor
     storage.cluster.metrics().register(metrics).expect(NAMED);
 
     let cluster = Arc::clone(&storage.cluster);
-    let router = storage.router.clone();
     let shards = ExternalGauges::new(OF_SHARD, "shard", move || {
-        let few = router.shard_count() <= SHARDS_MAX;
-        let shards = if few { cluster.shards() } else { Vec::new() };
-        shards.iter().map(shard_metrics).collect()
+        let Some(node) = cluster.node() else { return Vec::new() };
+        let Some(state) = node.meta().state() else { return Vec::new() };
+
+        let series = node.replicas().into_iter().filter_map(|replica| {
+            let id = ShardId(replica.group().0);
+            let label = shard_label(id, state.current_groups(), state.next_groups())?;
+            Some((label, shard_metrics(&replica.status())))
+        });
+        series.collect()
     });
     register(metrics, shards);
 
@@ -210,19 +217,26 @@ fn to_count(figure: f64) -> u64 {
     figure as u64
 }
 
-/// Returns a shard's label and metric values, in the order of [`OF_SHARD`].
+/// Returns a shard's position, with the prefix `next-` for a target of a resharding. Group ids would
+/// create new series with each resharding. A retired shard has no label.
+fn shard_label(id: ShardId, current: ShardGroups, next: Option<ShardGroups>) -> Option<String> {
+    let (prefix, groups) = if current.contains(id) { ("", current) } else { ("next-", next?) };
+    let position = groups.position(id)?;
+    (groups.layout.shards <= LABELLED_SHARDS_MAX).then(|| format!("{prefix}{position}"))
+}
+
+/// Returns a shard's metric values, in the order of [`OF_SHARD`].
 #[expect(clippy::cast_precision_loss, reason = "Prometheus counts in f64")]
-fn shard_metrics(status: &raft::Status) -> (String, [Option<f64>; OF_SHARD.len()]) {
+fn shard_metrics(status: &raft::Status) -> [Option<f64>; OF_SHARD.len()] {
     let leads = status.leads && status.leader.is_some();
     // If a replica has not responded to the leader yet, assume that it has no log entries.
     let lag = status.lag.values().map(|lag| lag.unwrap_or(status.last_index)).max();
-    let figures = [
+    [
         Some(status.term as f64),
         Some(status.applied_index as f64),
         Some(f64::from(u8::from(leads))),
         leads.then(|| lag.unwrap_or_default() as f64),
-    ];
-    (status.group.0.to_string(), figures)
+    ]
 }
 
 #[cfg(test)]
@@ -230,8 +244,19 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::cluster::NodeName;
+    use crate::cluster::{NodeName, ShardLayout};
     use crate::raft::types::GroupId;
+
+    #[test]
+    fn sources_and_targets_have_distinct_labels() {
+        let groups = |first, shards| ShardGroups { first, layout: ShardLayout::ungrouped(shards) };
+        let label = |id, next| shard_label(ShardId(id), groups(16, 1), next).unwrap_or_default();
+
+        assert_eq!(label(16, Some(groups(10_000, 4))), "0");
+        assert_eq!(label(10_000, Some(groups(10_000, 4))), "next-0");
+        assert_eq!(label(10_000, Some(groups(10_000, 257))), "");
+        assert_eq!(label(10_000, None), "");
+    }
 
     #[test]
     fn only_the_leader_reports_replication_lag() {
@@ -245,8 +270,7 @@ mod tests {
             applied_index: 80,
             ..raft::Status::default()
         };
-        let figures = |leads, lag: &[Option<u64>]| shard_metrics(&status(leads, lag)).1;
-        assert_eq!(shard_metrics(&status(true, &[])).0, "7");
+        let figures = |leads, lag: &[Option<u64>]| shard_metrics(&status(leads, lag));
         assert_eq!(figures(true, &[]), [Some(3.0), Some(80.0), Some(1.0), Some(0.0)]);
         assert_eq!(figures(true, &[Some(2), Some(5)])[3], Some(5.0));
         assert_eq!(figures(true, &[Some(2), None])[3], Some(90.0), "no response yet");

@@ -62,7 +62,7 @@ use self::monitor::Monitor;
 use self::peer_streams::PeerStreamAcceptor;
 pub use self::process::{FILES_BESIDE_TABLES, raise_open_files};
 pub use self::process::{NO_RESTART_HELPS, run_node};
-pub use self::recover::{SurvivingCluster, recover_cluster};
+pub use self::recover::{RecoveryReport, SurvivingCluster, recover_cluster};
 pub use self::restore::restore_node;
 use self::storage::Storage;
 use self::tls::{AcceptedStream, Kind, Tls};
@@ -224,8 +224,7 @@ impl Server {
 
         let routes = api::grpc_routes(&api, AdminApi::new(api.clone(), operations));
         let dispatch = api::DirectRoute::to(api::kv_service(&api));
-        let info = actuator_info(&config);
-        let actuator = api::actuator::router(Arc::clone(&metrics), Arc::clone(&health), info);
+        let actuator = actuator_routes(&config, &metrics, &health, &storage);
         let web = api::http_router(&api, routes.clone(), actuator);
         let web = Web::new(web, &api.gate(), &in_flight, &config.cors, &config.node.host);
 
@@ -438,12 +437,20 @@ fn config_values(settings: &NodeSettings) -> Vec<ConfigValue> {
     settings.listing.iter().map(value).collect()
 }
 
-fn actuator_info(config: &Config) -> api::actuator::Info {
-    api::actuator::Info {
+fn actuator_routes(
+    config: &Config,
+    metrics: &Arc<Metrics>,
+    health: &Arc<Health>,
+    storage: &Storage,
+) -> axum::Router {
+    let info = api::actuator::Info {
         node: config.node.id.clone(),
         host: config.node.host.clone(),
         engine: config.storage.engine.as_str().to_owned(),
         shards: config.hash_ring.shards,
         limits: limits(config),
-    }
+    };
+
+    let store = storage.router.clone();
+    api::actuator::router_for_store(Arc::clone(metrics), Arc::clone(health), info, store)
 }

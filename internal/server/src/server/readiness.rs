@@ -34,6 +34,10 @@ pub(super) fn by_state(node: &Node) -> Vec<(&'static str, usize)> {
     for replica in node.replicas() {
         let id = ShardId(replica.group().0);
         let place = state.as_ref().and_then(|state| state.shard(id));
+        if state.is_some() && place.is_none() {
+            // The shard is retired, and loses its leader while its replicas are erased.
+            continue;
+        }
         moving += usize::from(place.is_some_and(|place| place.change.is_some()));
 
         let status = replica.status();
@@ -72,13 +76,14 @@ pub(super) fn health(node: &Node, state: &ClusterState) -> ComponentHealth {
         return ComponentHealth::new(Status::OutOfService).detail("reason", why);
     }
 
-    let replicas = node.replicas().into_iter();
+    // A target of a resharding serves no clients, so its election or backlog does not count.
+    let replicas = state.serving().filter_map(|(id, _)| node.replica(GroupId(id.0)));
     let shards =
         replicas.map(|replica| (ShardId(replica.group().0).to_string(), replica_health(&replica)));
     let meta = node.replica(GroupId::META).map(|replica| replica_health(&replica));
     let meta = meta.map(|health| (META.to_owned(), health));
 
-    let damaged = state.numbered().filter(|(id, _)| node.does_without(GroupId(id.0)));
+    let damaged = state.serving().filter(|(id, _)| node.does_without(GroupId(id.0)));
     let damaged = damaged.map(|(id, _)| {
         let health = ComponentHealth::new(Status::Down);
         (
@@ -90,15 +95,15 @@ pub(super) fn health(node: &Node, state: &ClusterState) -> ComponentHealth {
     ComponentHealth::composite(shards.chain(meta).chain(damaged).collect::<BTreeMap<_, _>>())
 }
 
-/// Counts how many shards are in each leadership state, considering only shards in which `node` is
-/// a voter. If there are no such shards, counts the meta group instead, which every node has. A
+/// Counts how many shards are in each leadership state, considering only current shards in which
+/// `node` votes. If there are no such shards, counts the meta group instead, which every node has. A
 /// node that lost its replicas is not ready until their replacements are voters, so that a rolling
 /// restart waits for that node.
 pub(super) fn leader_counts(node: &Node, state: &ClusterState) -> LeaderCounts {
     let mut standing = LeaderCounts::default();
     let votes =
         |(_, shard): &(_, &ShardPlaces)| shard.voters.values().any(|voter| voter == node.name());
-    for (id, shard) in state.numbered().filter(votes) {
+    for (id, shard) in state.serving().filter(votes) {
         let group = GroupId(id.0);
         if shard.renews(node.name()) {
             standing.copying += 1;

@@ -74,6 +74,8 @@ impl Storage {
         let etcd = settings.in_etcd_mode().map_or(archived, |it| it.archived_history_limits());
         self.cluster.agent().limit_etcd_history(etcd.1);
         let cluster = Arc::clone(&self.cluster);
+        let router = self.router.clone();
+        let budget = settings.history_budget().unwrap_or(u64::MAX);
         let limits = move || {
             // Until the state is known, keep what continuous backup may need.
             let state = cluster.node().and_then(|node| node.meta().state());
@@ -82,7 +84,7 @@ impl Storage {
                 Some(state) if state.continuous_backup().is_none() => usual,
                 _ => archived,
             };
-            ChangeLogLimits { time, bytes }
+            ChangeLogLimits { time, bytes: bytes.min(budget / u64::from(router.shard_count())) }
         };
 
         let cluster = Arc::clone(&self.cluster);

@@ -275,7 +275,8 @@ pub impl Node {
     async fn check_group(&self, group: GroupId) -> GroupReport {
         let started_ms = self.settings.clock.now().as_millis();
         let shard = self.meta.state().and_then(|state| state.client_number(ShardId(group.0)));
-        let shard = (group != GroupId::META).then(|| shard.unwrap_or(ShardId(group.0)));
+        let position = ShardId(ShardId(group.0).public_number());
+        let shard = (group != GroupId::META).then(|| shard.unwrap_or(position));
         let mut report = GroupReport::new(group, shard);
 
         let check = CheckId { id: new_id(), group };

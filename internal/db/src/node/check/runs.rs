@@ -73,10 +73,10 @@ impl Node {
             let report = self.check_group(group).await;
             let state = self.meta.state().filter(|_| group != GroupId::META);
             match state.filter(|state| state.shard(ShardId(group.0)).is_none()) {
-                // The shard was split during the check, which happens at most once per cluster.
-                // Check its child shards instead.
+                // A resharding has retired this shard and all remaining ones, so check the current
+                // layout instead.
                 Some(state) if report.verdict == Verdict::Inconclusive => {
-                    groups.extend(state.serving().map(|(id, _)| GroupId(id.0)));
+                    groups = state.serving().map(|(id, _)| GroupId(id.0)).collect();
                 }
                 _ => on_report(report),
             }

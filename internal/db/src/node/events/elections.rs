@@ -18,6 +18,7 @@ impl Node {
         loop {
             sleep(self.settings.election_timeout).await;
             let Some(state) = self.meta.state() else { continue };
+            recorded_terms.retain(|group, _| self.replica(*group).is_some());
 
             let mut won = Vec::new();
             for (group, replica) in self.replicas.load().iter() {

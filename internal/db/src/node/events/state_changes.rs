@@ -7,6 +7,7 @@ use jiff::SignedDuration;
 
 use super::{Event, EventKind};
 use crate::cluster::{ClusterState, IndexCatalog, IndexDefinition, NodeLifecycle, NodeName};
+use crate::prelude::*;
 
 /// Returns the events that turn `before` into `after`.
 pub(in crate::node) fn events_between(before: &ClusterState, after: &ClusterState) -> Vec<Event> {
@@ -50,11 +51,16 @@ fn member_change(name: &NodeName, before: &ClusterState, after: &ClusterState) -
 
 fn split_change(before: &ClusterState, after: &ClusterState) -> Option<Event> {
     let postponement = after.split_postponement();
-    let (change, text) = if before.whole.is_some() && after.whole.is_none() {
-        ("done", format!("the cluster was split into {}", after.layout()))
-    } else if !before.is_splitting() && after.is_splitting() {
-        ("begun", format!("the split into {} began", after.layout()))
-    } else if before.is_splitting() && after.awaits_split() {
+    let old = before.current_groups();
+    let new = after.current_groups();
+
+    let (change, text) = if old != new {
+        let verb = if new.layout.shards < old.layout.shards { "merged" } else { "split" };
+        ("done", format!("the cluster was {verb} into {}", new.layout))
+    } else if let (None, Some(next)) = (before.next_groups(), after.next_groups()) {
+        let noun = if next.layout.shards < old.layout.shards { "merge" } else { "split" };
+        ("begun", format!("the {noun} into {} began", next.layout))
+    } else if before.is_splitting() && !after.is_splitting() {
         let reason = after.split_cancellation().unwrap_or_default();
         ("cancelled", format!("the split was cancelled, because {reason}"))
     } else if postponement.request == before.split_postponement().request {

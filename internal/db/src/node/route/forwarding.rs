@@ -27,5 +27,6 @@ fn may_share_message(first: &QueuedCommands, next: &QueuedCommands) -> bool {
     !takes_locks
         && is_admitted_alike
         && first.is_step() == next.is_step()
+        && first.is_copy_step() == next.is_copy_step()
         && first.was_delayed == next.was_delayed
 }

@@ -16,27 +16,30 @@
 //!   was definitely not applied.
 //! * While the local replica is standalone, commands go directly to its committer, the thread that
 //!   commits them without Raft.
-//! * After a split, commands go to the child shards' routes (`child_routes.rs`).
+//! * A resharding retires the routes of its sources (`table.rs`). Their commands then go to the
+//!   current layout (`redirect.rs`).
 //!
 //! # Tasks
 //!
 //! One task sends commands to the leader (`writes.rs`), and runs from [`ShardRoute::activate`] to
-//! [`ShardRoute::close`]. Reads (`reads.rs`) share one task per node.
+//! [`ShardRoute::close`] or the route's retirement. Reads (`reads.rs`) share one task per node.
 //!
 //! `shard/` serves requests through a route, and `node/replicas.rs` sets the route's local replica.
 
-mod child_routes;
+mod append_only;
 mod forwarding;
 mod leader_hint;
 mod pacer;
 mod queue;
 pub(crate) mod reads;
+mod redirect;
 pub(crate) mod steps;
+pub(crate) mod table;
 mod window;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -44,17 +47,20 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
-use self::child_routes::ChildRoutes;
+pub(crate) use self::append_only::PerGeneration;
 use self::leader_hint::LeaderHint;
 pub(super) use self::pacer::Pacers;
 use self::queue::{CommandQueue, IN_FLIGHT_MAX};
+pub(super) use self::table::RouteTable;
+use self::table::TableHandle;
+use super::request_mix::RequestSampler;
 use super::shared_barrier::SharedBarrier;
-use crate::cluster::{IndexCatalog, KeyGroups, ShardLayout};
+use crate::cluster::{IndexCatalog, KeyGroups};
 use crate::command::Command;
 use crate::error::{Error, Reason, Result};
 use crate::peers::transport::Lane;
@@ -63,7 +69,6 @@ use crate::raft::Committers;
 use crate::raft::health::HealthTable;
 use crate::raft::lock_queue::LockWaitQueue;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
-use crate::raft::queued::QueuedCommands;
 use crate::raft::replica::{Leader, RETRY_PAUSE, ReadScheduler, Replica, Settings};
 use crate::raft::types::{GroupId, NodeName, ReplicaId, spawn};
 use crate::telemetry::ReplicaMetrics;
@@ -81,13 +86,16 @@ pub struct ShardRoute {
     active: OnceLock<Arc<ActiveRoute>>,
     /// The error that requests fail with while the shard's only replica is local and corrupt.
     damage: ArcSwapOption<Error>,
-    /// True once the shard was split.
-    was_split: AtomicBool,
-    /// How the cluster divides its keys. Set on all routes before `was_split` is set on any.
-    layout: OnceLock<ShardLayout>,
+    is_retired: AtomicBool,
+    /// Notified after `is_retired` is set.
+    retirement: Notify,
+    table: OnceLock<TableHandle>,
+    /// The highest attempt number that this node saw while the shard was a target of a resharding.
+    copy_attempt_max: AtomicU64,
     read_scheduler: OnceLock<Arc<ReadScheduler>>,
     health: OnceLock<Arc<HealthTable>>,
     barrier: SharedBarrier,
+    request_sampler: OnceLock<Box<RequestSampler>>,
     token_checksums: AtomicBool,
     /// True if every node can decode a reply that names an exceeded limit.
     names_limits: AtomicBool,
@@ -103,6 +111,10 @@ struct ActiveRoute {
     lock_waiters: LockWaitQueue,
     /// One permit for each entry that may be in flight.
     slots: Arc<Semaphore>,
+    /// Each batch holds a clone until all of its commands are answered or requeued.
+    batches: Arc<()>,
+    /// True if the last completed batch found the shard closed.
+    was_closed: AtomicBool,
     pacers: Arc<Pacers>,
     leader_hint: Mutex<LeaderHint>,
     /// The end of the current backoff. No commands are sent before this time.
@@ -125,11 +137,14 @@ impl ShardRoute {
             replicas: ArcSwap::default(),
             active: OnceLock::new(),
             damage: ArcSwapOption::empty(),
-            was_split: AtomicBool::new(false),
-            layout: OnceLock::new(),
+            is_retired: AtomicBool::new(false),
+            retirement: Notify::new(),
+            table: OnceLock::new(),
+            copy_attempt_max: AtomicU64::new(0),
             read_scheduler: OnceLock::new(),
             health: OnceLock::new(),
             barrier: SharedBarrier::default(),
+            request_sampler: OnceLock::new(),
             token_checksums: AtomicBool::new(false),
             names_limits: AtomicBool::new(false),
             indexes: ArcSwap::default(),
@@ -183,44 +198,14 @@ impl ShardRoute {
         }
     }
 
-    /// Returns true once the shard was split and its child shards own all keys.
+    /// Returns true once the route is retired, because other shards have taken over the shard's keys
+    /// or its resharding was cancelled.
     pub fn was_split(&self) -> bool {
-        self.was_split.load(Ordering::Acquire)
-    }
-
-    /// The cluster's shard count and key group rule. `None` until this node knows that the cluster
-    /// is split; final once [`Self::was_split`] is true for the unsplit shard.
-    pub(crate) fn layout(&self) -> Option<ShardLayout> {
-        self.layout.get().copied()
-    }
-
-    /// Records the layout of a split cluster, which never changes.
-    pub(crate) fn set_layout(&self, layout: ShardLayout) {
-        self.layout.get_or_init(|| layout);
-        if let Some(scheduler) = self.read_scheduler.get() {
-            scheduler.enable();
-        }
-    }
-
-    /// Redirects all queued and future commands to the given child shards of a split.
-    pub(super) fn redirect_to_children(&self, heirs: &[Arc<Self>]) {
-        if !self.was_split.swap(true, Ordering::AcqRel)
-            && let Some(active) = self.active.get()
-        {
-            active.queue.redirect_to_children(ChildRoutes::new(heirs));
-        }
-    }
-
-    /// Queues commands that were redirected from the parent shard.
-    fn queue(&self, queued: QueuedCommands) {
-        match self.active() {
-            Ok(active) => active.queue.inherit(queued),
-            Err(error) => queued.refuse(error),
-        }
+        self.is_retired.load(Ordering::Acquire)
     }
 
     /// Waits until no command is in flight, and blocks new proposals until the permit is dropped.
-    pub(super) async fn pause(&self) -> Option<OwnedSemaphorePermit> {
+    pub(crate) async fn pause(&self) -> Option<OwnedSemaphorePermit> {
         let slots = Arc::clone(&self.active.get()?.slots);
         slots.acquire_many_owned(IN_FLIGHT_MAX).await.ok()
     }
@@ -245,6 +230,11 @@ impl ShardRoute {
         self.token_checksums.store(is_allowed, Ordering::Relaxed);
     }
 
+    /// The sampler of the node's requests. The router and the node share that of group 0.
+    pub(crate) fn request_sampler(&self) -> &RequestSampler {
+        self.request_sampler.get_or_init(Box::default)
+    }
+
     /// The node's committers: the threads that commit the writes of standalone groups.
     pub(super) fn committers(&self) -> Result<&Committers> {
         Ok(&self.active()?.settings.committers)
@@ -260,11 +250,6 @@ impl ShardRoute {
         self.replicas.load_full()
     }
 
-    /// Sets the nodes that host the shard.
-    pub(super) fn set_replicas(&self, replicas: BTreeMap<ReplicaId, NodeName>) {
-        self.replicas.store(Arc::new(replicas));
-    }
-
     /// Starts accepting commands, with or without a local replica. Routes that share `pacers` batch
     /// their writes together.
     pub(super) fn activate(self: &Arc<Self>, settings: &Settings, pacers: Arc<Pacers>) {
@@ -273,6 +258,8 @@ impl ShardRoute {
             lock_waiters: LockWaitQueue::new(LOCK_WAIT_MAX),
             settings: settings.clone(),
             slots: Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize)),
+            batches: Arc::default(),
+            was_closed: AtomicBool::new(false),
             pacers,
             leader_hint: Mutex::default(),
             backoff_until: Mutex::default(),
@@ -496,9 +483,9 @@ pub impl ShardRoute {
         self.propose_until(command, None)
     }
 
-    /// The key group rule of [`ShardRoute::layout`].
+    /// The key group rule of the current layout.
     fn key_groups(&self) -> Option<KeyGroups> {
-        self.layout()?.key_groups
+        self.current_groups()?.layout.key_groups
     }
 
     /// The write barrier that the shard's snapshots and backups share.

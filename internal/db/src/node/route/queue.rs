@@ -4,13 +4,14 @@
 //! Local clients add single commands, and other nodes forward batches, which are never split. The
 //! queued commands become one entry, either here or on the leader. They enter the log in queue
 //! order, except for retries and for commands that wait for admission (`window.rs`). A waiting put or
-//! delete is never overtaken by a write of the same key, because sessions rely on that order.
+//! delete is never overtaken by a write of the same key, because sessions rely on that order. The queue
+//! is sorted by [`QueuedCommands::rank`].
 //!
 //! # After a failure
 //!
 //! | Command | Handling |
 //! |---|---|
-//! | local, definitely not applied | returns to the front of the queue; fails after the [`CommandQueue`]'s retry timeout |
+//! | local, definitely not applied | returns to its place in the queue; fails after the [`CommandQueue`]'s retry timeout |
 //! | local, possibly applied, idempotent | is retried, because it has a request id or is a step that applies only once |
 //! | local, possibly applied, not idempotent | fails with an unknown outcome |
 //! | forwarded | gets one attempt; the originating node retries, so nothing is forwarded twice |
@@ -24,8 +25,8 @@
 //! * All commands on a node share one memory [`Budget`].
 //!
 //! While the local replica is standalone, commands bypass the queue and go directly to its
-//! committer ([`CommandQueue::divert`]). After a split, they go to the child shards
-//! ([`CommandQueue::redirect_to_children`]).
+//! committer ([`CommandQueue::divert`]). After a resharding, they go to the current layout
+//! ([`CommandQueue::redirect`]).
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -36,7 +37,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::child_routes::ChildRoutes;
+use super::redirect::{Redirect, retired};
 use super::window::Allowance;
 use crate::cluster::IndexCatalog;
 use crate::command::{Change, Command, encode_proposal};
@@ -70,13 +71,20 @@ pub(super) struct CommandQueue {
 }
 
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 struct QueueState {
     queue: VecDeque<QueuedCommands>,
+    /// True if `queue` must be sorted before commands are taken from it.
+    is_unsorted: bool,
     closed: bool,
     /// The local replica's writer, while the replica is standalone.
     standalone: Option<Arc<StandaloneWriter>>,
-    /// The child shards' routes, which receive all commands after a split.
-    children: Option<ChildRoutes>,
+    /// Receives all commands once the route is retired.
+    redirect: Option<Redirect>,
+    /// True if later writes may have overtaken the commands that are still in flight.
+    is_overtaken: bool,
+    /// True while local commands wait for the earlier commands of retired routes.
+    awaits_handover: bool,
     /// True if commands that wait for a lock should be rechecked.
     is_woken: bool,
     /// True if all queued commands wait for admission.
@@ -107,12 +115,21 @@ impl QueueState {
         !self.queue.is_empty() && !self.is_held_back
     }
 
-    /// Moves all queued commands to the child shards if the shard was split, or to the local
+    fn sort(&mut self) {
+        if std::mem::take(&mut self.is_unsorted) {
+            self.queue.make_contiguous().sort_by_key(QueuedCommands::rank);
+        }
+    }
+
+    /// Moves all queued commands to the current layout if the route is retired, or to the local
     /// replica's writer if the replica is standalone.
     fn pass_on(&mut self) {
-        if let Some(heirs) = &self.children {
-            self.queue.drain(..).for_each(|queued| heirs.queue(queued));
-        } else if let Some(writer) = &self.standalone {
+        self.sort();
+        if let Some(redirect) = &self.redirect {
+            for queued in std::mem::take(&mut self.queue) {
+                redirect.queue(queued);
+            }
+        } else if let Some(writer) = self.standalone.as_ref().filter(|_| !self.awaits_handover) {
             self.queue.drain(..).for_each(|queued| writer.commit(queued));
         }
     }
@@ -177,15 +194,16 @@ impl CommandQueue {
 
         // Pass the commands on while holding the lock, so that they commit in the order of the
         // calls.
-        if let Some(heirs) = &waiting.children {
-            heirs.queue(queued);
+        if let Some(redirect) = &waiting.redirect {
+            redirect.queue(queued);
             return None;
         }
-        if let Some(writer) = &waiting.standalone {
+        if let Some(writer) = waiting.standalone.as_ref().filter(|_| !waiting.awaits_handover) {
             writer.commit(queued);
             return None;
         }
 
+        waiting.is_unsorted |= waiting.awaits_handover || queued.is_copy_step();
         waiting.queue.push_back(queued);
         waiting.is_held_back = false;
         drop(waiting);
@@ -201,14 +219,38 @@ impl CommandQueue {
         waiting.pass_on();
     }
 
-    /// Redirects all queued and future commands to the given child shards of a split.
-    pub(super) fn redirect_to_children(&self, heirs: ChildRoutes) {
+    /// Passes all queued and future commands to `redirect`.
+    pub(super) fn redirect(&self, redirect: Redirect) {
         let mut waiting = self.waiting.lock();
-        waiting.children = Some(heirs);
+        waiting.redirect = Some(redirect);
         waiting.pass_on();
+        drop(waiting);
+        self.arrived.notify_one();
     }
 
-    /// Waits until there is a command to propose. Returns false once the queue is closed and empty.
+    /// Stops redirecting the puts and deletes that are still in flight, because they would be applied
+    /// out of order.
+    pub(super) fn reject_overtaken(&self) {
+        self.waiting.lock().is_overtaken = true;
+    }
+
+    /// Keeps the commands of local clients in the queue until [`Self::release`].
+    pub(super) fn hold(&self) {
+        let was_held = std::mem::replace(&mut self.waiting.lock().awaits_handover, true);
+        assert!(!was_held, "a layout becomes current only once");
+    }
+
+    pub(super) fn release(&self) {
+        let mut waiting = self.waiting.lock();
+        waiting.awaits_handover = false;
+        waiting.is_held_back = false;
+        waiting.pass_on();
+        drop(waiting);
+        self.arrived.notify_one();
+    }
+
+    /// Waits until there is a command to propose. Returns false once the queue is empty, and closed
+    /// or redirected.
     pub(super) async fn wait(&self) -> bool {
         loop {
             let arrived = self.arrived.notified();
@@ -217,7 +259,7 @@ impl CommandQueue {
                 if waiting.has_candidates() || std::mem::take(&mut waiting.is_woken) {
                     return true;
                 }
-                if waiting.closed {
+                if waiting.closed || waiting.redirect.is_some() {
                     return false;
                 }
             }
@@ -258,6 +300,7 @@ impl CommandQueue {
         let mut bytes = 0;
         let mut index_bytes = 0;
 
+        waiting.sort();
         while let Some(mut next) = waiting.queue.pop_front() {
             let rejection = if !leads && next.is_forwarded() {
                 Some(not_leading())
@@ -270,7 +313,8 @@ impl CommandQueue {
             }
 
             let size = next.held_back_bytes.unwrap_or_else(|| next.size_bytes());
-            if !allowance.admits(&next) || held_back_keys.conflict_with(&next) {
+            let awaits_handover = waiting.awaits_handover && !next.is_forwarded();
+            if awaits_handover || !allowance.admits(&next) || held_back_keys.conflict_with(&next) {
                 if !next.is_cancelled() {
                     next.held_back_bytes = Some(size);
                     held_back_keys.add(&next);
@@ -344,11 +388,20 @@ impl CommandQueue {
         for queued in commands.into_iter().rev() {
             let is_late = waiting.closed || queued.since.elapsed() >= self.retry_timeout;
             match &queued.origin {
+                Origin::Caller { command, .. }
+                    if waiting.is_overtaken
+                        && matches!(command.change, Change::Put { .. } | Change::Delete { .. }) =>
+                {
+                    queued.refuse(retired());
+                }
                 Origin::Caller { caller, maybe_applied, .. } if !is_late => {
                     if !maybe_applied {
                         caller.put_back();
                         caller.set_leaderless(why.reason() == Reason::NoLeader);
                     }
+                    let overtakes =
+                        waiting.queue.front().is_some_and(|it| it.rank() < queued.rank());
+                    waiting.is_unsorted |= overtakes;
                     waiting.queue.push_front(queued);
                     waiting.is_held_back = false;
                 }

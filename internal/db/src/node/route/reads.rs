@@ -13,7 +13,7 @@ use crate::peers::transport::{Failure, Lane};
 use crate::raft::delivery::PeerLane;
 use crate::raft::health::LinkFault;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
-use crate::raft::replica::{Leader, ReadScheduler, Replica, Settings};
+use crate::raft::replica::{Leader, Replica, Settings};
 use crate::raft::types::{GroupId, NodeName};
 use crate::storage::StorageEngine;
 use crate::telemetry::traces::{TraceContext, current};
@@ -26,16 +26,6 @@ const ASK_TIMEOUTS: u32 = 2;
 const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl ShardRoute {
-    /// Gives the shards of a node a common read scheduler, before any replica starts.
-    pub(in crate::node) fn share_reads(routes: &[Arc<Self>], settings: &Settings) {
-        if routes.len() > 1 {
-            let scheduler = ReadScheduler::start(settings);
-            for route in routes {
-                route.read_scheduler.get_or_init(|| Arc::clone(&scheduler));
-            }
-        }
-    }
-
     /// True if this node has recently had many concurrent reads, on any shards.
     pub(crate) fn has_many_reads(&self) -> bool {
         self.read_scheduler.get().is_some_and(|scheduler| scheduler.is_busy())

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::forwarding::into_messages;
 use super::pacer::Pacer;
+use super::redirect::{IN_FLIGHT_POLL, retired};
 use super::window::{RECHECK_INTERVAL, Reservation};
 use super::{ActiveRoute, ShardRoute, Target};
 use crate::command::{Outcome, Proposal, encode_proposal};
@@ -30,8 +31,8 @@ use crate::telemetry::traces::TraceContext;
 /// The retry delay suggested to clients when the leader is overloaded.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// Backoff before retrying a shard that is closed for a split. If the split completes earlier, the
-/// child shards take the queued commands immediately.
+/// Backoff before retrying a shard that is closed for a resharding. If the switch comes earlier, the
+/// targets take the queued commands immediately.
 const CLOSED_PAUSE: Duration = Duration::from_millis(50);
 
 /// How often a node extends its wait for a forwarded write. With the default timeouts, that covers
@@ -91,10 +92,11 @@ impl ShardRoute {
         Reply::Refused(Rejection::Unknown(why.to_owned()))
     }
 
-    /// Sends queued commands to the leader, one entry at a time, until the route is closed.
+    /// Sends queued commands to the leader, one entry at a time, until the route is closed or retired.
     pub(super) async fn serve_queue(self: Arc<Self>, active: Arc<ActiveRoute>) {
         let mut has_backlog = false;
         while active.wait().await {
+            active.settle_if_closed().await;
             let rest = active.backoff_until.lock().take();
             if let Some(until) = rest {
                 sleep_until(until).await;
@@ -105,9 +107,10 @@ impl ShardRoute {
 
             let slot = Arc::clone(&active.slots).acquire_owned().await;
             let slot = slot.expect("the semaphore is never closed");
-            let leader = self.wait_leader(&active).await;
-            if matches!(leader, Target::There(_)) && !active.lock_waiters.is_empty() {
-                active.queue.put_back(active.lock_waiters.take_all(), &self.no_leader());
+            let Some(leader) = self.wait_leader(&active).await else { break };
+            let batch = Arc::clone(&active.batches);
+            if matches!(leader, Target::There(_)) {
+                active.requeue_lock_waiters(|| self.no_leader());
             }
 
             let pacer = active.pacer(&leader);
@@ -136,7 +139,7 @@ impl ShardRoute {
                         let is_committed = outcome.is_ok();
                         active.finish(commands, outcome, &replica);
                         active.release(reservation, is_committed);
-                        drop(slot);
+                        drop((batch, slot));
                     });
                 }
                 Target::There(node) => {
@@ -158,28 +161,36 @@ impl ShardRoute {
                         replies.next().await;
                         drop(slot);
                         while replies.next().await.is_some() {}
+                        drop(batch);
                     });
                 }
             }
         }
+
+        if self.was_split() {
+            let _batch = Arc::clone(&active.batches);
+            active.requeue_lock_waiters(retired);
+        }
     }
 
-    /// Waits until there is a leader, or a candidate node to try.
-    async fn wait_leader(&self, active: &ActiveRoute) -> Target {
+    /// Waits until there is a leader, or a candidate node to try. Returns `None` once the route is
+    /// retired.
+    async fn wait_leader(&self, active: &ActiveRoute) -> Option<Target> {
         let mut waited = false;
-        loop {
+        while !self.was_split() {
             match self.target(active) {
                 Ok(leader) => {
                     if waited {
                         active.queue.with_leader();
                     }
-                    return leader;
+                    return Some(leader);
                 }
                 Err(why) => active.queue.without_leader(&why),
             }
             waited = true;
             sleep(RETRY_PAUSE).await;
         }
+        None
     }
 
     /// Sends one message immediately. The returned future responds to the commands' clients.
@@ -364,6 +375,29 @@ impl ActiveRoute {
         })
     }
 
+    /// True if commands have left the queue, and may still return to it.
+    pub(super) fn has_batches(&self) -> bool {
+        Arc::strong_count(&self.batches) > 1
+    }
+
+    /// Stops pipelining while the shard is closed. If it reopened between two batches in flight, the
+    /// second would overtake the first. The wait is bounded, because the leader may have failed.
+    async fn settle_if_closed(&self) {
+        if self.was_closed.load(Ordering::Relaxed) {
+            let deadline = Instant::now() + self.settings.election_timeout;
+            while self.has_batches() && Instant::now() < deadline {
+                sleep(IN_FLIGHT_POLL).await;
+            }
+        }
+    }
+
+    /// Returns the commands that wait for locks to the queue.
+    pub(super) fn requeue_lock_waiters(&self, why: impl FnOnce() -> Error) {
+        if !self.lock_waiters.is_empty() {
+            self.queue.put_back(self.lock_waiters.take_all(), &why());
+        }
+    }
+
     /// True if commands wait for a lock or for admission.
     fn has_waiters(&self) -> bool {
         !self.lock_waiters.is_empty() || self.queue.is_held_back()
@@ -432,6 +466,8 @@ impl ActiveRoute {
         if expected != outcomes.len() {
             return self.lose(commands, "the shard did not return exactly one result per command");
         }
+
+        self.was_closed.store(outcomes.contains(&Outcome::Closed), Ordering::Relaxed);
         let had_no_effect =
             |outcome| matches!(outcome, &(Outcome::Closed | Outcome::Locked | Outcome::Deferred));
         if outcomes.iter().any(had_no_effect) {

@@ -51,6 +51,10 @@ mod pending_split;
 mod quiescence;
 mod record;
 #[cfg(test)]
+mod resharding;
+#[cfg(test)]
+mod route_table;
+#[cfg(test)]
 mod routes;
 mod run;
 #[cfg(test)]

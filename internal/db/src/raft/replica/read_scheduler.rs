@@ -9,7 +9,7 @@
 //! waits for the responses to an earlier round. Time affects only batching, and no guarantee.
 //!
 //! A read that the scheduler does not confirm promptly falls back to its group's own rounds
-//! (`reads.rs`), which wait for elections and report errors. An unsplit cluster uses only those.
+//! (`reads.rs`), which wait for elections and report errors. A single shard uses only those.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -138,9 +138,9 @@ impl ReadScheduler {
         Arc::new(Self { jobs, load, is_enabled: AtomicBool::new(false) })
     }
 
-    /// Makes reads use the scheduler, once the cluster is split.
-    pub(crate) fn enable(&self) {
-        self.is_enabled.store(true, Ordering::Relaxed);
+    /// Sets whether reads use the scheduler, which pays off only with several shards.
+    pub(crate) fn set_enabled(&self, is_enabled: bool) {
+        self.is_enabled.store(is_enabled, Ordering::Relaxed);
     }
 
     pub(crate) fn is_enabled(&self) -> bool {
@@ -149,7 +149,7 @@ impl ReadScheduler {
 
     /// True if the node has recently had many concurrent reads.
     pub(crate) fn is_busy(&self) -> bool {
-        self.load.is_busy.load(Ordering::Relaxed)
+        self.is_enabled() && self.load.is_busy.load(Ordering::Relaxed)
     }
 
     /// Returns the read indexes of `replicas`, from checks that start after this call.

@@ -68,18 +68,29 @@ const CONCURRENCY_MAX: usize = 4;
 
 /// Returns the routes under `/actuator`, for the HTTP port.
 pub fn router(metrics: Arc<Metrics>, health: Arc<Health>, info: Info) -> Router {
-    with_clock(metrics, health, info, Arc::new(SystemClock))
+    with_clock(metrics, health, info, None, Arc::new(SystemClock))
+}
+
+/// Like [`router`], but reports the current shard count of `store`, which a resharding changes.
+pub(crate) fn router_for_store(
+    metrics: Arc<Metrics>,
+    health: Arc<Health>,
+    info: Info,
+    store: crate::router::Router,
+) -> Router {
+    with_clock(metrics, health, info, Some(store), Arc::new(SystemClock))
 }
 
 fn with_clock(
     metrics: Arc<Metrics>,
     health: Arc<Health>,
     info: Info,
+    store: Option<crate::router::Router>,
     clock: Arc<dyn Clock>,
 ) -> Router {
-    let info = encode(&info.into_document());
+    let info = info.into_document();
     let gate = Arc::new(Semaphore::new(CONCURRENCY_MAX));
-    let actuator = Arc::new(Actuator { metrics, health, info, clock, gate });
+    let actuator = Arc::new(Actuator { metrics, health, info, store, clock, gate });
     let refusing = Arc::clone(&actuator);
     let methods = get(move |request: Request| answer(actuator, request))
         .fallback(move |request: Request| async move { refusing.refuse_method(&request) });
@@ -92,8 +103,9 @@ fn with_clock(
 struct Actuator {
     metrics: Arc<Metrics>,
     health: Arc<Health>,
-    /// The body of `/actuator/info`, which does not change while the process runs.
-    info: Bytes,
+    /// The body of `/actuator/info`, in which only the shard count changes.
+    info: serde_json::Value,
+    store: Option<crate::router::Router>,
     clock: Arc<dyn Clock>,
     gate: Arc<Semaphore>,
 }
@@ -195,7 +207,13 @@ impl Actuator {
         match endpoint {
             Endpoint::Links => Answer::ok(&links(&base(uri, headers))),
             Endpoint::Liveness => health::state(self.health.liveness()),
-            Endpoint::Info => Answer::Json(StatusCode::OK, self.info.clone()),
+            Endpoint::Info => {
+                let mut info = self.info.clone();
+                if let Some(store) = &self.store {
+                    info["node"]["shards"] = store.shard_count().into();
+                }
+                Answer::Json(StatusCode::OK, encode(&info))
+            }
             Endpoint::Health => self.run_blocking(|_, health| health::all_components(health)).await,
             Endpoint::Readiness => {
                 self.run_blocking(|_, health| health::state(health.readiness())).await

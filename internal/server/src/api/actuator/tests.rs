@@ -53,7 +53,8 @@ impl Node {
             limits: RequestLimits::default(),
         };
         let clock = ManualClock::new(Timestamp::from_millis(1_795_488_603_123));
-        let router = with_clock(Arc::clone(&metrics), Arc::clone(&health), info, Arc::new(clock));
+        let router =
+            with_clock(Arc::clone(&metrics), Arc::clone(&health), info, None, Arc::new(clock));
         Self { metrics, health, router }
     }
 

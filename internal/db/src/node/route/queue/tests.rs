@@ -2,6 +2,7 @@
 //! command that may have been applied, or may still be.
 
 mod admission;
+mod order;
 
 use std::future::Future;
 use std::pin::pin;
