@@ -4,5 +4,6 @@ mod cordon;
 pub(crate) mod members;
 mod performance_targets;
 pub(crate) mod renewal;
+mod resharding;
 mod split;
 mod zones;
