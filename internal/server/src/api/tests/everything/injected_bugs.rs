@@ -261,8 +261,7 @@ fn resharding_with_the_last_version_of_one_source_is_found() {
 #[test]
 #[ignore = "long"]
 fn resharding_with_the_clock_of_one_source_is_found() {
-    let faults =
-        &[(Stage::Copying, Fault::PausedTarget), (Stage::Draining, Fault::SlowCoordinator)];
+    let faults = &[(Stage::Copying, Fault::LateTargets), (Stage::Draining, Fault::LateSource)];
     assert_found_in_resharding(
         Bug::OneSourceClock,
         faults,

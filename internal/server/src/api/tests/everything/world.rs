@@ -85,6 +85,8 @@ pub(super) struct World {
     pub(super) phase: Cell<&'static str>,
     /// The factor by which clients lengthen their pauses, except during load bursts.
     pub(super) slowdown: Cell<u64>,
+    /// Load bursts shorten only one in this many pauses.
+    pub(super) burst_rarity: Cell<u32>,
     random: RefCell<StdRng>,
     start: Instant,
     counter: Cell<u64>,
@@ -106,6 +108,7 @@ impl World {
             split: Cell::new(None),
             phase: Cell::new("start"),
             slowdown: Cell::new(1),
+            burst_rarity: Cell::new(1),
             random: RefCell::new(StdRng::seed_from_u64(seed)),
             start: Instant::now(),
             counter: Cell::new(0),
@@ -160,7 +163,11 @@ impl World {
 
     /// Waits between two steps of a client for up to `most_ms`, and much less during a burst.
     pub(super) async fn think(&self, most_ms: u64) {
-        if self.now().ms >= self.burst_until_ms.get() {
+        let rarity = self.burst_rarity.get();
+        if rarity > 1 && !self.one_in(rarity) {
+            let pause = self.sleep_ms(0..=most_ms * self.slowdown.get());
+            self.stopping.run_until_cancelled(pause).await;
+        } else if self.now().ms >= self.burst_until_ms.get() {
             let pause = Duration::from_millis(self.random(0..=most_ms) * self.slowdown.get());
             let _ = timeout(pause, self.burst_started.notified()).await;
         }

@@ -2,13 +2,18 @@
 
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use futures::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+use uuid::Uuid;
 
 use super::super::Check;
 use super::super::lifecycle::Operator;
 use super::Absence;
 use super::stages::{Resharding, Stage};
+use crate::cluster::ShardGroups;
 use crate::node::sim::{GrayFault, NodeIndex};
+use crate::node::{Admission, PAUSE_MAX, pause_writes};
+use crate::prelude::*;
 use crate::raft::types::GroupId;
 
 /// A fault, with the stage at which it begins.
@@ -25,10 +30,10 @@ pub(in super::super) enum Fault {
     StalledMetaGroup,
     /// A source or a target commits nothing for a while.
     StalledShard,
-    /// The coordinator's next step reaches other nodes much later than its own node.
-    SlowCoordinator,
-    /// A target's leader pauses, while the sources keep their leaders.
-    PausedTarget,
+    /// The coordinator's next step reaches one source much later than the other sources.
+    LateSource,
+    /// The targets take the next step late, while the sources keep serving.
+    LateTargets,
     NarrowLinks,
     DegradedNode,
     /// A node is down or isolated until after the switch.
@@ -49,8 +54,8 @@ const LOCAL_FAULTS: &[Fault] = &[
     Fault::Partition,
     Fault::StalledMetaGroup,
     Fault::StalledShard,
-    Fault::SlowCoordinator,
-    Fault::PausedTarget,
+    Fault::LateSource,
+    Fault::LateTargets,
     Fault::NarrowLinks,
     Fault::DegradedNode,
 ];
@@ -59,9 +64,10 @@ const CLUSTER_FAULTS: &[Fault] =
     &[Fault::Cancel, Fault::Cancel, Fault::WrongClocks, Fault::Join, Fault::Random];
 
 /// Each stage, with the event that counts its faults.
-const STAGES: [(Stage, &str); 6] = [
+const STAGES: [(Stage, &str); 7] = [
     (Stage::Planned, "resharding: fault while planned"),
     (Stage::Copying, "resharding: fault during the copy"),
+    (Stage::CatchingUp, "resharding: fault during the catch-up"),
     (Stage::Draining, "resharding: fault during the drain"),
     (Stage::Closed, "resharding: fault while closed"),
     (Stage::TargetsOpen, "resharding: fault with open targets"),
@@ -74,7 +80,7 @@ impl Operator<'_> {
         let world = self.world;
         let mut faults = Vec::new();
         if self.absence.is_none() && self.cluster.present().len() >= 3 && world.one_in(5) {
-            faults.push((world.pick(&STAGES[..4]).0, Fault::Absence));
+            faults.push((world.pick(&STAGES[..5]).0, Fault::Absence));
         }
 
         let has_all_nodes = self.absence.is_none() && faults.is_empty();
@@ -90,7 +96,9 @@ impl Operator<'_> {
     /// Injects `fault`, and repairs it unless it is an absence.
     pub(super) async fn inject(&mut self, resharding: &Resharding<'_>, fault: Fault) -> Check {
         let Self { world, cluster, .. } = *self;
-        if !matches!(fault, Fault::StalledMetaGroup | Fault::SlowCoordinator) && world.one_in(2) {
+        if !matches!(fault, Fault::StalledMetaGroup | Fault::LateSource | Fault::LateTargets)
+            && world.one_in(2)
+        {
             world.sleep_ms(0..25).await;
         }
 
@@ -123,12 +131,8 @@ impl Operator<'_> {
                     .stall(world.pick(&[resharding.random_source(), resharding.random_target()]));
                 world.sleep_ms(100..2_500).await;
             }
-            Fault::SlowCoordinator => {
-                self.delay_from(resharding.coordinator().unwrap_or(node)).await;
-            }
-            Fault::PausedTarget => {
-                self.pause(resharding.bystander().unwrap_or(node), 200..600).await;
-            }
+            Fault::LateSource => self.delay_last_source(resharding).await?,
+            Fault::LateTargets => self.hold_targets().await,
             Fault::NarrowLinks => self.narrow_links(resharding).await?,
             Fault::DegradedNode => {
                 let fault =
@@ -197,13 +201,33 @@ impl Operator<'_> {
         resharding.start().await
     }
 
-    /// Delays the messages that `node` sends, by too little to cause an election.
-    async fn delay_from(&self, node: NodeIndex) {
-        let delay = self.cluster.shape.election_timeout * 2 / 3;
-        for peer in self.cluster.present() {
-            self.cluster.network.set_delay(node, peer, delay);
-        }
-        sleep(delay).await;
+    /// Delays the coordinator's link to the last source's leader, until another source has closed.
+    async fn delay_last_source(&self, resharding: &Resharding<'_>) -> Check {
+        let last = resharding.sources.ids().last().expect("a layout has a shard");
+        let delay = self.cluster.shape.election_timeout * 3 / 2;
+        let Some((from, to)) = resharding.coordinator().zip(self.cluster.leader(GroupId(last.0)))
+        else {
+            return Ok(());
+        };
+
+        self.cluster.network.set_delay(from, to, delay);
+        timeout(delay * 2, resharding.reach(Stage::Closed)).await.unwrap_or(Ok(()))
+    }
+
+    /// Keeps the targets' leaders from proposing for [`PAUSE_MAX`]. At the start of the copy, that
+    /// delays the origins of their clocks.
+    async fn hold_targets(&self) {
+        let targets = self.cluster.state().and_then(|state| state.next_groups());
+        let groups = targets.into_iter().flat_map(ShardGroups::ids).map(|id| GroupId(id.0));
+        let id = Uuid::from_u128(self.world.unique().into());
+        let deadline = Instant::now() + PAUSE_MAX;
+
+        let holds = groups.map(async |group| {
+            let leader = self.cluster.running(self.cluster.leader(group)?)?;
+            let routes = std::slice::from_ref(leader.node.route(group)?);
+            pause_writes(routes, id, Admission::Reject, deadline).await.ok()
+        });
+        join_all(holds).await;
     }
 
     /// Limits the bandwidth of all nodes. If the links can carry the clients' load, the resharding

@@ -37,11 +37,12 @@ const COUNTS: [u32; 4] = [4, 6, 2, 1];
 const SEEDS: u64 = 4;
 
 /// The factor by which clients lengthen their pauses between load bursts, to keep a run cheap.
-const SLOWDOWN: u64 = 3;
+const SLOWDOWN: u64 = 4;
 
 const RARE_EVENTS: &[&str] = &[
     "resharding: fault while planned",
     "resharding: fault during the copy",
+    "resharding: fault during the catch-up",
     "resharding: fault during the drain",
     "resharding: fault while closed",
     "resharding: fault with open targets",
@@ -92,12 +93,14 @@ impl Operator<'_> {
     pub(super) async fn reshard_repeatedly(&mut self, script: Option<&[AimedFault]>) -> Check {
         let world = self.world;
         let phases = ["1 to 4 shards", "4 to 6 shards", "6 to 2 shards", "2 shards to 1"];
-        world.slowdown.set(SLOWDOWN);
+        if script.is_none() {
+            world.slowdown.set(SLOWDOWN);
+            world.burst_rarity.set(2);
+        }
 
         for (shards, phase) in COUNTS.into_iter().zip(phases) {
             world.phase.set(phase);
             logging::info!("{phase}");
-            world.burst();
             world.sleep_ms(100..1_000).await;
 
             let faults = script.map_or_else(|| self.random_faults(), <[_]>::to_vec);
@@ -126,7 +129,7 @@ impl Operator<'_> {
         while self.cluster.present().len() < 3 {
             self.admit_spare().await?;
         }
-        world.slowdown.set(1);
+        world.burst_rarity.set(1);
         world.burst();
         self.await_erased().await
     }

@@ -13,6 +13,7 @@ use super::super::client::{Client, TIMEOUT};
 use crate::backup::key_group_rule;
 use crate::cluster::{ClusterState, ShardGroups, ShardLayout};
 use crate::error::{Error, Reason};
+use crate::node::ReshardingPhase;
 use crate::node::sim::{Cluster, NodeIndex};
 use crate::prelude::*;
 use crate::proto::admin::admin_service_server::AdminService as _;
@@ -24,7 +25,7 @@ use crate::types::ShardId;
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Limits the cost of a resharding that needs many attempts.
-const BURSTS_MAX: u32 = 6;
+const BURSTS_MAX: u32 = 5;
 
 /// The progress of a resharding. A failed attempt returns to an earlier stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,6 +34,8 @@ pub(in super::super) enum Stage {
     Planned,
     /// All targets are ready to receive rows.
     Copying,
+    /// All rows were copied once, and the switch is near.
+    CatchingUp,
     /// A source rejects new transactions. A single source skips this stage.
     Draining,
     /// A source rejects all writes.
@@ -158,11 +161,14 @@ impl<'a> Resharding<'a> {
             leaders.map(|replica| replica.state())
         };
 
+        let mut progress = nodes.iter().filter_map(|(_, it)| it.node.coordinated_resharding());
         let receiving = states_of(targets).filter(|target| target.is_receiving()).count();
         if states_of(self.sources).any(|source| source.is_closed()) {
             if receiving < states_of(targets).count() { Stage::TargetsOpen } else { Stage::Closed }
         } else if states_of(self.sources).any(|source| source.is_draining()) {
             Stage::Draining
+        } else if progress.any(|it| it.phase >= ReshardingPhase::CatchingUp) {
+            Stage::CatchingUp
         } else if receiving >= targets.layout.shards as usize {
             Stage::Copying
         } else {
@@ -188,7 +194,7 @@ impl<'a> Resharding<'a> {
         Ok(())
     }
 
-    /// Starts a burst of load whenever the stage changes. Returns at the switch.
+    /// Starts a burst of load at each stage after the first copy. Returns at the switch.
     pub(super) async fn burst_at_each_stage(&self) {
         let mut last = Stage::Planned;
         let mut bursts = 0;
@@ -200,7 +206,7 @@ impl<'a> Resharding<'a> {
             }
 
             logging::info!(?stage, "the resharding is at a new stage");
-            if bursts < BURSTS_MAX || stage == Stage::Switched {
+            if (stage > Stage::Copying && bursts < BURSTS_MAX) || stage == Stage::Switched {
                 bursts += 1;
                 self.client.world.burst();
             }
@@ -213,17 +219,6 @@ impl<'a> Resharding<'a> {
         let mut nodes = self.cluster.all_running().into_iter();
         let found = nodes.find(|(_, running)| running.node.coordinated_resharding().is_some());
         found.map(|(node, _)| node).or_else(|| self.cluster.leader(GroupId(self.sources.first)))
-    }
-
-    /// Returns a node that leads a target, but no source.
-    pub(super) fn bystander(&self) -> Option<NodeIndex> {
-        let leaders: Vec<_> =
-            self.sources.ids().map(|id| self.cluster.leader(GroupId(id.0))).collect();
-        let targets = self.cluster.state()?.next_groups()?.ids();
-        targets
-            .map(|id| self.cluster.leader(GroupId(id.0)))
-            .filter(|it| !leaders.contains(it))
-            .last()?
     }
 
     pub(super) fn random_source(&self) -> GroupId {

@@ -152,7 +152,7 @@ impl Workload for Expiry {
                     0 => self.poll(client).await?,
                     _ => _ = self.create(client, 1).await?,
                 }
-                world.sleep_ms(5..40).await;
+                world.sleep_ms(5..40 * world.slowdown.get().pow(2)).await;
             }
             match client.number {
                 0 | 1 => self.poll(client).await,

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use super::super::client::Client;
 use super::requests::{keys, put};
 use super::{Profile, Step, Workload};
+use crate::cluster::ShardLayout;
 use crate::proto::v1::DeleteRequest;
 
 pub(super) struct Versions {
@@ -29,7 +30,11 @@ impl Workload for Versions {
     fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
         Box::pin(async move {
             let world = client.world;
-            let key = world.pick(&keys(&format!("version/{}-", client.number), 2));
+            // Half of the shards get none of these writes, so that the shards' versions diverge.
+            let mut keys = keys(&format!("version/{}-", client.number), 100);
+            keys.retain(|key| ShardLayout::ungrouped(2).slice_of(key.as_bytes()) == 1);
+
+            let key = world.pick(&keys[..2]);
             let Ok(stored) = client.send(put(&key, world.unique())).await else { return Ok(()) };
 
             world.count("version");
