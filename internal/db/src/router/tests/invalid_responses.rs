@@ -333,8 +333,9 @@ fn malformed_requests_always_get_a_response() {
         let limits = PageLimits { items: 0, bytes: usize::MAX };
         let page = ReadRequest::Page { query, limits };
         for request in [&documents, &page, &ReadRequest::Figures] {
-            let error = ask(request, &beyond, late).await.expect_err("there is no such shard");
-            assert_eq!(error.reason(), Reason::FailedPrecondition, "{error}");
+            let unknown =
+                ask(request, &beyond[1..], late).await.expect("they may be in a later layout");
+            assert_eq!(unknown.missing.len(), 2);
             let none = ask(request, &[], soon).await.expect("nothing was asked");
             assert!(none.missing.is_empty());
         }
