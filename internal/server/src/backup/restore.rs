@@ -25,8 +25,8 @@ use crate::command::etcd::RecordMeta;
 use crate::error::{Error, Reason};
 use crate::net::Client;
 use crate::proto::admin::{
-    BeginRestoreRequest, BeginRestoreResponse, EndRestoreRequest, LoadEtcdRowsRequest,
-    LoadRequestIdsRequest, LoadRowsRequest, RestoredSlice,
+    BeginRestoreRequest, BeginRestoreResponse, EndRestoreRequest, ListNodesRequest,
+    LoadEtcdRowsRequest, LoadRequestIdsRequest, LoadRowsRequest, RestoredSlice,
 };
 use crate::proto::v1::RangeRequest;
 use crate::raft::blocking::blocking;
@@ -276,17 +276,25 @@ pub async fn load_all(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TargetRelease {
     /// The node loads request ids and chooses the lower bound for new key versions.
-    Current,
+    Current { cluster_version: u32 },
     /// The node neither loads request ids nor chooses the lower bound for new key versions.
     Earlier,
 }
 
 impl TargetRelease {
+    /// Returns the version that determines the format of request ids; 0 if none are loaded.
+    const fn cluster_version(self) -> u32 {
+        match self {
+            Self::Current { cluster_version } => cluster_version,
+            Self::Earlier => 0,
+        }
+    }
+
     /// Returns the `last_version` to send when ending a restore. `of_backup` is the newest key
     /// version in the backup.
     fn last_version(self, of_backup: u64) -> u64 {
         match self {
-            Self::Current => of_backup,
+            Self::Current { .. } => of_backup,
             Self::Earlier => version_floor(Version(of_backup), SystemClock.now()).0,
         }
     }
@@ -306,7 +314,10 @@ async fn begin(
         .await?;
     let probe = LoadRequestIdsRequest { run: begun.run, ..LoadRequestIdsRequest::default() };
     match client.load_request_ids(probe).await {
-        Ok(_) => Ok((begun, TargetRelease::Current)),
+        Ok(_) => {
+            let cluster_version = client.list_nodes(ListNodesRequest {}).await?.version;
+            Ok((begun, TargetRelease::Current { cluster_version }))
+        }
         Err(failure) if failure.is_unimplemented() => Ok((begun, TargetRelease::Earlier)),
         Err(failure) => Err(failure.into()),
     }
@@ -337,7 +348,7 @@ fn queue_parts(
 
     let (mut ids_skipped, mut ids_were_loaded) = (false, false);
     let mut report = RestoreReport::default();
-    partition(prepared, layout, |mut part| {
+    partition(prepared, layout, target.cluster_version(), |mut part| {
         let RestoredSlice { next, done } = begun.slices[part.slice as usize];
         // Age the rows after partitioning, because a resumed restore must find the same parts.
         match &mut part.rows {
@@ -386,7 +397,7 @@ fn queue_parts(
             TargetRelease::Earlier => {
                 "the node runs an earlier release that cannot restore request ids"
             }
-            TargetRelease::Current => {
+            TargetRelease::Current { .. } => {
                 "an earlier, interrupted restore had already made some shards available to clients"
             }
         };

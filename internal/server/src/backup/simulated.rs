@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::manifest::{BackupManifest, ManifestShard};
 use super::parts::{PartRows, RestorePart, partition};
 use super::{Agent, ConsistentCut, LoadRow, ShardCheckpoint, VerifiedBackup, indexes};
-use crate::cluster::{IndexDefinition, KeyGroups, ShardLayout};
+use crate::cluster::{Capability, IndexDefinition, KeyGroups, ShardLayout};
 use crate::command::etcd::{Record, RecordMeta};
 use crate::error::{Reason, Result};
 use crate::proto::admin::loaded_row::Value as LoadedValue;
@@ -62,7 +62,7 @@ impl SimBackup {
         let indexes = indexes::definitions(&prepared, &())?;
 
         let mut parts = Vec::new();
-        partition(&prepared, target, |part| {
+        partition(&prepared, target, Capability::Resharding.since(), |part| {
             parts.push(part);
             Ok(())
         })?;
