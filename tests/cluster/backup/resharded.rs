@@ -23,11 +23,11 @@ async fn count_keys(cluster: &Cluster) -> usize {
     run(cluster, "scan --prefix kept/").await.lines().count()
 }
 
-/// Runs an offline command whose last argument is `data`. Returns its output and its messages.
-fn offline(arguments: &[&str], data: &Path) -> [String; 2] {
+/// Runs an offline command whose last argument is `data`. Returns its output.
+fn offline(arguments: &[&str], data: &Path) -> String {
     let output = program().args(arguments).arg(data).output().expect("it runs");
     assert!(output.status.success(), "{output:?}");
-    [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("text"))
+    String::from_utf8(output.stdout).expect("text")
 }
 
 async fn start_first_node(cluster: &mut Cluster) {
@@ -47,13 +47,14 @@ async fn node_copy_of_a_resharded_node_is_restored_and_merged() {
 
     let data = cluster.nodes[0].path("data");
     cluster.nodes[0].wipe();
-    offline(&["backup", "restore", copy["path"].as_str().expect("a path"), "--data-dir"], &data);
+    let path = copy["path"].as_str().expect("a path");
+    offline(&["backup", "restore", path, "--set", "kvstore.node.id=n1", "--data-dir"], &data);
     start_first_node(&mut cluster).await;
     assert_eq!(count_keys(&cluster).await, KEYS);
 
     run(&cluster, "cluster split --shards 1 --yes").await;
     cluster.kill_all();
-    let [dump, _] = offline(&["engine", "dump"], &data);
+    let dump = offline(&["engine", "dump"], &data);
     assert_eq!(dump.matches("kept/").count(), KEYS);
     start_first_node(&mut cluster).await;
     assert_eq!(count_keys(&cluster).await, KEYS);
