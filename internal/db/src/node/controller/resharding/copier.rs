@@ -2,14 +2,14 @@
 //!
 //! Changes are tracked when they are applied, so the replica need not remain the leader. Only the scan
 //! is throttled, because the rounds must keep up with the clients. If they cannot, the source's writes
-//! pause during each chunk. On a narrow link, chunks shrink.
+//! are slowed down. On a narrow link, chunks shrink.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::chunk::{Chunk, ChunkReader};
 use super::clocks::{millis, millis_between};
@@ -40,6 +40,11 @@ const ROUND_BYTES: usize = 1 << 20;
 
 /// Writes are slowed down while the changed keys of all sources of a node take more memory.
 const BACKLOG_BYTES_MAX: usize = 16 << 20;
+
+/// While writes are slowed down, the source admits one log entry in this interval. The interval
+/// doubles with each further [`BACKLOG_BYTES_MAX`], up to [`SLOWDOWN_DOUBLINGS_MAX`] times.
+const SLOWDOWN_INTERVAL: Duration = Duration::from_millis(250);
+const SLOWDOWN_DOUBLINGS_MAX: usize = 3;
 
 /// The pause between rounds once a switch is near. The last round copies the writes of this time.
 const ROUND_INTERVAL: Duration = Duration::from_millis(50);
@@ -99,7 +104,8 @@ struct Copier<'a> {
     chunk_bytes: usize,
     /// The longest time that a chunk has taken, up to a step's timeout.
     slowest_chunk: Duration,
-    /// The long rounds in a row, while the coordinator waits for this copier to catch up.
+    /// The long rounds before the pending switch. The count is kept until that switch, because the
+    /// backlog would otherwise grow again while the other copiers catch up.
     long_rounds: u32,
 }
 
@@ -153,11 +159,17 @@ impl Copier<'_> {
         let job = self.job;
         let lag_max = self.node.settings.election_timeout * rpc::SILENCE_TIMEOUTS;
         let mut lagging_since = None;
+        let mut switch = 0;
         self.publish(Goal::default());
 
         loop {
             let raised = job.goal_raised.notified();
             let goal = job.goal();
+            if goal.switch != switch || goal.stage == Stage::Closed {
+                switch = goal.switch;
+                self.long_rounds = 0;
+            }
+
             let is_ready = tokio::select! {
                 biased;
                 () = raised => continue,
@@ -227,7 +239,6 @@ impl Copier<'_> {
             return Ok(());
         }
 
-        self.long_rounds = 0;
         self.source.report.lock().round_ms = millis(elapsed.max(self.slowest_chunk));
         self.publish(goal);
         Ok(())
@@ -265,34 +276,24 @@ impl Copier<'_> {
 
     /// Copies the current rows of `keys`, and returns the number of chunks.
     async fn copy_keys(&mut self, mut keys: BTreeSet<Vec<u8>>) -> Result<usize> {
-        let Self { node, job, source, .. } = *self;
-        let mut chunks = 0;
+        let Self { job, source, long_rounds, .. } = *self;
+        let copy = async {
+            let mut chunks = 0;
+            while !keys.is_empty() && !injected_bugs::is(Bug::CopyOnce) {
+                let _permit = job.chunks.acquire().await;
+                keys = self.copy_chunk(keys).await?;
+                chunks += 1;
+            }
 
-        while !keys.is_empty() && !injected_bugs::is(Bug::CopyOnce) {
-            let _permit = job.chunks.acquire().await;
-            let is_outpaced =
-                self.long_rounds >= FREE_ROUNDS_MAX || job.tracking.bytes() > BACKLOG_BYTES_MAX;
+            self.changes.release_taken();
+            Ok(chunks)
+        };
 
-            // The pause has a limit, because a target may have no leader.
-            let pause = timeout(node.settings.patience() / 2, async {
-                let _paused = source.route.pause().await;
-                std::future::pending::<()>().await;
-            });
-            let slow_down = async {
-                let _ = pause.await;
-                std::future::pending::<Infallible>().await
-            };
-
-            keys = tokio::select! {
-                biased;
-                never = slow_down, if is_outpaced => match never {},
-                rest = self.copy_chunk(keys) => rest?,
-            };
-            chunks += 1;
+        tokio::select! {
+            biased;
+            chunks = copy => chunks,
+            never = slow_down_writes(job, source, long_rounds) => match never {},
         }
-
-        self.changes.release_taken();
-        Ok(chunks)
     }
 
     /// Copies the first of `keys`, and returns the rest.
@@ -370,6 +371,23 @@ impl Copier<'_> {
         let fitting = bytes as u128 * target.as_micros() / elapsed.as_micros().max(1);
         let limit = CHUNK_BYTES_MAX.min(self.chunk_bytes * CHUNK_GROWTH_MAX);
         self.chunk_bytes = usize::try_from(fitting).unwrap_or(limit).clamp(CHUNK_BYTES_MIN, limit);
+    }
+}
+
+/// Slows down the source's writes whenever they outpace the copy. On a follower, this affects only
+/// the clients of this node.
+async fn slow_down_writes(job: &Job, source: &Source, long_rounds: u32) -> Infallible {
+    loop {
+        let excess = job.tracking.bytes() / BACKLOG_BYTES_MAX;
+        if excess == 0 && long_rounds < FREE_ROUNDS_MAX {
+            sleep(SLOWDOWN_INTERVAL).await;
+            continue;
+        }
+
+        let factor = 1_u32 << excess.saturating_sub(1).min(SLOWDOWN_DOUBLINGS_MAX);
+        let until = Instant::now() + SLOWDOWN_INTERVAL * factor;
+        let _paused = timeout_at(until, source.route.pause()).await;
+        sleep_until(until).await;
     }
 }
 
