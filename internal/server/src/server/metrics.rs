@@ -218,11 +218,13 @@ fn to_count(figure: f64) -> u64 {
 }
 
 /// Returns a shard's position, with the prefix `next-` for a target of a resharding. Group ids would
-/// create new series with each resharding. A retired shard has no label.
+/// create new series with each resharding. Generation 0 keeps its ids, on which the queries of existing
+/// dashboards rely. A retired shard has no label.
 fn shard_label(id: ShardId, current: ShardGroups, next: Option<ShardGroups>) -> Option<String> {
     let (prefix, groups) = if current.contains(id) { ("", current) } else { ("next-", next?) };
     let position = groups.position(id)?;
-    (groups.layout.shards <= LABELLED_SHARDS_MAX).then(|| format!("{prefix}{position}"))
+    let label = if id.generation() == 0 { id.0.to_string() } else { format!("{prefix}{position}") };
+    (groups.layout.shards <= LABELLED_SHARDS_MAX).then_some(label)
 }
 
 /// Returns a shard's metric values, in the order of [`OF_SHARD`].
@@ -252,7 +254,9 @@ mod tests {
         let groups = |first, shards| ShardGroups { first, layout: ShardLayout::ungrouped(shards) };
         let label = |id, next| shard_label(ShardId(id), groups(16, 1), next).unwrap_or_default();
 
-        assert_eq!(label(16, Some(groups(10_000, 4))), "0");
+        assert_eq!(label(16, Some(groups(10_000, 4))), "16");
+        assert_eq!(label(3, Some(groups(0, 4))), "3");
+        assert_eq!(shard_label(ShardId(10_003), groups(10_000, 4), None).as_deref(), Some("3"));
         assert_eq!(label(10_000, Some(groups(10_000, 4))), "next-0");
         assert_eq!(label(10_000, Some(groups(10_000, 257))), "");
         assert_eq!(label(10_000, None), "");
