@@ -5,10 +5,10 @@
 //! run the test with `KVSTORE_SIM_SEEDS=20` and `--nocapture`: it lists every seed that finds the
 //! bug.
 
-use super::lifecycle::Extent::{self, EtcdUntilFive, Full, UntilSplit, WrongClocks};
-use super::resharding::{AimedFault, Fault, Stage};
+use super::lifecycle::Extent::{self, EtcdUntilFive, Full, Resharding, UntilSplit, WrongClocks};
+use super::resharding::{Fault, Stage};
 use super::run::{Report, run_with};
-use super::workloads::{self, Workload};
+use super::workloads;
 use crate::injected_bugs::{self, Bug};
 use crate::node::sim::seeds::selected;
 
@@ -49,7 +49,7 @@ fn batch_before_the_version_is_loaded_is_found() {
 #[test]
 #[ignore = "long"]
 fn torn_batch_at_the_split_is_found() {
-    assert_found(Bug::TornBatchAtSplit, UntilSplit, 7, &["is torn"]);
+    assert_found_by(Bug::TornBatchAtSplit, run_busy_drains, 0, &["is torn"]);
 }
 
 #[test]
@@ -68,13 +68,13 @@ fn read_that_ignores_later_locks_is_found() {
 #[test]
 #[ignore = "long"]
 fn rejected_batch_retry_after_the_split_is_found() {
-    assert_found(Bug::BatchRetryAfterSplit, UntilSplit, 1, &["INVALID_REQUEST_ID"]);
+    assert_found(Bug::BatchRetryAfterSplit, UntilSplit, 2, &["INVALID_REQUEST_ID"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn key_that_reappears_after_the_split_is_found() {
-    assert_found(Bug::RelativeExpiryAtSplit, UntilSplit, 25, &["reappeared"]);
+    assert_found_by(Bug::RelativeExpiryAtSplit, run_late_steps, 0, &["reappeared"]);
 }
 
 #[test]
@@ -225,66 +225,68 @@ fn fixed_timeout_of_a_large_append_is_found() {
     assert_found(Bug::FixedTransferTimeout, Full, 0, &["the overload"]);
 }
 
-/// Like [`assert_found`], with `faults` in every resharding. Most seeds find these bugs.
-fn assert_found_in_resharding(
-    bug: Bug,
-    faults: &'static [AimedFault],
-    select: fn() -> Vec<Box<dyn Workload>>,
-    symptoms: &[&str],
-) {
-    let run = |seed| run_with(seed, Extent::Resharding(Some(faults)), select);
-    assert_found_by(bug, run, 0, symptoms);
+fn run_busy_drains(seed: u64) -> Report {
+    let faults = &[(Stage::CatchingUp, Fault::SustainedLoad)];
+    run_with(seed, Resharding(Some(faults)), workloads::of_transactions)
+}
+
+fn run_late_steps(seed: u64) -> Report {
+    let faults = &[(Stage::Copying, Fault::LateTargets), (Stage::Draining, Fault::LateSource)];
+    run_with(seed, Resharding(Some(faults)), workloads::of_expiry_at_switch)
+}
+
+fn run_stalled_switches(seed: u64) -> Report {
+    let faults = &[(Stage::TargetsOpen, Fault::StalledMetaGroup)];
+    run_with(seed, Resharding(Some(faults)), workloads::of_versions)
+}
+
+/// The aimed faults alone must cause no violation.
+#[test]
+#[ignore = "long"]
+fn resharding_scenarios_pass_without_a_bug() {
+    for seed in selected(1, &[]) {
+        for run in [run_busy_drains, run_late_steps, run_stalled_switches] {
+            assert_eq!(run(seed).violation, None, "seed {seed}");
+        }
+    }
 }
 
 #[test]
 #[ignore = "long"]
 fn resharding_that_closes_with_a_prepared_transaction_is_found() {
-    assert_found_in_resharding(
-        Bug::CloseWithPreparedTxn,
-        &[],
-        workloads::of_transactions,
-        &["is torn"],
-    );
+    assert_found_by(Bug::CloseWithPreparedTxn, run_busy_drains, 0, &["is torn"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn resharding_with_the_last_version_of_one_source_is_found() {
-    assert_found_in_resharding(
-        Bug::OneSourceVersion,
-        &[],
-        workloads::of_versions,
-        &["got version"],
-    );
+    let run = |seed| run_with(seed, Resharding(Some(&[])), workloads::of_versions);
+    assert_found_by(Bug::OneSourceVersion, run, 0, &["got version"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn resharding_with_the_clock_of_one_source_is_found() {
-    let faults = &[(Stage::Copying, Fault::LateTargets), (Stage::Draining, Fault::LateSource)];
-    assert_found_in_resharding(
-        Bug::OneSourceClock,
-        faults,
-        workloads::of_expiry_at_switch,
-        &["reappeared"],
-    );
+    assert_found_by(Bug::OneSourceClock, run_late_steps, 0, &["reappeared"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn resharding_that_drops_the_fingerprint_of_a_merged_batch_is_found() {
-    let bug = Bug::MergedBatchWithoutFingerprint;
-    assert_found_in_resharding(bug, &[], workloads::of_per_shard_batches, &["unwritten"]);
+    let run = |seed| run_with(seed, Resharding(Some(&[])), workloads::of_per_shard_batches);
+    assert_found_by(Bug::MergedBatchWithoutFingerprint, run, 0, &["unwritten"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn resharding_that_reopens_a_source_without_the_fence_is_found() {
-    let faults = &[(Stage::TargetsOpen, Fault::StalledMetaGroup)];
-    assert_found_in_resharding(
-        Bug::ReopenWithoutFence,
-        faults,
-        workloads::of_versions,
-        &["got version"],
-    );
+    assert_found_by(Bug::ReopenWithoutFence, run_stalled_switches, 0, &["got version"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn resharding_that_ignores_the_time_lost_in_an_election_is_found() {
+    let extent = Resharding(Some(&[(Stage::CatchingUp, Fault::LaggingSuccessor)]));
+    let run = |seed| run_with(seed, extent, workloads::of_expiry_at_switch);
+    assert_found_by(Bug::UnmatchedOrigin, run, 0, &["expired early"]);
 }

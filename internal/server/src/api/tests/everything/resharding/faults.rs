@@ -34,6 +34,10 @@ pub(in super::super) enum Fault {
     LateSource,
     /// The targets take the next step late, while the sources keep serving.
     LateTargets,
+    /// Clients keep sending requests until a source closes, so that the drain finds transactions.
+    SustainedLoad,
+    /// A source elects a lagging follower, so that its clock loses time. The copy waits meanwhile.
+    LaggingSuccessor,
     NarrowLinks,
     DegradedNode,
     /// A node is down or isolated until after the switch.
@@ -56,6 +60,8 @@ const LOCAL_FAULTS: &[Fault] = &[
     Fault::StalledShard,
     Fault::LateSource,
     Fault::LateTargets,
+    Fault::SustainedLoad,
+    Fault::LaggingSuccessor,
     Fault::NarrowLinks,
     Fault::DegradedNode,
 ];
@@ -133,6 +139,8 @@ impl Operator<'_> {
             }
             Fault::LateSource => self.delay_last_source(resharding).await?,
             Fault::LateTargets => self.hold_targets().await,
+            Fault::SustainedLoad => self.sustain_load(resharding).await,
+            Fault::LaggingSuccessor => self.elect_lagging_follower(resharding).await,
             Fault::NarrowLinks => self.narrow_links(resharding).await?,
             Fault::DegradedNode => {
                 let fault =
@@ -228,6 +236,26 @@ impl Operator<'_> {
             pause_writes(routes, id, Admission::Reject, deadline).await.ok()
         });
         join_all(holds).await;
+    }
+
+    async fn elect_lagging_follower(&self, resharding: &Resharding<'_>) {
+        let cluster = self.cluster;
+        let Some(leader) = cluster.leader(resharding.random_source()) else { return };
+        cluster.network.stall(resharding.random_target());
+        for peer in cluster.present() {
+            cluster.network.set_delay(leader, peer, cluster.shape.election_timeout / 4);
+        }
+
+        self.world.sleep_ms(200..400).await;
+        self.pause(leader, 600..900).await;
+    }
+
+    async fn sustain_load(&self, resharding: &Resharding<'_>) {
+        let deadline = Instant::now() + Duration::from_millis(300);
+        while resharding.stage() < Stage::Closed && Instant::now() < deadline {
+            self.world.burst();
+            self.world.sleep_ms(10..20).await;
+        }
     }
 
     /// Limits the bandwidth of all nodes. If the links can carry the clients' load, the resharding

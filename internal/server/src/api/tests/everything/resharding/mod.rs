@@ -25,7 +25,7 @@ use super::deployment::Deployment;
 use super::lifecycle::{Extent, Operator};
 use super::run::{KEY_GROUPS, eventually, has_key_groups, random_history, random_shape, run_with};
 use super::world::{SplitSpan, World};
-use super::{Check, run_seeds, workloads};
+use super::{Check, run_seeds, run_subset_in, workloads};
 use crate::cluster::{Capability, ShardLayout};
 use crate::node::sim::{NodeIndex, Shape, Weather};
 use crate::shard::ChangeLogLimits;
@@ -195,4 +195,12 @@ impl Operator<'_> {
 fn layouts_change_under_faults() {
     let run = |seed| run_with(seed, Extent::Resharding(None), || workloads::of_resharding(seed));
     run_seeds("everything::resharding::layouts", SEEDS, run, RARE_EVENTS);
+}
+
+/// The copier stays on the former leader, and must notice the time that the source's clock has lost.
+#[test]
+#[ignore = "long"]
+fn elections_during_the_copy_shorten_no_ttl() {
+    let extent = Extent::Resharding(Some(&[(Stage::CatchingUp, Fault::LaggingSuccessor)]));
+    run_subset_in(extent, "everything::resharding::elections", &[], workloads::of_expiry_at_switch);
 }

@@ -38,7 +38,9 @@ impl Workload for ExpiryAtSwitch {
             world.sleep_ms(left_ms.saturating_sub(50)..=left_ms).await;
 
             let mut has_expired = false;
-            while world.is_splitting() && world.now().ms < expires_ms + POLLED_FOR_MS {
+            while (world.is_splitting() || !has_expired)
+                && world.now().ms < expires_ms + POLLED_FOR_MS
+            {
                 match client.get(&key).await {
                     Ok(Some(_)) if has_expired => {
                         return Err(format!("the expired key {key} reappeared"));
@@ -47,6 +49,7 @@ impl Workload for ExpiryAtSwitch {
                         return Err(format!("{key} expired early, before {expires_ms} ms"));
                     }
                     Ok(None) => has_expired = true,
+                    _ if world.now().ms > expires_ms && !world.is_splitting() => break,
                     _ => {}
                 }
                 world.sleep_ms(5..30).await;

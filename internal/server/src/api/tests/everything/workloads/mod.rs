@@ -176,7 +176,8 @@ pub(super) fn of_per_shard_batches() -> Vec<Box<dyn Workload>> {
 
 /// Like [`of_leases`], for cross-shard transactions.
 pub(super) fn of_transactions() -> Vec<Box<dyn Workload>> {
-    vec![Box::new(bank::Bank), Box::new(batches::Batches::default())]
+    let batches = || Box::new(batches::Batches::default());
+    vec![Box::new(bank::Bank), batches(), batches(), batches(), batches()]
 }
 
 /// Like [`of_leases`], for TTL updates, patches and queries.
