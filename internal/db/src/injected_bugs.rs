@@ -192,6 +192,8 @@ pub enum Bug {
     OneSourceVersion,
     /// The targets of a resharding align their clocks with the first source only.
     OneSourceClock,
+    /// A copier ignores the time that its source's clock has lost in an election.
+    UnmatchedOrigin,
     /// A resharding drops the fingerprint of a batch whose parts it merges into one target.
     MergedBatchWithoutFingerprint,
     /// A closed source reopens before the meta group has fenced the switch.

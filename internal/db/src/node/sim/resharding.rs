@@ -12,10 +12,11 @@ use super::cluster::{Cluster, Shape};
 use super::run::simulate;
 use super::scenarios::{PATIENCE, shape, wait};
 use crate::cluster::{ClusterState, ShardGroups, ShardLayout};
-use crate::command::Split;
+use crate::command::{Change, Split};
 use crate::node::{Node, ReshardingPhase, ReshardingProgress};
 use crate::prelude::*;
 use crate::raft::types::GroupId;
+use crate::state_machine::record::document_key;
 use crate::types::Version;
 
 const SOURCES: [GroupId; 2] = [GroupId(0), GroupId(1)];
@@ -54,6 +55,13 @@ async fn two_shards() -> Arc<Cluster> {
     wait("the version is decided", || cluster.state().is_some_and(|it| it.version >= 5)).await;
     put_all(&cluster, 1).await;
     cluster
+}
+
+/// Lets each node copy one key per second.
+fn throttle(cluster: &Cluster) {
+    for (_, running) in cluster.all_running() {
+        running.node.set_resharding_rate(NonZeroU64::new(VALUE_BYTES as u64).expect("not 0"));
+    }
 }
 
 async fn begin(cluster: &Cluster) -> ShardGroups {
@@ -107,9 +115,7 @@ fn is_any_source_closed(cluster: &Cluster) -> bool {
 fn throttled_copy_survives_elections_and_reports_progress_on_every_node() {
     simulate(1, async || {
         let cluster = two_shards().await;
-        for (_, running) in cluster.all_running() {
-            running.node.set_resharding_rate(NonZeroU64::new(VALUE_BYTES as u64).expect("not 0"));
-        }
+        throttle(&cluster);
         let targets = begin(&cluster).await;
         let started = Instant::now();
         reach(&cluster, |it| it.copied_keys > 0).await;
@@ -127,6 +133,45 @@ fn throttled_copy_survives_elections_and_reports_progress_on_every_node() {
         let progress = finish(&cluster, 2).await;
         assert_eq!((progress.restarts, progress.copied_keys, progress.total_keys), (0, KEYS, KEYS));
         assert!(started.elapsed() >= Duration::from_secs(KEYS / 2), "one key per second and node");
+    });
+}
+
+#[test]
+fn ttl_is_preserved_if_a_source_loses_time_in_an_election() {
+    simulate(1, async || {
+        let cluster = two_shards().await;
+        let leader = |group| {
+            cluster.running(cluster.leader(group).expect("a leader")).expect("up").replica(group)
+        };
+        throttle(&cluster);
+        let targets = begin(&cluster).await;
+        reach(&cluster, |it| it.copied_keys > 0).await;
+
+        // The successor continues from a timestamp that it applied late.
+        let source = owner(state(&cluster).current_groups(), "brief");
+        let copier = cluster.leader(source).expect("a leader");
+        let clock = leader(source).now();
+        let started = Instant::now();
+        for follower in (0..3).filter(|index| *index != copier) {
+            cluster.network.set_delay(copier, follower, Duration::from_millis(100));
+        }
+        cluster.propose(copier, source, Change::Tick, None, PATIENCE).await.expect("applied");
+        leader(source).step_down().await;
+        wait("a successor leads", || cluster.leader(source).is_some_and(|it| it != copier)).await;
+        cluster.network.heal();
+
+        let expiry = Instant::now() + Duration::from_mins(1);
+        let put = access::put_for("brief", 1, 60);
+        cluster.propose(copier, source, put, Some("brief"), PATIENCE).await.expect("stored");
+        let lost = started.elapsed().saturating_sub(leader(source).now().saturating_since(clock));
+        assert!(lost >= Duration::from_millis(100), "the source lost only {lost:?}");
+
+        reach(&cluster, |it| it.phase == ReshardingPhase::Switching).await;
+        let target = leader(owner(targets, "brief"));
+        let row = target.state().engine().get(&document_key(b"brief")).expect("reads");
+        let left = row.and_then(|it| it.expires_at).expect("a TTL").saturating_since(target.now());
+        assert_eq!(expiry.saturating_duration_since(Instant::now() + left), Duration::ZERO);
+        cluster.end().await;
     });
 }
 

@@ -121,6 +121,19 @@ impl Replica {
         }
     }
 
+    /// Returns the leader's time at some moment during the call. Unlike a follower's estimate, it
+    /// does not depend on replication lag. `None` if no leader responds with a certain reading.
+    pub(crate) async fn leader_time(&self) -> Option<Timestamp> {
+        let own = self.read_clock(None);
+        let reading = match self.leader()? {
+            Leader::Here => own,
+            Leader::There(leader, node) => {
+                self.request_reading(leader, &node, Timestamp::BEGINNING).await?
+            }
+        };
+        (reading.is_certain && reading.stamp >= own.stamp).then_some(reading.time)
+    }
+
     async fn sync_as_follower(&self, leader: ReplicaId, node: &NodeName) -> Option<()> {
         let clock = self.state.clock();
         let own = self.read_clock(None);

@@ -97,6 +97,7 @@ impl<'a> Attempt<'a> {
         self.reset().await?;
 
         let survey = Survey::sample_origins(node, self.plan).await?;
+        *self.fastest_clock.lock() = FastestClock::starting_at(0);
         if node.has_capability(Capability::SplitClock)
             && !injected_bugs::is(Bug::RelativeExpiryAtSplit)
         {
@@ -268,6 +269,11 @@ impl<'a> Attempt<'a> {
         self.commit_to_all(self.plan.targets, command.change).await?;
         self.catalog_generation.store(generation, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Returns how long the fastest clock still needs until `elapsed_ms` after its origin.
+    pub(super) fn time_until(&self, elapsed_ms: u64) -> Duration {
+        Duration::from_millis(elapsed_ms.saturating_sub(self.fastest_clock.lock().elapsed_ms()))
     }
 
     /// Advances the targets' clocks to at least `elapsed_ms` after their origins. The first call

@@ -9,15 +9,15 @@
 //!
 //! * The sources' origins are not sampled at the same instant. The coordinator therefore waits as
 //!   long as the sampling took before it advances the targets' clocks.
-//! * Clocks drift apart (`raft/clock.rs`), by seconds in a copy of an hour. A slower source therefore
-//!   keeps moving its origin back to match the [`FastestClock`], so a row suffers only the drift since
-//!   it was last copied.
+//! * Clocks drift apart (`raft/clock.rs`), by seconds in a copy of an hour, and lose time in elections.
+//!   Before each chunk, a slower source therefore moves its origin back to match the
+//!   [`FastestClock`], so a row suffers only the drift since it was last copied. An outdated reading of
+//!   a new leader's clock moves the origin too far, so the coordinator also waits for that excess.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::raft::clock::SLEW_DIVISOR;
 use crate::util::time::Timestamp;
 
 /// Returns the milliseconds from `start` to `end`; 0 if `end` is not later.
@@ -34,6 +34,10 @@ pub(super) fn millis(duration: Duration) -> u64 {
 pub(super) struct FastestClock(Option<(u64, Instant)>);
 
 impl FastestClock {
+    pub(super) fn starting_at(elapsed_ms: u64) -> Self {
+        Self(Some((elapsed_ms, Instant::now())))
+    }
+
     pub(super) fn observe(&mut self, elapsed_ms: u64) {
         if elapsed_ms > self.elapsed_ms() {
             self.0 = Some((elapsed_ms, Instant::now()));
@@ -49,13 +53,11 @@ impl FastestClock {
 pub(super) struct SourceOrigin {
     sampled: Timestamp,
     adjusted: Timestamp,
-    /// When the origin last moved or needed no move.
-    matched_at: Instant,
 }
 
 impl SourceOrigin {
-    pub(super) fn new(sampled: Timestamp) -> Self {
-        Self { sampled, adjusted: sampled, matched_at: Instant::now() }
+    pub(super) const fn new(sampled: Timestamp) -> Self {
+        Self { sampled, adjusted: sampled }
     }
 
     /// The time from which the lifetimes of rows are measured now. It never increases.
@@ -63,21 +65,22 @@ impl SourceOrigin {
         self.adjusted
     }
 
-    /// Moves the origin back so that `fastest_ms` have elapsed at `now`, and returns the time since
-    /// the sampled origin. Reporting the adjusted time instead would let errors accumulate.
-    ///
-    /// Only a leader's `now` is exact. A lagging follower would mistake its lag for drift, so it
-    /// moves the origin no faster than clocks can drift apart.
-    pub(super) fn follow(&mut self, fastest_ms: u64, now: Timestamp, is_exact: bool) -> u64 {
-        let behind_ms = fastest_ms.saturating_sub(millis_between(self.adjusted, now));
-        let drift_max_ms = millis(2 * self.matched_at.elapsed() / SLEW_DIVISOR);
-        let shift_ms = if is_exact { behind_ms } else { behind_ms.min(drift_max_ms) };
-
-        if shift_ms > 0 || behind_ms == 0 {
-            self.matched_at = Instant::now();
-        }
-        self.adjusted = Timestamp::from_millis(self.adjusted.as_millis().saturating_sub(shift_ms));
+    /// Returns the time since the sampled origin. Reporting the time since the adjusted origin would
+    /// let errors accumulate.
+    pub(super) const fn elapsed_ms(&self, now: Timestamp) -> u64 {
         millis_between(self.sampled, now)
+    }
+
+    /// Returns by how much less than `fastest_ms` have elapsed at `now`.
+    pub(super) const fn behind_ms(&self, fastest_ms: u64, now: Timestamp) -> u64 {
+        self.adjusted.as_millis().saturating_add(fastest_ms).saturating_sub(now.as_millis())
+    }
+
+    /// Moves the origin back so that `fastest_ms` have elapsed at `now`, which must be the leader's
+    /// time. A follower would mistake its lag for drift.
+    pub(super) const fn follow(&mut self, fastest_ms: u64, now: Timestamp) {
+        let adjusted = self.adjusted.as_millis().saturating_sub(self.behind_ms(fastest_ms, now));
+        self.adjusted = Timestamp::from_millis(adjusted);
     }
 }
 
@@ -86,6 +89,7 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
+    use crate::raft::clock::SLEW_DIVISOR;
 
     const NOON: u64 = 1_000_000_000;
 
@@ -95,27 +99,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn short_ttl_of_a_slow_source_survives_an_hour_of_drift() {
-        for is_exact in [true, false] {
-            let mut fastest = FastestClock::default();
-            let mut origin = SourceOrigin::new(at(0));
-            for millis in (250..=3_600_000).step_by(250) {
-                advance(Duration::from_millis(250)).await;
-                fastest.observe(origin.follow(fastest.elapsed_ms(), at(millis), is_exact));
-                fastest.observe(millis + millis / u64::from(SLEW_DIVISOR));
-            }
-
-            assert_eq!(fastest.elapsed_ms(), 3_603_600);
-            let lives_ms = millis_between(origin.adjusted(), at(3_601_000));
-            assert!((998..=1_000).contains(&(lives_ms - fastest.elapsed_ms())), "{lives_ms}");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn lag_of_a_follower_does_not_count_as_drift() {
+        let mut fastest = FastestClock::default();
         let mut origin = SourceOrigin::new(at(0));
-        advance(Duration::from_secs(10)).await;
+        for millis in (1_000..=3_600_000).step_by(1_000) {
+            advance(Duration::from_secs(1)).await;
+            fastest.observe(millis + millis / u64::from(SLEW_DIVISOR));
+            origin.follow(fastest.elapsed_ms(), at(millis));
+            fastest.observe(origin.elapsed_ms(at(millis)));
+        }
 
-        assert_eq!(origin.follow(10_000, at(2_000), false), 2_000);
-        assert_eq!(millis_between(origin.adjusted(), at(0)), 20);
+        assert_eq!(fastest.elapsed_ms(), 3_603_600);
+        assert_eq!(millis_between(origin.adjusted(), at(3_601_000)), 3_603_600 + 1_000);
     }
 }

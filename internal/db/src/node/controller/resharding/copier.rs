@@ -24,6 +24,7 @@ use crate::prelude::*;
 use crate::raft::blocking::offload;
 use crate::raft::replica::Replica;
 use crate::raft::state::changes::TrackingGuard;
+use crate::raft::types::LeaderId;
 use crate::state_machine::row_router::RowRouter;
 use crate::util::caching::without_caching;
 use crate::util::time::Timestamp;
@@ -76,6 +77,7 @@ pub(super) async fn run(node: &Node, job: &Job, source: &Source) -> Result<Infal
         chunk_bytes: CHUNK_BYTES_MIN,
         slowest_chunk: Duration::ZERO,
         long_rounds: 0,
+        matched_leader: None,
     };
     Box::pin(copier.scan()).await?;
     drop(permit);
@@ -107,6 +109,8 @@ struct Copier<'a> {
     /// The long rounds before the pending switch. The count is kept until that switch, because the
     /// backlog would otherwise grow again while the other copiers catch up.
     long_rounds: u32,
+    /// The latest leader to whose clock the origin was matched.
+    matched_leader: Option<LeaderId>,
 }
 
 impl Copier<'_> {
@@ -118,6 +122,7 @@ impl Copier<'_> {
 
         while let Some(start) = cursor {
             self.copy_changes_until(due, &start).await?;
+            self.match_origin().await?;
 
             let started = Instant::now();
             let reader = self.reader(self.chunk_bytes.min(rate.unwrap_or(usize::MAX)))?;
@@ -298,6 +303,7 @@ impl Copier<'_> {
 
     /// Copies the first of `keys`, and returns the rest.
     async fn copy_chunk(&mut self, mut keys: BTreeSet<Vec<u8>>) -> Result<BTreeSet<Vec<u8>>> {
+        self.match_origin().await?;
         let reader = self.reader(self.chunk_bytes)?;
         let (chunk, rest) = read(move || Ok((reader.look_up(&mut keys)?, keys))).await?;
         self.send(chunk).await?;
@@ -311,6 +317,43 @@ impl Copier<'_> {
             return Err(unusable(self.source, "was replaced"));
         }
         Ok(replica)
+    }
+
+    /// Moves the origin back by the time that the source's clock has lost (`clocks`). The writes of an
+    /// even later leader are tracked as changes, so they are copied again after the next match.
+    async fn match_origin(&mut self) -> Result<()> {
+        let Self { node, job, source, .. } = *self;
+        let origin = source.origin.as_ref().filter(|_| !injected_bugs::is(Bug::UnmatchedOrigin));
+        let Some(origin) = origin else { return Ok(()) };
+        let fastest_ms = || job.fastest_clock.lock().elapsed_ms();
+
+        let replica = self.replica()?;
+        let leader = replica.state().applied().map(|applied| applied.leader_id);
+        if self.matched_leader == leader {
+            // Drift is slow, so a correction may fail or fall short.
+            let before_ms = fastest_ms();
+            let is_behind = origin.lock().behind_ms(before_ms, replica.now()) > 0;
+            if is_behind && let Some(now) = replica.leader_time().await {
+                origin.lock().follow(before_ms, now);
+            }
+            return Ok(());
+        }
+
+        let round_trip_max = node.settings.election_timeout;
+        let deadline = Instant::now() + round_trip_max * rpc::SILENCE_TIMEOUTS;
+        while Instant::now() < deadline {
+            // Writes pause for as long as the reading is outdated, so a slow response is discarded.
+            let started = Instant::now();
+            if let Some(now) = replica.leader_time().await
+                && started.elapsed() <= round_trip_max
+            {
+                origin.lock().follow(fastest_ms(), now);
+                self.matched_leader = leader;
+                return Ok(());
+            }
+            sleep(ROUND_INTERVAL).await;
+        }
+        Err(unusable(source, "cannot read its leader's clock"))
     }
 
     fn origin(&self) -> Option<Timestamp> {

@@ -12,7 +12,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::clocks::SourceOrigin;
+use super::clocks::{FastestClock, SourceOrigin, millis};
 use super::messages::{Assignment, CopyReport, Goal};
 use super::{Plan, copier, rpc, run_all, superseded, until_state};
 use crate::error::{Error, Reason, Result};
@@ -69,6 +69,8 @@ pub(super) struct Job {
     pub(super) scans: Semaphore,
     pub(super) chunks: Semaphore,
     pub(super) tracking: Arc<TrackingBudget>,
+    /// This node's estimate, which keeps running if the coordinator's polls are late.
+    pub(super) fastest_clock: Mutex<FastestClock>,
     pub(super) rate: Option<NonZeroU64>,
     /// The time by which the rate allows all bytes that were scanned so far.
     throttled_until: Mutex<Instant>,
@@ -138,9 +140,11 @@ pub(super) async fn run(node: &Node) {
 impl Job {
     fn new(node: &Node, plan: Plan, attempt: u64, assignment: Assignment) -> Result<Self> {
         let routes = node.routes_of(plan.sources);
+        let age_ms = millis(node.settings.clock.steady()).saturating_sub(assignment.steady_ms);
         let source = |(position, origin): (u32, Option<u64>)| {
             let route = Arc::clone(routes.get(position as usize)?);
-            let origin = origin.map(Timestamp::from_millis).map(SourceOrigin::new).map(Mutex::new);
+            let origin = origin.map(Timestamp::from_millis);
+            let origin = origin.map(|sampled| Mutex::new(SourceOrigin::new(sampled)));
             Some(Source { position, route, origin, report: Mutex::default() })
         };
         let sources: Option<Vec<_>> = assignment.origins.into_iter().map(source).collect();
@@ -152,6 +156,7 @@ impl Job {
             scans: Semaphore::new(SCANS_MAX),
             chunks: Semaphore::new(CHUNKS_MAX),
             tracking: Arc::default(),
+            fastest_clock: Mutex::new(FastestClock::starting_at(age_ms)),
             rate: node.resharder.rate.get().copied(),
             throttled_until: Mutex::new(Instant::now()),
             goal: Mutex::default(),
@@ -200,12 +205,14 @@ impl Job {
         *until
     }
 
-    /// Adjusts the origins to the `fastest_ms` that have elapsed on any shard, and reports.
+    /// Records the `fastest_ms` that have elapsed on any shard, and reports.
     pub(super) fn poll(&self, fastest_ms: u64) -> Result<CopyReport> {
+        self.fastest_clock.lock().observe(fastest_ms);
+
         for source in &self.sources {
             if let (Some(origin), Some(replica)) = (&source.origin, source.route.local_replica()) {
-                let is_exact = replica.serving_term().is_some();
-                let elapsed_ms = origin.lock().follow(fastest_ms, replica.now(), is_exact);
+                let elapsed_ms = origin.lock().elapsed_ms(replica.now());
+                self.fastest_clock.lock().observe(elapsed_ms);
                 source.report.lock().elapsed_ms = elapsed_ms;
             }
         }

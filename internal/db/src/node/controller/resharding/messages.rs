@@ -58,6 +58,9 @@ pub(super) struct Assignment {
     pub(super) process: String,
     /// The origin of each source by position, in milliseconds. `None` below cluster version 3.
     pub(super) origins: BTreeMap<u32, Option<u64>>,
+    /// The node's [`SourceReport::steady_ms`] when it sampled the origins.
+    #[serde(default)]
+    pub(super) steady_ms: u64,
 }
 
 /// A stage that all copiers must reach. Goals only increase within an attempt.
@@ -89,6 +92,9 @@ pub(super) struct SourceReport {
     pub(super) newest: u64,
     pub(super) is_receiving: bool,
     pub(super) now_ms: u64,
+    /// The node's monotonic clock at `now_ms`.
+    #[serde(default)]
+    pub(super) steady_ms: u64,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::clocks::millis_between;
+use super::clocks::{millis, millis_between};
 use super::messages::{Assignment, Request, Response, SourceReport, TargetsReport};
 use super::{Plan, rpc};
 use crate::cluster::{NodeName, ShardGroups};
@@ -66,7 +66,8 @@ impl Survey {
     pub(super) fn assignments(self, has_origins: bool) -> BTreeMap<NodeName, Assignment> {
         let mut assignments = BTreeMap::new();
         for (position, (leader, process, report)) in self.sources {
-            let empty = Assignment { process, origins: BTreeMap::new() };
+            let empty =
+                Assignment { process, origins: BTreeMap::new(), steady_ms: report.steady_ms };
             let assignment = assignments.entry(leader).or_insert(empty);
             assignment.origins.insert(position, has_origins.then_some(report.now_ms));
         }
@@ -145,6 +146,7 @@ pub(super) async fn led_sources(
             newest: mark.map_or(0, |mark| mark.attempt),
             is_receiving: mark.is_some_and(|mark| mark.parts.is_some()),
             now_ms: replica.now().as_millis(),
+            steady_ms: millis(node.settings.clock.steady()),
         })
     });
     join_all(reports).await.into_iter().flatten().collect()

@@ -135,8 +135,9 @@ impl<'a> Switch<'a> {
             let steps = attempt.step_sources(Split::Close { attempt: self.number });
             let ((), report) = try_join(steps, attempt.reach(self.goal(Stage::Closed))).await?;
 
-            if !spread.is_zero() {
-                sleep(spread).await;
+            let wait = spread + attempt.time_until(report.closed_ms);
+            if !wait.is_zero() {
+                sleep(wait).await;
             }
             try_join(attempt.align_clocks(report.closed_ms), attempt.send_catalog()).await?;
             Ok(Version(report.last_version))
