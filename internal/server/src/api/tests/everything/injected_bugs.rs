@@ -49,7 +49,7 @@ fn batch_before_the_version_is_loaded_is_found() {
 #[test]
 #[ignore = "long"]
 fn torn_batch_at_the_split_is_found() {
-    assert_found_by(Bug::TornBatchAtSplit, run_busy_drains, 0, &["is torn"]);
+    assert_found_by(Bug::TornBatchAtSplit, run_busy_drains, 1, &["is torn"]);
 }
 
 #[test]
@@ -254,7 +254,7 @@ fn resharding_scenarios_pass_without_a_bug() {
 #[test]
 #[ignore = "long"]
 fn resharding_that_closes_with_a_prepared_transaction_is_found() {
-    assert_found_by(Bug::CloseWithPreparedTxn, run_busy_drains, 0, &["is torn"]);
+    assert_found_by(Bug::CloseWithPreparedTxn, run_busy_drains, 1, &["is torn"]);
 }
 
 #[test]
