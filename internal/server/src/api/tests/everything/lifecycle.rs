@@ -251,9 +251,14 @@ impl<'a> Operator<'a> {
 
     /// Removes one or two nodes.
     async fn shrink(&mut self) -> Check {
+        self.remove_nodes(self.world.random(1..=2)).await
+    }
+
+    /// Removes `count` random nodes, and waits until the cluster has settled.
+    pub(super) async fn remove_nodes(&mut self, count: u32) -> Check {
         let (client, cluster) = (self.client, self.cluster);
         let mut remaining = cluster.present();
-        for _ in 0..self.world.random(1..=2) {
+        for _ in 0..count {
             let name = cluster.name(remaining.remove(self.world.random(0..remaining.len())));
             let removed = client.until_ok(("remove", name), async || {
                 // An attempt with an unknown outcome may have removed the node.
@@ -274,7 +279,7 @@ impl<'a> Operator<'a> {
     }
 
     /// Wipes a node's disk, and lets the node rejoin under its name.
-    async fn renew(&mut self) -> Check {
+    pub(super) async fn renew(&mut self) -> Check {
         // Wait until the meta group can keep its quorum after losing any one node.
         eventually(|| {
             let nodes = self.cluster.all_running().into_iter();

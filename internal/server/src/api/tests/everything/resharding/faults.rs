@@ -45,6 +45,10 @@ pub(in super::super) enum Fault {
     /// All clocks jump, or all nodes restart with wrong clocks.
     WrongClocks,
     Join,
+    /// A node is removed. A cluster of three first gets a new node.
+    Removal,
+    /// A node loses its disk, and rejoins.
+    Wipe,
     /// A few of the nemesis's faults, such as disk errors, message loss and power failures.
     Random,
 }
@@ -162,6 +166,17 @@ impl Operator<'_> {
                 }
             }
             Fault::Join => self.admit_spare().await?,
+            Fault::Removal => {
+                if cluster.present().len() <= 3 {
+                    self.admit_spare().await?;
+                }
+                Box::pin(self.remove_nodes(1)).await?;
+            }
+            Fault::Wipe => {
+                Box::pin(self.renew()).await?;
+                // A second wipe before the replicas are rebuilt could destroy a quorum.
+                self.await_erased().await?;
+            }
             Fault::Random => self.disturb().await,
         }
 

@@ -204,3 +204,22 @@ fn elections_during_the_copy_shorten_no_ttl() {
     let extent = Extent::Resharding(Some(&[(Stage::CatchingUp, Fault::LaggingSuccessor)]));
     run_subset_in(extent, "everything::resharding::elections", &[], workloads::of_expiry_at_switch);
 }
+
+#[test]
+#[ignore = "long"]
+fn members_leave_or_lose_their_disks() {
+    const SCRIPTS: [&[AimedFault]; 6] = [
+        &[(Stage::Copying, Fault::Removal)],
+        &[(Stage::Copying, Fault::Wipe)],
+        &[(Stage::Closed, Fault::Removal)],
+        &[(Stage::Closed, Fault::Wipe)],
+        &[(Stage::Planned, Fault::Removal)],
+        &[(Stage::Planned, Fault::Wipe)],
+    ];
+
+    let run = |seed: u64| {
+        let script = SCRIPTS[usize::try_from(seed).unwrap_or_default() % SCRIPTS.len()];
+        run_with(seed, Extent::Resharding(Some(script)), workloads::of_versions)
+    };
+    run_seeds("everything::resharding::members", 2, run, &[]);
+}
