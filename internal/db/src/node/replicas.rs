@@ -158,13 +158,19 @@ impl Node {
         let replica =
             Replica::start(id, replica_id, log, state, self.settings.clone(), mode).await?;
 
+        self.attach(replica);
+        Ok(())
+    }
+
+    /// Makes `replica` this node's replica of its group.
+    fn attach(&self, replica: Arc<Replica>) {
+        let id = replica.group();
         if let Some(route) = self.route(id) {
             route.set_local_replica(Some(Arc::clone(&replica)));
         }
         let mut replicas = (**self.replicas.load()).clone();
         replicas.insert(id, replica);
         self.replicas.store(Arc::new(replicas));
-        Ok(())
     }
 
     /// Creates and erases replicas until the node stops.
@@ -366,7 +372,7 @@ impl Node {
         if replica.is_new() && founding.voters.contains_key(&replica.id()) {
             let first = founding.voters.first_key_value().map(|(replica, _)| *replica);
             if self.is_due(work, GroupId::META, first == Some(replica.id())) {
-                replica.found(founding.voters.clone()).await?;
+                self.initialize(&replica, founding.voters.clone()).await?;
             }
         } else {
             work.new_since.remove(&GroupId::META);
@@ -395,8 +401,19 @@ impl Node {
         }
         let preferred = state.planned(ShardId(id.0)).first() == Some(&self.settings.node);
         if self.is_due(work, id, preferred) {
-            replica.found(shard.voters.clone()).await?;
+            self.initialize(&replica, shard.voters.clone()).await?;
         }
+        Ok(())
+    }
+
+    /// Gives a new replica the initial voters of its group.
+    async fn initialize(&self, replica: &Replica, voters: Replicas) -> Result<()> {
+        if !replica.is_bootstrap_stalled() {
+            return replica.found(voters).await;
+        }
+
+        logging::info!(group = %replica.group(), "completing an interrupted bootstrap");
+        self.attach(Box::pin(replica.restart_with_voters(voters)).await?);
         Ok(())
     }
 

@@ -142,7 +142,9 @@ impl Invariants {
         let Some(replica) = running.find_replica(group) else { return Ok(()) };
         let metrics = replica.metrics();
         let fs = self.cluster.fs(node);
+        // A replica that its node is restarting has stopped, but has not failed.
         if let Err(fatal) = &metrics.running_state
+            && replica.failure().is_some()
             && fs.faults_struck() == 0
             && !fs.crashed()
         {

@@ -236,3 +236,33 @@ fn resharding_waits_for_a_restore_into_any_source() {
         finish(&cluster, 2).await;
     });
 }
+
+#[test]
+fn target_elects_another_leader_if_its_first_leader_replicated_nothing() {
+    simulate(1, async || {
+        let cluster = two_shards().await;
+        let meta_leader = cluster.leader(GroupId::META).expect("a leader");
+        let first = (meta_leader + 1) % 3;
+        let others = [meta_leader, (meta_leader + 2) % 3];
+
+        // The other nodes must have their replicas by the time that they are asked to vote.
+        for other in others {
+            cluster.network.set_delay(first, other, cluster.shape.election_timeout / 2);
+        }
+        let targets = begin(&cluster).await;
+        let target =
+            targets.ids().find(|id| state(&cluster).planned(*id)[0] == *cluster.name(first));
+        let target = GroupId(target.expect("each node leads a target").0);
+        cluster.network.stall(target);
+
+        let has_only_voted = |index: &NodeIndex| {
+            let replica = node(&cluster, *index).replica(target);
+            replica.is_some_and(|it| it.is_new() && it.vote_term() > 0)
+        };
+        wait("the other replicas vote", || others.iter().all(has_only_voted)).await;
+        cluster.crash(first, false);
+        cluster.network.heal();
+
+        finish(&cluster, 1).await;
+    });
+}

@@ -13,6 +13,7 @@
 //! | leader tracking and leadership transfer | `leadership`, `transfer` |
 //! | lease waivers and early elections | `failover` |
 //! | agreeing on the group's time after a restart or an election | `clock_sync` |
+//! | completing an interrupted bootstrap | `bootstrap` |
 //! | withholding votes after a restart | `quarantine` |
 //! | degraded nodes and full disks | `degraded`, `full_disks` |
 //! | heartbeats | `heartbeat` |
@@ -55,6 +56,7 @@
 //! restart. [`Replica::stop`] stops all of them.
 
 mod batched_reads;
+mod bootstrap;
 pub(crate) mod clock_sync;
 pub(crate) mod degraded;
 mod disk_admission;
