@@ -546,11 +546,16 @@ impl Cluster {
         };
         let (crashed, process) = (CancellationToken::new(), Process::default());
         let downtime = *self.downtime.lock();
+
+        // As in the server, requests wait in the initial shard's route until the node has a state.
+        // Without that route, a restarted node would ignore the key groups until then.
+        let has_initial_route = self.shape.whole || self.shape.key_groups.is_some();
+        let groups = (0..self.shape.groups + u32::from(has_initial_route)).map(GroupId);
         let node = Node::start_with(
             downtime,
             self.shape.etcd,
             NodeOptions {
-                routes: self.configured_groups().map(ShardRoute::new).collect(),
+                routes: groups.map(ShardRoute::new).collect(),
                 origin: self.origin(index),
                 is_alone: self.present().len() == 1,
                 log: Arc::clone(&log),
