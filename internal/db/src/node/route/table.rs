@@ -336,7 +336,7 @@ pub impl ShardRoute {
     }
 
     /// True if a request should expect a switch. This is only a hint, because a node can learn of a
-    /// resharding and of its switch at once.
+    /// resharding and of its switch in the same update.
     fn may_retire(&self) -> bool {
         self.layouts().is_none_or(|Layouts { current, next }| {
             next.is_some() || current.is_initial() || !current.contains(self.shard_id())

@@ -140,7 +140,7 @@ impl CostModel {
         real(self.mix.writes.total.max(1)) * self.skewed(share) + transactions * share
     }
 
-    /// Returns the requests that clients routed to the leader, without those that reached it by chance.
+    /// Returns the requests that clients routed to the leader, excluding chance arrivals.
     fn routed(&self, arrivals: Arrivals) -> f64 {
         above_chance(arrivals.at_leader, arrivals.total, self.nodes)
     }
