@@ -26,12 +26,14 @@ func TestACallThatWasCutOffWaitsForItsNodeAsLongAsItMay(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer client.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), 3*unreachableMax)
+	// A call ends early if its next backoff would pass the deadline, or if short backoffs use up its retries.
+	client.random = func(bound time.Duration) time.Duration { return bound / 2 }
+	ctx, cancel := context.WithTimeout(context.Background(), unreachableMax+waitMax)
 	defer cancel()
 	begun := time.Now()
 	_, err = client.Put(ctx, "a", 1)
 	mustBe(t, err, ErrOutcomeUnknown)
-	if took := time.Since(begun); took < unreachableMax {
+	if took := time.Since(begun); took < 2*unreachableMax {
 		t.Errorf("given up after %v", took)
 	}
 }
