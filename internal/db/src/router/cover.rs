@@ -4,6 +4,9 @@
 //! node therefore computes the covers of all nodes from the same placement, with a cost that grows
 //! with the square of a node's load, and keeps its own cover.
 //!
+//! With a single shard, any fixed choice would add all of a node's reads to one replica, so the
+//! cover is chosen round-robin instead.
+//!
 //! A cover is only the first choice: `gather.rs` tries the other replicas if a node fails.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,6 +49,8 @@ struct State {
     hosts: Vec<BTreeSet<NodeName>>,
     valid_until: Option<Instant>,
     avoided_until: BTreeMap<NodeName, Instant>,
+    /// The round-robin position among the hosts of a single shard.
+    turn: usize,
 }
 
 impl CoverCache {
@@ -77,6 +82,12 @@ impl CoverCache {
                 state.cover = choose(own, &hosts);
                 state.hosts = hosts;
             }
+        }
+
+        // The only shard has a usable host, and that host is not this node.
+        if matches!(*state.cover, [Some(_)]) {
+            state.turn = (state.turn + 1) % state.hosts[0].len();
+            return Arc::new([state.hosts[0].iter().nth(state.turn).cloned()]);
         }
 
         Arc::clone(&state.cover)

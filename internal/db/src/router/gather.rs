@@ -151,7 +151,8 @@ impl Router {
     }
 
     /// Returns the cover if a read of that many `shards` should use it. A leader has the lowest
-    /// latency, because it need not wait for the commit index, but fewer peers mean fewer messages.
+    /// latency, because it need not wait for the commit index, but the cover spreads the load and
+    /// needs fewer messages.
     fn cover_for(
         &self,
         request: &ReadRequest,
@@ -161,7 +162,6 @@ impl Router {
     ) -> Option<Cover> {
         let route = self.base_route();
         let is_worthwhile = match request {
-            _ if slices.count == 1 => false,
             ReadRequest::Page { .. } if shards > 1 => true,
             ReadRequest::Page { .. } | ReadRequest::Documents(_) => route.has_many_reads(),
             _ => false,

@@ -149,9 +149,12 @@ impl ShardRoute {
         request: Bytes,
         limit: Duration,
     ) -> Result<Result<Bytes, Failure>> {
-        let Some(scheduler) = self.read_scheduler.get().filter(|it| it.is_enabled()) else {
+        let scheduler = self.read_scheduler.get();
+        let _counted = scheduler.map(|it| it.count_read());
+        let Some(scheduler) = scheduler.filter(|it| it.is_enabled() || it.is_busy()) else {
             return Ok(self.ask(node, request, limit)?.await);
         };
+
         let (message, traced) = encode_ask(&self.active()?.settings, request);
         let reply = scheduler.forward(node, message, traced, limit).await;
         Ok(reply.and_then(|reply| decode_reply(&reply)))

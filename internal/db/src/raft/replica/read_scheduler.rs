@@ -9,7 +9,8 @@
 //! waits for the responses to an earlier round. Time affects only batching, and no guarantee.
 //!
 //! A read that the scheduler does not confirm promptly falls back to its group's own rounds
-//! (`reads.rs`), which wait for elections and report errors. A single shard uses only those.
+//! (`reads.rs`), which wait for elections and report errors. A single shard uses only those, and
+//! its forwarded reads use the scheduler only while the node is busy.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -65,7 +66,7 @@ struct Load {
 }
 
 /// Counts a read in [`Load`] until it is dropped.
-struct LoadGuard<'a>(&'a Load);
+pub(crate) struct LoadGuard<'a>(&'a Load);
 
 impl<'a> LoadGuard<'a> {
     fn new(load: &'a Load) -> Self {
@@ -138,7 +139,7 @@ impl ReadScheduler {
         Arc::new(Self { jobs, load, is_enabled: AtomicBool::new(false) })
     }
 
-    /// Sets whether reads use the scheduler, which pays off only with several shards.
+    /// Sets whether all reads use the scheduler, which pays off only with several shards.
     pub(crate) fn set_enabled(&self, is_enabled: bool) {
         self.is_enabled.store(is_enabled, Ordering::Relaxed);
     }
@@ -149,7 +150,17 @@ impl ReadScheduler {
 
     /// True if the node has recently had many concurrent reads.
     pub(crate) fn is_busy(&self) -> bool {
-        self.is_enabled() && self.load.is_busy.load(Ordering::Relaxed)
+        if self.is_enabled() {
+            self.load.is_busy.load(Ordering::Relaxed)
+        } else {
+            // The flag may be outdated, because only a round updates it.
+            self.load.reads.load(Ordering::Relaxed) >= BUSY_READS
+        }
+    }
+
+    /// Counts a forwarded read towards [`Self::is_busy`] until the guard is dropped.
+    pub(crate) fn count_read(&self) -> LoadGuard<'_> {
+        LoadGuard::new(&self.load)
     }
 
     /// Returns the read indexes of `replicas`, from checks that start after this call.
@@ -180,7 +191,6 @@ impl ReadScheduler {
         traced: Bytes,
         limit: Duration,
     ) -> Result<Bytes, Failure> {
-        let _counted = LoadGuard::new(&self.load);
         let (response, received) = oneshot::channel();
         let deadline = Instant::now() + limit;
         let read = ForwardedRead { node: node.clone(), message, traced, deadline, response };

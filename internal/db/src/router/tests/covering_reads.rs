@@ -1,4 +1,4 @@
-//! Tests that ranges, and Gets under load, go to few nodes.
+//! Tests that ranges, and Gets under load, go to few nodes and load them evenly.
 
 use std::collections::BTreeSet;
 
@@ -59,6 +59,41 @@ fn busy_node_forwards_all_gets_to_one_peer() {
             join_all(gets).await;
         }
         assert_eq!(BTreeSet::from_iter(nodes.take_receivers()).len(), 1);
+        nodes.end().await;
+    });
+}
+
+#[test]
+fn busy_node_spreads_the_reads_of_a_single_shard_over_its_healthy_replicas() {
+    simulate(1, async || {
+        let nodes = Nodes::start(Shape { founders: 4, groups: 1, ..wide() }, 1).await;
+        nodes.one_each("k").await;
+        let shard = ShardId(0);
+        let leader = nodes.leader(shard);
+        let reader = nodes.node_without_replica(shard);
+        let replicas = nodes.asked_by(reader, shard);
+        let router = nodes.router(reader);
+        let receivers_of = async |reads: usize| {
+            nodes.take_requests();
+            let counts = join_all((0..reads).map(|_| count_keys(&router))).await;
+            assert_eq!(counts, vec![1; reads]);
+            nodes.take_receivers()
+        };
+
+        let receivers = receivers_of(240).await;
+        for replica in &replicas {
+            let share = receivers.iter().filter(|it| *it == replica).count();
+            assert!((60..=100).contains(&share), "node {replica} served {share} of 240 reads");
+        }
+
+        let receivers = receivers_of(4).await;
+        assert_eq!(receivers, [replicas[0]; 4], "few reads all go to the preferred replica");
+
+        let failing = *replicas[1..].iter().find(|it| **it != leader).expect("two followers");
+        nodes.alter_responses(move |node, _, it| if node == failing { it.slice(..1) } else { it });
+        for is_asked in [true, false] {
+            assert_eq!(receivers_of(240).await.contains(&failing), is_asked);
+        }
         nodes.end().await;
     });
 }
