@@ -129,8 +129,8 @@ impl ReadHandle {
 
     /// Rejects a read if a split or restore has closed the shard, unless the read allows stale
     /// data. Callers repeat this check after reading, in case the shard was closed meanwhile. The
-    /// time that a closed shard uses for TTL checks runs ahead of that of its child shards, so a
-    /// key could appear expired here while it is still live in a child shard.
+    /// time that a closed shard uses for TTL checks runs ahead of that of its targets, so a
+    /// key could appear expired here while it is still live in a target.
     ///
     /// # Errors
     ///

@@ -128,7 +128,7 @@ type AdminServiceClient interface {
 	// some nodes run an older release than others.
 	FinishUpgrade(ctx context.Context, in *FinishUpgradeRequest, opts ...grpc.CallOption) (*FinishUpgradeResponse, error)
 	// Changes the shard count, up or down, by copying all data into new shards and then switching to
-	// them. Returns at once. GetClusterHealth reports the progress, and the same request with
+	// them. Returns immediately. GetClusterHealth reports the progress, and the same request with
 	// `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
 	// down or lacks disk space, the node is standalone, another resharding is running, or the request
 	// contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
@@ -136,7 +136,7 @@ type AdminServiceClient interface {
 	SplitCluster(ctx context.Context, in *SplitClusterRequest, opts ...grpc.CallOption) (*SplitClusterResponse, error)
 	// Starts a consistency check: the replicas of each shard compare hashes of their state and verify
 	// their block checksums. Replicas that differ from the majority or are corrupt are replaced.
-	// Returns at once; poll GetCheck for the results. If the same check is already running on this
+	// Returns immediately; poll GetCheck for the results. If the same check is already running on this
 	// node, returns that one. FAILED_PRECONDITION below cluster version 3.
 	StartCheck(ctx context.Context, in *StartCheckRequest, opts ...grpc.CallOption) (*StartCheckResponse, error)
 	// Returns the results of a consistency check so far. Any node serves it. FAILED_PRECONDITION if
@@ -754,7 +754,7 @@ type AdminServiceServer interface {
 	// some nodes run an older release than others.
 	FinishUpgrade(context.Context, *FinishUpgradeRequest) (*FinishUpgradeResponse, error)
 	// Changes the shard count, up or down, by copying all data into new shards and then switching to
-	// them. Returns at once. GetClusterHealth reports the progress, and the same request with
+	// them. Returns immediately. GetClusterHealth reports the progress, and the same request with
 	// `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
 	// down or lacks disk space, the node is standalone, another resharding is running, or the request
 	// contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
@@ -762,7 +762,7 @@ type AdminServiceServer interface {
 	SplitCluster(context.Context, *SplitClusterRequest) (*SplitClusterResponse, error)
 	// Starts a consistency check: the replicas of each shard compare hashes of their state and verify
 	// their block checksums. Replicas that differ from the majority or are corrupt are replaced.
-	// Returns at once; poll GetCheck for the results. If the same check is already running on this
+	// Returns immediately; poll GetCheck for the results. If the same check is already running on this
 	// node, returns that one. FAILED_PRECONDITION below cluster version 3.
 	StartCheck(context.Context, *StartCheckRequest) (*StartCheckResponse, error)
 	// Returns the results of a consistency check so far. Any node serves it. FAILED_PRECONDITION if

@@ -390,7 +390,7 @@ class AdminServiceServicer(object):
 
     def SplitCluster(self, request, context):
         """Changes the shard count, up or down, by copying all data into new shards and then switching to
-        them. Returns at once. GetClusterHealth reports the progress, and the same request with
+        them. Returns immediately. GetClusterHealth reports the progress, and the same request with
         `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
         down or lacks disk space, the node is standalone, another resharding is running, or the request
         contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
@@ -403,7 +403,7 @@ class AdminServiceServicer(object):
     def StartCheck(self, request, context):
         """Starts a consistency check: the replicas of each shard compare hashes of their state and verify
         their block checksums. Replicas that differ from the majority or are corrupt are replaced.
-        Returns at once; poll GetCheck for the results. If the same check is already running on this
+        Returns immediately; poll GetCheck for the results. If the same check is already running on this
         node, returns that one. FAILED_PRECONDITION below cluster version 3.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)

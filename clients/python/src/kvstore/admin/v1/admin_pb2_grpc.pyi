@@ -157,7 +157,7 @@ class AdminServiceStub:
         kvstore.admin.v1.admin_pb2.SplitClusterResponse,
     ]
     """Changes the shard count, up or down, by copying all data into new shards and then switching to
-    them. Returns at once. GetClusterHealth reports the progress, and the same request with
+    them. Returns immediately. GetClusterHealth reports the progress, and the same request with
     `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
     down or lacks disk space, the node is standalone, another resharding is running, or the request
     contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
@@ -170,7 +170,7 @@ class AdminServiceStub:
     ]
     """Starts a consistency check: the replicas of each shard compare hashes of their state and verify
     their block checksums. Replicas that differ from the majority or are corrupt are replaced.
-    Returns at once; poll GetCheck for the results. If the same check is already running on this
+    Returns immediately; poll GetCheck for the results. If the same check is already running on this
     node, returns that one. FAILED_PRECONDITION below cluster version 3.
     """
 
@@ -509,7 +509,7 @@ class AdminServiceAsyncStub:
         kvstore.admin.v1.admin_pb2.SplitClusterResponse,
     ]
     """Changes the shard count, up or down, by copying all data into new shards and then switching to
-    them. Returns at once. GetClusterHealth reports the progress, and the same request with
+    them. Returns immediately. GetClusterHealth reports the progress, and the same request with
     `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
     down or lacks disk space, the node is standalone, another resharding is running, or the request
     contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
@@ -522,7 +522,7 @@ class AdminServiceAsyncStub:
     ]
     """Starts a consistency check: the replicas of each shard compare hashes of their state and verify
     their block checksums. Replicas that differ from the majority or are corrupt are replaced.
-    Returns at once; poll GetCheck for the results. If the same check is already running on this
+    Returns immediately; poll GetCheck for the results. If the same check is already running on this
     node, returns that one. FAILED_PRECONDITION below cluster version 3.
     """
 
@@ -897,7 +897,7 @@ class AdminServiceServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[kvstore.admin.v1.admin_pb2.SplitClusterResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.SplitClusterResponse]]:
         """Changes the shard count, up or down, by copying all data into new shards and then switching to
-        them. Returns at once. GetClusterHealth reports the progress, and the same request with
+        them. Returns immediately. GetClusterHealth reports the progress, and the same request with
         `dry_run` reports whether the change is complete. Idempotent. FAILED_PRECONDITION if a node is
         down or lacks disk space, the node is standalone, another resharding is running, or the request
         contradicts the nodes' settings. Below cluster version 5, only the initial shard can be split,
@@ -912,7 +912,7 @@ class AdminServiceServicer(metaclass=abc.ABCMeta):
     ) -> typing.Union[kvstore.admin.v1.admin_pb2.StartCheckResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.StartCheckResponse]]:
         """Starts a consistency check: the replicas of each shard compare hashes of their state and verify
         their block checksums. Replicas that differ from the majority or are corrupt are replaced.
-        Returns at once; poll GetCheck for the results. If the same check is already running on this
+        Returns immediately; poll GetCheck for the results. If the same check is already running on this
         node, returns that one. FAILED_PRECONDITION below cluster version 3.
         """
 
