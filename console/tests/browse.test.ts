@@ -357,7 +357,7 @@ test("a folder with a million keys opens promptly, and can be searched", async (
     await button(page, "Previous page").click();
     await shows(page, numbered(0, 100));
     await folder(page, "many/zone/").waitFor();
-    await page.getByText("100,000+ keys").waitFor();
+    await page.getByText("1,000,000+ keys").waitFor();
     await button(page, "Count exactly").click();
     await page.getByText("1,000,001 keys").waitFor();
 

@@ -78,7 +78,7 @@ export class Folders {
   /** Schedules a refresh of the reads that a change to this key may have outdated. */
   invalidate(key: string, removed: boolean): void {
     for (const [prefix, count] of this.#counts) {
-      // A lower bound such as "100,000+" is too expensive to follow.
+      // A lower bound such as "1,000,000+" is too expensive to follow.
       if (key.startsWith(prefix) && !count.shown?.token) {
         this.#schedule(count);
       }
