@@ -42,11 +42,30 @@ func runRound(s *session, g *generator) {
 		randomWatches(s, g)
 
 		if g.percent(60) {
-			s.compact(&pb.CompactionRequest{Revision: g.revision(), Physical: g.percent(50)})
+			request := &pb.CompactionRequest{Revision: g.revision(), Physical: g.percent(50)}
+			if !s.recreatesKey(request.Revision) {
+				s.compact(request)
+			}
 		}
 		s.requireSameState()
 	}
 	s.t.Logf("%d comparisons up to revision %d", s.comparisons, s.revision())
+}
+
+// recreatesKey reports whether an uncompacted revision deleted a key and then put it again. If etcd is compacted at such a
+// revision, it keeps the tombstone instead of the new value, and exits at the next read of the key.
+func (s *session) recreatesKey(revision int64) bool {
+	if revision <= max(s.compacted, 1) || revision > s.revision() {
+		return false
+	}
+
+	created := s.get(&pb.RangeRequest{Key: everything, RangeEnd: everything, Revision: revision, MinCreateRevision: revision})
+	for _, kv := range created.GetKvs() {
+		if s.get(&pb.RangeRequest{Key: kv.Key, Revision: revision - 1}).GetCount() > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 func (g *generator) observe(s *session) {
