@@ -9,9 +9,16 @@ use crate::cluster::Cluster;
 /// Puts the pipes for `vgdb` into the node's directory, which is deleted with the cluster.
 const VGDB_PREFIX: &str = "--vgdb-prefix=./vgdb";
 
+/// Makes glibc fill and copy memory with vector loops. callgrind counts `rep stosb` and `rep movsb`
+/// once per byte, so zeroing a single 1 MiB memtable chunk would add 9 % to a row of writes.
+const GLIBC_TUNABLES: &str = "GLIBC_TUNABLES=glibc.cpu.x86_rep_stosb_threshold=0x7fffffff\
+                              :glibc.cpu.x86_rep_movsb_threshold=0x7fffffff";
+
 /// The command that runs a node. Instrumentation is off at first, which makes startup faster.
 /// Fair scheduling keeps a spinning thread from starving the thread that it waits for.
-pub const LAUNCHER: [&str; 9] = [
+pub const LAUNCHER: [&str; 11] = [
+    "env",
+    GLIBC_TUNABLES,
     "valgrind",
     "--tool=callgrind",
     "--instr-atstart=no",

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use crate::Outcome;
 use crate::options::whole;
 
-/// Larger clusters split their shard, and the placement of the new shards varies between runs.
+/// Release 0.4.0 splits larger clusters, and the placement of the new shards varies between runs.
 const NODES_MAX: u64 = 3;
 
 /// How much to measure, and what to do with the results.
