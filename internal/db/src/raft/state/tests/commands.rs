@@ -311,9 +311,24 @@ impl Generator {
             CommandKind::Drain => Change::Reshard(Reshard::Drain { attempt }),
             CommandKind::SourceRows => Change::Reshard(self.source_rows(attempt)),
             CommandKind::Serve => {
-                Change::Split(Split::Serve { attempt, last_version: self.last_version.next() })
+                Change::Split(Split::Serve { attempt, last_version: self.highest_copied_version() })
             }
         }
+    }
+
+    /// Returns an upper bound on the versions in all parts, including a part in the current entry.
+    /// A shard must not open below it, because later writes would reuse those versions.
+    fn highest_copied_version(&self) -> Version {
+        if !self.workload.is_etcd {
+            return self.last_version.next();
+        }
+
+        let part = self.copying.and_then(|copying| copying.parts).unwrap_or(0);
+        Version(self.first_replayed_revision(part) + 1)
+    }
+
+    const fn first_replayed_revision(&self, part: u64) -> u64 {
+        self.last_version.0 + 2 * (part + 1)
     }
 
     /// Returns a part with documents and the request ids of batches.
@@ -492,7 +507,7 @@ impl Generator {
 
     /// Returns two revisions of a migration, which continue those of the previous `part`.
     fn replay(&mut self, part: u64) -> Vec<CopiedRow> {
-        let revision = self.last_version.0 + 2 * (part + 1);
+        let revision = self.first_replayed_revision(part);
         let keys = self.keys(3);
 
         let mut writes = Vec::new();
