@@ -137,7 +137,7 @@ pub enum EntryRules {
     /// change log makes it record touches.
     Version4,
     /// As `Version4`, and setting the index catalog upgrades the format of the shard's indexes. A
-    /// shard that is receiving rows rejects [`Split::Begin`], except in etcd mode.
+    /// shard that is receiving rows rejects [`Split::Begin`].
     Version5,
     /// As `Version4`, and the entry puts a shard that has never been written into etcd mode. No
     /// write can therefore precede the mode.

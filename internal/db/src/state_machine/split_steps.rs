@@ -9,7 +9,7 @@ use super::record::{self, RowKey, StoredDocument};
 use super::request_rows::{self, RequestRecord};
 use super::split::{self, SplitState};
 use super::{CommandBatch, PendingRow, RowOverlay, etcd, leases};
-use crate::command::{CopiedRow, EntryRules, Reshard, Split};
+use crate::command::{CopiedRow, Reshard, Split};
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::types::Version;
@@ -96,9 +96,9 @@ impl CommandBatch<'_> {
                     && self.head.unfinished.held > 0
                     && !injected_bugs::is(Bug::CloseWithPreparedTxn)
             }
-            // A resharding that races with a restore must not open a partly loaded shard.
+            // A resharding or a second restore must not open a partly loaded shard.
             Split::Begin { .. } => {
-                self.rules == EntryRules::Version5
+                self.rules.is_version_5()
                     && self.head.copying().is_some_and(|copying| copying.parts.is_some())
             }
             _ => false,

@@ -69,6 +69,23 @@ fn documents_are_copied_only_after_the_history_is_discarded() {
 }
 
 #[test]
+fn second_restore_cannot_open_a_partly_loaded_shard_from_version_5() {
+    for (rules, opens) in [(EntryRules::Etcd, true), (EntryRules::Etcd5, false)] {
+        let mut store = Store { rules, ..Store::new() };
+        assert!(step(&mut store, Split::Receive { attempt: 1 }));
+
+        let Record { value, meta, .. } = record(10);
+        let key = Bytes::copy_from_slice(&document_key(b"k"));
+        let value = Some(revised_row(&value, &meta).into());
+        assert!(send(&mut store, vec![CopiedRow { key, value, lives_ms: None }]));
+
+        assert_eq!(step(&mut store, Split::Begin { attempt: 2 }), opens, "{rules:?}");
+        let serve = Split::Serve { attempt: 1, last_version: Version(10) };
+        assert_eq!(step(&mut store, serve), !opens, "{rules:?}");
+    }
+}
+
+#[test]
 fn format_of_a_replay_is_stable() {
     let rows = replay_rows(&[ReplayedWrite::Delete(key("k"), 7)], 258);
     let rows: Vec<_> = rows.iter().map(|row| (&row.key[..], row.value.as_deref())).collect();
