@@ -14,7 +14,3 @@ breaking:
     - FILE
   ignore:
     - proto/google
-  ignore_only:
-    # Release 0.4.0 reserved field 16 of CheckResponse, but already sent `index_faults` in it. Remove this after 0.5.0.
-    RESERVED_MESSAGE_NO_DELETE:
-      - proto/kvstore/raft/v1/raft.proto

@@ -15,10 +15,10 @@ use crate::support::version_gates;
 pub(crate) const VERSION_MAX: &str = "KVSTORE_CLUSTER_VERSIONMAX";
 
 /// The newest cluster version of the current binary.
-const NEWEST: u64 = 5;
+const NEWEST: u64 = 6;
 
 /// The newest cluster version of the previous release, as a value of [`VERSION_MAX`].
-const PREVIOUS: &str = "4";
+const PREVIOUS: &str = "5";
 
 /// Defines two long tests that call the function `$test` with the binary of the older nodes:
 ///

@@ -73,7 +73,7 @@ from kvstore.errors import (
     VersionMismatch,
 )
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 __all__ = [
     "AsyncCache",

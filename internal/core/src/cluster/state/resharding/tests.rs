@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use super::super::tests::{SHARDS, advance_changes, all, founded, newcomer};
 use super::*;
 use crate::cluster::CheckOutcome;
+use crate::cluster::features::NEWEST;
 use crate::types::ShardId;
 
 const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];
@@ -86,7 +87,7 @@ fn version_4_keeps_its_encoding_and_version_5_waits_for_the_split() {
     assert!(state.resharding.is_unused() && state.format == 1);
     assert!(request(&mut state, 1, None).is_err_and(|it| it.contains("cluster version 5")));
 
-    assert_eq!(state.upgrade(), Ok(5));
+    assert_eq!(state.upgrade(), Ok(NEWEST));
     begin(&mut state, 1);
     assert_eq!(state.claim_attempt(&"n1".into(), (1 << 32) + 7), Ok(2 << 32));
 }
