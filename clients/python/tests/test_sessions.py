@@ -207,6 +207,23 @@ def test_asyncio_at_the_window_the_next_operation_waits(serve: Serve) -> None:
     asyncio.run(story())
 
 
+def test_asyncio_operations_enter_a_full_window_in_order(serve: Serve) -> None:
+    async def run() -> list[int]:
+        async with AsyncClient(serve(respond_to_all).endpoint) as client, client.session(window=4) as session:
+            await session.put("a", 0)
+
+            # One put starts in each iteration of the event loop, so some start just as a response frees a slot.
+            puts = []
+            for number in range(1_000):
+                puts.append(asyncio.create_task(session.put("a", number)))
+                await asyncio.sleep(0)
+            return await asyncio.gather(*puts)
+
+    # The fake returns an operation's position in the stream as its version.
+    versions = asyncio.run(run())
+    assert versions == sorted(versions)
+
+
 def test_asyncio_an_abandoned_operation_keeps_its_place_in_the_window(serve: Serve) -> None:
     held = Held()
 

@@ -49,6 +49,8 @@ class AsyncSession(AsyncSessionOperations):
         self._order = asyncio.Lock()
         self._check_error: KvError | None = None
         self._window = asyncio.Semaphore(window)
+        #: Admits operations to the window in FIFO order, which the semaphore of early Python 3.10 releases does not.
+        self._window_order = asyncio.Lock()
         self._outgoing: asyncio.Queue[SessionRequest | None] = asyncio.Queue()
         self._in_flight: dict[int, tuple[Operation[Any], asyncio.Future[Any]]] = {}
         self._started = 0
@@ -83,7 +85,8 @@ class AsyncSession(AsyncSessionOperations):
 
     async def _run(self, operation: Operation[T]) -> T:
         await self._admit(operation)
-        await self._window.acquire()  # Released when the response arrives, even if the caller has stopped waiting.
+        async with self._window_order:
+            await self._window.acquire()  # Released when the response arrives, even if the caller has stopped waiting.
         if why := refusal(self._closed, self._broken):
             self._window.release()
             raise why
