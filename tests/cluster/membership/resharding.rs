@@ -16,7 +16,7 @@ async fn reshard(cluster: &mut Cluster, shards: u32) {
 }
 
 async fn sixteen_shards_are_merged_after_an_upgrade(older: PathBuf) {
-    let setup = at_version(older, "4").shards(16);
+    let setup = at_version(older, "5").shards(16);
     let mut is_done = false;
     let shared = run("upgrade and merge", setup, async |scene: &mut Scene<'_>| {
         if std::mem::replace(&mut is_done, true) {
@@ -25,7 +25,7 @@ async fn sixteen_shards_are_merged_after_an_upgrade(older: PathBuf) {
 
         let mixed = MixedLoad::new(scene.cluster);
         Box::pin(mixed.during(async {
-            upgrade_to_newest(scene.cluster, &mixed, 4).await;
+            upgrade_to_newest(scene.cluster, &mixed, 5).await;
             for shards in [3, 1] {
                 reshard(scene.cluster, shards).await;
                 mixed.wait_for_progress().await;
