@@ -43,6 +43,10 @@ const BASE_LATENCY_MAX: Duration = Duration::from_secs(2);
 /// the other shards.
 const SHARED_AGE_MAX: Duration = Duration::from_secs(2);
 
+/// A measurement applies to an idle window for this long, plus its own latency. That outlasts the
+/// retry delay of rejected clients, so that an overload does not reset the window.
+const SAMPLE_TTL: Duration = Duration::from_secs(3);
+
 /// How often a shard checks a full window again.
 pub(super) const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -70,6 +74,8 @@ struct Window {
     committed: usize,
     /// The last measurement, if it exceeded the target latency.
     congestion: Option<RateSample>,
+    /// When the last measurement expires. `None` once it has expired.
+    expiry: Option<Instant>,
     oldest_waiter: Option<Waiter>,
 }
 
@@ -104,12 +110,21 @@ impl Default for Window {
             in_flight: 0,
             committed: 0,
             congestion: None,
+            expiry: None,
             oldest_waiter: None,
         }
     }
 }
 
 impl Window {
+    /// Discards an outdated measurement, and undoes the shrinking that it caused. With bytes in flight
+    /// the measurement stays valid, because they may be slow for the same reason.
+    fn expire(&mut self, now: Instant) {
+        if self.in_flight == 0 && self.expiry.take_if(|expiry| *expiry <= now).is_some() {
+            self.limit = self.limit.max(INITIAL_BYTES);
+        }
+    }
+
     fn resize(&mut self, sample: RateSample, target: Duration) {
         let estimate =
             sample.bytes as u128 * target.as_micros() / sample.latency.as_micros().max(1);
@@ -117,6 +132,7 @@ impl Window {
 
         let is_congested = sample.latency > target;
         self.congestion = is_congested.then_some(sample);
+        self.expiry = Some(sample.measured + sample.latency + SAMPLE_TTL);
         let limit = if is_congested {
             estimate
         } else {
@@ -170,7 +186,11 @@ impl WriteWindows {
     /// Returns what the shard `group` may add to its next batch.
     pub(super) fn allowance(&self, group: GroupId) -> Allowance<'_> {
         let now = Instant::now();
-        let state = self.0.lock();
+        let mut state = self.0.lock();
+        for window in &mut state.windows {
+            window.expire(now);
+        }
+
         let is_rival = |waiter: &Waiter| waiter.group != group && now - waiter.checked < TURN_TTL;
         let shares = SizeClass::ALL.map(|class| Share {
             free_bytes: state.free_bytes(group, class, now),
@@ -178,7 +198,8 @@ impl WriteWindows {
             is_closed: false,
         });
 
-        let congestion = state.windows[SizeClass::Large as usize].congestion;
+        let large = &state.windows[SizeClass::Large as usize];
+        let congestion = large.congestion.filter(|_| large.expiry.is_some());
         Allowance { windows: self, group, now, shares, congestion }
     }
 
