@@ -32,6 +32,8 @@ pub enum Bug {
     IgnoredLateHeartbeat,
     /// A write with an unknown outcome is retried without a request id.
     BlindRetry,
+    /// A session's writes of one key travel in separate batches, which are retried independently.
+    UnorderedRetry,
     /// Retries with the same request id are applied again.
     NoDedup,
     /// Each replica applies entries using its own clock.
@@ -162,6 +164,10 @@ pub enum Bug {
     DegradedNodeInUse,
     /// A renewal is acknowledged, but does not move the lease's deadline.
     IgnoredRenewal,
+    /// A shard removes only one key of an ended lease in each log entry.
+    PiecewiseLeaseRemoval,
+    /// A page token lacks the last byte of its key.
+    TruncatedPageToken,
     /// A split or a restore copies leased keys without their member rows, so the keys outlive their
     /// lease.
     DroppedLeaseMembers,

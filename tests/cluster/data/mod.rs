@@ -1,4 +1,4 @@
-//! Transactions, patches, locks, indexes and imports.
+//! Transactions, sessions, patches, locks, indexes and imports.
 
 mod import;
 mod indexes;
@@ -7,4 +7,5 @@ mod lists;
 mod locks;
 mod patches;
 mod queries;
+mod sessions;
 pub(crate) mod transfers;

@@ -215,6 +215,15 @@ impl Queue {
         }
     }
 
+    /// Returns commands to the front of the queue, so that later commands do not overtake them. Only
+    /// the committer calls this, so it needs no wake-up.
+    pub(super) fn requeue(&self, replica: &Arc<StandaloneWriter>, commands: Vec<QueuedCommands>) {
+        for queued in commands.into_iter().rev().filter_map(QueuedCommands::unless_overtaken) {
+            queued.put_back();
+            self.waiting.lock().items.push_front(Item::Commands(Arc::clone(replica), queued));
+        }
+    }
+
     fn close(&self) {
         self.waiting.lock().closed = true;
         self.arrived.notify_one();

@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use super::prefetch::Prefetcher;
 use super::queued::QueuedCommands;
 use super::state::ReplicaState;
+use super::write_order::SequencesInBatch;
 use crate::command::Outcome;
 use crate::state_machine::locks::lock_of;
 use crate::storage::Reader;
@@ -54,6 +55,8 @@ struct AwaitedKeys<'a> {
     written: HashSet<&'a Key>,
     /// For each key, the age (start timestamp) of the oldest transaction that is waiting for it.
     ages: HashMap<&'a Key, u64>,
+    /// The pipelined writes that do not wait. Their successors must enter the same entry.
+    passed: SequencesInBatch,
 }
 
 impl LockWaitQueue {
@@ -95,6 +98,7 @@ impl LockWaitQueue {
                 wait_max: self.wait_max,
                 written: HashSet::new(),
                 ages: HashMap::new(),
+                passed: SequencesInBatch::default(),
             };
             all.iter().map(|(_, queued)| claims.verdict_for(engine, queued)).collect::<Vec<_>>()
         };
@@ -144,7 +148,9 @@ impl<'a> AwaitedKeys<'a> {
 
         let Some(age) = queued.age() else {
             let waits = keys.iter().any(|key| self.written.contains(key) || lock(key).is_some());
-            if !waits || is_late && queued.is_forwarded() {
+            let turn = queued.turn.as_ref();
+            if !waits || is_late && queued.is_forwarded() || self.passed.has_predecessor_of(turn) {
+                self.passed.add(turn);
                 return LockVerdict::Go;
             }
             self.written.extend(keys);

@@ -42,6 +42,7 @@ pub mod state;
 mod test_watch;
 pub mod types;
 pub mod wakeups;
+pub mod write_order;
 
 pub use self::clock::clock_is_due;
 pub use self::committer::{CommitterRuntime, Committers};

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::disk_space::DiskSpace;
 use super::message::{Rejection, Reply, rejection_for};
+use super::write_order::Turn;
 use crate::cluster::IndexCatalog;
 use crate::command::{Change, Command, Commit, LeaseCommand, Outcome, Prepare, TxnStep};
 use crate::error::{Error, Reason, Result};
@@ -38,6 +39,9 @@ const CLOSED: &str = "the shard is being split or restored";
 
 /// The error message that a client receives for [`Outcome::RetryTooLarge`].
 const RETRY_TOO_LARGE: &str = "an earlier attempt with this request id applied the transaction, but its result cannot be returned because the documents that the transaction reads have grown too large; do not resend the transaction with another id";
+
+/// The error message for a write that must not be retried (`write_order.rs`).
+const OVERTAKEN: &str = "the node did not retry the write, because the session's next write of the same key may have been applied; send it again only if it should replace that write";
 
 /// The size from which a command is [`SizeClass::Large`].
 const LARGE_BYTES_MIN: usize = 8 << 10;
@@ -117,6 +121,8 @@ pub(crate) struct QueuedCommands {
     arrival: u64,
     /// When the local client stops waiting, if that is known.
     pub(crate) deadline: Option<Instant>,
+    /// Orders the command among its session's writes of the same key.
+    pub(crate) turn: Option<Turn>,
     /// The class of the largest command.
     pub(crate) size_class: SizeClass,
     /// The size of the commands, once they have had to wait for admission.
@@ -156,6 +162,7 @@ impl QueuedCommands {
         Self {
             origin,
             deadline: None,
+            turn: None,
             size_class: SizeClass::of(largest),
             held_back_bytes: None,
             since: Instant::now(),
@@ -289,9 +296,31 @@ impl QueuedCommands {
     /// which case they must not be applied.
     pub(crate) fn take(&self) -> bool {
         match &self.origin {
-            Origin::Caller { caller, maybe_applied, .. } => *maybe_applied || caller.take(),
+            Origin::Caller { caller, maybe_applied: false, .. } => caller.take(),
+            // After a timeout, the client may already have sent its next write of the key.
+            Origin::Caller { command, caller, .. } => {
+                command.request_id.is_none() || !caller.has_left()
+            }
             Origin::Node { reply, .. } => !reply.is_closed(),
         }
+    }
+
+    /// Records that the command may have been applied, which ends the retries of its predecessors.
+    pub(crate) fn mark_applied(&self) {
+        if let Some(turn) = &self.turn {
+            turn.mark_applied();
+        }
+    }
+
+    /// Rejects the command if a retry would apply it after a later write of its session and key.
+    /// Otherwise returns it.
+    pub(crate) fn unless_overtaken(self) -> Option<Self> {
+        if !self.turn.as_ref().is_some_and(Turn::is_overtaken) {
+            return Some(self);
+        }
+
+        self.refuse(Error::overloaded(OVERTAKEN, RETRY_AFTER));
+        None
     }
 
     /// Responds to the client or forwarding node, consuming one of `outcomes` per command.
@@ -303,6 +332,8 @@ impl QueuedCommands {
         limit: Option<EntryLimit>,
         entry_timings: Option<&EntryTimings>,
     ) {
+        self.mark_applied();
+
         let stages = entry_timings.map(|entry_timings| entry_timings.stages_since(self.since));
         match self.origin {
             Origin::Caller { caller, maybe_applied, .. } => {

@@ -98,6 +98,7 @@ use crate::command::{Change, Command, Outcome, TtlSeconds};
 pub use crate::compat::reads::{Item, Message, Page};
 use crate::error::{Error, Reason, Result};
 use crate::raft::state::count::ScanPacer;
+use crate::raft::write_order::Turn;
 pub use crate::shard::Freshness;
 use crate::shard::Shard;
 use crate::state_machine::Fingerprint;
@@ -203,7 +204,7 @@ impl Router {
         deadline: Instant,
     ) -> Result<impl Future<Output = Result<Version>> + use<>> {
         let id = put.request_id.clone();
-        let ticket = self.propose_put(put, deadline)?;
+        let ticket = self.propose_put(put, deadline, None)?;
         Ok(async move {
             match wait(ticket, deadline).await? {
                 Outcome::Put { version } => Ok(version),
@@ -225,7 +226,7 @@ impl Router {
         deadline: Instant,
     ) -> Result<impl Future<Output = Result<bool>> + use<>> {
         let id = request_id.clone();
-        let ticket = self.propose_delete(key, if_version, request_id)?;
+        let ticket = self.propose_delete(key, if_version, request_id, None)?;
         Ok(async move {
             match wait(ticket, deadline).await? {
                 Outcome::Delete { deleted } => Ok(deleted),
@@ -314,15 +315,16 @@ impl Router {
 
 #[easy_ext::ext(RouterExt)]
 pub impl Router {
-    /// Like [`Router::put`], but the caller waits for the ticket and enforces `deadline`.
-    fn propose_put(&self, put: Put, deadline: Instant) -> Result<Ticket> {
+    /// Like [`Router::put`], but the caller waits for the ticket and enforces `deadline`. A caller
+    /// that pipelines the writes of a key orders them with `turn`.
+    fn propose_put(&self, put: Put, deadline: Instant, turn: Option<Turn>) -> Result<Ticket> {
         let Put { key, value, ttl, if_version, request_id } = put;
         let shard = self.shard(key.as_bytes());
         self.sample_write([&key]);
         let change = Change::Put { key, value, ttl, if_version };
 
         self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
-        shard.route().propose_until(Command { change, request_id }, Some(deadline))
+        shard.route().propose_in_turn(Command { change, request_id }, Some(deadline), turn)
     }
 
     /// Like [`Router::delete`], but the caller waits for the ticket.
@@ -331,13 +333,14 @@ pub impl Router {
         key: Key,
         if_version: Option<Version>,
         request_id: Option<RequestId>,
+        turn: Option<Turn>,
     ) -> Result<Ticket> {
         let shard = self.shard(key.as_bytes());
         self.sample_write([&key]);
         let change = Change::Delete { key, if_version };
 
         self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
-        shard.propose_command(Command { change, request_id })
+        shard.route().propose_in_turn(Command { change, request_id }, None, turn)
     }
 
     /// Returns a router that counts the memory of transaction coordinators and of watchers' reads

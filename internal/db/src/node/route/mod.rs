@@ -71,6 +71,7 @@ use crate::raft::lock_queue::LockWaitQueue;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::replica::{Leader, RETRY_PAUSE, ReadScheduler, Replica, Settings};
 use crate::raft::types::{GroupId, NodeName, ReplicaId, spawn};
+use crate::raft::write_order::Turn;
 use crate::telemetry::ReplicaMetrics;
 use crate::ticket::Ticket;
 use crate::util::time::Timestamp;
@@ -113,8 +114,6 @@ struct ActiveRoute {
     slots: Arc<Semaphore>,
     /// Each batch holds a clone until all of its commands are answered or requeued.
     batches: Arc<()>,
-    /// True if the last completed batch found the shard closed.
-    was_closed: AtomicBool,
     pacers: Arc<Pacers>,
     leader_hint: Mutex<LeaderHint>,
     /// The end of the current backoff. No commands are sent before this time.
@@ -259,7 +258,6 @@ impl ShardRoute {
             settings: settings.clone(),
             slots: Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize)),
             batches: Arc::default(),
-            was_closed: AtomicBool::new(false),
             pacers,
             leader_hint: Mutex::default(),
             backoff_until: Mutex::default(),
@@ -313,11 +311,21 @@ impl ShardRoute {
         command: Command,
         deadline: Option<Instant>,
     ) -> Result<Ticket> {
+        self.propose_in_turn(command, deadline, None)
+    }
+
+    /// Like [`Self::propose_until`]. With a `turn`, the command keeps its order through all retries.
+    pub(crate) fn propose_in_turn(
+        &self,
+        command: Command,
+        deadline: Option<Instant>,
+        turn: Option<Turn>,
+    ) -> Result<Ticket> {
         let active = self.active()?;
         if !self.was_split() {
             self.check_majority()?;
         }
-        active.queue.push_until(command, deadline)
+        active.queue.push_until(command, deadline, turn)
     }
 
     /// Returns the latency of this node's large writes to any shard, if they were congested less than

@@ -4,8 +4,8 @@
 //! Local clients add single commands, and other nodes forward batches, which are never split. The
 //! queued commands become one entry, either here or on the leader. They enter the log in queue
 //! order, except for retries and for commands that wait for admission (`window.rs`). A waiting put or
-//! delete is never overtaken by a write of the same key, because sessions rely on that order. The queue
-//! is sorted by [`QueuedCommands::rank`].
+//! delete is never overtaken by a write of the same key. A session's write also waits while an earlier
+//! write of its key is in flight (`raft/write_order.rs`). The queue is sorted by [`QueuedCommands::rank`].
 //!
 //! # After a failure
 //!
@@ -14,6 +14,7 @@
 //! | local, definitely not applied | returns to its place in the queue; fails after the [`CommandQueue`]'s retry timeout |
 //! | local, possibly applied, idempotent | is retried, because it has a request id or is a step that applies only once |
 //! | local, possibly applied, not idempotent | fails with an unknown outcome |
+//! | local, overtaken by a later write of its session and key | fails |
 //! | forwarded | gets one attempt; the originating node retries, so nothing is forwarded twice |
 //!
 //! # Limits
@@ -33,7 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
+use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -47,6 +48,7 @@ use crate::peers::transport::IN_FLIGHT_BYTES_MAX;
 use crate::raft::message::Reply;
 use crate::raft::queued::{Budget, Origin, QueuedCommands, size_bytes, unknown};
 use crate::raft::replica::{Replica, StandaloneWriter};
+use crate::raft::write_order::{SequencesInBatch, Turn};
 use crate::state_machine::indexes::cost::BATCHED_BYTES_MAX;
 use crate::ticket::{Ticket, ticket};
 use crate::util::time::Timestamp;
@@ -87,7 +89,7 @@ struct QueueState {
     awaits_handover: bool,
     /// True if commands that wait for a lock should be rechecked.
     is_woken: bool,
-    /// True if all queued commands wait for admission.
+    /// True if all queued commands wait for admission or for earlier writes.
     is_held_back: bool,
 }
 
@@ -145,10 +147,20 @@ impl CommandQueue {
     /// # Errors
     ///
     /// OVERLOADED or NOT_SERVING. The command was definitely not applied.
-    pub(super) fn push_until(&self, command: Command, deadline: Option<Instant>) -> Result<Ticket> {
+    pub(super) fn push_until(
+        &self,
+        command: Command,
+        deadline: Option<Instant>,
+        turn: Option<Turn>,
+    ) -> Result<Ticket> {
         let bytes = self.budget.take(size_bytes(&command))?;
         let (caller, ticket) = ticket();
-        self.enqueue(Origin::Caller { command, caller, maybe_applied: false }, bytes, deadline)?;
+        let origin = Origin::Caller { command, caller, maybe_applied: false };
+
+        let mut queued = QueuedCommands::new(origin, bytes);
+        queued.deadline = deadline;
+        queued.turn = turn.filter(|_| !injected_bugs::is(Bug::UnorderedRetry));
+        self.enqueue(queued)?;
         Ok(ticket)
     }
 
@@ -163,18 +175,11 @@ impl CommandQueue {
     ) -> Result<oneshot::Receiver<Reply>> {
         let bytes = self.budget.take(commands.iter().map(size_bytes).sum())?;
         let (reply, answer) = oneshot::channel();
-        self.enqueue(Origin::Node { commands, reply }, bytes, None)?;
+        self.enqueue(QueuedCommands::new(Origin::Node { commands, reply }, bytes))?;
         Ok(answer)
     }
 
-    fn enqueue(
-        &self,
-        origin: Origin,
-        bytes: OwnedSemaphorePermit,
-        deadline: Option<Instant>,
-    ) -> Result<()> {
-        let mut queued = QueuedCommands::new(origin, bytes);
-        queued.deadline = deadline;
+    fn enqueue(&self, queued: QueuedCommands) -> Result<()> {
         self.add(queued).map_or(Ok(()), |_refused| Err(stopping()))
     }
 
@@ -272,7 +277,7 @@ impl CommandQueue {
         self.waiting.lock().has_candidates()
     }
 
-    /// True if there are queued commands, and all of them wait for admission.
+    /// True if there are queued commands, and all of them wait for admission or for earlier writes.
     pub(super) fn is_held_back(&self) -> bool {
         let waiting = self.waiting.lock();
         waiting.is_held_back && !waiting.queue.is_empty()
@@ -297,6 +302,7 @@ impl CommandQueue {
         let mut taken = Vec::new();
         let mut held_back = Vec::new();
         let mut held_back_keys = HeldBackKeys::default();
+        let mut sequences = SequencesInBatch::default();
         let mut bytes = 0;
         let mut index_bytes = 0;
 
@@ -309,6 +315,13 @@ impl CommandQueue {
             };
             if let Some(error) = rejection {
                 next.refuse(error);
+                continue;
+            }
+
+            if sequences.lacks_predecessor_of(next.turn.as_ref()) {
+                if !next.is_cancelled() {
+                    held_back.push(next);
+                }
                 continue;
             }
 
@@ -334,6 +347,7 @@ impl CommandQueue {
                 next.refuse(error);
             } else if next.take() {
                 allowance.deduct(next.size_class, size);
+                sequences.add(next.turn.as_ref());
                 taken.push(next);
             }
         }
@@ -385,7 +399,7 @@ impl CommandQueue {
     pub(super) fn put_back(&self, commands: Vec<QueuedCommands>, why: &Error) {
         let mut waiting = self.waiting.lock();
         let mut late = Vec::new();
-        for queued in commands.into_iter().rev() {
+        for queued in commands.into_iter().rev().filter_map(QueuedCommands::unless_overtaken) {
             let is_late = waiting.closed || queued.since.elapsed() >= self.retry_timeout;
             match &queued.origin {
                 Origin::Caller { command, .. }
@@ -425,6 +439,7 @@ impl CommandQueue {
     pub(super) fn lost(&self, commands: Vec<QueuedCommands>, why: &str) {
         let mut repeatable = Vec::new();
         for mut queued in commands {
+            queued.mark_applied();
             match &mut queued.origin {
                 Origin::Caller { command, maybe_applied, .. }
                     if command.is_repeatable() || injected_bugs::is(Bug::BlindRetry) =>

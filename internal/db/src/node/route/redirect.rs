@@ -19,7 +19,7 @@ use crate::raft::types::spawn;
 use crate::types::Key;
 
 /// Interval between two checks for batches in flight.
-pub(super) const IN_FLIGHT_POLL: Duration = Duration::from_millis(1);
+const IN_FLIGHT_POLL: Duration = Duration::from_millis(1);
 
 /// Where a retired route sends its commands. The default rejects all commands.
 #[derive(Default)]

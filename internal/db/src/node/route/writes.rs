@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::forwarding::into_messages;
 use super::pacer::Pacer;
-use super::redirect::{IN_FLIGHT_POLL, retired};
+use super::redirect::retired;
 use super::window::{RECHECK_INTERVAL, Reservation};
 use super::{ActiveRoute, ShardRoute, Target};
 use crate::command::{Outcome, Proposal, encode_proposal};
@@ -96,7 +96,6 @@ impl ShardRoute {
     pub(super) async fn serve_queue(self: Arc<Self>, active: Arc<ActiveRoute>) {
         let mut has_backlog = false;
         while active.wait().await {
-            active.settle_if_closed().await;
             let rest = active.backoff_until.lock().take();
             if let Some(until) = rest {
                 sleep_until(until).await;
@@ -380,17 +379,6 @@ impl ActiveRoute {
         Arc::strong_count(&self.batches) > 1
     }
 
-    /// Stops pipelining while the shard is closed. If it reopened between two batches in flight, the
-    /// second would overtake the first. The wait is bounded, because the leader may have failed.
-    async fn settle_if_closed(&self) {
-        if self.was_closed.load(Ordering::Relaxed) {
-            let deadline = Instant::now() + self.settings.election_timeout;
-            while self.has_batches() && Instant::now() < deadline {
-                sleep(IN_FLIGHT_POLL).await;
-            }
-        }
-    }
-
     /// Returns the commands that wait for locks to the queue.
     pub(super) fn requeue_lock_waiters(&self, why: impl FnOnce() -> Error) {
         if !self.lock_waiters.is_empty() {
@@ -398,7 +386,7 @@ impl ActiveRoute {
         }
     }
 
-    /// True if commands wait for a lock or for admission.
+    /// True if commands wait for a lock, for admission or for earlier writes.
     fn has_waiters(&self) -> bool {
         !self.lock_waiters.is_empty() || self.queue.is_held_back()
     }
@@ -467,7 +455,6 @@ impl ActiveRoute {
             return self.lose(commands, "the shard did not return exactly one result per command");
         }
 
-        self.was_closed.store(outcomes.contains(&Outcome::Closed), Ordering::Relaxed);
         let had_no_effect =
             |outcome| matches!(outcome, &(Outcome::Closed | Outcome::Locked | Outcome::Deferred));
         if outcomes.iter().any(had_no_effect) {

@@ -1,4 +1,4 @@
-//! Scenarios for a node's routes and replicas over several reshardings.
+//! Scenarios for a node's routes and replicas over several reshardings and leader changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use crate::error::Reason;
 use crate::node::Node;
 use crate::prelude::*;
 use crate::raft::types::GroupId;
+use crate::raft::write_order::WriteSequence;
 use crate::types::{ShardId, Version};
 
 fn node(cluster: &Cluster, index: usize) -> Arc<Node> {
@@ -74,12 +75,14 @@ fn has_only(node: &Node, groups: ShardGroups) -> bool {
 /// Pipelines puts of one key as a session does, and checks that all are applied in that order.
 async fn pipeline_puts(node: &Node, is_done: &AtomicBool) {
     let key = node.name().to_string();
+    let sequence = WriteSequence::default();
     let mut tickets = Vec::new();
     while !is_done.load(Ordering::Relaxed) {
         let groups = current(node).expect("the node has a state");
         let position = slice_of(placement_hash(key.as_bytes(), None), groups.layout.shards);
         let route = &node.routes_of(groups)[position as usize];
-        tickets.push(route.propose_command(access::put(&key, 0, 0, None).into()).expect("queued"));
+        let put = access::put(&key, 0, 0, None).into();
+        tickets.push(route.propose_in_turn(put, None, Some(sequence.next_turn())).expect("queued"));
         sleep(Duration::from_millis(7)).await;
     }
 
@@ -107,6 +110,32 @@ fn pipelined_puts_succeed_in_order_across_switches() {
                     let groups = reshard(&cluster, shards).await;
                     wait("the sources are erased", || nodes.iter().all(|it| has_only(it, groups)))
                         .await;
+                }
+                is_done.store(true, Ordering::Relaxed);
+            };
+            join(operator, join_all(nodes.iter().map(|node| pipeline_puts(node, &is_done)))).await;
+            cluster.end().await;
+        });
+    }
+}
+
+#[test]
+fn pipelined_puts_succeed_in_order_across_leader_moves() {
+    for seed in seeds::selected(2, &[]) {
+        println!("seed {seed}");
+        simulate(seed, async || {
+            let cluster = with_two_shards(3, seed).await;
+            sleep(Duration::from_secs(10)).await;
+            cluster.network.set_weather(Weather { delay_ms: 1..=15, lost_of_1000: 0 });
+
+            let is_done = AtomicBool::new(false);
+            let nodes = [0, 1, 2].map(|index| node(&cluster, index));
+            let operator = async {
+                for successor in nodes.iter().cycle().take(6) {
+                    for route in nodes[0].shard_routes() {
+                        route.move_leader(successor.name()).await.expect("the leader moves");
+                    }
+                    sleep(Duration::from_millis(200)).await;
                 }
                 is_done.store(true, Ordering::Relaxed);
             };

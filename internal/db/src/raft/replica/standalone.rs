@@ -38,7 +38,7 @@ use tokio::time::Instant;
 
 use super::{Consensus, Metrics, Replica, ServerMetrics, Settings};
 use crate::cluster::IndexCatalog;
-use crate::command::encode_proposal_with;
+use crate::command::{Outcome, encode_proposal_with};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::committer::{Committers, Item};
@@ -351,9 +351,11 @@ impl StandaloneWriter {
         self.append_staged(commands, stamp, staged, reservation, taken)
     }
 
-    /// True if applying `entry` takes long enough to overlap it with the next entry's sync.
+    /// True if applying `entry` takes long enough to overlap it with the next entry's sync. The next
+    /// entry must wait if it would overtake a command that has to be retried.
     pub(crate) fn should_overlap(&self, entry: &PendingEntry) -> bool {
         entry.commands.len() >= overlap_commands_min()
+            && !entry.outcomes.0.iter().any(|it| matches!(it, Outcome::Deferred | Outcome::Locked))
             && self.replica.settings.safety == Level::Sync
             && self.mode.lock_queue.is_empty()
             && self.mode.failure.get().is_none()
@@ -483,19 +485,21 @@ impl StandaloneWriter {
 
         let _wakeups = (commands.len() > 1).then(WakeupBatch::begin);
         let mut outcomes = outcomes.into_iter().peekable();
+        let mut retries = Vec::new();
         for queued in commands {
             if queued.must_be_proposed_again(outcomes.peek()) {
                 outcomes.next();
-                queued.put_back();
-                self.commit(queued);
+                retries.push(queued);
             } else {
                 queued.answer(&mut outcomes, limit, Some(&timings));
             }
         }
         debug_assert!(outcomes.peek().is_none(), "each outcome belongs to a command");
 
+        let queue = self.mode.committers.queue(self.group().0);
+        queue.requeue(self, retries);
         if !self.mode.lock_queue.is_empty() {
-            self.mode.committers.queue(self.group().0).push(Item::RetryBlocked(Arc::clone(self)));
+            queue.push(Item::RetryBlocked(Arc::clone(self)));
         }
         self.mode.applied.notify_waiters();
     }

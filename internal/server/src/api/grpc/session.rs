@@ -13,7 +13,7 @@
 //! * Operations on the same key keep their order (`ordering`). An operation that must wait blocks
 //!   all later operations.
 //! * In etcd mode a session only reads. Each write also logs the previous value, so pipelined writes
-//!   could overfill a log entry, and deferring some of them would change their order.
+//!   could overfill a log entry.
 //! * When the client half-closes the stream, the session completes the operations in flight and
 //!   ends. When the node stops or becomes degraded, the session stops reading, completes the
 //!   operations in flight, and ends with UNAVAILABLE.
@@ -28,7 +28,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::Status;
 
 use super::buffers::RequestStream;
-use super::ordering::{Keys, KeysInFlight};
+use super::ordering::{Keys, KeysInFlight, PipelinedKey};
 use crate::access::{CallPermit, Caller};
 use crate::api::call::Call;
 use crate::api::kv::pipelined::{QueuedWrite, is_plain};
@@ -41,6 +41,7 @@ use crate::error::{Error, Reason, Result};
 use crate::proto::v1::session_request::Operation;
 use crate::proto::v1::session_response;
 use crate::proto::v1::{GetRequest, SessionRequest, SessionResponse};
+use crate::raft::write_order::Turn;
 use crate::telemetry::OpenResourceGuard;
 use crate::ticket::{Answer, Ticket, TicketSet};
 use crate::util::time::{Clock as _, SystemClock};
@@ -75,7 +76,7 @@ struct CompletedOperation {
 struct PendingWrite {
     id: u64,
     bytes: usize,
-    keys: Keys,
+    key: PipelinedKey,
     write: QueuedWrite,
     _permit: Option<CallPermit>,
     _memory: Option<Charge>,
@@ -192,11 +193,21 @@ impl Session {
             },
         };
 
-        if request.operation.as_ref().is_some_and(|operation| self.keys.blocks(operation)) {
+        let is_blocked = |operation| self.keys.blocks(operation, self.is_pipelined(operation));
+        if request.operation.as_ref().is_some_and(is_blocked) {
             self.held = Some(request);
             return Poll::Pending;
         }
         Poll::Ready(Some(request))
+    }
+
+    /// True if `operation` would join `writes` instead of becoming a future.
+    fn is_pipelined(&self, operation: &Operation) -> bool {
+        match operation {
+            Operation::Put(put) => is_plain(put) && !self.writes.is_full(),
+            Operation::Delete(_) => !self.writes.is_full(),
+            _ => false,
+        }
     }
 
     /// Starts an operation. Returns its response if it completes immediately.
@@ -230,17 +241,21 @@ impl Session {
         };
 
         let bytes = decoded_bytes(&operation);
-        let keys = Keys::of(&operation);
+        let is_pipelined = self.is_pipelined(&operation);
         let started = match operation {
-            Operation::Put(put) if is_plain(&put) && !self.writes.is_full() => {
-                self.start_write(id, bytes, keys, |api, call| api.queue_put(put, call))
+            Operation::Put(put) if is_pipelined => {
+                let key = PipelinedKey::new(&put.key);
+                self.start_write(id, bytes, key, |api, call, turn| api.queue_put(put, call, turn))
             }
-            Operation::Delete(delete) if !self.writes.is_full() => {
-                self.start_write(id, bytes, keys, |api, call| api.queue_delete(delete, call))
+            Operation::Delete(delete) if is_pipelined => {
+                let key = PipelinedKey::new(&delete.key);
+                self.start_write(id, bytes, key, |api, call, turn| {
+                    api.queue_delete(delete, call, turn)
+                })
             }
             operation => self.call(bytes).map(|call| {
                 let running = RunningOperation { id, bytes, memory: call.memory.clone() };
-                self.dispatch(running, keys, operation, call);
+                self.dispatch(running, Keys::of(&operation), operation, call);
             }),
         };
         started.err().map(|error| self.reject(id, error))
@@ -251,24 +266,24 @@ impl Session {
         &mut self,
         id: u64,
         bytes: usize,
-        keys: Keys,
-        queue: impl FnOnce(&Api, &Call) -> Result<(Ticket, QueuedWrite)>,
+        key: PipelinedKey,
+        queue: impl FnOnce(&Api, &Call, Turn) -> Result<(Ticket, QueuedWrite)>,
     ) -> Result<()> {
         let memory = self.memory.charge_sibling(bytes)?;
         let call = Call::within(self.caller.clone(), None, self.api.limits());
-        let (ticket, write) = queue(&self.api, &call)?;
+        let queued = queue(&self.api, &call, self.keys.add_pipelined(key));
+        let (ticket, write) = queued.inspect_err(|_| self.keys.remove_pipelined(key))?;
 
         self.bytes_in_flight += bytes;
-        self.keys.add(&keys);
         let permit = self.running.take();
-        let pending = PendingWrite { id, bytes, keys, write, _permit: permit, _memory: memory };
+        let pending = PendingWrite { id, bytes, key, write, _permit: permit, _memory: memory };
         self.writes.push(ticket, call.deadline, pending);
         Ok(())
     }
 
     fn finish_write(&mut self, pending: &PendingWrite, answer: Answer) -> SessionResponse {
         self.bytes_in_flight -= pending.bytes;
-        self.keys.remove(&pending.keys);
+        self.keys.remove_pipelined(pending.key);
         self.respond(pending.id, self.api.finish_write(&pending.write, answer))
     }
 

@@ -11,6 +11,7 @@ use crate::command::Outcome;
 use crate::error::Result;
 use crate::prelude::*;
 use crate::proto::v1::{DeleteRequest, DeleteResponse, PutRequest, PutResponse, session_response};
+use crate::raft::write_order::Turn;
 use crate::router::rejection_error;
 use crate::telemetry::Subject;
 use crate::ticket::{Answer, Ticket};
@@ -34,6 +35,7 @@ impl Api {
         &self,
         request: PutRequest,
         call: &Call,
+        turn: Turn,
     ) -> Result<(Ticket, QueuedWrite)> {
         debug_assert!(is_plain(&request), "other puts need their own future");
         let started = RunningCall::now(Rpc::Put, Subject::of(&request.key));
@@ -41,7 +43,8 @@ impl Api {
         let queued = self.checked_put(request, call).and_then(|put| {
             let router = self.router(allow(&call.caller, Permission::Write(&put.key))?);
             let request_id = put.request_id.clone();
-            Ok((router.propose_put(put, call.deadline)?, QueuedWrite { started, request_id }))
+            let ticket = router.propose_put(put, call.deadline, Some(turn))?;
+            Ok((ticket, QueuedWrite { started, request_id }))
         });
         queued.inspect_err(|error| self.record(&started, None, Some(error)))
     }
@@ -51,13 +54,15 @@ impl Api {
         &self,
         request: DeleteRequest,
         call: &Call,
+        turn: Turn,
     ) -> Result<(Ticket, QueuedWrite)> {
         let started = RunningCall::now(Rpc::Delete, Subject::of(&request.key));
 
         let queued =
             self.checked_delete(request, call).and_then(|(key, if_version, request_id)| {
                 let router = self.router(allow(&call.caller, Permission::Write(&key))?);
-                let ticket = router.propose_delete(key, if_version, request_id.clone())?;
+                let ticket =
+                    router.propose_delete(key, if_version, request_id.clone(), Some(turn))?;
                 Ok((ticket, QueuedWrite { started, request_id }))
             });
         queued.inspect_err(|error| self.record(&started, None, Some(error)))

@@ -30,7 +30,7 @@ const DEADLINE: Duration = Duration::from_secs(20);
 
 impl CommandQueue {
     fn push(&self, command: Command) -> Result<Ticket> {
-        self.push_until(command, None)
+        self.push_until(command, None, None)
     }
 
     /// Takes a batch as the meta group does, which never waits for admission.
@@ -332,7 +332,7 @@ async fn maybe_applied_command_is_never_answered_as_not_applied() {
         queue.lost(queue.take(true), "the connection broke");
         ticket
     };
-    // The client cancels while the command awaits its retry. Retrying it anyway is harmless.
+    // The client cancels while the command awaits its retry. It is retried until the ticket is dropped.
     let gave_up = lost("gave up");
     queue.without_leader(&no_leader());
     assert_eq!(gave_up.give_up().reason(), Reason::OutcomeUnknown);

@@ -2,7 +2,7 @@
 //! a test queues between two awaits are processed in the same group commit.
 
 use super::*;
-use crate::command::{Operation, Prepare, Txn, TxnId, TxnStep};
+use crate::command::{Operation, Outcome, Prepare, Txn, TxnId, TxnStep};
 use crate::raft::replica::StandaloneWriter;
 use crate::types::ShardId;
 
@@ -114,6 +114,26 @@ async fn submit_until_durable(fixture: &Fixture) -> Ticket {
         tokio::task::yield_now().await;
     }
     ticket
+}
+
+#[test]
+fn retried_write_precedes_the_writes_that_arrived_during_its_round() {
+    run(async {
+        let fixture = Fixture::start(StartMode::StandaloneAsFounder).await;
+        let end = fixture.replica.log.end();
+        let [_lock, retried, _unlock] = [prepare(), put(), abort()].map(|it| submit(&fixture, it));
+        while fixture.replica.log.end() == end {
+            tokio::task::yield_now().await;
+        }
+        let later = submit(&fixture, put());
+
+        match (retried.await, later.await) {
+            (Ok(Outcome::Put { version: first }), Ok(Outcome::Put { version: second })) => {
+                assert!(first < second, "{first:?} follows {second:?}");
+            }
+            other => panic!("{other:?}"),
+        }
+    });
 }
 
 #[test]

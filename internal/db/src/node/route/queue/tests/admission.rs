@@ -117,7 +117,7 @@ async fn held_back_write_is_rejected_before_its_deadline() {
     let [mut shard] = shards();
     let _in_flight = shard.fill_window();
     let deadline = Instant::now() + Duration::from_secs(5);
-    let mut ticket = shard.queue.push_until(of_bytes(MIB), Some(deadline)).expect("queued");
+    let mut ticket = shard.queue.push_until(of_bytes(MIB), Some(deadline), None).expect("queued");
 
     for _ in 0..3 {
         assert!(shard.take().is_empty() && waits(&mut ticket));
@@ -125,6 +125,44 @@ async fn held_back_write_is_rejected_before_its_deadline() {
     }
     assert!(shard.take().is_empty());
     assert_eq!(refused(&mut ticket), Reason::Overloaded);
+}
+
+/// Returns a shard that needed 0.6 s for one put of 70 KB.
+async fn after_slow_put() -> Shard {
+    let [mut shard] = shards();
+    shard.push(of_bytes(70_000));
+    let (_, slow) = shard.propose();
+    advance(Duration::from_millis(600)).await;
+    slow.release(true);
+    shard
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_current_measurement_rejects_writes() {
+    for (age, is_idle, is_rejected) in [(1, true, true), (20, true, false), (20, false, true)] {
+        let mut shard = after_slow_put().await;
+        let _stuck = (!is_idle).then(|| shard.fill_window());
+        advance(Duration::from_secs(age)).await;
+
+        let _in_flight = shard.fill_window();
+        let deadline = Some(Instant::now() + Duration::from_secs(5));
+        let mut ticket = shard.queue.push_until(of_bytes(900_000), deadline, None).expect("queued");
+        for _ in 0..2 {
+            assert!(shard.take().is_empty());
+        }
+        assert_eq!(waits(&mut ticket), !is_rejected, "after {age} s, idle: {is_idle}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn shrunken_window_recovers_while_it_is_idle() {
+    for (age, admitted) in [(1, 1), (20, 4)] {
+        let mut shard = after_slow_put().await;
+        advance(Duration::from_secs(age)).await;
+
+        (0..8).for_each(|_| shard.push(of_bytes(70_000)));
+        assert_eq!(shard.take().len(), admitted, "after {age} s");
+    }
 }
 
 #[tokio::test(start_paused = true)]
