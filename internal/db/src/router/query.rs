@@ -24,6 +24,7 @@ use super::ordered::decode_position;
 use super::selection::Selection;
 use crate::cluster::INDEX_FIELDS_MAX;
 use crate::error::{Error, Reason, Result};
+use crate::injected_bugs::{self, Bug};
 use crate::storage::{Direction, KeyRange};
 use crate::types::{KEY_BYTES_MAX, beyond_prefix};
 use crate::util::coding::Cursor;
@@ -231,6 +232,7 @@ impl Query {
 
     /// Returns the token that resumes after the key `last`.
     pub fn token(&self, last: &[u8]) -> String {
+        let last = &last[..last.len() - usize::from(injected_bugs::is(Bug::TruncatedPageToken))];
         let mut bytes = Vec::with_capacity(29 + last.len());
         bytes.push(if self.snapshot.is_some() { TOKEN_OF_SNAPSHOT } else { TOKEN_VERSION });
         bytes.extend_from_slice(&self.fingerprint.to_le_bytes());

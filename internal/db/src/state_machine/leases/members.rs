@@ -12,6 +12,7 @@ use super::super::{CommandBatch, Removal};
 use super::rows::{Reference, malformed, member_key, members, reference_key, timer_key};
 use crate::command::LeaseBacklog;
 use crate::error::Result;
+use crate::injected_bugs::{self, Bug};
 use crate::types::{Key, LeaseId};
 use crate::util::time::Timestamp;
 
@@ -43,8 +44,10 @@ pub(super) struct Work {
 }
 
 impl Work {
-    pub(super) const fn is_exhausted(&self) -> bool {
-        self.keys >= STEP_KEYS_MAX || self.bytes >= STEP_BYTES_MAX
+    pub(super) fn is_exhausted(&self) -> bool {
+        let keys_max =
+            if injected_bugs::is(Bug::PiecewiseLeaseRemoval) { 1 } else { STEP_KEYS_MAX };
+        self.keys >= keys_max || self.bytes >= STEP_BYTES_MAX
     }
 }
 

@@ -121,6 +121,28 @@ fn keys_that_outlive_their_lease_are_found() {
     assert_found_by(Bug::DroppedLeaseMembers, run_leases, 0, &["keys outlive"]);
 }
 
+fn run_leader_moves(seed: u64) -> Report {
+    run_with(seed, UntilSplit, workloads::of_order)
+}
+
+#[test]
+#[ignore = "long"]
+fn retry_that_reorders_a_session_is_found() {
+    assert_found_by(Bug::UnorderedRetry, run_leader_moves, 2, &["a session reordered"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn lease_whose_keys_are_removed_one_by_one_is_found() {
+    assert_found_by(Bug::PiecewiseLeaseRemoval, run_leader_moves, 0, &["one shard is torn"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn truncated_page_token_is_found() {
+    assert_found_by(Bug::TruncatedPageToken, run_leader_moves, 0, &["pagination"]);
+}
+
 fn assert_restore_point_differs(bug: Bug, known_seed: u64) {
     let run = |seed| run_with(seed, Full, workloads::of_restore_points);
     assert_found_by(bug, run, known_seed, &["differs from its snapshot"]);

@@ -2,7 +2,7 @@
 //!
 //! Clients run all operations together through [`Api`](crate::api::Api). Meanwhile the cluster
 //! grows from 1 to 3 to 5 nodes, splits, shrinks, renews a wiped node and is upgraded from cluster
-//! version 2 to 5, under crashes, pauses, partitions, disk errors and clock skew. At the end a
+//! version 2 to 6, under crashes, pauses, partitions, disk errors and clock skew. At the end a
 //! backup is restored into new clusters.
 //!
 //! | file | purpose |
@@ -203,6 +203,12 @@ fn run_subset_in(
 #[ignore = "long"]
 fn leases_work_under_faults() {
     run_subset("everything::leases_work", &[], workloads::of_leases);
+}
+
+#[test]
+#[ignore = "long"]
+fn order_and_atomicity_hold_while_leaders_move() {
+    run_subset_in(Extent::UntilSplit, "everything::order_and", &[1, 2], workloads::of_order);
 }
 
 #[test]

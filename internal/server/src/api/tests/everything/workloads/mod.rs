@@ -20,9 +20,12 @@ mod fenced_lock;
 mod full_disk;
 mod indexes;
 mod key_groups;
+mod leader_moves;
 mod leases;
 mod lists;
 mod metadata;
+mod one_shard;
+mod pages;
 mod patches;
 mod per_shard_batches;
 mod queries;
@@ -30,6 +33,7 @@ mod registers;
 pub(super) mod requests;
 mod restore_points;
 mod retries;
+mod sessions;
 mod snapshots;
 mod ttl_updates;
 mod versions;
@@ -87,8 +91,13 @@ pub(super) trait Workload {
 
 /// Returns all workloads, in the order of their final checks.
 pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
-    let mut workloads = without_indexes(seed);
-    workloads.insert(0, Box::new(indexes::Indexes::default()));
+    let mut workloads: Vec<Box<dyn Workload>> = vec![
+        Box::new(indexes::Indexes::default()),
+        Box::new(sessions::Sessions { clients: 1 }),
+        Box::new(one_shard::OneShard),
+        Box::new(pages::Pages),
+    ];
+    workloads.extend(without_indexes(seed));
     workloads
 }
 
@@ -146,6 +155,16 @@ pub(super) fn of_leases() -> Vec<Box<dyn Workload>> {
         Box::new(fenced_lock::FencedLock),
         Box::new(watch::Watch::default()),
         Box::new(backups::Backups::default()),
+    ]
+}
+
+/// Like [`of_leases`], for order and atomicity during frequent leader changes.
+pub(super) fn of_order() -> Vec<Box<dyn Workload>> {
+    vec![
+        Box::new(sessions::Sessions { clients: 3 }),
+        Box::new(one_shard::OneShard),
+        Box::new(pages::Pages),
+        Box::new(leader_moves::LeaderMoves),
     ]
 }
 
