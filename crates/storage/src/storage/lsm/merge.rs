@@ -218,7 +218,17 @@ impl Merge {
         let mut merge = Self { sources, direction, order: Vec::new() };
         order.sort_by(|&a, &b| merge.compare(a, b));
         merge.order = order;
+        merge.load_value()?;
         Ok(merge)
+    }
+
+    /// Loads the current entry's value if its table has deferred it.
+    #[inline]
+    fn load_value(&mut self) -> Result<()> {
+        match self.order.first().map(|first| &mut self.sources[first.source]) {
+            Some(Source::Table(cursor)) => cursor.load_value(),
+            _ => Ok(()),
+        }
     }
 
     /// Sets the access pattern for subsequent block reads.
@@ -244,7 +254,7 @@ impl Merge {
         let Some(first) = self.order.first() else { return Ok(()) };
         self.sources[first.source].advance(self.direction)?;
         self.reposition(0);
-        Ok(())
+        self.load_value()
     }
 
     /// Advances past all entries of the current key. Memtable cursors must yield only one entry per
@@ -259,6 +269,7 @@ impl Merge {
             self.sources[on_key.source].next_key()?;
         }
         (0..=others).rev().for_each(|place| self.reposition(place));
+        self.load_value()?;
         Ok(others as u64)
     }
 

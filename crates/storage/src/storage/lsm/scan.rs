@@ -452,7 +452,8 @@ fn sources(
 
     for file in top.tables().iter().filter(|file| Span::of(file).overlaps(span)) {
         let table = file.table()?;
-        sources.push(Source::Table(Table::cursor(Arc::clone(table), Access::Scan, range)));
+        let cursor = Table::cursor(Arc::clone(table), Access::Scan, range);
+        sources.push(Source::Table(cursor.deferring_huge_values()));
         add_deletions(file)?;
     }
 

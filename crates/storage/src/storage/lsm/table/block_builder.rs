@@ -7,6 +7,7 @@
 use std::cmp::{max, min};
 
 use super::block::{EXPIRY_BYTES, MASK_FINGERPRINTS, TRAILER_BYTES, fingerprint};
+use super::format::{HUGE_BLOCK_BYTES, SEAL_BYTES};
 use crate::storage::lsm::key::{InternalEntry, KeyHash, Kind, common_prefix};
 
 /// Largest offset that is stored in two bytes.
@@ -129,6 +130,9 @@ impl BlockBuilder {
         self.open.extend_from_slice(entry.key);
         self.open_ends.push(self.open.len());
 
+        if entry.value.len() > HUGE_BLOCK_BYTES {
+            self.values.reserve_exact(self.size_with(entry) + SEAL_BYTES);
+        }
         if let Some(expires_at) = entry.expires_at {
             self.values.extend_from_slice(&expires_at.as_millis().to_le_bytes());
         }
@@ -160,23 +164,36 @@ impl BlockBuilder {
 
     /// Appends the block's payload to `out` and resets the builder.
     pub(crate) fn finish(&mut self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.values);
+        self.finish_after_values(self.values.len(), out);
+    }
+
+    /// As [`Self::finish`] if the block is huge, but returns the payload without copying the value.
+    pub(crate) fn finish_if_huge(&mut self) -> Option<Vec<u8>> {
+        (self.values.len() > HUGE_BLOCK_BYTES).then(|| {
+            let mut payload = std::mem::take(&mut self.values);
+            self.finish_after_values(payload.len(), &mut payload);
+            payload
+        })
+    }
+
+    fn finish_after_values(&mut self, value_bytes: usize, out: &mut Vec<u8>) {
         assert!(!self.is_empty(), "a data block holds at least one entry");
         self.close_bundle();
-        out.extend_from_slice(&self.values);
         out.extend_from_slice(&self.keys);
         let ordinal_width = ordinal_width(self.ordinal_min, self.ordinal_max);
         for packed in &self.ordinals {
             let delta = (packed - self.ordinal_min).to_le_bytes();
             out.extend_from_slice(&delta[..ordinal_width]);
         }
-        let offset_width = offset_width(self.keys.len(), self.values.len());
+        let offset_width = offset_width(self.keys.len(), value_bytes);
         for end in self.key_ends.iter().chain(&self.value_ends) {
             out.extend_from_slice(&end.to_le_bytes()[..offset_width]);
         }
         out.extend_from_slice(&self.fingerprints);
 
         out.extend_from_slice(&self.ordinal_min.to_le_bytes());
-        for number in [self.len(), self.values.len(), self.keys.len()] {
+        for number in [self.len(), value_bytes, self.keys.len()] {
             out.extend_from_slice(&offset(number).to_le_bytes());
         }
         let shift = u8::try_from(self.bundle_entries.trailing_zeros()).expect("at most seven");

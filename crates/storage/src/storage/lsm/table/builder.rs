@@ -252,6 +252,15 @@ impl TableBuilder {
         self.properties.data_blocks += 1;
         self.properties.dense_blocks += u32::from(self.block.is_dense());
         let offset = self.offset()?;
+        if let Some(mut block) = self.block.finish_if_huge() {
+            self.sealer.seal_in_place(&mut block, self.uid, offset);
+            if !self.buffer.is_empty() {
+                self.write_buffer()?;
+            }
+            self.buffer = block;
+            return self.write_buffer_when_full();
+        }
+
         self.payload.clear();
         self.block.finish(&mut self.payload);
         self.sealer.seal(&self.payload, self.uid, offset, &mut self.buffer);

@@ -13,11 +13,13 @@ use std::ops::{Deref, Range};
 use std::sync::Arc;
 
 use super::block::DataBlock;
+use super::block_builder::BlockBuilder;
+use super::format::HUGE_BLOCK_BYTES;
 use super::index::{BlockHandle, IndexBlock};
 use super::reader::{Index, Table};
 use super::source::{Access, Readahead};
 use crate::storage::lsm::cache::CachedBlock;
-use crate::storage::lsm::key::{InternalEntry, Ordinal};
+use crate::storage::lsm::key::{InternalEntry, KeyHash, Ordinal};
 use crate::storage::{KeyRange, RangeSize, Result, Seqno};
 
 /// Iterates over a key range of a table in either direction. `T` is `Arc<Table>`, or a reference if
@@ -28,7 +30,10 @@ pub(crate) struct TableCursor<T> {
     table: T,
     lower: Vec<u8>,
     upper: Option<Vec<u8>>,
+    defers_huge_values: bool,
     // Current position.
+    /// Set while `block` is a stand-in without the value.
+    deferred: Option<BlockHandle>,
     readahead: Readahead,
     /// The number and contents of the current index partition, if the index is partitioned.
     piece: Option<(usize, Arc<CachedBlock<IndexBlock>>)>,
@@ -47,6 +52,18 @@ pub(crate) struct TableCursor<T> {
 /// A sentinel which means that the key buffer does not contain a shared key prefix yet.
 const NO_BUNDLE: usize = usize::MAX;
 
+/// Copies a block of one entry without its value.
+#[cold]
+fn without_value(block: &DataBlock) -> DataBlock {
+    let key = [block.prefix(0), block.suffix(0)].concat();
+    let mut builder = BlockBuilder::new(1, false);
+    builder.add(&InternalEntry { value: &[], ..block.entry(0, &key) }, KeyHash::of(&key));
+
+    let mut payload = Vec::new();
+    builder.finish(&mut payload);
+    DataBlock::parse(payload).expect("the block was just built")
+}
+
 impl<T: Deref<Target = Table>> TableCursor<T> {
     /// Creates an unpositioned cursor.
     pub(super) fn new(table: T, access: Access, range: KeyRange<'_>) -> Self {
@@ -56,6 +73,8 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
             // Clamp an inverted range to an equivalent empty range.
             upper: range.end.map(|end| end.max(range.start).to_vec()),
             readahead: Readahead::new(access),
+            defers_huge_values: false,
+            deferred: None,
             piece: None,
             block: None,
             number: 0,
@@ -67,6 +86,25 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         }
     }
 
+    /// Makes the cursor hold a huge value only after [`Self::load_value`], at the cost of reading it
+    /// twice. A merge would otherwise hold one such value for each table of level 0.
+    pub(crate) const fn deferring_huge_values(mut self) -> Self {
+        self.defers_huge_values = true;
+        self
+    }
+
+    /// Loads the current entry's value if it was deferred.
+    #[inline]
+    pub(crate) fn load_value(&mut self) -> Result<()> {
+        if let Some(place) = self.deferred
+            && self.block.take().is_some()
+        {
+            self.block = Some(self.read(place)?);
+            self.deferred = None;
+        }
+        Ok(())
+    }
+
     /// Changes the access pattern, starting with the next block read.
     pub(crate) const fn set_access(&mut self, access: Access) {
         self.readahead.access = access;
@@ -75,6 +113,7 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
     /// Returns the current entry.
     #[inline]
     pub(crate) fn entry(&self) -> Option<InternalEntry<'_>> {
+        debug_assert!(self.deferred.is_none() || self.block.is_none(), "the value is loaded");
         Some(self.block.as_ref()?.block().entry(self.index, &self.key))
     }
 
@@ -319,7 +358,16 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
     /// Loads a block and makes it current. On error, the cursor becomes unpositioned.
     fn enter(&mut self, place: BlockHandle) -> Result<&DataBlock> {
         self.block = None;
-        let block = self.read(place)?;
+        self.deferred = None;
+        let mut block = self.read(place)?;
+        if self.defers_huge_values
+            && block.block().len() == 1
+            && block.block().memory_bytes() > HUGE_BLOCK_BYTES
+        {
+            block = Arc::new(CachedBlock::new(without_value(block.block())));
+            self.deferred = Some(place);
+        }
+
         self.readahead.visited(place);
         self.number = place.number;
         self.bundle = NO_BUNDLE;

@@ -64,6 +64,12 @@ pub(crate) const PAYLOAD_BYTES_MAX: usize = VALUE_BYTES_MAX + 2 * KEY_BYTES_MAX 
 /// the decompression time.
 const SAVING_PARTS: usize = 8;
 
+/// A larger block holds a single value, of which flushes and compactions avoid copies.
+pub(crate) const HUGE_BLOCK_BYTES: usize = 2 << 20;
+
+/// A larger block is not compressed, because that needs a second copy for each write and read.
+const COMPRESSED_BYTES_MAX: usize = 12 << 20;
+
 const KIND_RAW: u8 = 0;
 const KIND_LZ4: u8 = 1;
 const KIND_ZSTD: u8 = 2;
@@ -186,6 +192,20 @@ impl Sealer {
         }
     }
 
+    /// As [`Self::seal`], but reuses the memory of `payload`, and keeps no buffer of its size.
+    pub(crate) fn seal_in_place(&mut self, payload: &mut Vec<u8>, uid: TableUid, offset: u32) {
+        assert!(payload.len() <= PAYLOAD_BYTES_MAX, "a payload is bounded by its builder");
+        if payload.len() <= COMPRESSED_BYTES_MAX
+            && let Some((kind, packed)) = self.compress(payload)
+        {
+            payload.clear();
+            seal_kind(packed, kind, uid, offset, payload);
+        } else {
+            append_seal(0, KIND_RAW, uid, offset, payload);
+        }
+        self.buffer = Vec::new();
+    }
+
     /// Returns the block kind and the compressed payload, or `None` if the payload should be stored
     /// uncompressed.
     fn compress(&mut self, payload: &[u8]) -> Option<(u8, &[u8])> {
@@ -219,6 +239,11 @@ pub(crate) fn seal_raw(payload: &[u8], uid: TableUid, offset: u32, out: &mut Vec
 fn seal_kind(payload: &[u8], kind: u8, uid: TableUid, offset: u32, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(payload);
+    append_seal(start, kind, uid, offset, out);
+}
+
+/// Completes the block whose payload is `out[start..]`.
+fn append_seal(start: usize, kind: u8, uid: TableUid, offset: u32, out: &mut Vec<u8>) {
     out.push(kind);
     let checksum = xxh3_64_with_seed(&out[start..], seed(uid, offset));
     out.extend_from_slice(&checksum.to_le_bytes());

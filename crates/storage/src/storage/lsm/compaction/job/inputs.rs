@@ -58,7 +58,7 @@ impl<'a> Run<'a> {
 
 /// Bypasses the block cache, so that blocks read only once do not evict hot blocks.
 fn cursor(table: &Arc<TableFile>) -> Result<TableCursor<&Table>> {
-    Ok(Table::cursor(&**table.table()?, Access::Sequential, KeyRange::ALL))
+    Ok(Table::cursor(&**table.table()?, Access::Sequential, KeyRange::ALL).deferring_huge_values())
 }
 
 /// A merged iterator over the entries of all input tables. Each level 0 table is a separate sorted
@@ -82,7 +82,12 @@ impl<'a> Inputs<'a> {
         for place in (0..inputs.heap.len() / 2).rev() {
             inputs.sift_down(place);
         }
+        inputs.load_value()?;
         Ok(inputs)
+    }
+
+    fn load_value(&mut self) -> Result<()> {
+        self.heap.first_mut().map_or(Ok(()), |run| run.cursor.load_value())
     }
 
     /// Returns the current entry, or `None` at the end.
@@ -97,7 +102,7 @@ impl<'a> Inputs<'a> {
             self.heap.swap_remove(0);
         }
         self.sift_down(0);
-        Ok(())
+        self.load_value()
     }
 
     fn sift_down(&mut self, mut place: usize) {
