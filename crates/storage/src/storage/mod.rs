@@ -291,6 +291,13 @@ pub trait StorageEngine: Reader + 'static {
     /// `durability`.
     fn write(&self, batch: &WriteBatch, durability: Durability) -> Result<Seqno>;
 
+    /// Starts an atomic write that need not fit into memory. Returns `None` if the engine does not
+    /// support this. The call itself does no work.
+    #[doc(hidden)]
+    fn streamed_write(&self) -> Option<Box<dyn StreamedWrite + '_>> {
+        None
+    }
+
     /// True if even a `Durability::None` write may block, on disk I/O or because of a write stall.
     /// Async code can use this hint to move other tasks off the thread first. This method never
     /// blocks.
@@ -345,6 +352,17 @@ pub trait StorageEngine: Reader + 'static {
     fn scrub(&self) -> Option<Box<dyn Scrub>> {
         None
     }
+}
+
+/// An atomic write whose parts go to the disk one at a time. The engine must receive no other write
+/// meanwhile. Dropping it without a commit changes nothing. Both methods perform blocking I/O.
+#[doc(hidden)]
+pub trait StreamedWrite {
+    /// Adds the next operations, which stay invisible. After an error, the commit fails too.
+    fn add(&mut self, part: WriteBatch) -> Result<()>;
+
+    /// Makes all parts visible and durable. The errors are those of [`StorageEngine::write`].
+    fn commit(self: Box<Self>) -> Result<()>;
 }
 
 /// An incremental checksum verification of the files that an engine had when the pass started.

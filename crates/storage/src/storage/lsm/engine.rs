@@ -10,7 +10,7 @@
 //! | `flushing` | by one flush at a time | writing a table and the manifest |
 //! | `running` | while a compaction is picked | reading range deletions |
 //! | `Shared::picking` | while any engine picks a compaction | querying the free disk space |
-//! | `writer` | by one writer at a time | in-memory work, and reserving a log position |
+//! | `writer` | by one writer at a time | reserving a log position, or the manifest sync of a streamed write |
 //! | `manifest` | while an edit is made durable | a sync |
 //! | `switch` | while the tree is replaced | reporting its load to the pacer |
 //!
@@ -194,6 +194,21 @@ impl Engine {
         self.replace_tree(|tree| tree.with_version(version));
         drop(manifest);
         self.notify_progress();
+        Ok(())
+    }
+
+    /// As [`Self::commit_edit`], for tables whose writes have bypassed the memtables, which must be
+    /// empty. The new tree has no sparse ranges, because those lack the tables' keys.
+    pub(super) fn commit_ingestion(&self, writer: &mut Writer, edit: &VersionEdit) -> Result<()> {
+        let mut manifest = self.manifest.lock();
+        let version = manifest.commit(edit)?;
+
+        let flushed = version.flushed();
+        let moment = ReadPoint { seqno: flushed.seqno, clock: flushed.clock };
+        let active = Arc::new(Memtable::new(moment, self.shared.options.memtable_bytes));
+        self.replace_tree(|_| Tree::new(active, version));
+        writer.last = flushed.seqno;
+        self.note_durable(flushed.seqno);
         Ok(())
     }
 

@@ -44,7 +44,7 @@ use super::{read, status, worker};
 use crate::storage::names::{NameGuard, NamesInUse};
 use crate::storage::{
     Direction, Durability, EngineStatus, EntryRef, Environment, EnvironmentStatus, Error, KeyRange,
-    RangeSize, Reader, Result, Scan, Scrub, Seqno, Step, StorageEngine, WriteBatch,
+    RangeSize, Reader, Result, Scan, Scrub, Seqno, Step, StorageEngine, StreamedWrite, WriteBatch,
 };
 use crate::util::fs::{DirLock, FileSystem, Operation};
 use crate::util::time::Timestamp;
@@ -424,6 +424,10 @@ impl Reader for LsmEngine {
 impl StorageEngine for LsmEngine {
     fn write(&self, batch: &WriteBatch, durability: Durability) -> Result<Seqno> {
         self.engine.write(batch, durability)
+    }
+
+    fn streamed_write(&self) -> Option<Box<dyn StreamedWrite + '_>> {
+        self.engine.streamed_write()
     }
 
     fn may_wait(&self) -> bool {

@@ -154,22 +154,22 @@ impl Engine {
 }
 
 /// Writes the tables of one flush.
-struct FlushOutputs<'a> {
+pub(super) struct FlushOutputs<'a> {
     engine: &'a Engine,
     /// The file numbers of all tables, including an unfinished table.
-    numbers: Vec<FileNumber>,
-    added: Vec<AddedTable>,
+    pub(super) numbers: Vec<FileNumber>,
+    pub(super) added: Vec<AddedTable>,
     builder: Option<TableBuilder>,
 }
 
 impl<'a> FlushOutputs<'a> {
-    const fn new(engine: &'a Engine) -> Self {
+    pub(super) const fn new(engine: &'a Engine) -> Self {
         Self { engine, numbers: Vec::new(), added: Vec::new(), builder: None }
     }
 
     /// Writes `memtables`, which are newest first. Views do not need older versions of a key in the
     /// tables, because they pin the memtable itself.
-    fn write(&mut self, memtables: &[&Memtable], before: &Version) -> Result<()> {
+    pub(super) fn write(&mut self, memtables: &[&Memtable], before: &Version) -> Result<()> {
         let bytes_min = append_only::table_bytes_min(self.engine.shared.options.table_bytes_max);
         if let [memtable] = memtables
             && append_only::can_append(memtable, before, bytes_min)
@@ -185,7 +185,7 @@ impl<'a> FlushOutputs<'a> {
     }
 
     /// Writes the live entries in `ranges`, and all range deletions, to one table.
-    fn write_level_zero(
+    pub(super) fn write_level_zero(
         &mut self,
         memtable: &Memtable,
         newer: &[&Memtable],

@@ -75,7 +75,7 @@ impl Engine {
     }
 
     /// True if the disk has space for the live entries of `memtables`, which are newest first.
-    fn fits_on_disk(&self, memtables: &[&Memtable]) -> bool {
+    pub(super) fn fits_on_disk(&self, memtables: &[&Memtable]) -> bool {
         let shared = &self.shared;
         let Ok(space) = shared.fs.space(&shared.directory) else { return true };
         // A small flush may use the reserve, because tombstones free nothing until they are flushed.
@@ -97,7 +97,7 @@ impl Engine {
         })
     }
 
-    fn disk_full(&self) -> Error {
+    pub(super) fn disk_full(&self) -> Error {
         Error::DiskFull { path: self.shared.directory.clone() }
     }
 }

@@ -59,6 +59,7 @@ mod shared;
 mod sparse_ranges;
 mod sparse_run;
 mod status;
+mod streamed;
 pub(crate) mod table;
 #[cfg(test)]
 pub(crate) mod testing;

@@ -12,6 +12,9 @@ pub(crate) struct Allocations {
     pub(crate) bytes: usize,
     /// The largest single allocation, in bytes.
     pub(crate) largest_bytes: usize,
+    /// The highest number of bytes that were allocated at one time.
+    pub(crate) peak_bytes: usize,
+    live_bytes: usize,
 }
 
 /// Runs the closure, and returns its result and the allocations that it made on this thread.
@@ -23,7 +26,7 @@ pub(crate) fn allocations<R>(what: impl FnOnce() -> R) -> (R, Allocations) {
 
 thread_local! {
     static COUNTED: Cell<Allocations> = const {
-        Cell::new(Allocations { count: 0, bytes: 0, largest_bytes: 0 })
+        Cell::new(Allocations { count: 0, bytes: 0, largest_bytes: 0, peak_bytes: 0, live_bytes: 0 })
     };
 }
 
@@ -40,7 +43,16 @@ fn note(bytes: usize) {
         so_far.count += 1;
         so_far.bytes += bytes;
         so_far.largest_bytes = so_far.largest_bytes.max(bytes);
+        so_far.live_bytes += bytes;
+        so_far.peak_bytes = so_far.peak_bytes.max(so_far.live_bytes);
         counted.set(so_far);
+    });
+}
+
+fn note_freed(bytes: usize) {
+    let _ = COUNTED.try_with(|counted| {
+        let so_far = counted.get();
+        counted.set(Allocations { live_bytes: so_far.live_bytes.saturating_sub(bytes), ..so_far });
     });
 }
 
@@ -60,12 +72,14 @@ unsafe impl GlobalAlloc for Counting {
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        note_freed(layout.size());
         note(size);
         // SAFETY: the caller upholds the same contract that the system allocator requires.
         unsafe { System.realloc(pointer, layout, size) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        note_freed(layout.size());
         // SAFETY: the caller upholds the same contract that the system allocator requires.
         unsafe { System.dealloc(pointer, layout) }
     }

@@ -139,7 +139,7 @@ impl Engine {
 
     /// Applies write stalls. Delays the writer briefly if flushes or compactions are slightly
     /// behind, and blocks it until they catch up if they are far behind.
-    fn admit(&self, bytes: usize) -> Result<()> {
+    pub(super) fn admit(&self, bytes: usize) -> Result<()> {
         loop {
             match self.pacer.admit(bytes as u64, || self.shared.started.elapsed()) {
                 Admission::Now => return Ok(()),
