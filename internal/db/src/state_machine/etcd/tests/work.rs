@@ -72,6 +72,7 @@ fn delete_costs_the_same_however_often_its_keys_were_written() {
         store.apply((0..20 * writes).map(|number| put(&(number % 20).to_string(), "value", 0)));
         charged(|| drop(store.apply([delete_all()])))
     };
+    assert!(work(1) >= 20 * 64, "each deleted key is charged");
     assert_eq!(work(30), work(1));
 }
 
@@ -84,6 +85,7 @@ fn reads_of_recent_revisions_cost_the_same_however_many_keys_were_deleted() {
             let query = RangeQuery { revision, count_only, ..RangeQuery::new(all()) };
             charged(|| assert_eq!(store.page(&query).expect("reads").0.count, 5 - age))
         });
+        assert!(few > 0, "the read is charged");
         assert_eq!(few, many, "count only: {count_only}, age {age}");
     }
 }
