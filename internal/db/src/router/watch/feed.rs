@@ -42,6 +42,11 @@ use crate::types::ShardId;
 /// divided evenly among all shards.
 const RECENT_BYTES: usize = 64 << 20;
 
+/// The memory for the events of one response of an etcd watch, before scaling to the node's memory.
+/// Unscaled, it covers every revision.
+const RESPONSE_BYTES: usize = 768 << 20;
+const RESPONSE_BYTES_MIN: usize = 32 << 20;
+
 /// Minimum size in bytes of one shard's buffer of recent changes.
 const FEED_BYTES_MIN: usize = 256 << 10;
 
@@ -66,6 +71,7 @@ pub(in crate::router) struct Hub {
     turns: Semaphore,
     /// The size limit in bytes for the buffers of recent changes of all shards together.
     cache_bytes: AtomicUsize,
+    pub(super) response_bytes_max: AtomicUsize,
     pub(super) lookups: Lookups,
 }
 
@@ -128,6 +134,7 @@ impl Default for Hub {
             index: RwLock::default(),
             turns: Semaphore::new(READERS_MAX),
             cache_bytes: AtomicUsize::new(RECENT_BYTES),
+            response_bytes_max: AtomicUsize::new(RESPONSE_BYTES),
             lookups: Lookups::default(),
         }
     }
@@ -136,7 +143,11 @@ impl Default for Hub {
 impl Hub {
     /// Scales the default size of the change buffers to this node's memory.
     pub(in crate::router) fn limit_cache(&self, scale: impl FnOnce(usize) -> usize) {
-        self.cache_bytes.store(scale(RECENT_BYTES), Ordering::Relaxed);
+        let cache_bytes = scale(RECENT_BYTES);
+        self.cache_bytes.store(cache_bytes, Ordering::Relaxed);
+
+        let response_bytes = cache_bytes.saturating_mul(RESPONSE_BYTES / RECENT_BYTES);
+        self.response_bytes_max.store(response_bytes.max(RESPONSE_BYTES_MIN), Ordering::Relaxed);
     }
 
     /// Removes the feeds and positions of other layouts.

@@ -128,6 +128,15 @@ impl EventBatch {
         self.iter().filter_map(|(_, event)| event.detached_bytes).sum()
     }
 
+    /// Estimates the memory for converting the events into a response, before it is encoded.
+    pub(super) fn response_bytes(&self, has_previous: bool) -> usize {
+        const EVENT_BYTES: usize = 384;
+
+        let keys: usize =
+            self.iter().map(|(_, it)| EVENT_BYTES + 4 * it.key.as_bytes().len()).sum();
+        if has_previous { 2 * keys + self.detached_bytes() } else { keys }
+    }
+
     /// Returns the size of the changes that the batch keeps in memory.
     pub(super) fn chunk_bytes(&self) -> usize {
         self.chunk.size_bytes()

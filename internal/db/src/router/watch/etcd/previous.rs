@@ -4,6 +4,7 @@
 //! is a separate task, because a stalled stream must not hold a place in its client's memory queue.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use futures::FutureExt as _;
@@ -43,7 +44,7 @@ impl WatchSet {
         context: &mut Context<'_>,
     ) -> Poll<Result<Option<WatchSetUpdate>>> {
         if self.load.is_none() {
-            match self.continue_round() {
+            match self.continue_round().map(|update| self.cancel_if_oversized(update)) {
                 Some(WatchSetUpdate::Events { id, revision, events })
                     if self.watches[&id].options.has_previous && events.detached_bytes() > 0 =>
                 {
@@ -65,6 +66,24 @@ impl WatchSet {
         }
         self.loaded_charge = charge;
         Poll::Ready(Ok(Some(update)))
+    }
+
+    /// Cancels a watch whose events do not fit into this node's memory, as if they were compacted.
+    /// The client then lists its keys again, whereas after an error it would retry the same revision.
+    fn cancel_if_oversized(&mut self, update: WatchSetUpdate) -> WatchSetUpdate {
+        let WatchSetUpdate::Events { id, ref events, .. } = update else { return update };
+        let bytes = events.response_bytes(self.watches[&id].options.has_previous);
+        let bytes_max = self.router.hub.response_bytes_max.load(Ordering::Relaxed);
+        if bytes <= bytes_max {
+            return update;
+        }
+
+        let (revision, _) = events.iter().next_back().expect("a batch has events");
+        logging::warn!(
+            "cancelled an etcd watch as compacted, because its events up to revision {revision} need {bytes} bytes of memory and the limit is {bytes_max}; delete fewer keys per request, or give this node more memory (kvstore.memory)"
+        );
+        self.remove(id);
+        WatchSetUpdate::Compacted { id, oldest: revision + 1 }
     }
 
     /// Drops the load, and charges the round for its chunk again.
