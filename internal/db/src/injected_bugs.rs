@@ -74,6 +74,8 @@ pub enum Bug {
     ChunkDependentDelete,
     /// The size limit covers only a log entry's own size, not the data that applying it writes.
     UnboundedEntry,
+    /// Entries are admitted and applied without regard to the memory of the nodes.
+    UnmeteredMemory,
     /// A leader charges only the size of a command, and not the documents that it rewrites.
     UnchargedRewrites,
     /// A node that has not loaded the cluster version stores a cross-shard batch non-atomically.

@@ -31,6 +31,7 @@ pub use crate::node::saved_clocks::NodeSavedClocksExt;
 pub use crate::node::shutdown::NodeShutdownExt;
 pub use crate::node::users::NodeUsersExt;
 pub use crate::raft::disk_space::DiskSpaceExt;
+pub use crate::raft::queued::BudgetExt;
 pub use crate::raft::replica::clock_sync::ReplicaClockSyncExt;
 pub use crate::raft::replica::degraded::ReplicaDegradedExt;
 pub use crate::raft::replica::status::ReplicaStatusExt;

@@ -55,7 +55,7 @@ pub use self::ring::{key_hash, slice_of};
 #[doc(hidden)]
 pub use self::state::{
     BackupJob, BackupJobs, CheckOutcome, ClusterStateReshardingExt, ContinuousBackup, FailedBackup,
-    SplitPostponement, SplitPreference, SplitRequest,
+    NodeMemory, SplitPostponement, SplitPreference, SplitRequest,
 };
 pub use self::state::{
     BackupPlan, BaseRecords, ClusterState, CompletedBackup, EtcdMembers, JoiningNode, NODES_MAX,

@@ -60,6 +60,7 @@ mod etcd_mode;
 mod indexes;
 mod meta_voters;
 mod moves;
+mod node_memory;
 mod renewed;
 mod resharding;
 mod split_cancellation;
@@ -81,6 +82,7 @@ use self::checks::CheckRecord;
 pub use self::continuous_backup::ContinuousBackup;
 pub use self::etcd_members::{EtcdMembers, automatic_factor};
 use self::etcd_mode::EtcdMode;
+pub use self::node_memory::NodeMemory;
 pub use self::resharding::ClusterStateReshardingExt;
 use self::resharding::Resharding;
 use self::split_cancellation::SplitCancellation;
@@ -172,6 +174,9 @@ pub struct ClusterState {
     /// The nodes' split settings, unless they are the defaults.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     split_preferences: BTreeMap<NodeName, SplitPreference>,
+    /// The memory of the nodes that have less than the default, in bytes.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    node_memory: BTreeMap<NodeName, usize>,
     /// The last cancelled split. `None` below cluster version 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     split_cancellation: Option<SplitCancellation>,
@@ -376,6 +381,7 @@ impl ClusterState {
             key_groups: None,
             configured_shards: None,
             split_preferences: BTreeMap::new(),
+            node_memory: BTreeMap::new(),
             split_cancellation: None,
             split_postponement: None,
             resharding: Resharding::default(),
@@ -593,6 +599,7 @@ impl ClusterState {
             self.members.remove(name);
             self.cordons.remove(name);
             self.split_preferences.remove(name);
+            self.node_memory.remove(name);
             if let Some(etcd) = &mut self.etcd {
                 etcd.urls.remove(name);
             }

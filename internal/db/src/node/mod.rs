@@ -57,6 +57,7 @@ mod leader_placement;
 mod leader_transfer;
 mod log_retention;
 mod maintenance;
+mod memory;
 pub(crate) mod meta;
 mod pause_budget;
 pub(crate) mod recovery;
@@ -280,6 +281,7 @@ impl Node {
             run(Box::pin(Arc::clone(self).keep_users_confirmed())),
             run(Box::pin(Arc::clone(self).reconcile_replicas())),
             run(Box::pin(Arc::clone(self).compact_logs())),
+            run(Box::pin(memory::exchange_sizes(Arc::clone(self)))),
             run(Box::pin(Arc::clone(self).relieve_disk_pressure())),
             run(Box::pin(Arc::clone(self).recover_blocked_replicas())),
             run(Box::pin(Arc::clone(self).keep_clocks_saved())),

@@ -145,6 +145,7 @@ impl Node {
         let environment = Arc::clone(&self.environment);
         let state = blocking(|| ReplicaState::open(environment, id, Arc::new(log.clone())))?;
         if id != GroupId::META {
+            state.share_memory(&self.settings.budget.entries);
             let log_term = log.last_log_id().map_or(0, |last| last.leader_id.term);
             blocking(|| self.restore_clock(&state, log_term));
             state.set_version_4_rules(self.has_version_4_rules());

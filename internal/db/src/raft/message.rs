@@ -373,7 +373,7 @@ impl Reply {
             Self::Transferred(done) => buffer.extend_from_slice(&[TRANSFERRED, (*done).into()]),
             Self::Applied(outcomes, stages, limit) => {
                 if let Some(limit) = limit {
-                    buffer.extend_from_slice(&[APPLIED_WITH_LIMIT, *limit as u8]);
+                    buffer.extend_from_slice(&[APPLIED_WITH_LIMIT, limit.tag()]);
                 }
                 match stages {
                     None => buffer.push(APPLIED),

@@ -18,6 +18,7 @@ pub(crate) mod delivery;
 mod disk_reservation;
 pub(crate) mod disk_space;
 mod encoding;
+pub(crate) mod entry_memory;
 pub mod files;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]

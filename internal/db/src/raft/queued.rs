@@ -15,6 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 
 use super::disk_space::DiskSpace;
+use super::entry_memory::EntryMemory;
 use super::message::{Rejection, Reply, rejection_for};
 use super::write_order::Turn;
 use crate::cluster::IndexCatalog;
@@ -75,12 +76,24 @@ impl SizeClass {
 pub struct Budget {
     bytes_max: usize,
     kibibytes: Arc<Semaphore>,
+    /// The memory for applying the commands.
+    pub(crate) entries: Arc<EntryMemory>,
+}
+
+#[easy_ext::ext(BudgetExt)]
+pub impl Budget {
+    /// Sizes the memory for applying commands for a node that has `bytes` in total.
+    fn on_node_with(&self, bytes: u64) -> Budget {
+        let entries = Arc::new(EntryMemory::new(usize::try_from(bytes).unwrap_or(usize::MAX)));
+        Budget { entries, ..self.clone() }
+    }
 }
 
 impl Budget {
     /// A budget of `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, kibibytes: Arc::new(Semaphore::new(bytes_max / 1024)) }
+        let kibibytes = Arc::new(Semaphore::new(bytes_max / 1024));
+        Self { bytes_max, kibibytes, entries: Arc::default() }
     }
 
     /// Reserves `bytes`, rounded up to KiB. Large commands leave a reserve for small ones. A command

@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use super::entry_batch::EntryBatch;
 use super::events::{Header, put_gone, put_leased, put_stored, put_touched};
 use super::record::{EXPIRIES_END, EXPIRY, HISTORY, RowKey};
 use super::{CommandBatch, Lifetime, Removal};
@@ -40,6 +41,11 @@ const EXPIRED_MAX: usize = 2_000;
 /// Maximum total size of the events in one change log record. A larger change is stored as a record
 /// without events, which makes watchers reread the shard's state. In etcd mode it is rejected.
 pub(super) const ROW_BYTES_MAX: usize = 24 << 20;
+
+/// The buffer for events is freed after a change if it has grown beyond this size.
+const REUSED_BUFFER_BYTES_MAX: usize = 2 << 20;
+
+static OMITTED: Value = Value::Raw(Bytes::new());
 
 /// The range of changes that a shard's change log retains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -256,6 +262,9 @@ impl CommandBatch<'_> {
         if self.head.history.is_none() {
             return;
         }
+
+        // The events of an oversized change are discarded, so they need no more values.
+        let value = if self.writing.events.len() > ROW_BYTES_MAX { &OMITTED } else { value };
         if let Some(lease) = lease {
             return put_leased(&mut self.writing.events, key, version, value, lease);
         }
@@ -323,6 +332,9 @@ impl CommandBatch<'_> {
         marks.next += 1;
         marks.bytes += (key.len() + header.len() + events.len() + detached_bytes) as u64;
         events.clear();
+        if events.capacity() > REUSED_BUFFER_BYTES_MAX {
+            *events = Vec::new();
+        }
     }
 
     /// Clears the expiry index, for use when all keys are removed.
@@ -511,7 +523,7 @@ pub fn read_changes(engine: &dyn Reader, from: u64, bytes_max: usize) -> Result<
 }
 
 /// Adds the change log's bounds to a batch.
-pub(super) fn put_bounds(batch: &mut crate::storage::WriteBatch, marks: &ChangeLogBounds) {
+pub(super) fn put_bounds(batch: &mut EntryBatch<'_>, marks: &ChangeLogBounds) {
     batch.put(&[&HISTORY], &[&marks.encode()], None);
 }
 

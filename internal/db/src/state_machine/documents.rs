@@ -8,6 +8,7 @@
 use super::indexes::IndexedContent;
 use super::indexes::cost::json_text;
 use super::record::{self, StoredDocument};
+use super::retention::PendingValue;
 use super::{CommandBatch, Lifetime, PendingRow, RowOverlay};
 use crate::command::etcd::Record;
 use crate::error::Result;
@@ -29,6 +30,8 @@ pub(super) enum DocumentWrite<'a> {
         expires_at: Option<Timestamp>,
     },
     Delete,
+    /// A delete in etcd mode, which needs no overlay because the revision's writes record it.
+    RevisedDelete,
 }
 
 impl CommandBatch<'_> {
@@ -36,9 +39,10 @@ impl CommandBatch<'_> {
     /// Later commands of the entry see the change. The caller records the watch event and attaches
     /// the key to its lease.
     pub(super) fn write_document(&mut self, key: &[u8], write: DocumentWrite<'_>) -> Result<()> {
+        self.check_memory()?;
         let row_key = record::document_key(key);
 
-        let row = match write {
+        let mut row = match write {
             DocumentWrite::Put { value, version, lifetime: Lifetime { expires_at, lease } } => {
                 let header: &[u8] = match lease {
                     Some(lease) => &record::leased_header(value, version, lease),
@@ -50,7 +54,7 @@ impl CommandBatch<'_> {
                     return Ok(());
                 }
 
-                let value = Some(value.clone());
+                let value = Some(PendingValue::Kept(value.clone()));
                 Some(PendingRow { version, value, answered: None, expires_at, lease })
             }
             DocumentWrite::Revised(Record { value, meta, .. }) => {
@@ -61,7 +65,7 @@ impl CommandBatch<'_> {
                 );
 
                 let version = Version(meta.mod_revision);
-                let value = Some(value.clone());
+                let value = Some(PendingValue::Kept(value.clone()));
                 Some(PendingRow {
                     version,
                     value,
@@ -75,7 +79,7 @@ impl CommandBatch<'_> {
 
                 let stored = StoredDocument::decode(row);
                 let version = stored.map_or(Version::ABSENT, |stored| stored.version);
-                let value = stored.map(|stored| stored.value());
+                let value = stored.map(|stored| PendingValue::Kept(stored.value()));
                 let lease = stored.and_then(|stored| stored.lease);
                 Some(PendingRow { version, value, answered: None, expires_at, lease })
             }
@@ -83,14 +87,29 @@ impl CommandBatch<'_> {
                 self.batch.delete(&[&row_key]);
                 None
             }
+            DocumentWrite::RevisedDelete => {
+                self.batch.delete(&[&row_key]);
+                self.pending.remove(&row_key);
+                return self.update_indexes(key, None);
+            }
         };
 
         let content = row.as_ref().map(|row| IndexedContent {
-            json: row.value.as_ref().and_then(json_text),
+            json: match &row.value {
+                Some(PendingValue::Kept(value)) => json_text(value),
+                _ => None,
+            },
             expires_at: row.expires_at,
         });
         self.update_indexes(key, content)?;
 
+        let value = row.as_mut().and_then(|row| row.value.as_mut());
+        let bytes = value.as_deref().map_or(0, PendingValue::size_bytes);
+        if !self.retain(&row_key, bytes)
+            && let Some(value) = value
+        {
+            *value = PendingValue::Dropped { bytes };
+        }
         self.pending.insert(row_key, RowOverlay { row });
         Ok(())
     }

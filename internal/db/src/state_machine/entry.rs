@@ -29,12 +29,14 @@
 use super::disk_cost::{RewriteCost, rewrite_cost};
 use super::etcd::replay::is_replay;
 use super::indexes::ENTRY_PARSED_BYTES_MAX;
+use super::memory::{MemoryOverflow, MemoryPlan};
+use super::retention::Retention;
 use super::{CommandBatch, EntryLimit, ShardHeader};
 use crate::command::etcd::EtcdCommand;
 use crate::command::{Change, Command, EntryRules, Outcome, Reshard, Split, TxnStep};
 use crate::error::Error;
 use crate::injected_bugs::{self, Bug};
-use crate::storage::{BATCH_BYTES_MAX, Operation, Reader, VALUE_BYTES_MAX, WriteBatch};
+use crate::storage::{BATCH_BYTES_MAX, Reader, VALUE_BYTES_MAX, WriteBatch};
 use crate::util::time::Timestamp;
 
 /// Maximum bytes that the commands of one entry write. Changing it needs a new cluster version.
@@ -60,13 +62,14 @@ pub(crate) struct EntryEffect {
     pub(crate) rewrites: Vec<RewriteCost>,
 }
 
-/// An engine read that failed while an entry was applied.
+/// An engine read that failed while an entry was applied, or an exceeded [`MemoryPlan`].
 #[derive(Debug)]
 pub(crate) struct ReadFailure {
     /// The position of the failed command in the entry; `None` if the read failed while expiring
     /// keys.
     pub(crate) command: Option<usize>,
     pub(crate) error: Error,
+    pub(crate) overflow: Option<MemoryOverflow>,
 }
 
 impl From<ReadFailure> for Error {
@@ -97,21 +100,37 @@ pub(crate) fn apply_entry<'c>(
     rules: EntryRules,
     commands: impl Iterator<Item = &'c Command> + Clone,
 ) -> Result<EntryEffect, ReadFailure> {
+    apply_entry_with(engine, head, stamp, rules, MemoryPlan::UNLIMITED, commands)
+}
+
+/// As [`apply_entry`], within the memory that `plan` allows.
+pub(crate) fn apply_entry_with<'c>(
+    engine: &dyn Reader,
+    head: &ShardHeader,
+    stamp: Timestamp,
+    rules: EntryRules,
+    plan: MemoryPlan<'_>,
+    commands: impl Iterator<Item = &'c Command> + Clone,
+) -> Result<EntryEffect, ReadFailure> {
     // A command cannot be removed from a batch. If one exceeds the size limit, discard the batch
     // and rebuild it from only the preceding commands.
     let mut fitting = usize::MAX;
     // The position and the outcome of the command that exceeds the work budget.
     let mut over_budget: Option<(usize, Outcome)> = None;
     let mut limit = None;
+    let mut keeps_all_values = false;
     let blind_bytes = commands.clone().map(blind_write_bytes).sum::<Option<usize>>();
     'pass: loop {
-        let mut applying = CommandBatch::new(engine, head.clone());
+        let mut applying = CommandBatch::new(engine, head.clone(), plan);
         applying.rules = rules;
+        if keeps_all_values {
+            applying.retention = Retention::new(usize::MAX);
+        }
         if let Some(bytes) = blind_bytes {
             let capacity = (bytes + ROW_OVERHEAD_BYTES).min(PREALLOCATED_BYTES_MAX);
-            applying.batch = WriteBatch::with_capacity(capacity);
+            applying.batch.preallocate(capacity);
         }
-        applying.begin(stamp).map_err(|error| ReadFailure { command: None, error })?;
+        applying.begin(stamp).map_err(|error| applying.failure(None, error))?;
         applying.is_blind = blind_bytes.is_some() && head.indexes.is_none() && !applying.is_etcd();
 
         let mut outcomes = Vec::with_capacity(commands.size_hint().0);
@@ -138,8 +157,16 @@ pub(crate) fn apply_entry<'c>(
                 matches!(command.change, Change::Put { .. } | Change::Delete { .. });
             let had_full_budget = applying.work.is_unused();
             let bytes_before = applying.batch.size_bytes();
-            let failed = |error| ReadFailure { command: Some(position), error };
-            outcomes.push(applying.apply(command).map_err(failed)?);
+
+            applying.meter_memory_of(command);
+            let outcome = applying.apply(command);
+            if applying.retention.has_missed() {
+                assert!(!keeps_all_values, "only a dropped value can be missed");
+                keeps_all_values = true;
+                continue 'pass;
+            }
+            let failed = |error| applying.failure(Some(position), error);
+            outcomes.push(outcome.map_err(failed)?);
 
             // A command that exceeds a budget on its own would never fit into a later entry.
             if applying.work.is_exceeded() {
@@ -149,7 +176,7 @@ pub(crate) fn apply_entry<'c>(
                 continue 'pass;
             }
 
-            if applying.is_full() || applying.has_oversized_row(bytes_before) {
+            if applying.is_full() || applying.batch.largest_value_bytes > VALUE_BYTES_MAX {
                 if !applying.index_work.is_mandatory {
                     if position == 0 {
                         limit = applying.exceeded_limit().or(Some(EntryLimit::Record));
@@ -160,6 +187,7 @@ pub(crate) fn apply_entry<'c>(
                 fitting = 1;
             }
 
+            applying.check_memory().map_err(failed)?;
             let written = applying.batch.size_bytes() - bytes_before;
             rewrites.extend(rewrite_cost(command, rules, position, written));
         }
@@ -225,14 +253,7 @@ impl CommandBatch<'_> {
         }
     }
 
-    /// Returns true if a newly added row exceeds the engines' row size limit. `bytes_before` is the
-    /// size that the batch had before the new rows were added.
-    fn has_oversized_row(&self, bytes_before: usize) -> bool {
-        let is_oversized = |operation| match operation {
-            Operation::Put { value, .. } => value.len() > VALUE_BYTES_MAX,
-            Operation::Delete { .. } | Operation::DeleteRange { .. } => false,
-        };
-        self.batch.size_bytes() - bytes_before > VALUE_BYTES_MAX
-            && self.batch.operations().any(is_oversized)
+    fn failure(&self, command: Option<usize>, error: Error) -> ReadFailure {
+        ReadFailure { command, error, overflow: self.work.memory.overflow() }
     }
 }

@@ -7,27 +7,57 @@ use super::work::{ENTRY_READ_BYTES_MAX, ENTRY_RETURNED_BYTES_MAX, ENTRY_WORK_BYT
 use crate::error::{Error, Reason};
 use crate::storage::VALUE_BYTES_MAX;
 
-/// The cause of an `Outcome::TooLarge`. The discriminants are sent between nodes, but never stored.
+/// The tags from this one on are memory limits. The tag includes the value, because the replies that
+/// release 0.5.0 can read have no other field for it.
+const MEMORY_TAG: u8 = 128;
+const MEMORY_UNIT_BYTES: usize = 8 << 20;
+
+/// The cause of an `Outcome::TooLarge`. The tags are sent between nodes, but never stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EntryLimit {
     /// The size of the write batch.
-    Writes = 1,
+    Writes,
     /// The size of one row.
-    Record = 2,
+    Record,
     /// The documents that updates, conditions and etcd ranges process.
-    Processing = 3,
+    Processing,
     /// The documents that transactions read.
-    Reads = 4,
+    Reads,
     /// The documents that are parsed for indexes.
-    Indexing = 5,
+    Indexing,
     /// The events of one revision in etcd mode.
-    Revision = 6,
+    Revision,
     /// The records that etcd transactions return.
-    Response = 7,
+    Response,
+    /// The memory for one entry on the smallest node, in units of 8 MiB.
+    Memory(u8),
 }
 
 impl EntryLimit {
-    /// Returns the limit whose discriminant is `tag`.
+    /// Returns a memory limit of `bytes`, rounded down.
+    pub(crate) fn memory(bytes: usize) -> Self {
+        let units = u8::try_from(bytes / MEMORY_UNIT_BYTES).unwrap_or(u8::MAX);
+        Self::Memory(units.clamp(1, u8::MAX - MEMORY_TAG))
+    }
+
+    pub(crate) const fn bytes(self) -> usize {
+        self.describe().1
+    }
+
+    pub(crate) const fn tag(self) -> u8 {
+        match self {
+            Self::Writes => 1,
+            Self::Record => 2,
+            Self::Processing => 3,
+            Self::Reads => 4,
+            Self::Indexing => 5,
+            Self::Revision => 6,
+            Self::Response => 7,
+            Self::Memory(units) => MEMORY_TAG + units,
+        }
+    }
+
+    /// The inverse of [`Self::tag`].
     pub(crate) const fn from_tag(tag: u8) -> Option<Self> {
         Some(match tag {
             1 => Self::Writes,
@@ -37,6 +67,7 @@ impl EntryLimit {
             5 => Self::Indexing,
             6 => Self::Revision,
             7 => Self::Response,
+            MEMORY_TAG.. => Self::Memory(tag - MEMORY_TAG),
             _ => return None,
         })
     }
@@ -79,6 +110,11 @@ impl EntryLimit {
                 ENTRY_RETURNED_BYTES_MAX,
                 "read fewer keys in the transaction, or omit prev_kv",
             ),
+            Self::Memory(units) => (
+                "bytes of memory for one write",
+                units as usize * MEMORY_UNIT_BYTES,
+                "split it into requests with fewer keys, or give the cluster's smallest node more memory (kvstore.memory)",
+            ),
         }
     }
 }
@@ -106,9 +142,10 @@ mod tests {
 
     #[test]
     fn each_limit_has_a_tag_and_an_error_with_only_its_own_value() {
-        for (tag, mebibytes) in (1..).zip([128_usize, 64, 32, 512, 256, 24, 24]) {
+        for (tag, mebibytes) in (1..).zip([128_usize, 64, 32, 512, 256, 24, 24]).chain([(140, 96)])
+        {
             let limit = EntryLimit::from_tag(tag).expect("a known tag");
-            assert_eq!(limit as u8, tag);
+            assert_eq!(limit.tag(), tag);
 
             let error = write_too_large(Some(limit));
             let digits: String = error.message().chars().filter(char::is_ascii_digit).collect();

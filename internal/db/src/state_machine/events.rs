@@ -296,6 +296,34 @@ pub(crate) fn changed_keys(row: &[u8]) -> Option<Vec<&str>> {
     Some(keys)
 }
 
+/// What trimming needs of an event in etcd mode.
+pub(super) struct EventSummary<'a> {
+    pub(super) key: &'a str,
+    /// The revision of the record that the event replaces.
+    pub(super) superseded: Option<Revision>,
+    pub(super) is_delete: bool,
+    pub(super) is_detached: bool,
+}
+
+/// As [`decode_revision`], but with a fraction of the memory.
+pub(super) fn summarize_revision(row: &[u8]) -> Option<Vec<EventSummary<'_>>> {
+    let mut cursor = Cursor::new(row.get(HEADER_BYTES..)?);
+    let mut events = Vec::new();
+
+    while !cursor.is_empty() {
+        let event = EncodedEvent::read(&mut cursor)
+            .filter(|event| matches!(event.tag, REVISED | REVISED_BY_EXPIRY))?;
+        let [current, previous] = event.documents;
+        events.push(EventSummary {
+            key: event.key,
+            superseded: previous.map(|stored| stored.meta().mod_revision),
+            is_delete: current.is_none(),
+            is_detached: event.detached_bytes.is_some(),
+        });
+    }
+    Some(events)
+}
+
 /// Decodes the events of a change row, in order, without copying the values. Touches are omitted.
 /// Returns `None` if the row is malformed.
 pub fn decode_events(row: &Bytes) -> Option<Vec<Event>> {

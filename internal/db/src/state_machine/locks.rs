@@ -153,8 +153,20 @@ impl Lock {
 }
 
 impl PreparedTxn {
+    /// Returns an upper bound on the size of the encoding.
+    pub(super) fn size_bytes(&self) -> usize {
+        const FIELDS_BYTES: usize = 64;
+
+        let keys = self.keys.iter().map(|key| key.as_bytes().len());
+        let writes = self.writes.iter().flatten().map(|Write { key, value, .. }| {
+            key.as_bytes().len() + value.as_ref().map_or(0, |value| value.bytes().len())
+        });
+        FIELDS_BYTES + keys.chain(writes).map(|bytes| bytes + FIELDS_BYTES).sum::<usize>()
+    }
+
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut row = self.vote.to_le_bytes().to_vec();
+        let mut row = Vec::with_capacity(self.size_bytes());
+        row.extend_from_slice(&self.vote.to_le_bytes());
         row.extend_from_slice(&self.since.as_millis().to_le_bytes());
         row.extend_from_slice(&self.not_after.as_millis().to_le_bytes());
         row.extend_from_slice(&self.home.0.to_le_bytes());
@@ -179,15 +191,7 @@ impl PreparedTxn {
 
     pub(super) fn decode(row: &[u8]) -> Option<Self> {
         let mut cursor = Cursor::new(row);
-        let vote = cursor.u64()?;
-        let since = cursor.u64()?;
-        let not_after = cursor.u64()?;
-        let home = ShardId(cursor.u32()?);
-
-        let mut keys = Vec::new();
-        for _ in 0..cursor.varint()? {
-            keys.push(read_key(&mut cursor)?);
-        }
+        let header = Self::read_header(&mut cursor)?;
 
         let mut writes = || {
             let mut writes = Vec::new();
@@ -207,9 +211,18 @@ impl PreparedTxn {
         };
         let writes = [writes()?, writes()?];
 
-        let since = Timestamp::from_millis(since);
-        let not_after = Timestamp::from_millis(not_after);
-        cursor.is_empty().then_some(Self { vote, since, not_after, home, keys, writes })
+        cursor.is_empty().then_some(Self { writes, ..header })
+    }
+
+    fn read_header(cursor: &mut Cursor<'_>) -> Option<Self> {
+        Some(Self {
+            vote: cursor.u64()?,
+            since: Timestamp::from_millis(cursor.u64()?),
+            not_after: Timestamp::from_millis(cursor.u64()?),
+            home: ShardId(cursor.u32()?),
+            keys: (0..cursor.varint()?).map(|_| read_key(cursor)).collect::<Option<_>>()?,
+            writes: Default::default(),
+        })
     }
 }
 
@@ -378,7 +391,8 @@ pub(crate) fn visit_locks(
     Ok(())
 }
 
-/// Returns up to `count` transactions that were prepared in this shard at or before `upto`.
+/// Returns up to `count` transactions that were prepared in this shard at or before `upto`, without
+/// their writes, which can be huge.
 ///
 /// # Errors
 ///
@@ -394,7 +408,7 @@ pub(crate) fn prepared_before(
         && let Some(row) = rows.next()?
     {
         let id = id_of(row.key).ok_or_else(malformed)?;
-        let held = PreparedTxn::decode(row.value).ok_or_else(malformed)?;
+        let held = PreparedTxn::read_header(&mut Cursor::new(row.value)).ok_or_else(malformed)?;
         if held.since <= upto {
             found.push((id, held));
         }

@@ -14,6 +14,7 @@ mod delete_many;
 pub(crate) mod disk_cost;
 mod documents;
 mod entry;
+mod entry_batch;
 mod entry_limit;
 pub mod etcd;
 mod events;
@@ -21,8 +22,10 @@ mod fingerprint;
 pub mod indexes;
 pub mod leases;
 pub mod locks;
+pub(crate) mod memory;
 pub mod record;
 pub mod request_rows;
+mod retention;
 mod retries;
 pub mod row_router;
 pub(crate) mod speculation;
@@ -37,7 +40,8 @@ pub(crate) mod work;
 
 pub use self::change_log::read_changes;
 pub use self::change_log::{ChangeLogBounds, Changes};
-pub(crate) use self::entry::{EntryEffect, ReadFailure, apply_entry};
+pub(crate) use self::entry::{EntryEffect, ReadFailure, apply_entry, apply_entry_with};
+pub(crate) use self::entry_batch::PartSink;
 pub use self::entry_limit::EntryLimit;
 pub(crate) use self::entry_limit::write_too_large;
 pub use self::events::{Event, EventKind, decode_events};
@@ -54,10 +58,13 @@ use bytes::Bytes;
 
 use self::change_log::ChangeLogWriter;
 use self::documents::DocumentWrite;
+use self::entry_batch::EntryBatch;
 use self::etcd::RevisionWriter;
 use self::indexes::IndexWork;
+use self::memory::MemoryPlan;
 use self::record::{RowKey, StoredDocument};
 use self::request_rows::RequestRecord;
+use self::retention::{PendingValue, Retention};
 use self::work::WorkBudget;
 use crate::command::{Change, Command, EntryRules, Outcome, TtlSeconds};
 use crate::error::{Error, Reason, Result};
@@ -90,7 +97,7 @@ struct RowOverlay {
 struct PendingRow {
     version: Version,
     /// The value of a document.
-    value: Option<Value>,
+    value: Option<PendingValue>,
     answered: Option<RequestRecord>,
     expires_at: Option<Timestamp>,
     lease: Option<LeaseId>,
@@ -102,6 +109,9 @@ impl PendingRow {
         Self { version: Version::ABSENT, value: None, answered, expires_at, lease: None }
     }
 }
+
+/// The value of a row other than a document, unless it was dropped (`retention.rs`), and its expiry.
+type WrittenRow = (Option<Bytes>, Option<Timestamp>);
 
 /// How watchers see the removal of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -145,12 +155,14 @@ impl Lifetime {
 /// [`apply_entry`] returns the batch from [`Self::finish`].
 struct CommandBatch<'a> {
     engine: &'a dyn Reader,
-    batch: WriteBatch,
+    batch: EntryBatch<'a>,
+    plan: MemoryPlan<'a>,
+    retention: Retention,
     pending: HashMap<RowKey, RowOverlay>,
     /// True if no command of the entry reads a document, so that `pending` can omit the documents.
     is_blind: bool,
-    /// Two-phase commit, lease and index rows that the batch has changed, with their expiry times.
-    rows: HashMap<RowKey, Option<(Bytes, Option<Timestamp>)>>,
+    /// Two-phase commit, lease and index rows that the batch has changed.
+    rows: HashMap<RowKey, Option<WrittenRow>>,
     clock: Timestamp,
     /// The current entry's timestamp, or the shard's clock if that is later.
     now: Timestamp,
@@ -173,10 +185,15 @@ struct CommandBatch<'a> {
 impl<'a> CommandBatch<'a> {
     /// Creates an empty batch on top of `engine`. `head` is the shard metadata that the engine
     /// currently stores.
-    fn new(engine: &'a dyn Reader, head: ShardHeader) -> Self {
+    fn new(engine: &'a dyn Reader, head: ShardHeader, plan: MemoryPlan<'a>) -> Self {
+        let mut work = WorkBudget::default();
+        work.memory = plan.new_meter();
+
         Self {
             engine,
-            batch: WriteBatch::new(),
+            batch: plan.new_batch(),
+            plan,
+            retention: Retention::new(plan.part_bytes() / 2),
             pending: HashMap::new(),
             is_blind: false,
             rows: HashMap::new(),
@@ -185,7 +202,7 @@ impl<'a> CommandBatch<'a> {
             writing: ChangeLogWriter::new(head.history),
             head,
             etcd: RevisionWriter::default(),
-            work: WorkBudget::default(),
+            work,
             index_work: IndexWork::default(),
             rules: EntryRules::Version3,
             large_documents: RefCell::default(),
@@ -285,7 +302,7 @@ impl<'a> CommandBatch<'a> {
             self.batch.put(&[&indexes::rows::CATALOG], &[&catalog.encode()], None);
         }
 
-        (self.batch, self.head)
+        (self.batch.into_last_part(), self.head)
     }
 
     fn execute_unless_locked(&mut self, command: &Command) -> Result<Outcome> {
@@ -422,7 +439,7 @@ impl<'a> CommandBatch<'a> {
             return Ok(self.live(pending).map(|row| DocumentInfo {
                 version: row.version,
                 expires_at: row.expires_at,
-                bytes: row.value.as_ref().map_or(0, |value| value.bytes().len()),
+                bytes: row.value.as_ref().map_or(0, PendingValue::size_bytes),
             }));
         }
         if let Some(info) = self.large_document(key) {
@@ -436,7 +453,8 @@ impl<'a> CommandBatch<'a> {
     fn large_document(&self, key: &Key) -> Option<DocumentInfo> {
         let row_key = record::document_key(key.as_bytes());
         let info = *self.large_documents.borrow().get(&row_key)?;
-        let is_changed = self.forgets || self.pending.contains_key(&row_key);
+        let is_changed =
+            self.forgets || self.pending.contains_key(&row_key) || self.etcd.has_deleted(key);
         (!is_changed && self.is_live(info.expires_at)).then_some(info)
     }
 
@@ -446,8 +464,8 @@ impl<'a> CommandBatch<'a> {
         key: &Key,
         read: impl Fn(StoredDocument<'_>, Option<Timestamp>) -> T,
     ) -> Result<Option<T>> {
-        debug_assert!(!self.is_blind, "the read would miss the entry's own writes");
-        if self.forgets || !self.work.admit_read() {
+        assert!(!self.is_blind, "the read would miss the entry's own writes");
+        if self.forgets || self.etcd.has_deleted(key) || !self.work.admit_read() {
             return Ok(None);
         }
 

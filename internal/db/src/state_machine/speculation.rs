@@ -4,21 +4,24 @@
 //! The reader may report any row as absent. An assertion that relates several rows must therefore
 //! allow for [`CommandBatch::is_speculative`].
 
+use super::memory::MemoryPlan;
 use super::{CommandBatch, ShardHeader};
 use crate::command::{Command, EntryRules, Operation};
 use crate::storage::Reader;
 use crate::util::time::Timestamp;
 
-/// Executes `commands` within the limits of one entry, and discards their effects and errors.
+/// Executes `commands` within the limits of one entry and `bytes_max` of memory, and discards their
+/// effects and errors.
 pub(crate) fn speculate(
     engine: &dyn Reader,
     head: &ShardHeader,
     stamp: Timestamp,
     rules: EntryRules,
+    bytes_max: usize,
     commands: &mut dyn Iterator<Item = &Command>,
 ) {
     let new_batch = || {
-        let mut batch = CommandBatch::new(engine, head.clone());
+        let mut batch = CommandBatch::new(engine, head.clone(), MemoryPlan::Buffered { bytes_max });
         batch.is_speculative = true;
         batch.rules = rules;
         batch.now = batch.now.max(stamp);
@@ -40,8 +43,9 @@ pub(crate) fn speculate(
             }
         }
 
+        batch.meter_memory_of(command);
         let result = batch.apply(command);
-        if batch.is_full() {
+        if batch.is_full() || batch.work.memory.overflow().is_some() {
             return;
         }
 

@@ -37,7 +37,7 @@ impl CommandBatch<'_> {
             return Ok(true);
         }
         if previous.is_some_and(SplitState::is_merging) && !mark.is_merging() {
-            split::forget_parts(&mut self.batch);
+            split::forget_parts(self.batch.part_for(0));
         }
 
         let is_etcd = self.is_etcd();

@@ -188,6 +188,7 @@ impl CommandBatch<'_> {
                 match room.checked_sub((key.as_bytes().len() + bytes) as u64) {
                     Some(left) => {
                         *room = left;
+                        self.work.memory.add_result(bytes)?;
                         Ok(ValidatedOperation::Get(found))
                     }
                     None => Err(OperationError::TooLarge),
@@ -204,7 +205,15 @@ impl CommandBatch<'_> {
                 })
             }
             Operation::Update { key, if_version, update } => {
-                self.validate_update(key, *if_version, update)?
+                let validated = self.validate_update(key, *if_version, update)?;
+                if let Ok(
+                    ValidatedOperation::Store { value, .. }
+                    | ValidatedOperation::Touch { value, .. },
+                ) = &validated
+                {
+                    self.work.memory.add_scratch(value.bytes().len())?;
+                }
+                validated
             }
         })
     }
@@ -246,11 +255,15 @@ impl CommandBatch<'_> {
     pub(super) fn current(&self, key: &Key) -> Result<Option<LiveDocument>> {
         let row_key = record::document_key(key.as_bytes());
         if let Some(pending) = self.pending.get(&row_key) {
-            return Ok(self.live(pending).filter(|_| self.work.admit_read()).and_then(|row| {
-                self.work.charge_read(row.value.as_ref().map_or(0, |value| value.bytes().len()));
-                let &PendingRow { version, expires_at, lease, .. } = row;
-                row.value.clone().map(|value| LiveDocument { value, version, expires_at, lease })
-            }));
+            let row = self.live(pending).filter(|_| self.work.admit_read());
+            let Some(&PendingRow { value: Some(ref value), version, expires_at, lease, .. }) = row
+            else {
+                return Ok(None);
+            };
+
+            self.work.charge_read(value.size_bytes());
+            let value = self.load_pending(key, value)?;
+            return Ok(Some(LiveDocument { value, version, expires_at, lease }));
         }
 
         self.in_engine(key, |stored, expires_at| LiveDocument {

@@ -120,6 +120,7 @@ impl CommandBatch<'_> {
                 return Ok(Outcome::TooLarge);
             }
 
+            self.check_memory()?;
             let expires_at = self.suspend_expiry(key)?;
             let is_written = written.contains(key);
             let lock = Lock { id, vote, age, not_after, home, is_written, expires_at };
@@ -128,7 +129,11 @@ impl CommandBatch<'_> {
 
         let keys = keys.into_iter().cloned().collect();
         let held = PreparedTxn { vote, since: self.now, not_after, home, keys, writes };
-        self.put_row(prepared_key(id), held.encode(), None);
+        self.work.memory.check_prepared_row(held.size_bytes())?;
+        let row = held.encode();
+        drop(held);
+
+        self.put_row(prepared_key(id), row, None);
         self.head.unfinished.held += 1;
         Ok(answered(TxnStepResult::Prepared { vote, failed, lists }))
     }
@@ -167,8 +172,7 @@ impl CommandBatch<'_> {
     }
 
     fn finish_txn(&mut self, id: TxnId, decided: Option<CommitDecision>) -> Result<TxnStepResult> {
-        let Some(row) = self.row(&prepared_key(id))? else { return Ok(TxnStepResult::Done) };
-        let held = PreparedTxn::decode(&row).ok_or_else(malformed)?;
+        let Some(mut held) = self.prepared_txn(id)? else { return Ok(TxnStepResult::Done) };
         debug_assert!(self.head.unfinished.held > 0, "each prepared transaction is counted");
         debug_assert!(held.vote <= self.head.last_version.0, "a prepare number is a version");
 
@@ -176,9 +180,9 @@ impl CommandBatch<'_> {
         let is_named =
             |it: &CommitDecision| it.vote == held.vote || injected_bugs::is(Bug::UncomparedVote);
         if let Some(decided) = decided.filter(is_named) {
-            for write in &held.writes[usize::from(!decided.succeeded)] {
-                self.apply_intent(write, held.vote)?;
-                written.insert(&write.key);
+            for write in std::mem::take(&mut held.writes[usize::from(!decided.succeeded)]) {
+                self.apply_intent(&write, held.vote)?;
+                written.insert(write.key);
             }
         }
 
@@ -203,6 +207,23 @@ impl CommandBatch<'_> {
         self.delete_row(prepared_key(id));
         self.head.unfinished.held = self.head.unfinished.held.saturating_sub(1);
         Ok(TxnStepResult::Done)
+    }
+
+    /// Reads a prepared transaction without copying its row, which can be huge and never expires.
+    fn prepared_txn(&self, id: TxnId) -> Result<Option<PreparedTxn>> {
+        let decode = |row: &[u8]| {
+            self.work.memory.add_scratch(row.len())?;
+            PreparedTxn::decode(row).ok_or_else(malformed)
+        };
+
+        let key = prepared_key(id);
+        if self.forgets || self.rows.contains_key(&key) {
+            return self.row(&key)?.as_deref().map(decode).transpose();
+        }
+
+        let mut found = None;
+        self.engine.get_with(&key, &mut |row| found = Some(decode(row.value)))?;
+        found.transpose()
     }
 
     /// Applies a write intent of a committed transaction, whose prepare number is `vote`.
@@ -420,7 +441,7 @@ impl CommandBatch<'_> {
         if let Some(LiveDocument { value, .. }) = self.current(key)?
             && !injected_bugs::is(Bug::CheckedKeyExpires)
         {
-            self.set_expiry(key, &value, version, None)?;
+            self.with_same_value(key, |batch| batch.set_expiry(key, &value, version, None))?;
         }
         Ok(Some(expires_at))
     }
@@ -430,7 +451,7 @@ impl CommandBatch<'_> {
     fn resume_expiry(&mut self, key: &Key, at: Timestamp) -> Result<()> {
         let Some(LiveDocument { value, version, .. }) = self.current(key)? else { return Ok(()) };
         if at > self.clock {
-            self.set_expiry(key, &value, version, Some(at))
+            self.with_same_value(key, |batch| batch.set_expiry(key, &value, version, Some(at)))
         } else {
             self.remove(key, version, Removal::Expired)
         }
@@ -446,7 +467,9 @@ impl CommandBatch<'_> {
         key: &RowKey,
     ) -> Result<Option<(Bytes, Option<Timestamp>)>> {
         let row = match self.rows.get(key) {
-            Some(row) => row.clone(),
+            Some(Some((Some(row), expires_at))) => Some((row.clone(), *expires_at)),
+            Some(Some((None, _))) => return Err(self.retention.miss()),
+            Some(None) => None,
             None if self.forgets => None,
             None => self.engine.get(key)?.map(|entry| (entry.value, entry.expires_at)),
         };
@@ -456,12 +479,14 @@ impl CommandBatch<'_> {
     pub(super) fn put_row(&mut self, key: RowKey, row: Vec<u8>, expires_at: Option<Timestamp>) {
         debug_assert_ne!(key[0], DOCUMENT, "only `write_document` writes documents");
         self.batch.put(&[&key], &[&row], expires_at);
-        self.rows.insert(key, Some((row.into(), expires_at)));
+        let kept = self.retain(&key, row.len()).then(|| row.into());
+        self.rows.insert(key, Some((kept, expires_at)));
     }
 
     pub(super) fn delete_row(&mut self, key: RowKey) {
         debug_assert_ne!(key[0], DOCUMENT, "only `write_document` deletes documents");
         self.batch.delete(&[&key]);
+        self.retain(&key, 0);
         self.rows.insert(key, None);
     }
 }

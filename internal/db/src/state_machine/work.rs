@@ -8,6 +8,7 @@
 use std::cell::Cell;
 
 use super::EntryLimit;
+use super::memory::MemoryMeter;
 
 /// The bytes of documents that one log entry may process for updates, field conditions and lease
 /// conditions, or examine in the ranges of etcd mode.
@@ -35,6 +36,8 @@ pub(super) struct WorkBudget {
     /// True if the reads of the current command are charged.
     pub(super) meters_reads: bool,
     exceeded_limit: Cell<Option<EntryLimit>>,
+    /// Unlike the other charges, memory never affects a result.
+    pub(super) memory: MemoryMeter,
 }
 
 impl WorkBudget {

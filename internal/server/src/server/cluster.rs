@@ -401,7 +401,7 @@ impl Cluster {
             log_sent_bytes: LOG_SENT_BYTES,
             stale_max: config.raft.stale_max,
             follower_reads: config.raft.follower_reads,
-            budget: Budget::new(config.memory.share(BUDGET_BYTES)),
+            budget: Budget::new(config.memory.share(BUDGET_BYTES)).on_node_with(config.memory.0),
             room: Arc::new(DiskSpace::new(
                 Arc::clone(&self.fs),
                 data.clone(),

@@ -192,6 +192,8 @@ pub struct Cluster {
     downtime: Mutex<Downtime>,
     /// The disk reserve of the nodes that start from now on.
     pub(super) disk_free_min: AtomicU64,
+    /// A node that starts with this many bytes of memory. The other nodes have plenty.
+    pub(super) small_node: Mutex<Option<(NodeIndex, u64)>>,
     /// Called for each node that starts.
     started: OnceLock<OnStart>,
     /// The cleanup tasks that stop whatever is still running of each crashed node.
@@ -226,6 +228,7 @@ impl Cluster {
             reads: AtomicU64::new(0),
             downtime: Mutex::new(Downtime::Counted),
             disk_free_min: AtomicU64::new(DISK_FREE_MIN),
+            small_node: Mutex::default(),
             started: OnceLock::new(),
             endings: Mutex::default(),
         })
@@ -466,6 +469,10 @@ impl Cluster {
         self.fs(node).set_capacity(if is_full { self.disk_free_min() - 1 } else { u64::MAX });
     }
 
+    fn memory_bytes(&self, node: NodeIndex) -> u64 {
+        self.small_node.lock().filter(|(small, _)| *small == node).map_or(u64::MAX, |it| it.1)
+    }
+
     fn disk_free_min(&self) -> u64 {
         self.disk_free_min.load(Ordering::SeqCst)
     }
@@ -534,7 +541,7 @@ impl Cluster {
             log_sent_bytes: LOG_SENT_BYTES,
             stale_max: Some(STALE_MAX),
             follower_reads: self.shape.follower_reads,
-            budget: Budget::new(64 << 20),
+            budget: Budget::new(64 << 20).on_node_with(self.memory_bytes(index)),
             room: Arc::new(DiskSpace::new(shared.clone(), "/node".into(), self.disk_free_min())),
             safety: Level::Sync,
             committers: Arc::new(Committers::new(CommitterRuntime::Tasks)),

@@ -29,6 +29,8 @@ mod disk_space;
 #[cfg(test)]
 mod downtime;
 #[cfg(test)]
+mod entry_memory;
+#[cfg(test)]
 mod entry_rules;
 #[cfg(test)]
 mod events;

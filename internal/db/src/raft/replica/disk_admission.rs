@@ -19,14 +19,14 @@ use crate::util::time::Timestamp;
 
 /// Rejecting a command changes the cost of later commands, so the entry is executed again. After
 /// this many executions, all remaining rewrites are rejected as overload.
-const PASSES_MAX: usize = 3;
+pub(super) const PASSES_MAX: usize = 3;
 
 /// The positions of the commands to reject in ascending order, each with its error.
 type Rejections = Vec<(usize, Error)>;
 
 impl Replica {
-    /// Rejects the `commands` that a Raft leader has no space for. Returns the timestamp that the
-    /// entry must have and its reservation, or `None` if there is nothing to propose now.
+    /// Rejects the `commands` that a Raft leader has no space or memory for. Returns the timestamp
+    /// that the entry must have and its reservation, or `None` if there is nothing to propose now.
     pub(super) async fn admit(
         &self,
         commands: &mut Vec<QueuedCommands>,
@@ -38,7 +38,8 @@ impl Replica {
         } else {
             Some(Reservation::new(disk))
         };
-        if let Some(mut reservation) = unmeasured {
+        let may_exceed_memory = self.may_exceed_memory(commands);
+        if !may_exceed_memory && let Some(mut reservation) = unmeasured {
             self.track_transactions(&mut reservation, commands, &[]);
             return Some((self.now(), reservation));
         }
@@ -51,11 +52,23 @@ impl Replica {
         timeout(self.settings.election_timeout, drained).await.ok()?.ok()?;
 
         let stamp = self.now();
-        let ((), reservation) = blocking(|| {
-            self.stage_what_fits(commands, |commands| {
+        let reservation = blocking(|| {
+            if may_exceed_memory {
+                self.reject_beyond_memory(stamp, commands);
+            }
+            if let Some(mut reservation) = unmeasured {
+                self.track_transactions(&mut reservation, commands, &[]);
+                return reservation;
+            }
+
+            let ((), reservation) = self.stage_what_fits(commands, |commands| {
                 ((), self.state.dry_run(stamp, flatten(commands)))
-            })
+            });
+            reservation
         });
+
+        // The group may have quiesced during a long dry run, which lets the leader's lease expire.
+        self.wake_leader().await;
         (!commands.is_empty() && self.led_term() == Some(term)).then_some((stamp, reservation))
     }
 
@@ -146,12 +159,20 @@ impl Replica {
     }
 }
 
-fn flatten(commands: &[QueuedCommands]) -> impl Iterator<Item = &Command> + Clone {
+pub(super) fn flatten(commands: &[QueuedCommands]) -> impl Iterator<Item = &Command> + Clone {
     commands.iter().flat_map(QueuedCommands::commands)
 }
 
+pub(super) fn reject(commands: &mut Vec<QueuedCommands>, rejections: Rejections) {
+    remove_commands(commands, rejections, QueuedCommands::refuse);
+}
+
 /// Removes the rejected commands, starting with the last so that earlier positions stay valid.
-fn reject(commands: &mut Vec<QueuedCommands>, rejections: Rejections) {
+pub(super) fn remove_commands<E>(
+    commands: &mut Vec<QueuedCommands>,
+    rejections: Vec<(usize, E)>,
+    respond: impl Fn(QueuedCommands, E),
+) {
     debug_assert!(rejections.is_sorted_by_key(|it| it.0), "rejections are in command order");
 
     let mut index = commands.len();
@@ -163,7 +184,7 @@ fn reject(commands: &mut Vec<QueuedCommands>, rejections: Rejections) {
             start -= commands[index].commands().len();
         }
         if !commands[index].defer(position - start) {
-            commands.remove(index).refuse(error);
+            respond(commands.remove(index), error);
         }
     }
 }

@@ -67,6 +67,7 @@ mod inbound;
 mod leadership;
 mod log_compaction;
 mod membership;
+mod memory_admission;
 mod peer_confirmations;
 mod quarantine;
 mod quiescence;

@@ -335,6 +335,10 @@ impl StandaloneWriter {
         }
 
         let stamp = self.replica.now();
+        if self.replica.may_exceed_memory(&commands) {
+            self.replica.reject_beyond_memory(stamp, &mut commands);
+        }
+
         // Compute the commands' effects before appending them to the log, because a logged entry
         // that cannot be applied would block all later entries forever.
         let (staged, reservation) = self.replica.stage_what_fits(&mut commands, |commands| {

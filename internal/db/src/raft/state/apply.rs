@@ -27,6 +27,7 @@ use super::super::prefetch::if_cached;
 use super::super::types::{Entry, LogId, Outcomes, SnapshotMeta, StoredMembership, TypeConfig};
 use super::generation::Generation;
 use super::hash::check_ids;
+use super::large_entries::{DryRun, LargeEntry};
 use super::lookahead::Lookahead;
 use super::snapshot::{Snapshot, SnapshotBuilder, SnapshotData};
 use super::{ReplicaState, long_entries, rows, to_io};
@@ -34,9 +35,12 @@ use crate::command::{Command, EntryRules, Outcome};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::disk_cost::RewriteCost;
+use crate::state_machine::memory::MemoryPlan;
 use crate::state_machine::speculation::speculate;
-use crate::state_machine::{EntryEffect, ReadFailure, ShardHeader, apply_entry, write_too_large};
-use crate::storage::{Durability, WriteBatch};
+use crate::state_machine::{
+    EntryEffect, ReadFailure, ShardHeader, apply_entry_with, write_too_large,
+};
+use crate::storage::{self, Durability, WriteBatch};
 use crate::util::time::Timestamp;
 
 /// Maximum number of log entries that the state machine reads and applies as one chunk.
@@ -92,7 +96,9 @@ impl<W> Chunk<W> {
 
 /// The computed effects of an entry's commands, which have not been written to the engine yet.
 pub(crate) struct StagedBatch {
-    batch: WriteBatch,
+    pub(super) batch: WriteBatch,
+    /// Replaces the batch of a large entry, which is executed again when it is written.
+    large: Option<LargeEntry>,
     head: ShardHeader,
     commands: u64,
     /// The ids of the consistency checks among the commands.
@@ -103,10 +109,15 @@ pub(crate) struct StagedBatch {
 }
 
 impl StagedBatch {
-    fn with_outcomes(effect: EntryEffect, checks: Vec<u64>, rules: EntryRules) -> (Self, Outcomes) {
+    pub(super) fn with_outcomes(
+        effect: EntryEffect,
+        checks: Vec<u64>,
+        rules: EntryRules,
+    ) -> (Self, Outcomes) {
         let EntryEffect { batch, head, outcomes, limit, rewrites } = effect;
         let commands = outcomes.len() as u64;
-        (Self { batch, head, commands, checks, rewrites, rules }, Outcomes(outcomes, limit))
+        let staged = Self { batch, large: None, head, commands, checks, rewrites, rules };
+        (staged, Outcomes(outcomes, limit))
     }
 }
 
@@ -215,17 +226,25 @@ impl ReplicaState {
                 let engine = &generation.engine;
                 let head = self.head();
                 let mut upcoming = None;
-                self.prefetcher.run(
+                let bytes_max = self.small_entry_bytes();
+                let plan = MemoryPlan::Buffered { bytes_max };
+                let effect = self.prefetcher.run(
                     engine,
-                    || long_entries::apply(&**engine, &head, stamp, rules, commands.iter()),
+                    || long_entries::apply(&**engine, &head, stamp, rules, plan, commands.iter()),
                     |reader| {
                         let upcoming = upcoming.get_or_insert_with(|| {
                             self.upcoming.commands_after(entry.log_id.index, commands.len(), rules)
                         });
                         let mut all = commands.iter().chain(&*upcoming);
-                        speculate(reader, &head, stamp, rules, &mut all);
+                        speculate(reader, &head, stamp, rules, bytes_max, &mut all);
                     },
-                )?
+                );
+
+                if let Err(ReadFailure { overflow: Some(_), .. }) = effect {
+                    let large = LargeEntry { stamp, rules, commands };
+                    return self.write_large(&generation, &large, entry_bytes(entry), entry.log_id);
+                }
+                effect?
             }
             EntryPayload::Membership(members) => {
                 membership = Some(StoredMembership::new(Some(entry.log_id), members.clone()));
@@ -258,30 +277,31 @@ impl ReplicaState {
         commands: impl Fn(&T) -> &[Command],
         mut refuse: impl FnMut(T, Error),
     ) -> (StagedBatch, Outcomes) {
-        let generation = self.current.load();
-        let before = self.head();
         let rules = self.rules();
 
         while !groups.is_empty() {
             let all = groups.iter().flat_map(&commands);
-            let effect = self.prefetcher.run(
-                &generation.engine,
-                || apply_entry(&*generation.engine, &before, stamp, rules, all.clone()),
-                |reader| speculate(reader, &before, stamp, rules, &mut all.clone()),
-            );
-
-            let (position, error) = match effect {
+            let (position, error) = match self.execute_dry(stamp, rules, None, all) {
                 // Reject an oversized command before it is appended, because it may not even fit
                 // into the Raft log.
-                Ok(effect) if effect.outcomes.first() == Some(&Outcome::TooLarge) => {
+                Ok(DryRun { effect, .. })
+                    if effect.outcomes.first() == Some(&Outcome::TooLarge) =>
+                {
                     (0, write_too_large(effect.limit))
                 }
-                Ok(effect) => {
-                    let checks = check_ids(groups.iter().flat_map(&commands));
-                    return StagedBatch::with_outcomes(effect, checks, rules);
+                Ok(DryRun { effect, is_large }) => {
+                    let all = groups.iter().flat_map(&commands);
+                    let checks = check_ids(all.clone());
+                    let (mut staged, outcomes) = StagedBatch::with_outcomes(effect, checks, rules);
+                    staged.large = is_large.then(|| LargeEntry {
+                        stamp,
+                        rules,
+                        commands: all.cloned().collect(),
+                    });
+                    return (staged, outcomes);
                 }
-                Err(ReadFailure { command: Some(position), error }) => (position, error),
-                Err(ReadFailure { command: None, error }) => {
+                Err(ReadFailure { command: Some(position), error, .. }) => (position, error),
+                Err(ReadFailure { command: None, error, .. }) => {
                     groups.drain(..).for_each(|group| refuse(group, error.clone()));
                     break;
                 }
@@ -300,7 +320,7 @@ impl ReplicaState {
             refuse(groups.remove(group), error);
         }
 
-        StagedBatch::with_outcomes(EntryEffect::empty(before), Vec::new(), rules)
+        StagedBatch::with_outcomes(EntryEffect::empty(self.head()), Vec::new(), rules)
     }
 
     /// Computes the effects that `commands` have after `previous`, which is not written yet. Returns
@@ -315,12 +335,17 @@ impl ReplicaState {
         if previous.head.unfinished.held > 0 || !previous.head.is_open() || !self.head().is_open() {
             return None;
         }
+        if previous.large.is_some() {
+            return None;
+        }
 
         let generation = self.current.load();
         let reader = Lookahead::new(&*generation.engine, &previous.batch);
         let rules = self.rules();
+        let plan = MemoryPlan::Buffered { bytes_max: self.small_entry_bytes() };
         // The clients of `previous` must not wait for the disk reads of these commands.
-        let stage = || apply_entry(&reader, &previous.head, stamp, rules, commands.clone());
+        let stage =
+            || apply_entry_with(&reader, &previous.head, stamp, rules, plan, commands.clone());
         let effect = if_cached(stage)?.ok()?;
 
         let fits = effect.outcomes.first() != Some(&Outcome::TooLarge);
@@ -334,16 +359,8 @@ impl ReplicaState {
         stamp: Timestamp,
         commands: impl Iterator<Item = &'c Command> + Clone,
     ) -> Vec<RewriteCost> {
-        let engine = self.engine();
-        let head = self.head();
-        let rules = self.rules();
-
-        let effect = self.prefetcher.run(
-            &engine,
-            || long_entries::apply(&*engine, &head, stamp, rules, commands.clone()),
-            |reader| speculate(reader, &head, stamp, rules, &mut commands.clone()),
-        );
-        effect.map(|effect| effect.rewrites).unwrap_or_default()
+        let run = self.execute_dry(stamp, self.rules(), None, commands);
+        run.map(|run| run.effect.rewrites).unwrap_or_default()
     }
 
     /// Returns the bytes that the engines of all groups have yet to write to the disk.
@@ -359,17 +376,37 @@ impl ReplicaState {
         bytes: usize,
         last: LogId,
     ) -> Result<()> {
-        self.write_staged(&self.current.load(), staged, bytes, last)
+        let generation = self.current.load();
+        match &staged.large {
+            Some(large) => self.write_large(&generation, large, bytes, last).map(drop),
+            None => self.write_staged(&generation, staged, bytes, last),
+        }
     }
 
-    fn write_staged(
+    pub(super) fn write_staged(
         &self,
         generation: &Generation,
         staged: &mut StagedBatch,
         bytes: usize,
         last: LogId,
     ) -> Result<()> {
-        let applied = generation.progress.lock().applied.last_log_id;
+        rows::put_applied(&mut staged.batch, &last);
+        staged.batch.mark_committed();
+        let write = || generation.engine.write(&staged.batch, Durability::None).map(drop);
+        self.commit_staged(generation, staged, bytes, last, write)
+    }
+
+    /// Runs `write`, which makes the effects of `staged` visible, and records the entry as applied.
+    pub(super) fn commit_staged(
+        &self,
+        generation: &Generation,
+        staged: &StagedBatch,
+        bytes: usize,
+        last: LogId,
+        write: impl FnOnce() -> storage::Result<()>,
+    ) -> Result<()> {
+        let progress = generation.progress.lock();
+        let applied = progress.applied.last_log_id;
         if let Some(applied) = applied.filter(|applied| last.index <= applied.index) {
             let message = format!(
                 "{}: cannot apply entry {last}, because entry {applied} is already applied",
@@ -377,15 +414,14 @@ impl ReplicaState {
             );
             return Err(Error::new(Reason::Internal, message));
         }
-        debug_assert!(
+        assert!(
             applied.is_none_or(|applied| last.index == applied.index + 1),
             "entries are applied without gaps, but {last} follows {applied:?}"
         );
+        assert!(staged.head.follows(&progress.head), "a batch builds on the applied state");
+        drop(progress);
 
-        rows::put_applied(&mut staged.batch, &last);
         self.locked.before_write(staged.head.unfinished.held > 0);
-        staged.batch.mark_committed();
-        let write = || generation.engine.write(&staged.batch, Durability::None);
         generation.counter.track(&staged.batch, write)?;
 
         self.changes.note(&staged.batch);
@@ -398,7 +434,6 @@ impl ReplicaState {
         self.locked.after_write(staged.head.unfinished.held > 0);
 
         let mut progress = generation.progress.lock();
-        debug_assert!(staged.head.follows(&progress.head), "a batch builds on the applied state");
         progress.applied.last_log_id = Some(last);
         progress.head = staged.head.clone();
         progress.applied_bytes += bytes as u64;

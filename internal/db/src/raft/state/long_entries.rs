@@ -11,7 +11,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::command::etcd::EtcdCommand;
 use crate::command::{Change, Command, DecodeError, EntryRules, Proposal, Txn, decode_proposal};
 use crate::raft::blocking::{blocking, has_threads};
-use crate::state_machine::{EntryEffect, ReadFailure, ShardHeader, apply_entry, indexes};
+use crate::state_machine::memory::MemoryPlan;
+use crate::state_machine::{EntryEffect, ReadFailure, ShardHeader, apply_entry_with, indexes};
 use crate::storage::{self, Direction, EntryRef, KeyRange, Reader, Scan};
 use crate::util::time::Timestamp;
 
@@ -28,23 +29,24 @@ pub(crate) fn decode(proposal: &Proposal) -> Result<(Timestamp, Vec<Command>), D
     run(proposal.bytes().len(), || decode_proposal(proposal))
 }
 
-/// As [`apply_entry`], for callers on an async runtime.
+/// As [`apply_entry_with`], for callers on an async runtime.
 pub(crate) fn apply<'c>(
     engine: &dyn Reader,
     head: &ShardHeader,
     stamp: Timestamp,
     rules: EntryRules,
+    plan: MemoryPlan<'_>,
     commands: impl Iterator<Item = &'c Command> + Clone,
 ) -> Result<EntryEffect, ReadFailure> {
     if has_threads() && looks_short(commands.clone(), rules, head) {
         let reader = LimitedReader::new(engine, INLINE_BYTES_MAX);
-        let effect = apply_entry(&reader, head, stamp, rules, commands.clone());
+        let effect = apply_entry_with(&reader, head, stamp, rules, plan, commands.clone());
         if !reader.is_exhausted() {
             return effect;
         }
     }
 
-    blocking(|| apply_entry(engine, head, stamp, rules, commands))
+    blocking(|| apply_entry_with(engine, head, stamp, rules, plan, commands))
 }
 
 /// True if the commands are small, scan no range and parse no documents. A patch can do much work

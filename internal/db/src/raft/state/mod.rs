@@ -40,6 +40,7 @@ mod closed_txns;
 pub(crate) mod count;
 mod generation;
 mod hash;
+mod large_entries;
 mod lock_flag;
 pub(crate) mod long_entries;
 mod lookahead;
@@ -55,8 +56,8 @@ pub(crate) mod views;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -83,6 +84,7 @@ pub use self::version_floor::{revision_floor, version_floor};
 use self::views::Views;
 use super::blocking::blocking;
 use super::clock::GroupClock;
+use super::entry_memory::EntryMemory;
 use super::prefetch::Prefetcher;
 use super::types::{GroupId, LeaderId, LogId, Membership, ReplicaId, StoredMembership};
 use crate::error::{Error, Reason, Result};
@@ -144,6 +146,7 @@ pub struct ReplicaState {
     changes: ChangeTracker,
     views: Views,
     prefetcher: Prefetcher,
+    memory: OnceLock<Arc<EntryMemory>>,
     pub(super) upcoming: UpcomingEntries,
     /// Kept here so that it survives a switch between standalone and replicated mode.
     clock: GroupClock,
@@ -204,6 +207,7 @@ impl ReplicaState {
             changes: ChangeTracker::default(),
             views: Views::default(),
             prefetcher: Prefetcher::new(),
+            memory: OnceLock::new(),
             upcoming: UpcomingEntries::default(),
             clock: GroupClock::default(),
             checks: PendingChecks::default(),

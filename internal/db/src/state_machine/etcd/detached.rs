@@ -16,10 +16,11 @@ use super::PAGE_BYTES;
 use crate::command::etcd::{EtcdError, EtcdOutcome, EtcdResponse, RangeResult, Record, Revision};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
+use crate::state_machine::entry_batch::EntryBatch;
 use crate::state_machine::events::detach_previous;
 use crate::state_machine::record::{RowKey, StoredDocument};
 use crate::state_machine::{ChangeLogBounds, malformed};
-use crate::storage::{RESERVED_PREFIX, Reader, WriteBatch};
+use crate::storage::{RESERVED_PREFIX, Reader};
 use crate::test_mode::is_unit_test;
 use crate::types::Key;
 
@@ -49,7 +50,7 @@ impl Detacher {
         &mut self,
         events: &mut Vec<u8>,
         revision: Revision,
-        batch: &mut WriteBatch,
+        batch: &mut EntryBatch<'_>,
     ) {
         self.events += 1;
         let is_large = self.offset > 0
@@ -88,7 +89,7 @@ pub(super) fn row_key(revision: Revision, key: &[u8]) -> RowKey {
 }
 
 /// Deletes the detached values of `revisions`.
-pub(super) fn delete(batch: &mut WriteBatch, revisions: Range<Revision>) {
+pub(super) fn delete(batch: &mut EntryBatch<'_>, revisions: Range<Revision>) {
     batch.delete_range(&row_key(revisions.start, &[]), &row_key(revisions.end, &[]));
 }
 

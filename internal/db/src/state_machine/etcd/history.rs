@@ -7,13 +7,14 @@
 use std::collections::BTreeMap;
 
 use super::index::{INDEX, INDEX_END, index_key};
-use super::{EtcdEvent, Verdict, detached};
+use super::{Verdict, detached};
 use crate::command::etcd::{EtcdError, EtcdResponse, Revision};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
 use crate::state_machine::change_log::change_key;
-use crate::state_machine::events::decode_revision;
+use crate::state_machine::events::{EventSummary, summarize_revision};
+use crate::state_machine::memory::MemoryPlan;
 use crate::state_machine::record::CHANGES_END;
 use crate::state_machine::{ChangeLogBounds, CommandBatch, ShardHeader};
 use crate::storage::{Direction, Durability, KeyRange, StorageEngine};
@@ -57,11 +58,11 @@ impl CommandBatch<'_> {
                 return Err(malformed(number));
             }
 
-            let change = decode_revision(&bytes::Bytes::copy_from_slice(row.value))
-                .ok_or_else(|| malformed(number))?;
+            self.work.memory.check_row(row.value.len())?;
+            let change = summarize_revision(row.value).ok_or_else(|| malformed(number))?;
             self.trim_index(number, &change);
 
-            has_detached |= change.iter().any(|event| event.detached_bytes.is_some());
+            has_detached |= change.iter().any(|event| event.is_detached);
             events += change.len();
             bytes += row.value.len();
             number += 1;
@@ -115,18 +116,15 @@ impl CommandBatch<'_> {
     }
 
     /// Removes the index entries that the change `number` has superseded, and those of its deletes.
-    fn trim_index(&mut self, number: Revision, events: &[EtcdEvent]) {
+    fn trim_index(&mut self, number: Revision, events: &[EventSummary<'_>]) {
         // A change may write a key twice, and its one index entry describes the last write.
         let mut is_deleted = BTreeMap::new();
         for event in events {
-            let superseded = event.previous.as_ref().map(|previous| previous.meta.mod_revision);
-            if let Some(revision) = superseded.filter(|revision| *revision != number) {
+            if let Some(revision) = event.superseded.filter(|revision| *revision != number) {
                 self.batch.delete(&[&index_key(event.key.as_bytes(), revision)]);
             }
-            is_deleted.insert(
-                &event.key,
-                event.current.is_none() || injected_bugs::is(Bug::TrimmedLiveKeys),
-            );
+            is_deleted
+                .insert(event.key, event.is_delete || injected_bugs::is(Bug::TrimmedLiveKeys));
         }
 
         for (key, _) in is_deleted.into_iter().filter(|(_, is_deleted)| *is_deleted) {
@@ -148,7 +146,7 @@ impl CommandBatch<'_> {
 pub(crate) fn raise_revision(engine: &dyn StorageEngine, floor: Revision) -> Result<()> {
     loop {
         let head = ShardHeader::read(engine)?;
-        let mut batch = CommandBatch::new(engine, head.clone());
+        let mut batch = CommandBatch::new(engine, head.clone(), MemoryPlan::UNLIMITED);
         batch.begin(engine.clock())?;
 
         let ChangeLogBounds { first, next, .. } = *batch.bounds();

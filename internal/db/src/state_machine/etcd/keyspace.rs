@@ -46,6 +46,10 @@ pub(super) struct RecentWrites {
 }
 
 impl RecentWrites {
+    pub(super) fn is_deleted(&self, key: &Key) -> bool {
+        matches!(self.keys.get(key.as_bytes()).and_then(|writes| writes.last()), Some((_, None)))
+    }
+
     pub(super) fn insert(&mut self, key: &Key, revision: Revision, record: Option<Record>) {
         self.keys.entry(key.as_bytes().to_vec()).or_default().push((revision, record));
     }

@@ -32,6 +32,7 @@ use super::change_log::ROW_BYTES_MAX;
 use super::documents::DocumentWrite;
 use super::events::put_revised;
 pub use super::events::{EtcdEvent, decode_revision};
+use super::memory::KEY_OVERHEAD_BYTES;
 use super::record::{StoredDocument, revised_header};
 use super::{CommandBatch, Removal, malformed};
 use crate::command::etcd::{
@@ -62,6 +63,13 @@ pub(super) struct RevisionWriter {
     pub(super) is_oversized: bool,
     /// True if the batch has discarded or copied documents, which `recent` does not reflect.
     pub(super) has_copied: bool,
+}
+
+impl RevisionWriter {
+    /// True if the batch's last revision of `key` is a delete.
+    pub(super) fn has_deleted(&self, key: &Key) -> bool {
+        self.recent.is_deleted(key)
+    }
 }
 
 impl CommandBatch<'_> {
@@ -175,6 +183,7 @@ impl CommandBatch<'_> {
             Err(error) => return Ok(Err(error)),
         };
 
+        self.work.memory.set_scratch(size_of_val(writes.as_slice()));
         for (key, record) in writes {
             let Some(Record { value, meta, .. }) = record else {
                 self.remove_revision(&key, Removal::Deleted)?;
@@ -218,7 +227,7 @@ impl CommandBatch<'_> {
         self.batch.put(&[&index_key(key.as_bytes(), revision)], &[&header], None);
         self.write_document(
             key.as_bytes(),
-            current.as_ref().map_or(DocumentWrite::Delete, DocumentWrite::Revised),
+            current.as_ref().map_or(DocumentWrite::RevisedDelete, DocumentWrite::Revised),
         )?;
 
         let has_expired = removal == Removal::Expired;
@@ -236,6 +245,8 @@ impl CommandBatch<'_> {
         self.etcd.is_oversized =
             self.writing.events.len() > ROW_BYTES_MAX && !self.etcd.is_releasing;
 
+        let record_bytes = current.as_ref().map_or(0, Record::size_bytes);
+        self.work.memory.hold(KEY_OVERHEAD_BYTES + key.as_bytes().len() + record_bytes);
         self.etcd.recent.insert(key, revision, current);
         self.head.last_version = Version(revision);
         Ok(())

@@ -12,6 +12,7 @@ use crate::command::etcd::{
     RangeQuery, RangeResult, Record, RecordMeta, TxnResult,
 };
 use crate::error::{Error, Result};
+use crate::state_machine::memory::KEY_OVERHEAD_BYTES;
 use crate::types::{Key, LeaseId};
 
 /// Checks that a put may attach its key to a lease.
@@ -135,13 +136,11 @@ impl<'a> Evaluation<'a> {
                 }
             };
 
-            if !self
-                .keyspace
-                .work
-                .admit_returned(result.records().iter().map(Record::size_bytes).sum())
-            {
+            let returned = result.records().iter().map(Record::size_bytes).sum();
+            if !self.keyspace.work.admit_returned(returned) {
                 return Err(EtcdError::TooLarge.into());
             }
+            self.keyspace.work.memory.add_result(returned)?;
             results.push((self.keyspace.revision(), result));
         }
         Ok(TxnResult { succeeded, results })
@@ -171,7 +170,7 @@ impl<'a> Evaluation<'a> {
 
         let previous_meta = previous.as_ref().map(|previous| previous.meta);
         let meta = RecordMeta::after_write(previous_meta, self.keyspace.next_revision(), lease);
-        self.stage(put.key.clone(), Some(Record { key: put.key.clone(), value, meta }));
+        self.stage(put.key.clone(), Some(Record { key: put.key.clone(), value, meta }))?;
 
         Ok(previous.filter(|_| put.returns_previous))
     }
@@ -190,7 +189,7 @@ impl<'a> Evaluation<'a> {
         let RangeResult { mut records, count, .. } = self.range(&query)?;
 
         for record in &records {
-            self.stage(record.key.clone(), None);
+            self.stage(record.key.clone(), None)?;
         }
         records.retain(|_| returns_previous);
         Ok(EtcdOperationResult::Delete { deleted: count, previous: records })
@@ -210,15 +209,21 @@ impl<'a> Evaluation<'a> {
         self.require_complete(stopped_at)?;
 
         let deleted = keys.len() as u64;
+        self.writes.reserve(keys.len());
         for key in keys {
-            self.stage(key, None);
+            self.stage(key, None)?;
         }
         Ok(deleted)
     }
 
-    fn stage(&mut self, key: Key, record: Option<Record>) {
+    fn stage(&mut self, key: Key, record: Option<Record>) -> Result<()> {
+        let key_bytes = KEY_OVERHEAD_BYTES + size_of::<Record>() + 2 * key.as_bytes().len();
+        let record_bytes = record.as_ref().map_or(0, Record::size_bytes);
+        self.keyspace.work.memory.add_scratch(key_bytes + record_bytes)?;
+
         self.keyspace.stage(&key, record.clone());
         self.writes.push((key, record));
+        Ok(())
     }
 
     fn current(&self, key: &Key) -> Result<Option<Record>, Abort> {

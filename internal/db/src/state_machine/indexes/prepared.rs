@@ -8,6 +8,7 @@ use crate::cluster::IndexCatalog;
 use crate::error::Result;
 use crate::state_machine::CommandBatch;
 use crate::state_machine::locks::{Lock, Write, lock_key, malformed, visit_locks};
+use crate::state_machine::memory::KEY_OVERHEAD_BYTES;
 use crate::state_machine::update::json_of;
 use crate::storage::KeyRange;
 use crate::types::Key;
@@ -28,6 +29,7 @@ impl CommandBatch<'_> {
             for index in catalog.covering(key.as_bytes()) {
                 let fields = index.definition.fields().len();
                 self.index_work.parsed_bytes += bytes * fields;
+                self.work.memory.hold(KEY_OVERHEAD_BYTES + 2 * key.as_bytes().len());
 
                 if index.format == IndexFormat::Version4 {
                     self.index_work.reserved_bytes += cost::row_bytes(key.as_bytes(), fields);
@@ -81,6 +83,7 @@ impl CommandBatch<'_> {
         let prefix = lock_key(&[]);
         for (row_key, row) in &self.rows {
             if let (Some(key), Some((lock, _))) = (row_key.strip_prefix(&prefix[..]), row) {
+                let lock = lock.as_ref().ok_or_else(|| self.retention.miss())?;
                 add(key, Lock::decode(lock).ok_or_else(malformed)?);
             }
         }

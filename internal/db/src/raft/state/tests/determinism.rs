@@ -150,6 +150,39 @@ impl Log {
         Ok(())
     }
 
+    /// Applies the log with so little memory that batches are streamed in parts of a few rows, and
+    /// that entries drop the values which they have written. Every third entry is staged first.
+    fn check_streamed(&self, seed: u64) -> Verdict {
+        let disks = Disks::new(Kind::Lsm, seed);
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut state = open_with_memory(&disks.open(0), 0);
+        while let Some(entry) = self.entries.get(next(&state)) {
+            let index = next(&state);
+            if index.is_multiple_of(3)
+                && let EntryPayload::Normal(proposal) = &entry.payload
+            {
+                let (stamp, commands) = decode_proposal(proposal).expect("decodes");
+                set_rules(&state, EntryRules::of(proposal));
+                let refuse = |_, error| panic!("entry {index}: {error}");
+                let (mut staged, outcomes) =
+                    state.stage_commands(stamp, &mut vec![commands], Vec::as_slice, refuse);
+                if outcomes != self.outcomes[index] {
+                    return Err(format!("staged entry {index} has other outcomes"));
+                }
+                state.publish(&mut staged, entry_bytes(entry), entry.log_id).expect("writes");
+                self.check_hash(hash(&state), index)?;
+            } else {
+                self.check_group(&state, index..index + 1)?;
+            }
+
+            if random.random_ratio(1, 20) {
+                drop(state);
+                state = open_with_memory(&disks.open(0), 1 << random.random_range(6..17));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks every way of dividing the log into batches, excluding the initial entries that
     /// populate the keys.
     fn check_every_grouping(&self) -> Verdict {
@@ -317,6 +350,13 @@ fn etcd_mode_gives_the_same_results_everywhere() {
 }
 
 #[test]
+fn results_do_not_depend_on_the_memory_of_the_node() {
+    for workload in [SMALL, ETCD] {
+        for_seeds(3, |seed| Log::generate(seed, workload, 300)?.check_streamed(seed));
+    }
+}
+
+#[test]
 fn speculation_tolerates_any_missing_rows() {
     let decode = |entry: &Entry| {
         let EntryPayload::Normal(proposal) = &entry.payload else { panic!("no commands") };
@@ -334,7 +374,7 @@ fn speculation_tolerates_any_missing_rows() {
         for entries in log.entries.windows(8) {
             let (stamp, rules, _) = decode(&entries[0]);
             let commands: Vec<_> = entries.iter().flat_map(|entry| decode(entry).2).collect();
-            speculate(&reader, &state.head(), stamp, rules, &mut commands.iter());
+            speculate(&reader, &state.head(), stamp, rules, usize::MAX, &mut commands.iter());
             apply_now(&state, &entries[..1])?;
         }
         Ok(())

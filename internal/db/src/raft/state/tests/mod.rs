@@ -10,6 +10,7 @@ mod determinism;
 mod disk_cost;
 mod group;
 mod large_entries;
+mod memory;
 mod model;
 mod prefetch;
 mod restart;
@@ -166,6 +167,13 @@ impl StateLog for LogStub {
 
 fn open(environment: &Arc<dyn Environment>, log: &Arc<LogStub>) -> Arc<ReplicaState> {
     ReplicaState::open(Arc::clone(environment), GROUP, log.clone()).expect("opens")
+}
+
+/// Opens a state on a node with `bytes` of memory.
+fn open_with_memory(environment: &Arc<dyn Environment>, bytes: usize) -> Arc<ReplicaState> {
+    let state = open(environment, &LogStub::new());
+    state.share_memory(&Arc::new(EntryMemory::new(bytes)));
+    state
 }
 
 /// Applies `entries` as openraft would. Returns their outcomes.

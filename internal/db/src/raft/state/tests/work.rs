@@ -19,6 +19,7 @@ use crate::command::{
     encode_proposal_with,
 };
 use crate::state_machine::apply_entry;
+use crate::state_machine::memory::MemoryPlan;
 use crate::state_machine::work::CHARGED;
 use crate::storage::{self, EntryRef, Reader, Scan};
 use crate::test_allocator::allocations;
@@ -265,8 +266,14 @@ async fn other_tasks_run_while_a_long_entry_is_applied() {
             let reader = WaitingReader { engine, reads: 0.into(), heartbeat: Mutex::new(receive) };
             let commands = [command(txn)];
             let head = shard.state.head();
-            let effect =
-                long_entries::apply(&reader, &head, NOW, EntryRules::Version4, commands.iter());
+            let effect = long_entries::apply(
+                &reader,
+                &head,
+                NOW,
+                EntryRules::Version4,
+                MemoryPlan::UNLIMITED,
+                commands.iter(),
+            );
 
             assert!(reader.reads.into_inner() > 1);
             assert!(effect.expect("applies").outcomes == shard.apply(&commands));

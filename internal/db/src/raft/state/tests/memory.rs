@@ -1,0 +1,195 @@
+//! Tests that the memory for an entry does not grow with the bytes that it writes, and that a
+//! streamed entry is atomic.
+
+use super::determinism::apply_now;
+use super::*;
+use crate::cluster::{IndexCatalog, IndexDefinition};
+use crate::command::etcd::{EtcdCommand, EtcdOperation, EtcdTxn, KeySpan};
+use crate::command::{
+    Condition, EntryRules, IndexCommand, LeaseUser, Predicate, Prepare, Txn, TxnId, TxnStep,
+    encode_proposal_with,
+};
+use crate::injected_bugs::{self, Bug};
+use crate::test_allocator::allocations;
+use crate::types::ShardId;
+use crate::util::fs::RealFileSystem;
+
+const MIB: usize = 1 << 20;
+
+/// The memory of the node. Each costly entry writes more than half as much.
+const NODE_BYTES: usize = 16 * MIB;
+
+fn key(number: usize) -> Key {
+    Key::new(format!("{number:0200}")).expect("a key")
+}
+
+fn command(change: Change) -> Command {
+    Command { change, request_id: None }
+}
+
+fn batch(count: usize, text: &str, ttl: u32) -> Command {
+    let value = Value::Json(text.to_owned().into());
+    let entries = (0..count).map(|number| (key(number), value.clone())).collect();
+    command(Change::PutMany { entries, ttl: TtlSeconds::new(ttl) })
+}
+
+fn next_entry(state: &ReplicaState, rules: EntryRules, commands: &[Command]) -> [Entry; 1] {
+    let proposal = encode_proposal_with(Timestamp::from_millis(NOON), rules, commands.iter());
+    [entry(next(state), EntryPayload::Normal(proposal))]
+}
+
+fn try_apply(state: &ReplicaState, command: Command) -> bool {
+    apply_now(state, &next_entry(state, EntryRules::Version5, &[command])).is_ok()
+}
+
+/// Uses real files, because simulated files would count as allocations.
+fn on_disk(directory: &TempDir) -> Arc<dyn Environment> {
+    let options = LsmOptions { log: false, threads: 0, cache_bytes: MIB, ..LsmOptions::new(1) };
+    Arc::new(
+        LsmEnvironment::open(Arc::new(RealFileSystem), directory.path(), options).expect("opens"),
+    )
+}
+
+/// Checks that `costly` needs little memory after `setup`, and much memory without streaming.
+fn assert_streamed(rules: EntryRules, setup: &[Command], costly: &[Command]) {
+    let run = || {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let state = open_with_memory(&on_disk(&directory), NODE_BYTES);
+        apply_now(&state, &next_entry(&state, rules, setup)).expect("applies");
+
+        let entry = next_entry(&state, rules, costly);
+        let (outcomes, allocated) = allocations(|| apply_now(&state, &entry).expect("applies"));
+        (allocated.peak_bytes, (outcomes, hash(&state)))
+    };
+
+    let (streamed_bytes, streamed) = run();
+    let (buffered_bytes, buffered) = injected_bugs::with(Bug::UnmeteredMemory, run);
+    assert_eq!(streamed, buffered);
+    assert!(streamed_bytes < NODE_BYTES / 8 * 3, "{streamed_bytes} bytes");
+    assert!(buffered_bytes > NODE_BYTES / 2, "{buffered_bytes} bytes");
+}
+
+#[test]
+fn index_rows_are_streamed() {
+    let index = IndexDefinition::new("tags", "", &["each(/tags)".to_owned()], None).expect("valid");
+    let catalog = IndexCatalog { generation: 1, indexes: [(1, Arc::new(index))].into() };
+    let document = format!(r#"{{"tags":{:?}}}"#, (0..50).collect::<Vec<_>>());
+
+    let setup = [IndexCommand::SetCatalog(catalog).into()];
+    assert_streamed(EntryRules::Version5, &setup, &[batch(1_000, &document, 0)]);
+}
+
+#[test]
+fn previous_values_of_a_range_delete_are_streamed() {
+    let span = KeySpan::from_etcd(&[0], &[0]);
+    let txn = EtcdTxn::of(EtcdOperation::Delete { span, returns_previous: false });
+    let delete = EtcdCommand::Txn { txn, user: LeaseUser::Any }.into();
+
+    assert_streamed(EntryRules::Etcd5, &[batch(100, &"1".repeat(100_000), 0)], &[delete]);
+}
+
+#[test]
+fn values_of_locked_keys_are_streamed_even_if_the_entry_reads_them_again() {
+    let exists = |key| Condition { key, test: Predicate::Exists(true) };
+    let part = Txn { conditions: (0..100).map(key).map(exists).collect(), ..Txn::default() };
+    let id = TxnId(1);
+    let prepare = Prepare { id, age: 1, home: ShardId(0), not_after: Timestamp::NEVER, part };
+    let steps = [TxnStep::Prepare(prepare), TxnStep::Finish { id, decided: None }];
+
+    let costly = steps.map(|step| command(Change::TxnStep(Box::new(step))));
+    assert_streamed(EntryRules::Version5, &[batch(100, &"1".repeat(100_000), 60)], &costly);
+}
+
+#[test]
+fn scans_and_compactions_hold_one_huge_row_at_a_time() {
+    const ROW_BYTES: usize = 3 * MIB;
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let environment = on_disk(&directory);
+    let engine = environment.open("rows").expect("opens");
+    for number in 1..=8 {
+        let mut batch = WriteBatch::new();
+        batch.put(&[&[number]], &[&vec![number; ROW_BYTES]], None);
+        batch.delete(&[&[9]]);
+        engine.write(&batch, Durability::Sync).expect("writes a table");
+    }
+
+    let check = |direction| {
+        let mut scan = engine.scan(KeyRange::ALL, direction).expect("scans");
+        let mut rows = 0;
+        while let Some(row) = scan.next().expect("reads") {
+            assert!(row.value == vec![row.key[0]; ROW_BYTES]);
+            rows += 1;
+        }
+        assert_eq!(rows, 8);
+    };
+    let ((), allocated) = allocations(|| {
+        check(Direction::Forward);
+        check(Direction::Reverse);
+        engine.compact(KeyRange::ALL).expect("compacts");
+        check(Direction::Forward);
+    });
+    assert!(allocated.peak_bytes < 5 * ROW_BYTES, "{allocated:?}");
+}
+
+/// Opens a state that streams [`overwrite`] in several parts.
+fn tiny_state(fs: &SimFileSystem) -> Arc<ReplicaState> {
+    let environment: Arc<dyn Environment> = lsm(fs, 0, 1).expect("opens");
+    open_with_memory(&environment, 128 << 10)
+}
+
+fn overwrite(digit: &str) -> Command {
+    batch(12, &digit.repeat(1_000), 0)
+}
+
+#[test]
+fn streamed_entry_survives_a_power_loss_entirely_or_not_at_all() {
+    let mut survivors = BTreeMap::new();
+    for step in 0.. {
+        let fs = SimFileSystem::new(step);
+        let state = tiny_state(&fs);
+        assert!(try_apply(&state, overwrite("1")));
+        survivors.insert(1, hash(&state));
+
+        fs.crash_at(fs.steps() + step);
+        try_apply(&state, overwrite("2"));
+        let is_complete = !fs.crashed();
+
+        let state = tiny_state(&fs.restart(step));
+        let expected = *survivors.entry(next(&state)).or_insert_with(|| hash(&state));
+        assert_eq!(hash(&state), expected, "step {step}");
+        if is_complete {
+            assert!(step > 10, "the entry has several parts");
+            assert!(documents(&state).values().all(|(text, ..)| text.starts_with('2')));
+            return;
+        }
+    }
+}
+
+#[test]
+fn entry_that_the_disk_cannot_take_is_applied_in_memory_and_leaves_no_files() {
+    let fs = SimFileSystem::new(1);
+    let environment: Arc<dyn Environment> = lsm(&fs, 0, 1).expect("opens");
+    let state = open_with_memory(&environment, 256 << 10);
+    let used = fs.used();
+    fs.set_capacity(used + 100);
+
+    assert!(try_apply(&state, overwrite("1")));
+    assert_eq!(documents(&state).len(), 12);
+    assert_eq!(fs.used(), used);
+}
+
+#[test]
+fn resharding_sees_the_keys_of_every_part() {
+    let state = tiny_state(&SimFileSystem::new(1));
+    let tracking = state.track_changes(&Arc::default());
+
+    assert!(try_apply(&state, overwrite("1")));
+    assert_eq!(tracking.take().expect("tracked").len(), 12);
+}
+
+#[test]
+#[should_panic(expected = "without gaps")]
+fn gap_between_entries_stops_the_replica() {
+    let state = tiny_state(&SimFileSystem::new(1));
+    let _ = apply_now(&state, &[0, 2].map(|index| entry(index, EntryPayload::Blank)));
+}
