@@ -1,4 +1,4 @@
-# Runs .ci/run, and the steps of scripts/soak that need neither hours nor an idle machine.
+# Runs .ci/run, a check for security advisories, and the steps of scripts/soak that need neither hours nor an idle machine.
 name: CI
 
 on:
@@ -14,6 +14,18 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
+  # Not part of .ci/run, because it downloads the RustSec database, and its result changes without a commit.
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: cargo install --locked --debug cargo-deny --version 0.20.2
+      - run: cargo deny --locked check advisories
+
   checks:
     name: ${{ matrix.command }}
     runs-on: ubuntu-24.04
