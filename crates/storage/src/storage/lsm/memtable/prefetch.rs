@@ -3,7 +3,8 @@
 
 pub(super) const CACHE_LINE_BYTES: usize = 64;
 
-/// Starts loading the cache line at `address`, which need not be valid.
+/// Starts loading the cache line at `address`, which need not be valid. Does nothing on other
+/// architectures than x86-64.
 #[inline]
 #[allow(unsafe_code, unused_variables, reason = "the instruction depends on the architecture")]
 pub(super) fn prefetch<T>(address: *const T) {
@@ -11,11 +12,5 @@ pub(super) fn prefetch<T>(address: *const T) {
     // SAFETY: every x86-64 processor has the instruction, which is only a hint and never faults.
     unsafe {
         std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(address.cast());
-    }
-
-    #[cfg(all(target_arch = "aarch64", not(miri)))]
-    // SAFETY: the instruction is only a hint and never faults.
-    unsafe {
-        std::arch::asm!("prfm pldl1keep, [{}]", in(reg) address, options(nostack, readonly));
     }
 }
