@@ -439,15 +439,33 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+    use crate::storage::Environment;
+    use crate::storage::lsm::{LsmEnvironment, LsmOptions};
+    use crate::storage::memory::MemoryEnvironment;
 
     #[test]
     fn corrupt_checkpoint_file_or_dump_fails_verification() {
-        for (engine, name) in [("lsm", "checkpoint"), ("memory", "dump")] {
-            let directory = tempfile::tempdir().expect("a temporary directory");
-            let file = directory.path().join(name);
-            std::fs::write(&file, [0; 100]).expect("writes");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let options = LsmOptions { disk_reserve_bytes: 0, ..LsmOptions::new(1) };
+        let lsm =
+            LsmEnvironment::open(Arc::new(RealFileSystem), directory.path().join("data"), options)
+                .expect("opens");
+        let memory = MemoryEnvironment::new();
 
-            check_download(&file, engine, None).expect_err(name);
+        for (environment, name) in [(&lsm as &dyn Environment, "checkpoint"), (&memory, "dump")] {
+            let kind = environment.kind();
+            let staging = directory.path().join(kind);
+            environment.open("shard-0").expect("opens").checkpoint(&staging).expect("copies");
+            let file = staging.join(name);
+            check_download(&file, kind, None).expect("an intact file passes");
+
+            let mut bytes = std::fs::read(&file).expect("reads");
+            let middle = bytes.len() / 2;
+            bytes[middle] ^= 1;
+            std::fs::write(&file, bytes).expect("writes");
+
+            let error = check_download(&file, kind, None).expect_err(name);
+            assert!(matches!(error, storage::Error::Corruption { .. }), "{name}: {error}");
         }
     }
 
