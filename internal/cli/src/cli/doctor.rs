@@ -140,6 +140,18 @@ async fn check_cluster(connection: &Connection) -> Result<Diagnosis> {
     request.recommend_shards = true;
 
     let nodes = client.list_nodes(ListNodesRequest {}).await?.nodes;
+    if nodes.is_empty() {
+        let text = "the contacted node has not joined a cluster, and serves nothing";
+        let mut findings: Vec<_> = observed.alarms.into_iter().map(Finding::from).collect();
+        findings.push(Finding::warn(
+            "not_joined",
+            &[],
+            text.to_owned(),
+            "its log gives the reason",
+        ));
+        return Ok(Diagnosis { findings, answered: 1, ..Diagnosis::default() });
+    }
+
     let probes = join_all(nodes.iter().map(|node| probe_node(connection, node)));
     let (health, probes) = join(request_health(&client, request), probes).await;
     let health = health?;
