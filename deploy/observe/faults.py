@@ -424,6 +424,19 @@ def copied_volume(stage: Stage) -> None:
     node.clears("backup_target_shared")
 
 
+def wiped_seed(stage: Stage) -> None:
+    """Restarts the node that another node has joined without its data, and then abandons the old cluster."""
+    seed = stage.one()
+    survivor = Node(stage, "n2").start(KVSTORE_CLUSTER_JOIN=f"127.0.0.1:{seed.grpc}").ready()
+    seed.kill()
+    shutil.rmtree(seed.disk / "data")
+
+    seed.start().raises("other_cluster")
+    survivor.raises("other_cluster")
+    survivor.kill()
+    seed.clears("other_cluster")
+
+
 def unfinished_upgrade(stage: Stage) -> None:
     """Upgrades one node, and the others a day later."""
     first, *others = nodes = stage.three(KVSTORE_CLUSTER_VERSIONMAX="1")
@@ -532,7 +545,7 @@ def leaked_leases(stage: Stage) -> None:
 STORIES = [
     *(killed_nodes, slow_and_full_disks, stalled_follower, filling_disk, failed_disk, flipped_bit, bad_memory),
     *(blocked_backups, unfinished_upgrade, wrong_clock, old_certificate, few_files, open_address, large_key_group),
-    *(blocked_restore_points, stale_index, stalled_quorum, blocked_link, copied_volume),
+    *(blocked_restore_points, stale_index, stalled_quorum, blocked_link, copied_volume, wiped_seed),
 ]
 #: Stories that need minutes of CPU in a debug build, by their alarm. They run only when named.
 LONG_STORIES = {"many_leases": leaked_leases}

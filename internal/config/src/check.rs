@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use super::settings::Config;
-use super::{NodeSettings, value};
+use super::{InitialState, NodeSettings, value};
 
 /// Maximum length of the secret, in bytes.
 const SECRET_BYTES_MAX: usize = 1_024;
@@ -69,8 +69,12 @@ const RULES: &[Rule] = &[
         "needs cluster version 3, but kvstore.cluster.version-max is lower",
     ),
     (
-        &["kvstore.cluster.join", "kvstore.cluster.members"],
-        |s| !s.base.cluster.join.is_empty() && !s.base.cluster.members.is_empty(),
+        &["kvstore.cluster.join", "kvstore.cluster.members", "kvstore.cluster.initial-state"],
+        |s| {
+            s.initial_state == InitialState::New
+                && !s.base.cluster.join.is_empty()
+                && !s.base.cluster.members.is_empty()
+        },
         "is set together with kvstore.cluster.members: a node either creates a cluster or joins one",
     ),
     (

@@ -60,9 +60,9 @@ pub use memory::{DetectedMemory, Memory, memory};
 pub use names::environment_name;
 pub use problem::{ConfigError, Origin, Problem};
 pub use settings::{
-    Backup, Check, Cluster, Compaction, Config, Cors, Engine, Grpc, HashRing, Http2, Jwt, Limits,
-    LogFormat, LogLevel, Logging, Member, Node, Raft, Renew, Sampler, Server, Shutdown, SplitMode,
-    Storage, SyncMode, TraceProtocol, Traces,
+    Backup, Check, Cluster, Compaction, Config, Cors, Engine, Grpc, HashRing, Http2, InitialState,
+    Jwt, Limits, LogFormat, LogLevel, Logging, Member, Node, Raft, Renew, Sampler, Server,
+    Shutdown, SplitMode, Storage, SyncMode, TraceProtocol, Traces,
 };
 pub use table::{KEYS, REPLICATION_FACTOR_MAX};
 pub use value::{duration, endpoint, size};
@@ -141,6 +141,8 @@ pub struct Setting {
 pub struct NodeSettings {
     /// The settings of the released [`Config`], which cannot gain fields.
     pub base: Config,
+    /// `kvstore.cluster.initial-state`.
+    pub initial_state: InitialState,
     /// `kvstore.etcd.*`.
     pub etcd: EtcdSettings,
     /// `kvstore.etcd.metrics-address`, if it is set.
@@ -159,6 +161,7 @@ impl Default for NodeSettings {
     fn default() -> Self {
         let mut settings = Self {
             base: Config::blank(),
+            initial_state: InitialState::New,
             etcd: EtcdSettings::blank(),
             etcd_metrics_address: None,
             listing: listing(HashMap::new()),

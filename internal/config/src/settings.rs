@@ -90,6 +90,17 @@ words! {
 }
 
 words! {
+    /// Whether a node with an empty data directory may create a cluster.
+    InitialState {
+        /// The node creates a cluster, unless it finds evidence of an earlier one.
+        #[default]
+        New = "new",
+        /// The node only joins a cluster.
+        Existing = "existing",
+    }
+}
+
+words! {
     /// What starts a split.
     SplitMode {
         /// The cluster, after a countdown of `kvstore.hash-ring.split-after`.

@@ -11,6 +11,8 @@
 //! * Bootstrap therefore needs all initial members to be up at once. Afterwards, any of them
 //!   may be down.
 //! * A node fails if its name belongs to another incarnation, or if the member lists differ.
+//! * Any member with evidence of an earlier cluster vetoes the decision, by rejecting the other
+//!   members' handshakes (`other_cluster`).
 //!
 //! The result must be durable before [`LocalPeer::set_formed`] exposes it, because other nodes
 //! persist it. A node that crashes earlier simply starts over, even if it is the deciding node.
@@ -19,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::dial::{DialError, dial};
 use super::handshake::{Claim, Peer, check};
@@ -30,6 +32,10 @@ use crate::cluster::{ClusterIdentity, MembershipState, NodeName};
 /// Maximum delay between rounds of handshakes. The actual delay is random, from 50 % to 100 % of
 /// this value.
 const ROUND_WAIT: Duration = Duration::from_millis(300);
+
+/// How long after its start the deciding member waits for the survivors of an earlier cluster. In a
+/// small cluster, each survivor reconnects every 300 ms.
+const SURVIVOR_WAIT: Duration = Duration::from_millis(500);
 
 /// Contacts the other initial members until the cluster is formed, without a timeout. Dropping the
 /// future cancels the attempt.
@@ -47,18 +53,38 @@ pub async fn form(local: &LocalPeer) -> Result<ClusterIdentity, PeerRejection> {
             return Err(PeerRejection::new(Reason::NotReady, message));
         }
     };
+
+    let is_decider = members.first() == Some(&local.who.node);
+    let decides_from = Instant::now() + SURVIVOR_WAIT;
     let mut told = String::new();
     loop {
+        let has_waited = Instant::now() >= decides_from;
+        // The members of this node's own new cluster also cause a veto, so report a veto only if
+        // the round after it finds no cluster to adopt.
+        let veto = local.evidence.veto(&local.who.node);
         let round = handshake_round(local, &members).await;
-        if let Some(formed) = conclude(local, &members, &round)? {
-            return Ok(formed);
+
+        let decides = is_decider && has_waited && local.evidence.veto(&local.who.node).is_none();
+        if let Some(outcome) = conclude(local, &members, &round, decides).transpose() {
+            local.note_waiting(None);
+            return outcome;
         }
+
         let waits = waits_for(&round);
-        if waits != told {
+        if let Some(veto) = veto {
+            if local.note_waiting(Some(veto.clone())) {
+                logging::error!("{veto}");
+            }
+        } else if waits != told {
             logging::info!("the cluster is not formed yet: {waits}");
             told = waits;
         }
-        sleep(ROUND_WAIT.mul_f64(rand::random_range(0.5..=1.0))).await;
+
+        tokio::select! {
+            () = sleep(ROUND_WAIT.mul_f64(rand::random_range(0.5..=1.0))) => {}
+            () = sleep_until(decides_from), if is_decider && !has_waited => {}
+            () = local.evidence.found.notified() => {}
+        }
     }
 }
 
@@ -79,12 +105,13 @@ async fn handshake_round(local: &LocalPeer, members: &BTreeSet<NodeName>) -> Rou
     .collect()
 }
 
-/// Returns the cluster's identity if this round of handshakes allows this node to form the cluster,
-/// or to adopt the identity from a peer.
+/// Returns the cluster's identity if this round of handshakes allows this node to adopt the
+/// identity from a peer or, if `decides` is set, to form the cluster.
 fn conclude(
     local: &LocalPeer,
     members: &BTreeSet<NodeName>,
     round: &Round,
+    decides: bool,
 ) -> Result<Option<ClusterIdentity>, PeerRejection> {
     let mut met = BTreeMap::from([(local.who.node.clone(), local.who.incarnation)]);
     let mut found: Option<(&NodeName, &ClusterIdentity)> = None;
@@ -117,7 +144,6 @@ fn conclude(
     if let Some((_, formed)) = found {
         return Ok(Some(formed.clone()));
     }
-    let decides = members.first() == Some(&local.who.node);
     let all_met = met.len() == members.len();
     Ok((decides && all_met).then(|| ClusterIdentity::new(met, local.who.shards)))
 }

@@ -19,7 +19,7 @@ use tonic::{Request, Status, Streaming};
 
 use super::handshake::{ClientHandshake, Peer};
 use super::local::LocalPeer;
-use super::rejection::{PeerRejection, describe};
+use super::rejection::{PeerRejection, Reason, describe};
 use super::tls_info::TlsInfo;
 use super::wire::{Io, Reader, Writer, greet};
 use super::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX, TOKEN_HEADER};
@@ -135,7 +135,7 @@ async fn dial_with(
                 .max_encoding_message_size(bytes_max)
         };
         let mut steps = GrpcSteps::new(client(HANDSHAKE_BYTES_MAX));
-        let peer = handshake(local, node, secured.as_ref(), &mut steps).await?;
+        let peer = handshake(local, node, endpoint, secured.as_ref(), &mut steps).await?;
         Ok(PeerConnection { client: client(MESSAGE_BYTES_MAX), peer, address })
     })
     .await
@@ -154,7 +154,7 @@ pub(super) async fn dial_direct(
     });
     let (Some(mut halves), secured, address) = greeted.await? else { return Ok(None) };
     with_dial_timeout(async move {
-        let peer = handshake(local, Some(node), secured.as_ref(), &mut halves).await?;
+        let peer = handshake(local, Some(node), endpoint, secured.as_ref(), &mut halves).await?;
         let (mut reader, writer) = halves;
         reader.mark_authenticated();
         let opened = reader.messages::<ExchangeResponse>().next().await;
@@ -243,6 +243,7 @@ impl Steps for GrpcSteps {
 async fn handshake(
     local: &LocalPeer,
     node: Option<&NodeName>,
+    endpoint: &Endpoint,
     secured: Option<&TlsInfo>,
     steps: &mut impl Steps,
 ) -> Result<Peer, DialError> {
@@ -252,7 +253,7 @@ async fn handshake(
     let secret = &local.secrets(secured)[0];
     let request = |step| HandshakeRequest { step: Some(step) };
     let step = |answer: Result<Option<HandshakeResponse>, Status>| {
-        answer.map(|answer| answer?.step).map_err(|status| match refused(local, status) {
+        answer.map(|answer| answer?.step).map_err(|status| match refused(local, endpoint, status) {
             DialError::Refused(rejection) => DialError::Refused(calling.explain(rejection)),
             other => other,
         })
@@ -275,10 +276,13 @@ async fn handshake(
 /// was removed from the cluster, also records the removal. Never pass in a locally generated
 /// rejection: a local `NotAMember` means that the server is not a member, but this function would
 /// mark this node as removed.
-fn refused(local: &LocalPeer, status: Status) -> DialError {
+fn refused(local: &LocalPeer, endpoint: &Endpoint, status: Status) -> DialError {
     let error = DialError::from(status);
     if let DialError::Refused(refusal) = &error {
         local.handle_rejection(refusal);
+        if refusal.reason == Reason::AnotherCluster {
+            local.evidence.record_rejection(endpoint);
+        }
     }
     error
 }

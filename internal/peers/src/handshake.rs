@@ -432,6 +432,12 @@ impl ServerHandshake {
         }
     }
 
+    /// Returns the client's cluster, if the client expects the node `own` to be a member of it.
+    pub(super) fn expected_cluster(&self, own: &NodeName) -> Option<Uuid> {
+        let Claims::Formed { cluster, .. } = self.claims else { return None };
+        (!self.is_addressed() || self.hello.to == own.0).then_some(cluster)
+    }
+
     /// True if the client's hello contains the name of the node that it intended to reach.
     pub(super) const fn is_addressed(&self) -> bool {
         !self.hello.to.is_empty()

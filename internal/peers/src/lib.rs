@@ -16,6 +16,7 @@
 //! | `wire` | the wire protocol of direct lanes, which bypass HTTP/2 |
 //! | `files/` | resumable file transfers |
 //! | `bootstrap` | forming a new cluster: [`form()`] |
+//! | `other_cluster` | evidence of another cluster at the same addresses |
 //! | `join` | joining an existing cluster: [`join()`] |
 //! | `admit` | the server side of joining: [`AdmissionHandler`] |
 //! | `batch` | batching of frames |
@@ -65,6 +66,7 @@ mod handshake;
 mod join;
 mod link;
 mod local;
+mod other_cluster;
 mod progress;
 mod rejection;
 mod round_trip;
@@ -85,6 +87,7 @@ pub use self::grpc::{PeerTransport, SentBytes};
 pub use self::handshake::{PeerIdentity, Secret};
 pub use self::join::{JoinInfo, JoinResult, join, leads_here};
 pub use self::local::{Addresses, LocalPeer};
+pub use self::other_cluster::cluster_conflict;
 pub use self::progress::{Progress, TransferStatus};
 pub use self::rejection::{PeerRejection, Reason};
 pub use self::service::{PeerServer, PeerService};

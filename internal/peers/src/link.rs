@@ -68,6 +68,11 @@ const BACKOFF_INITIAL: Duration = Duration::from_millis(50);
 /// The maximum reconnect backoff.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
+/// The control lane's maximum backoff for each member of the cluster, while the peer is down. A
+/// wiped peer waits only briefly for a handshake before it bootstraps a new cluster (`bootstrap`),
+/// so the fewer nodes can send one, the more often each node must try.
+const BACKOFF_PER_MEMBER: Duration = Duration::from_millis(40);
+
 /// A lane (ordered channel) to one node. Dropping the link closes the lane, and in-flight calls
 /// fail with `Failure::Lost`.
 pub(super) struct Link {
@@ -552,6 +557,11 @@ async fn run(shared: Arc<Shared>) {
                         why
                     }
                 }
+            }
+            Err(DialError::Unreachable(why)) if shared.lane == Lane::Control => {
+                let members = u32::try_from(shared.local.addresses().len()).unwrap_or(u32::MAX);
+                wait = wait.min(BACKOFF_PER_MEMBER * members).max(BACKOFF_INITIAL);
+                why
             }
             Err(error) => error.to_string(),
         };

@@ -14,6 +14,7 @@ use tokio::sync::{Notify, watch};
 
 use super::crash_detector::CrashDetector;
 use super::handshake::{PeerIdentity, Secret};
+use super::other_cluster::ClusterEvidence;
 use super::rejection::{PeerRejection, Reason};
 use super::tls_info::TlsInfo;
 use crate::cluster::{ClusterIdentity, Incarnation, MembershipState, NodeName};
@@ -60,12 +61,13 @@ pub struct LocalPeer {
     /// Notified when a peer opens a stream to this node.
     pub(super) peer_connected: Notify,
     pub(super) crash_detector: Arc<CrashDetector>,
+    pub(super) evidence: ClusterEvidence,
     standing: watch::Sender<MembershipState>,
     places: watch::Sender<KnownAddresses>,
     /// The address at which each node was last reached.
     answered: Mutex<Addresses>,
     expelled: watch::Sender<Option<Reason>>,
-    /// The reason, as given by a member, why this node has not been admitted yet.
+    /// Why a member has not admitted this node yet, or why this node must not bootstrap a cluster.
     waits: Mutex<Option<String>>,
     /// Members that appear to have lost their data directory. A member is added when a node
     /// connects under its name with a different incarnation (data directory id). It is removed when
@@ -94,6 +96,7 @@ impl LocalPeer {
             closed,
             peer_connected: Notify::new(),
             crash_detector: Arc::default(),
+            evidence: ClusterEvidence::default(),
             standing: watch::Sender::new(standing),
             places: watch::Sender::new(KnownAddresses {
                 listed: Arc::new(addresses.clone()),
@@ -197,7 +200,8 @@ impl LocalPeer {
         });
     }
 
-    /// Returns the reason, as given by a member, why this node has not been admitted yet.
+    /// Returns why a member has not admitted this node yet, or why this node must not bootstrap a
+    /// cluster.
     pub fn waits(&self) -> Option<String> {
         self.waits.lock().clone()
     }

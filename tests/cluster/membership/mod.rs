@@ -5,5 +5,6 @@ pub(crate) mod members;
 mod performance_targets;
 pub(crate) mod renewal;
 mod resharding;
+mod second_cluster;
 mod split;
 mod zones;

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 
 use super::{DAY, GB, KB, MB, MINUTE, REPLICATION_FACTOR_MAX, TB, above_zero, key, narrow, word};
 use crate::keys::{Key, Kind};
-use crate::settings::{Renew, SplitMode};
+use crate::settings::{InitialState, Renew, SplitMode};
 use crate::value;
 
 pub(super) const KEYS: &[Key] = &[
@@ -129,7 +129,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.cluster.members",
         "",
-        "initial members that bootstrap a new cluster, including this node; cannot be combined with kvstore.cluster.join",
+        "initial members that bootstrap a new cluster, including this node; can be combined with kvstore.cluster.join only if kvstore.cluster.initial-state is existing",
         Kind::List(
             "id=host:port",
             |item| value::member(item).is_some(),
@@ -141,6 +141,12 @@ pub(super) const KEYS: &[Key] = &[
         "",
         "gRPC addresses of nodes in an existing cluster for this node to join",
         Kind::List("host:port", value::endpoint, |s, v| s.base.cluster.join = v),
+    ),
+    key(
+        "kvstore.cluster.initial-state",
+        "new",
+        "whether a node with an empty data directory may create a cluster (new), or only joins one through kvstore.cluster.members and kvstore.cluster.join (existing); set existing after the first start",
+        Kind::Word(InitialState::WORDS, |s, v| s.initial_state = word(InitialState::from_word(v))),
     ),
     key(
         "kvstore.cluster.secret",

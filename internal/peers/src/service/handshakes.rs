@@ -12,6 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::Inner;
+use crate::cluster::MembershipState;
 use crate::handshake::{Claim, ServerHandshake};
 use crate::proto::raft::{
     HandshakeRequest, HandshakeResponse, Proof, handshake_request, handshake_response,
@@ -121,6 +122,22 @@ impl Handshake {
         }
     }
 
+    /// Records evidence of lost data from a client that knows the secret, even if it is rejected.
+    fn record_caller(&self, called: &ServerHandshake, standing: &MembershipState) {
+        let local = &self.service.local;
+        if !matches!(called.claim(), Claim::Member { .. }) {
+            local.note_incarnation(&called.node, called.incarnation);
+        }
+
+        // A node that admits no peers may be public without a secret, so a proof means nothing.
+        if let Some(cluster) = called.expected_cluster(&local.who.node)
+            && local.closed.is_none()
+            && local.check_certificate(&called.node, self.secured.as_ref()).is_ok()
+        {
+            local.evidence.record_caller(standing, &called.node, cluster);
+        }
+    }
+
     fn welcome(
         &self,
         called: &ServerHandshake,
@@ -132,15 +149,22 @@ impl Handshake {
         // Several secrets may be valid, so respond with the one that the client used.
         let secret = secrets.iter().find(|secret| called.proves(secret, proof));
         let secret = secret.unwrap_or(&secrets[0]);
-        if called.proves(secret, proof) && !matches!(called.claim(), Claim::Member { .. }) {
-            local.note_incarnation(&called.node, called.incarnation);
+        if called.proves(secret, proof) {
+            self.record_caller(called, &standing);
         }
+
         called.check(secret, &local.who, &standing, proof)?;
         local.check_certificate(&called.node, self.secured.as_ref())?;
         called.check_etcd_mode(&local.who, local.etcd_mode())?;
         if let Some(why) = local.closed.as_ref().filter(|_| called.claim() == Claim::Candidate) {
             return Err(PeerRejection::new(Reason::NotAdmitted, why));
         }
+        if matches!(standing, MembershipState::Forming(_))
+            && let Some(veto) = local.evidence.veto(&local.who.node)
+        {
+            return Err(PeerRejection::new(Reason::NotReady, veto));
+        }
+
         // A bootstrapping node needs no session token, because it only adopts the cluster identity
         // from the welcome message, and then reconnects as a member.
         let token = if called.claim() == Claim::Founder {

@@ -155,8 +155,72 @@ async fn node_with_a_wrong_secret_keeps_trying_to_form() {
 }
 
 #[tokio::test]
-async fn cluster_of_one_forms_at_once() {
+async fn cluster_of_one_needs_no_peer() {
     let ports = ports(3);
     let (_only, formed_alone) = start(forming("n1", 1, &["n1"]), &ports);
     assert_eq!(outcome(formed_alone).await.expect("itself"), formed(&[("n1", 1)]));
+}
+
+/// Starts n4 of an earlier cluster, which expects its member `peer` at the address of `node`.
+fn survivor(secret: &'static str, peer: &str, node: &Node) -> Node {
+    let standing = MembershipState::Formed(formed(&[(peer, 7), ("n4", 8)]));
+    let survivor = Node::start(Setup { secret, standing, ..member("n4", 8) }, &Double::new());
+    survivor.local.set_addresses([(name(peer), node.endpoint.clone())].into());
+    survivor
+}
+
+#[tokio::test]
+async fn any_member_that_a_survivor_reached_vetoes_the_bootstrap_until_it_restarts() {
+    for reached in [0, 2] {
+        let ports = ports(3);
+        let launch = |index: usize| start(forming(THREE[index], index as u128 + 1, &THREE), &ports);
+        let (witness, _waits) = launch(reached);
+        let old = survivor("s3cret", THREE[reached], &witness);
+        old.refusal(THREE[reached]).await;
+        old.kill();
+
+        let (_second, mut second) = launch(1);
+        let _last = launch(2 - reached);
+        witness.refuses("kvstore cluster recover").await;
+        let early = tokio::time::timeout(Duration::from_millis(1_500), &mut second).await;
+        assert!(early.is_err(), "{early:?}");
+        assert!(cluster_conflict(&witness.local).expect("a veto").contains("node n4"));
+
+        witness.kill();
+        let _restarted = launch(reached);
+        assert_eq!(outcome(second).await.expect("a cluster"), three());
+    }
+}
+
+#[tokio::test]
+async fn strangers_cause_neither_a_veto_nor_a_conflict() {
+    let ports = ports(3);
+    let (first, first_formed) = start(forming("n1", 1, &THREE), &ports);
+    let strangers_connect = async || {
+        for (secret, peer) in [("guessed", "n1"), ("", "n1"), ("s3cret", "n9")] {
+            survivor(secret, peer, &first).refusal(peer).await;
+        }
+    };
+    strangers_connect().await;
+
+    let _second = start(forming("n2", 2, &THREE), &ports);
+    let _third = start(forming("n3", 3, &THREE), &ports);
+    assert_eq!(outcome(first_formed).await.expect("a cluster"), three());
+
+    strangers_connect().await;
+    assert_eq!(cluster_conflict(&first.local), None);
+}
+
+#[tokio::test]
+async fn late_survivor_is_reported_on_both_sides_and_stops_neither() {
+    for has_direct_lanes in [false, true] {
+        let new = Node::start(Setup { has_direct_lanes, ..member("n1", 1) }, &Double::new());
+        let old = survivor("s3cret", "n1", &new);
+        old.refusal("n1").await;
+
+        assert!(cluster_conflict(&new.local).expect("a conflict").contains("node n4"));
+        let conflict = cluster_conflict(&old.local).expect("a conflict");
+        assert!(conflict.contains(&new.endpoint.to_string()), "{conflict}");
+        assert!(!new.local.is_expelled() && !old.local.is_expelled());
+    }
 }

@@ -9,7 +9,8 @@
 //! know must not vote.
 //!
 //! An initial member whose directory was wiped discovers that its cluster already exists. It then
-//! joins instead, and waits until it is allowed to reuse its node id.
+//! joins instead, and waits until it is allowed to reuse its node id. With
+//! `kvstore.cluster.initial-state: existing`, it joins without trying to bootstrap ([`forbid`]).
 
 use std::sync::Arc;
 
@@ -22,6 +23,9 @@ use crate::peers::{
     self, Addresses, JoinInfo, JoinResult, LocalPeer, PeerIdentity, PeerRejection, Reason, Secret,
 };
 use crate::util::fs::FileSystem;
+
+/// Why a node that must not bootstrap a cluster is not serving yet.
+pub(super) const ONLY_JOINS: &str = "this node has no data and waits to join its cluster, because kvstore.cluster.initial-state is existing; kvstore.cluster.members or kvstore.cluster.join must list a running member. If the cluster has permanently lost its quorum, run kvstore cluster recover. To create an empty cluster, set kvstore.cluster.initial-state: new";
 
 /// Builds the identity and membership state that this node presents to its peers.
 ///
@@ -47,6 +51,15 @@ pub(super) fn local(identity: &Identity, config: &Config) -> Result<Arc<LocalPee
     };
     let secret = Secret::new(config.cluster.secret.clone());
     Ok(LocalPeer::new(who, secret, standing, addresses, why_closed(config)))
+}
+
+/// Makes a node that has no cluster yet join one instead of bootstrapping. Must be called before
+/// the gRPC port opens, because another initial member could otherwise include this node.
+pub(super) fn forbid(local: &LocalPeer) {
+    local.set_joining();
+    if local.standing() == MembershipState::Joining {
+        logging::info!("{ONLY_JOINS}");
+    }
 }
 
 /// Waits until the initial members have formed the cluster. Persists the cluster identity in the

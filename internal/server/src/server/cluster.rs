@@ -31,12 +31,12 @@ use crate::access::Access;
 use crate::api::{Member, Observer};
 use crate::backup::{Agent, BackupServer};
 use crate::cluster::{self, BackupPlan, NodeName};
-use crate::config::{Config, Engine, NodeSettings, SyncMode};
+use crate::config::{Config, Engine, InitialState, NodeSettings, SyncMode};
 use crate::error::Reason;
 use crate::net::tls::NodeSecurity;
 use crate::node::{self, Inbound, LogLimits, Node, NodeOptions, PeerHandlers, ShardRoute};
 use crate::peers::transport::Transport as _;
-use crate::peers::{LocalPeer, PeerService, PeerTransport, SentBytes};
+use crate::peers::{LocalPeer, PeerService, PeerTransport, SentBytes, cluster_conflict};
 use crate::prelude::*;
 use crate::raft::log::LogStore;
 use crate::raft::types::GroupId;
@@ -89,6 +89,7 @@ pub(super) struct Cluster {
     config: Config,
     /// True unless `kvstore.hash-ring.replication-factor` is set.
     has_default_factor: bool,
+    initial_state: InitialState,
     split_policy: node::SplitPolicy,
     fs: Arc<dyn FileSystem>,
     /// The data directory, until `join` takes it and hands it to the membership task.
@@ -150,6 +151,9 @@ impl Cluster {
         if let Some(is_etcd_mode) = directory.known_etcd_mode() {
             local.set_etcd_mode(is_etcd_mode);
         }
+        if settings.initial_state == InitialState::Existing {
+            bootstrap::forbid(&local);
+        }
         if let (Some(why), cluster::MembershipState::Formed(formed)) =
             (local.closed(), local.standing())
             && formed.members.len() > 1
@@ -174,6 +178,7 @@ impl Cluster {
         Ok(Self {
             config: config.clone(),
             has_default_factor: settings.has_default_replication_factor(),
+            initial_state: settings.initial_state,
             split_policy: split_policy(settings),
             fs,
             directory: Mutex::new(Some(directory)),
@@ -504,7 +509,16 @@ impl Cluster {
 
     /// Returns why the node has not joined its cluster yet.
     fn why_not_joined(&self) -> String {
-        self.local.waits().unwrap_or_else(|| NOT_JOINED.to_owned())
+        self.local.waits().unwrap_or_else(|| {
+            let only_joins = self.initial_state == InitialState::Existing
+                && self.local.standing() == cluster::MembershipState::Joining;
+            if only_joins { bootstrap::ONLY_JOINS } else { NOT_JOINED }.to_owned()
+        })
+    }
+
+    /// Describes another cluster that uses the address of this node or of a peer.
+    pub(super) fn conflict(&self) -> Option<String> {
+        cluster_conflict(&self.local)
     }
 
     /// Returns the message for a node that was removed or replaced.

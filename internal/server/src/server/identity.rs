@@ -14,7 +14,8 @@
 //!
 //! A new directory belongs to a single-node cluster, unless the configuration lists other nodes. A
 //! single-node directory that has never stored data is reinitialized if a later configuration lists
-//! other nodes (`unused`).
+//! other nodes (`unused`). With `kvstore.cluster.initial-state: existing`, a new directory never
+//! creates a cluster, and a recovered directory keeps its cluster whichever nodes are listed.
 //!
 //! A member's directory is *forming* until its cluster is formed (`peers/bootstrap`), or *joining*
 //! until a cluster has admitted it (`peers/join`). From then on it is permanently *formed*. A
@@ -63,7 +64,7 @@ use crate::cluster::{
     Capability, ClusterIdentity, Incarnation, MembershipState, NodeName, Release, ShardGroups,
     ShardLayout, list,
 };
-use crate::config::{Config, NodeSettings};
+use crate::config::{Config, InitialState, NodeSettings};
 use crate::types::GENERATION_STRIDE;
 use crate::util::fs::{DirLock, FileSystem, LOCK_FILE, read_sealed, write_sealed};
 
@@ -267,21 +268,23 @@ impl DataDirectory {
             _ => Error::file("lock", path, source),
         })?;
 
-        let identity = match Identity::read(fs, path)? {
-            Some(found) => {
-                found.check(path, config)?;
-                if found.is_standalone_with_peers_configured(config) {
-                    if !unused::is_unused(config)? {
-                        return Err(found.standalone_data_error(path, config));
-                    }
-                    unused::clear(path)?;
-                    Identity::create(fs, config, requires_etcd_mode)?
-                } else {
-                    found.check_etcd_mode(path, requires_etcd_mode)?;
-                    found.secured_by(fs, config)?
+        let identity = if let Some(found) = Identity::read(fs, path)? {
+            found.check(path, config)?;
+            if found.is_standalone_with_peers_configured(config)
+                && !resumes_recovered_cluster(fs, settings)?
+            {
+                if !unused::is_unused(config)? {
+                    return Err(found.standalone_data_error(path, config));
                 }
+                unused::clear(path)?;
+                Identity::create(fs, config, requires_etcd_mode)?
+            } else {
+                found.check_etcd_mode(path, requires_etcd_mode)?;
+                found.secured_by(fs, config)?
             }
-            None => Identity::create(fs, config, requires_etcd_mode)?,
+        } else {
+            check_initial_state(settings)?;
+            Identity::create(fs, config, requires_etcd_mode)?
         };
         Ok(Self { identity, requires_etcd_mode, path: path.clone(), _lock: lock })
     }
@@ -416,9 +419,7 @@ impl Identity {
             }
             ClusterRole::Member(MembershipState::Forming(_) | MembershipState::Joining) => false,
         };
-        let own = NodeName(self.node.clone());
-        let names_others = member_names(config).iter().any(|member| *member != own);
-        is_by_itself && (names_others || !config.cluster.join.is_empty())
+        is_by_itself && lists_peers(config)
     }
 
     fn standalone_data_error(&self, directory: &Path, config: &Config) -> Error {
@@ -546,6 +547,32 @@ fn member_names(config: &Config) -> BTreeSet<NodeName> {
 
 fn said(names: &BTreeSet<NodeName>) -> String {
     if names.is_empty() { "nothing".to_owned() } else { list(names) }
+}
+
+/// Rejects an empty directory if the node may not create a cluster, and has no cluster to join.
+fn check_initial_state(settings: &NodeSettings) -> Result<(), Error> {
+    let config = &settings.base;
+    if settings.initial_state == InitialState::New || lists_peers(config) {
+        return Ok(());
+    }
+
+    Err(Error::Foreign(format!(
+        "{} is empty, but kvstore.cluster.initial-state is existing; mount or restore the node's data, or set kvstore.cluster.join to the address of another member. To create an empty cluster, set kvstore.cluster.initial-state: new",
+        config.storage.data_dir.display()
+    )))
+}
+
+/// True if the directory holds a recovered cluster, which the configured peers are going to join.
+fn resumes_recovered_cluster(fs: &dyn FileSystem, settings: &NodeSettings) -> Result<bool, Error> {
+    let marker = settings.base.storage.data_dir.join(super::recovered_settings::FILE);
+    let is_recovered = fs.exists(&marker).map_err(|source| Error::file("find", &marker, source))?;
+    Ok(is_recovered && settings.initial_state == InitialState::Existing)
+}
+
+/// True if `config` lists other nodes.
+fn lists_peers(config: &Config) -> bool {
+    let cluster = &config.cluster;
+    !cluster.join.is_empty() || cluster.members.iter().any(|member| member.node != config.node.id)
 }
 
 /// Rejects a directory that has files but no identity. Such files belong to another program or to

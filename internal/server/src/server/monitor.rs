@@ -238,6 +238,7 @@ impl Monitor {
             leases: self.leases.sample(now),
             restore_points: self.cluster.agent().restore_point_lag(),
             other_history: self.cluster.agent().running_copy(),
+            other_cluster: self.cluster.conflict(),
             ..AlarmSignals::default()
         };
 

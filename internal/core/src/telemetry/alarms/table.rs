@@ -89,6 +89,8 @@ pub struct AlarmSignals {
     pub restore_points: Option<String>,
     /// A description of a copy of this cluster that writes restore points to the same target.
     pub other_history: Option<String>,
+    /// A description of another cluster that uses the address of this node or of a peer.
+    pub other_cluster: Option<String>,
     /// Indexes that did not match their documents in a consistency check, each with its shard. They
     /// stay listed until a later check passes.
     pub faulty_indexes: Vec<String>,
@@ -440,6 +442,14 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
         after: Duration::ZERO,
         condition: |inputs, _| inputs.other_history.clone(),
         remedy: "stop the copy, or give it another kvstore.backup.url; kvstore backup list shows both histories",
+    },
+    AlarmDefinition {
+        name: "other_cluster",
+        description: "Two clusters claim the same node address, usually because the initial members were restarted without their data.",
+        severity: Page,
+        after: Duration::ZERO,
+        condition: |inputs, _| inputs.other_cluster.clone(),
+        remedy: "stop the nodes of the unwanted cluster, and start them with empty data directories, kvstore.cluster.initial-state: existing and kvstore.cluster.join; if the cluster that you keep has permanently lost its quorum, first run kvstore cluster recover; see docs/clusters.md, The initial members lost their data",
     },
 ];
 

@@ -165,6 +165,11 @@ fn alarm_cases() -> Vec<(&'static str, &'static str, AlarmSignals)> {
             "a copy on n9",
             healthy_except(|it| it.other_history = Some("a copy on n9".to_owned())),
         ),
+        (
+            "other_cluster",
+            "node n4",
+            healthy_except(|it| it.other_cluster = Some("node n4".into())),
+        ),
     ]
 }
 

@@ -403,3 +403,25 @@ fn generation_is_stored_and_excludes_older_releases() {
     assert_eq!(world.open().map(|identity| identity.layout), Ok(groups));
     assert!(world.refusal(|config| config.cluster.version_max = Some(4)).contains("version 5"));
 }
+
+#[test]
+fn only_a_recovered_directory_of_an_existing_cluster_ignores_its_member_list() {
+    for initial_state in [InitialState::New, InitialState::Existing] {
+        for is_recovered in [false, true] {
+            let world = World::new();
+            let standalone = world.open().expect("an empty directory");
+            if is_recovered {
+                let marker = world.directory.path().join(crate::server::recovered_settings::FILE);
+                std::fs::write(marker, "{}").expect("writes");
+            }
+
+            let world = world.members(&["n1", "n2"]);
+            let settings =
+                NodeSettings { initial_state, ..NodeSettings::from_config(&world.config) };
+            let opened = DataDirectory::open(&RealFileSystem, &settings).expect("opens");
+
+            let is_kept = is_recovered && initial_state == InitialState::Existing;
+            assert_eq!(opened.identity == standalone, is_kept, "{initial_state}, {is_recovered}");
+        }
+    }
+}
