@@ -24,7 +24,7 @@ use uuid::Uuid;
 use super::catalog::SharedCatalog;
 use super::job::JobProgress;
 use super::key_count::count_keys;
-use super::load_etcd::DocumentCensus;
+use super::load_etcd::{DocumentCensus, ScannedMigration};
 use super::node_target::TargetSettings;
 use super::points::ArchiverState;
 use super::rpc::{self, BackupRequest, decode_answer, encode_answer, from_json, to_json};
@@ -89,6 +89,7 @@ struct Inner {
     archiver: ArchiverState,
     /// The size limit of the history in etcd mode, which also applies during a migration.
     etcd_history_bytes: AtomicU64,
+    scanned_migration: Mutex<Option<ScannedMigration>>,
 }
 
 struct Run {
@@ -185,6 +186,7 @@ impl Agent {
             target,
             catalog: Arc::default(),
             progress: JobProgress::default(),
+            scanned_migration: Mutex::default(),
             archiver: ArchiverState::default(),
             etcd_history_bytes: AtomicU64::new(u64::MAX),
         }))
@@ -370,6 +372,10 @@ impl Agent {
                 blocking(|| DocumentCensus::take(&*engine)).map(|census| to_json(&census))
             }
         }
+    }
+
+    pub(super) fn scanned_migration(&self) -> &Mutex<Option<ScannedMigration>> {
+        &self.0.scanned_migration
     }
 
     async fn hold(&self, run: Uuid, shards: Vec<u32>) -> Result<()> {

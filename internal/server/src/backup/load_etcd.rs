@@ -47,6 +47,16 @@ pub(crate) struct DocumentCensus {
     pub(crate) digest: Option<u64>,
 }
 
+/// The highest revision that this node's last census found. `EndMigration` reuses it, because a second
+/// scan would prolong the time in which a late write to the source goes unnoticed.
+#[derive(Clone, Copy)]
+pub(super) struct ScannedMigration {
+    run: u64,
+    /// The parts that were loaded before the census. Any further part invalidates the result.
+    parts: Option<u64>,
+    revision: Revision,
+}
+
 impl DocumentCensus {
     /// Scans the documents of `engine`. Performs blocking I/O.
     pub(super) fn take(engine: &dyn Reader) -> Result<Self> {
@@ -190,9 +200,36 @@ impl Agent {
 
     /// Reads the documents that the migration `run` has loaded.
     pub(crate) async fn migration_census(&self, run: u64) -> Result<DocumentCensus> {
-        let (shard, _) = self.migration_state(run).await?;
+        let (shard, state) = self.migration_state(run).await?;
+        self.take_census(shard, &state).await
+    }
+
+    async fn take_census(&self, shard: u32, state: &RestoreState) -> Result<DocumentCensus> {
         let survey = self.survey().await?;
-        self.at_replica(&survey, shard, BackupRequest::Census { shard }).await
+        let census: DocumentCensus =
+            self.at_replica(&survey, shard, BackupRequest::Census { shard }).await?;
+
+        let scanned =
+            ScannedMigration { run: state.attempt, parts: state.parts, revision: census.revision };
+        *self.scanned_migration().lock() = Some(scanned);
+        Ok(census)
+    }
+
+    /// Returns the highest mod revision of the documents that are loaded in `state`.
+    async fn loaded_revision(&self, shard: u32, state: &RestoreState) -> Result<Revision> {
+        let run = state.attempt;
+        let scanned = *self.scanned_migration().lock();
+        if let Some(scanned) = scanned.filter(|it| it.run == run && it.parts == state.parts) {
+            return Ok(scanned.revision);
+        }
+
+        let census = self.take_census(shard, state).await?;
+        let (_, after) = self.etcd_state().await?;
+        if after.parts > state.parts {
+            let message = "the migration cannot end, because rows are still being loaded; wait for the last part, and retry";
+            return Err(Error::new(Reason::FailedPrecondition, message));
+        }
+        Ok(census.revision)
     }
 
     /// Opens the cluster to clients at exactly `revision`, or with `skips_revisions` at the version
@@ -200,8 +237,8 @@ impl Agent {
     ///
     /// # Errors
     ///
-    /// FAILED_PRECONDITION if the cluster has already used that revision, or another restore has
-    /// begun.
+    /// FAILED_PRECONDITION if the cluster has already used that revision, a loaded key has a later
+    /// revision, or another restore has begun.
     pub(crate) async fn finish_migration(
         &self,
         run: u64,
@@ -229,6 +266,16 @@ impl Agent {
                 state.revision
             );
             return Err(Error::new(Reason::FailedPrecondition, message));
+        }
+
+        if state.parts.is_some() {
+            let loaded = self.loaded_revision(shard, &state).await?;
+            if loaded > revision {
+                let message = format!(
+                    "the migration cannot end at revision {revision}, because a loaded key has revision {loaded}; end it at the source's revision, which must be at least {loaded}"
+                );
+                return Err(Error::new(Reason::FailedPrecondition, message));
+            }
         }
 
         let serve = Split::Serve { attempt: run, last_version: Version(revision) };

@@ -1,6 +1,11 @@
 //! Replays a run's last revisions into a new cluster, as a migration does. The cluster must then have
 //! the same keys at each of those revisions.
 
+use std::time::Duration;
+
+use super::super::super::deployment::Deployment;
+use super::super::super::world::World;
+use super::super::requests::put;
 use super::history::{History, index};
 use super::restore::read_all;
 use super::{Check, Client};
@@ -8,7 +13,9 @@ use crate::api::etcd_value;
 use crate::backup::Agent;
 use crate::command::etcd::{Record, RecordMeta};
 use crate::error::Result;
+use crate::node::sim::{Shape, shape, simulate};
 use crate::proto::etcd::mvccpb::KeyValue;
+use crate::shard::ChangeLogLimits;
 use crate::state_machine::etcd::replay::ReplayedWrite;
 use crate::types::{Key, LeaseId};
 
@@ -77,4 +84,42 @@ fn record(source: &KeyValue) -> Record {
         lease: LeaseId::new(source.lease.cast_unsigned()),
     };
     Record { key, value: etcd_value(source.value.clone()), meta }
+}
+
+#[test]
+fn migration_cannot_end_below_the_revision_of_a_loaded_key() {
+    simulate(1, async || {
+        let history = ChangeLogLimits { time: Duration::from_hours(1), bytes: 1 << 20 };
+        let deployment = Deployment::new(Shape { etcd: true, whole: true, ..shape() }, history, 1);
+        deployment.cluster.start_all().await.expect("empty disks that work");
+        let agent = deployment.services(0).agent;
+        let run = agent.begin_load(0).await.expect("an empty cluster").run;
+
+        // The second part invalidates the census of the first part.
+        for (part, mod_revision) in [(0, 50), (1, 100)] {
+            let key = KeyValue {
+                key: "k".into(),
+                create_revision: 2,
+                mod_revision,
+                version: 2,
+                ..KeyValue::default()
+            };
+            agent.load_etcd(run, part, vec![record(&key)], Vec::new()).await.expect("loaded");
+
+            for revision in [mod_revision.cast_unsigned() - 1, 5] {
+                let error =
+                    agent.finish_migration(run, revision, false).await.expect_err("too low");
+                assert!(error.message().contains(&format!("at least {mod_revision}")), "{error}");
+            }
+        }
+
+        for node in [1, 0] {
+            let agent = deployment.services(node).agent;
+            agent.finish_migration(run, 100, false).await.expect("the call is idempotent");
+        }
+        let world = World::new(1);
+        let stored = Client::new(&world, &deployment, 0).send(put("k", 1)).await;
+        assert_eq!(stored.expect("the cluster is open").version, 101);
+        deployment.end().await;
+    });
 }
