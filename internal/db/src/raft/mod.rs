@@ -30,7 +30,7 @@ pub(crate) mod lock_queue;
 pub mod log;
 pub mod message;
 mod network;
-mod prefetch;
+pub(crate) mod prefetch;
 #[cfg(any(test, feature = "simulation"))]
 pub(crate) mod process;
 pub(crate) mod queued;

@@ -197,6 +197,8 @@ pub fn seeded<T>(seed: u64, work: impl FnOnce() -> T) -> T {
 
     SEEDED.set(Some(Seeded { random: StdRng::seed_from_u64(seed), origin: None }));
     let _unseed = Unseed;
+    #[cfg(any(test, feature = "simulation"))]
+    super::prefetch::simulated::reset(seed);
     work()
 }
 

@@ -85,6 +85,7 @@ pub use self::operators::renew;
 pub use self::record::Record;
 pub use self::run::{panics, simulate};
 use crate::error::{Error, Reason};
+pub use crate::raft::prefetch::simulated::prefetched_rows;
 
 fn io_error(error: std::io::Error) -> Error {
     Error::new(Reason::Internal, error.to_string())

@@ -118,6 +118,7 @@ pub(super) struct Report {
     pub(super) counts: Counts,
     /// Replicas that had moved away and were erased.
     pub(super) erased: u64,
+    pub(super) prefetched_rows: u64,
     /// Hashes of all events and of all messages. They are identical for every run of a seed.
     pub(super) trace: (u64, u64),
     /// Virtual time, in milliseconds.
@@ -247,6 +248,7 @@ impl Run {
             traffic: self.cluster.network.traffic(),
             counts: self.record.counts(),
             erased: self.invariants.erased(),
+            prefetched_rows: super::prefetched_rows(),
             trace: (self.record.trace_hash(), self.cluster.network.trace_hash()),
             took_ms,
         }

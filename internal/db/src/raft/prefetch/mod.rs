@@ -13,6 +13,8 @@
 
 mod parallel;
 mod recorder;
+#[cfg(any(test, feature = "simulation"))]
+pub(crate) mod simulated;
 #[cfg(test)]
 mod tests;
 
@@ -86,7 +88,7 @@ impl Prefetcher {
                 if !self.round(engine, speculate, &mut progress) {
                     break;
                 }
-                if let Some(result) = without_disk(compute) {
+                if let Some(result) = if_cached(compute) {
                     return result;
                 }
             }
@@ -116,6 +118,8 @@ impl Prefetcher {
         self.rounds.lock().push(reads.len());
 
         let totals = read_all(&PERMITS, engine.clone(), reads, progress.bytes_left(), row_bytes);
+        #[cfg(any(test, feature = "simulation"))]
+        simulated::count_prefetched(totals.rows);
         progress.fetched_rows += totals.rows;
         progress.fetched_bytes += totals.bytes;
         if let Some(mean) = progress.fetched_bytes.checked_div(progress.fetched_rows) {
@@ -140,13 +144,13 @@ impl PrefetchProgress {
     }
 }
 
-/// Returns the result of `compute`, unless it needs the disk. A simulation treats all rows as
-/// cached, because a second thread would make the simulation nondeterministic.
+/// Returns the result of `compute`, unless it needs the disk. In a simulation, the seed decides, and
+/// a miss still runs `compute`, which shows that it is safe to repeat.
 #[inline]
 pub(super) fn if_cached<T>(compute: impl FnOnce() -> T) -> Option<T> {
     #[cfg(any(test, feature = "simulation"))]
     if super::types::is_seeded() {
-        return Some(compute());
+        return Some(compute()).filter(|_| !simulated::computation_misses());
     }
 
     without_disk(compute)

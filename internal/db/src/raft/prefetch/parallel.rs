@@ -71,6 +71,16 @@ pub(super) fn read_all(
     ReadTotals { rows: job.next.into_inner().min(job.reads.len()), bytes: job.bytes.into_inner() }
 }
 
+/// A simulation reads inline, because a second thread would make it nondeterministic.
+fn fan_out() -> usize {
+    #[cfg(any(test, feature = "simulation"))]
+    if crate::raft::types::is_seeded() {
+        return 0;
+    }
+
+    FAN_OUT
+}
+
 fn work(shared: &SharedJob) {
     // The lock is unavailable only when no read is left to start.
     let Some(guard) = shared.try_read() else { return };
@@ -80,7 +90,7 @@ fn work(shared: &SharedJob) {
         let position = job.next.fetch_add(1, Ordering::Relaxed);
         let Some(read) = job.reads.get(position) else { return };
 
-        for _ in 0..FAN_OUT.min(job.reads.len() - position - 1) {
+        for _ in 0..fan_out().min(job.reads.len() - position - 1) {
             let Ok(permit) = job.permits.try_acquire_many(job.permits_per_helper) else { break };
             let shared = Arc::clone(shared);
             spawn_disk_read(move || {

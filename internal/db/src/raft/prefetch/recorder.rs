@@ -75,6 +75,12 @@ impl<'a> MissRecorder<'a> {
             return Ok(None);
         }
 
+        #[cfg(any(test, feature = "simulation"))]
+        if super::simulated::read_misses(&read) {
+            self.misses.lock().insert(read, position);
+            return Ok(None);
+        }
+
         let result = without_disk(perform);
         if result.is_none() {
             self.misses.lock().insert(read, position);

@@ -50,6 +50,7 @@ fn coverage(reports: &[Report]) -> Vec<(&'static str, u64)> {
         ("nodes that were drained", sum(|report| report.deeds.drains)),
         ("nodes that were lost for good", sum(|report| report.deeds.losses)),
         ("replicas erased", sum(|report| report.erased)),
+        ("rows prefetched", sum(|report| report.prefetched_rows)),
         ("cuts", sum(|report| report.deeds.cuts)),
         ("true crash hints", sum(|report| report.traffic.true_hints)),
         ("false crash hints", sum(|report| report.traffic.false_hints)),
@@ -97,6 +98,7 @@ fn clusters_keep_their_guarantees_with_random_faults() {
     }
     let violations = violations.into_inner();
     assert!(violations.is_empty(), "{}", violations.join("\n"));
+    assert!(reports.iter().all(|report| report.prefetched_rows > 0), "a run prefetched nothing");
 }
 
 /// Two runs of a seed have the same messages, states, outcomes and faults at every millisecond.

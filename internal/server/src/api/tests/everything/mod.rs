@@ -169,6 +169,7 @@ fn run_seeds(
         println!("{times:>8} {event}");
     }
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+    assert!(events["prefetched rows"] > 0, "no run reached the prefetcher");
     if count >= SEEDS_FOR_RARE_EVENTS {
         for &event in rare_events {
             assert!(events.contains_key(event), "{event:?} never happened in {count} seeds");

@@ -21,7 +21,7 @@ use super::world::World;
 use super::{Check, resharding};
 use crate::cluster::{KeyGroups, ShardLayout, VersionGate as _};
 use crate::node::LogLimits;
-use crate::node::sim::{Invariants, Shape, panics, shape, simulate};
+use crate::node::sim::{Invariants, Shape, panics, prefetched_rows, shape, simulate};
 use crate::shard::ChangeLogLimits;
 
 /// Interval at which conditions and Raft invariants are checked.
@@ -89,9 +89,11 @@ pub(super) fn run_with(
             world.record.violate("a task panicked; see the output above".to_owned());
         }
         let context = |violation| format!("at {took_ms} ms, {}: {violation}", world.phase.get());
+        let mut events = world.events();
+        events.insert("prefetched rows", prefetched_rows());
         Report {
             violation: world.record.violation().map(context),
-            events: world.events(),
+            events,
             took_ms,
             trace: (world.record.trace_hash(), deployment.cluster.network.trace_hash()),
         }
