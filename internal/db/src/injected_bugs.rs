@@ -202,6 +202,8 @@ pub enum Bug {
     OneSourceClock,
     /// A copier ignores the time that its source's clock has lost in an election.
     UnmatchedOrigin,
+    /// A resharding copies one replica's rows without comparing them with the other replicas.
+    UnverifiedCopy,
     /// A resharding drops the fingerprint of a batch whose parts it merges into one target.
     MergedBatchWithoutFingerprint,
     /// A closed source reopens before the meta group has fenced the switch.

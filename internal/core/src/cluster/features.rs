@@ -103,6 +103,8 @@ pub enum Capability {
     FastFailover,
     /// The shard count can change at any time, in both directions.
     Resharding,
+    /// A resharding compares the rows that it copies with a majority of the replicas.
+    VerifiedCopies,
 }
 
 impl Capability {
@@ -149,6 +151,7 @@ impl Capability {
             | Self::FastFailover
             | Self::Resharding
             | Self::HistoryReplay => 5,
+            Self::VerifiedCopies => 6,
         }
     }
 
@@ -195,6 +198,7 @@ impl Capability {
             Self::LinkHealth => "link health reports",
             Self::FastFailover => "early elections",
             Self::Resharding => "changes of the shard count",
+            Self::VerifiedCopies => "verified reshardings",
         }
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::{BoxFuture, Either, join_all};
 
+use super::controller::resharding::verification::witness;
 use super::controller::{SPLIT_COUNTDOWN_REQUEST, SPLIT_SPACE_REQUEST};
 use super::disk_pressure::DISK_FULL_NOTICE;
 use super::space_recovery::SIZE_REQUEST;
@@ -185,6 +186,10 @@ impl Inbound {
             }
             Some(AskKind::Resharding) => {
                 let response = Arc::clone(node).respond_to_resharding(payload);
+                Box::pin(async move { Reply::Told(response.await).encode() })
+            }
+            Some(AskKind::RowComparison) => {
+                let response = witness::respond(Arc::clone(node), payload);
                 Box::pin(async move { Reply::Told(response.await).encode() })
             }
             Some(AskKind::ReplicaSize) if payload == SIZE_REQUEST => {

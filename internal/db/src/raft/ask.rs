@@ -22,6 +22,7 @@ pub enum AskKind {
     LeaseWaiver = 28,
     FailoverPoll = 29,
     Resharding = 30,
+    RowComparison = 35,
     Workload = 40,
 }
 
@@ -48,6 +49,7 @@ impl AskKind {
             Self::LeaseWaiver,
             Self::FailoverPoll,
             Self::Resharding,
+            Self::RowComparison,
             Self::Workload,
         ];
         all.into_iter().find(|kind| *kind as u8 == first)
@@ -79,6 +81,7 @@ mod tests {
             (28, AskKind::LeaseWaiver),
             (29, AskKind::FailoverPoll),
             (30, AskKind::Resharding),
+            (35, AskKind::RowComparison),
             (40, AskKind::Workload),
         ] {
             assert_eq!(AskKind::of(&[byte, 0]), Some(kind));

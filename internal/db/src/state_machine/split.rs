@@ -222,11 +222,12 @@ impl SplitState {
     }
 }
 
+/// The key prefixes of the rows that a resharding copies, in ascending order.
+pub(crate) const COPIED_PREFIXES: [&[u8]; 3] = [&lease_rows::LEASE, &REQUEST, &[DOCUMENT]];
+
 /// Returns true if a resharding copies the row with this key.
 pub(crate) fn is_copied(key: &[u8]) -> bool {
-    key.first() == Some(&DOCUMENT)
-        || key.starts_with(&REQUEST)
-        || key.starts_with(&lease_rows::LEASE)
+    COPIED_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@
 //! * The coordinator keeps nothing on disk. If it fails, the replicas drop their views when their
 //!   leases expire, and a later check finds the same faults again.
 
+pub(super) mod agreement;
 pub(crate) mod coordinator;
 mod rpc;
 pub(crate) mod runs;

@@ -81,12 +81,26 @@ impl Invariants {
             self.check_replica_ids(node, &running);
         }
         self.forget_cancelled_shards();
+        self.check_mismatches();
 
         for (node, running) in self.cluster.all_running() {
             for group in shard_groups(&running) {
                 if let Err(what) = self.check_replica(node, &running, group) {
                     self.record.violate(format!("node {node}, {group}: {what}"));
                 }
+            }
+        }
+    }
+
+    /// Checks that neither a consistency check nor a resharding has accused a healthy shard.
+    fn check_mismatches(&self) {
+        let Some(state) = self.cluster.state() else { return };
+        for shard in state.mismatches().filter_map(|(shard, _)| shard) {
+            let group = GroupId(state.current_groups().id(shard.0).0);
+            if !self.record.may_diverge(group) {
+                self.record.violate(format!(
+                    "{group}: a mismatch is recorded, as if a state differs from other replicas"
+                ));
             }
         }
     }
@@ -205,7 +219,7 @@ impl Invariants {
                     Ok(hash) => {
                         self.record.trace((node, group, applied.index, hash));
                         let known = *self.hashes.entry((group, applied)).or_insert(hash);
-                        if known != hash {
+                        if known != hash && !self.record.may_diverge(group) {
                             let what = format!(
                                 "node {node}, {group}: its state at {applied} differs from other replicas"
                             );

@@ -27,6 +27,8 @@ mod disk_cost;
 #[cfg(test)]
 mod disk_space;
 #[cfg(test)]
+mod divergence;
+#[cfg(test)]
 mod downtime;
 #[cfg(test)]
 mod entry_memory;

@@ -8,6 +8,7 @@ use linz::History;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::raft::types::GroupId;
 use crate::types::Version;
 
 /// Maximum number of operations in a run.
@@ -25,6 +26,8 @@ struct Inner {
     proposed: BTreeMap<String, BTreeSet<u64>>,
     /// The value and version of each write-once key whose write was acknowledged.
     promised: BTreeMap<String, (u64, Version)>,
+    /// The groups in which a fault has changed the rows of a replica.
+    diverged: BTreeSet<GroupId>,
     violation: Option<String>,
     trace: Xxh3,
     counts: Counts,
@@ -53,6 +56,7 @@ impl Record {
             next_value: 1,
             proposed: BTreeMap::new(),
             promised: BTreeMap::new(),
+            diverged: BTreeSet::new(),
             violation: None,
             trace: Xxh3::new(),
             counts: Counts::default(),
@@ -118,5 +122,14 @@ impl Record {
 
     pub(super) fn counts(&self) -> Counts {
         self.inner.lock().counts
+    }
+
+    /// Allows the replicas of `group` to differ, because a fault changes the rows of a replica.
+    pub fn expect_divergence(&self, group: GroupId) {
+        self.inner.lock().diverged.insert(group);
+    }
+
+    pub(super) fn may_diverge(&self, group: GroupId) -> bool {
+        self.inner.lock().diverged.contains(&group)
     }
 }

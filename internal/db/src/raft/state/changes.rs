@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 
 use parking_lot::Mutex;
 
-use super::ReplicaState;
+use super::{ReplicaState, rows};
 use crate::error::{Error, Reason, Result};
 use crate::state_machine::split::is_copied;
-use crate::storage::{Operation, WriteBatch};
+use crate::storage::{KeyRange, Operation, Reader, WriteBatch};
 
 /// Maximum memory for the changed keys of all replicas of a node. If the limit is exceeded, the
 /// copy must restart.
@@ -82,6 +82,12 @@ impl ChangeTracker {
     }
 }
 
+/// Returns the index of the last entry whose rows `engine` has. [`ReplicaState::applied`] can be lower,
+/// because it advances only after the entry's keys are tracked.
+pub(crate) fn written_index(engine: &dyn Reader) -> Result<u64> {
+    Ok(rows::read(engine)?.last_log_id.map_or(0, |applied| applied.index))
+}
+
 /// Keeps change tracking enabled until it is dropped.
 pub(crate) struct TrackingGuard {
     state: Arc<ReplicaState>,
@@ -125,6 +131,15 @@ impl TrackingGuard {
             noted.taken_bytes += std::mem::take(&mut noted.bytes);
             std::mem::take(&mut noted.keys)
         })
+    }
+
+    /// Calls `visit` with each key in `range` that has changed since the last [`Self::take`]. Keys are
+    /// missing if [`Self::bytes`] fails.
+    pub(crate) fn visit(&self, range: KeyRange<'_>, visit: impl FnMut(&[u8])) {
+        if let Some(noted) = &*self.state.changes.noted.lock() {
+            let keys = noted.keys.range(range.start.to_vec()..).map(Vec::as_slice);
+            keys.take_while(|key| range.end.is_none_or(|end| *key < end)).for_each(visit);
+        }
     }
 
     pub(crate) fn release_taken(&self) {

@@ -1,6 +1,7 @@
 //! The coordinator's side of one attempt: prepares the shards, starts and monitors the copiers, and
 //! waits until the layout can switch.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::clocks::FastestClock;
 use super::messages::{CopyReport, Goal, Request, Response, TargetsReport};
 use super::progress::ReshardingPhase;
+use super::source_checks::{self, Verification};
 use super::survey::{self, Survey};
 use super::switch::Switch;
 use super::{FAN_OUT_MAX, Plan, rpc, run_all, superseded, until_state};
@@ -38,6 +40,9 @@ pub(super) struct Attempt<'a> {
     /// How far apart the sources' origins were sampled. `None` below cluster version 3.
     pub(super) origin_spread: Option<Duration>,
     copier_nodes: Vec<NodeName>,
+    /// The node that copies each source, by position.
+    copiers: BTreeMap<u32, NodeName>,
+    verification: Verification,
     fastest_clock: Mutex<FastestClock>,
     /// The generation of the index catalog that the targets have received.
     catalog_generation: AtomicU64,
@@ -59,6 +64,8 @@ impl<'a> Attempt<'a> {
             is_recorded,
             origin_spread: None,
             copier_nodes: Vec::new(),
+            copiers: BTreeMap::new(),
+            verification: Verification::choose(node),
             fastest_clock: Mutex::default(),
             catalog_generation: AtomicU64::new(0),
         })
@@ -95,6 +102,8 @@ impl<'a> Attempt<'a> {
     async fn start(&mut self) -> Result<()> {
         let Self { node, number: attempt, .. } = *self;
         self.reset().await?;
+        Box::pin(source_checks::resolve_mismatches(node, self.plan)).await;
+        self.verification.warn_if_incomplete();
 
         let survey = Survey::sample_origins(node, self.plan).await?;
         *self.fastest_clock.lock() = FastestClock::starting_at(0);
@@ -109,8 +118,12 @@ impl<'a> Attempt<'a> {
         }
         self.align_clocks(0).await?;
 
+        let verifies_chunks = self.verification == Verification::EachChunk;
         let mut starts = Vec::new();
-        for (peer, assignment) in survey.assignments(self.origin_spread.is_some()) {
+        for (peer, assignment) in survey.assignments(self.origin_spread.is_some(), verifies_chunks)
+        {
+            self.copiers
+                .extend(assignment.origins.keys().map(|position| (*position, peer.clone())));
             self.copier_nodes.push(peer.clone());
             let request = Request::Start { attempt, assignment };
             starts.push(async move { rpc::call_with_retries(node, &peer, request).await });
@@ -123,6 +136,9 @@ impl<'a> Attempt<'a> {
         let mut switch = Switch::new(self);
         let copy = async {
             self.publish(self.reach(Goal::default()).await?);
+            if self.verification == Verification::AfterScan {
+                Box::pin(source_checks::check_copiers(self.node, self.plan, &self.copiers)).await?;
+            }
             switch.close_sources().await
         };
 

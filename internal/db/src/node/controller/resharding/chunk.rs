@@ -6,9 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::clocks::millis_between;
+use super::verification::ReadSet;
 use crate::cluster::IndexCatalog;
 use crate::command::CopiedRow;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::state_machine::copied_leases;
 use crate::state_machine::indexes::cost::copy_surcharge;
 use crate::state_machine::indexes::rows as index_rows;
@@ -33,6 +34,10 @@ pub(super) struct Chunk {
     pub(super) bytes: usize,
     /// The bytes plus an allowance for index rows.
     pub(super) weight: usize,
+    pub(super) reads: ReadSet,
+    /// The error of a malformed row. It is reported after the verification, which starts a repair if
+    /// the other replicas are intact.
+    pub(super) malformed: Option<Error>,
     rows: usize,
 }
 
@@ -52,24 +57,30 @@ impl ChunkReader {
     pub(super) fn scan(&self, start: &[u8]) -> Result<(Chunk, Option<Vec<u8>>)> {
         let mut chunk = Chunk::default();
         let mut skipped_bytes = 0;
+        let mut next = None;
 
         let mut scan = self.engine.scan(KeyRange::new(start, None), Direction::Forward)?;
         while let Some(entry) = scan.next()? {
             if self.is_full(&chunk) || skipped_bytes >= SKIPPED_BYTES_MAX {
-                return Ok((chunk, Some(entry.key.to_vec())));
+                next = Some(entry.key.to_vec());
+                break;
             }
             // The targets index the rows that they receive.
             if entry.key == index_rows::CATALOG {
-                return Ok((chunk, Some(index_rows::END.to_vec())));
+                next = Some(index_rows::END.to_vec());
+                break;
             }
 
             if is_copied(entry.key) {
-                self.add(&mut chunk, entry.key, Some(entry.value), entry.expires_at)?;
+                let key = Bytes::copy_from_slice(entry.key);
+                self.add(&mut chunk, &key, Some(entry.value), entry.expires_at);
             } else {
                 skipped_bytes += entry.key.len() + entry.value.len();
             }
         }
-        Ok((chunk, None))
+
+        chunk.reads.select_range(start, next.as_deref());
+        Ok((chunk, next))
     }
 
     /// Removes the first of `keys` and reads their rows. A missing row becomes a deletion.
@@ -78,25 +89,33 @@ impl ChunkReader {
         while !self.is_full(&chunk)
             && let Some(key) = keys.pop_first()
         {
+            let key = Bytes::from(key);
+            chunk.reads.select_key(key.clone());
             match self.engine.get(&key)? {
-                Some(entry) => self.add(&mut chunk, &key, Some(&entry.value), entry.expires_at)?,
-                None => self.add(&mut chunk, &key, None, None)?,
+                Some(entry) => self.add(&mut chunk, &key, Some(&entry.value), entry.expires_at),
+                None => self.add(&mut chunk, &key, None, None),
             }
         }
         Ok(chunk)
     }
 
     const fn is_full(&self, chunk: &Chunk) -> bool {
-        chunk.weight >= self.weight_max || chunk.rows >= ROWS_MAX
+        chunk.weight >= self.weight_max
+            || chunk.rows >= ROWS_MAX
+            || chunk.reads.selected_keys() >= ROWS_MAX
     }
 
     fn add(
         &self,
         chunk: &mut Chunk,
-        key: &[u8],
+        key: &Bytes,
         value: Option<&[u8]>,
         expires_at: Option<Timestamp>,
-    ) -> Result<()> {
+    ) {
+        if let Some(value) = value {
+            chunk.reads.add_row(key.clone(), value, expires_at);
+        }
+
         let expires_at = expires_at.or_else(|| copied_leases::deadline_of(key, value?));
         let lives_ms = expires_at.map(|at| match self.origin {
             Some(origin) => millis_between(origin, at),
@@ -108,13 +127,15 @@ impl ChunkReader {
             chunk.weight += copy_surcharge(name, &self.indexes);
         }
 
-        let shared_key = Bytes::copy_from_slice(key);
-        self.router.route(key, value, |target, value| {
-            let row = CopiedRow { key: shared_key.clone(), value, lives_ms };
+        let routed = self.router.route(key, value, |target, value| {
+            let row = CopiedRow { key: key.clone(), value, lives_ms };
             chunk.rows += 1;
             chunk.bytes += row.size_bytes();
             chunk.weight += row.size_bytes();
             chunk.parts.entry(target).or_default().push(row);
-        })
+        });
+        if let Err(error) = routed {
+            chunk.malformed = Some(error);
+        }
     }
 }

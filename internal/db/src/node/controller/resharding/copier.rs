@@ -9,12 +9,14 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::try_join;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::chunk::{Chunk, ChunkReader};
 use super::clocks::{millis, millis_between};
 use super::job::{Job, Source};
 use super::messages::{Goal, Stage};
+use super::verification::{ReadSet, Verifier};
 use super::{FAN_OUT_MAX, rpc, run_all, superseded, survey};
 use crate::command::{Change, Reshard, Split};
 use crate::error::{Error, Reason, Result};
@@ -373,7 +375,8 @@ impl Copier<'_> {
         })
     }
 
-    /// Sends a chunk to the targets, and waits until it is applied.
+    /// Sends a chunk to the targets, and waits until it is applied and verified. Both happen at once,
+    /// which keeps the pause at the switch short. After a failure, the next attempt discards the rows.
     async fn send(&mut self, chunk: Chunk) -> Result<()> {
         let Job { plan, attempt, .. } = *self.job;
         let targets = self.node.routes_of(plan.targets);
@@ -396,10 +399,31 @@ impl Copier<'_> {
         }
 
         let started = Instant::now();
-        run_all(steps, FAN_OUT_MAX).await?;
+        try_join(run_all(steps, FAN_OUT_MAX), Box::pin(self.verify(&chunk.reads))).await?;
+        if let Some(error) = chunk.malformed {
+            return Err(error);
+        }
+
         self.resize_chunks(chunk.weight, started.elapsed());
         self.source.report.lock().copied_bytes += chunk.bytes as u64;
         Ok(())
+    }
+
+    async fn verify(&self, reads: &ReadSet) -> Result<()> {
+        if !self.job.verifies_chunks {
+            return Ok(());
+        }
+
+        let replica = self.replica()?;
+        let position = self.source.position;
+        let verifier = Verifier {
+            node: self.node,
+            position,
+            replica: &replica,
+            changes: &self.changes,
+            reads,
+        };
+        verifier.confirm().await
     }
 
     /// Sizes the next chunk to take half of a step's timeout, given that `bytes` took `elapsed`.
@@ -435,6 +459,8 @@ async fn slow_down_writes(job: &Job, source: &Source, long_rounds: u32) -> Infal
 }
 
 /// Reads on another thread, because all copiers of a node share their task with the watchdog.
-async fn read<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+pub(super) async fn read<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
     offload(work).await.map_err(|error| Error::new(Reason::Internal, error.to_string()))?
 }

@@ -61,6 +61,9 @@ pub(super) struct Assignment {
     /// The node's [`SourceReport::steady_ms`] when it sampled the origins.
     #[serde(default)]
     pub(super) steady_ms: u64,
+    /// True if the copiers must verify each chunk, which needs cluster version 6.
+    #[serde(default)]
+    pub(super) verifies_chunks: bool,
 }
 
 /// A stage that all copiers must reach. Goals only increase within an attempt.
@@ -168,7 +171,9 @@ pub(crate) fn check_round_trip(data: &[u8]) -> bool {
         return true;
     }
 
-    let Some(response) = Response::decode(data) else { return false };
+    let Some(response) = Response::decode(data) else {
+        return super::verification::messages::check_round_trip(data);
+    };
     assert_eq!(Response::decode(&response.encode()), Some(response));
     true
 }

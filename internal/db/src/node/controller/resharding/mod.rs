@@ -12,6 +12,7 @@
 //! | finding the sources' leaders, and checking the targets | `survey` |
 //! | running the copiers of one node | `job` |
 //! | copying one source | `copier`, `chunk` |
+//! | comparing the copied rows with a majority | `verification`, `source_checks` |
 //! | reopening a source after a failed switch | `watchdog` |
 //! | preserving expiry times | `clocks` |
 //! | the peer protocol | `messages`, `rpc` |
@@ -37,9 +38,11 @@ mod job;
 pub(crate) mod messages;
 pub(crate) mod progress;
 mod rpc;
+mod source_checks;
 pub(crate) mod space;
 mod survey;
 mod switch;
+pub(in crate::node) mod verification;
 mod watchdog;
 
 use std::num::NonZeroU64;
@@ -52,6 +55,7 @@ use parking_lot::Mutex;
 
 use self::job::JobSlot;
 use self::progress::CoordinatorStatus;
+use self::verification::witness::WitnessPermits;
 use crate::cluster::{ClusterState, ShardGroups, TransitionError};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
@@ -66,6 +70,7 @@ pub(in crate::node) struct Resharder {
     /// Set while this node is the coordinator.
     status: Mutex<Option<CoordinatorStatus>>,
     jobs: JobSlot,
+    witness_permits: WitnessPermits,
     /// The bytes per second that this node scans. Unlimited unless set.
     rate: OnceLock<NonZeroU64>,
 }

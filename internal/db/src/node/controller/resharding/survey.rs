@@ -63,11 +63,19 @@ impl Survey {
     }
 
     /// Assigns each source to its leader's node, which alone can slow down the source's writes.
-    pub(super) fn assignments(self, has_origins: bool) -> BTreeMap<NodeName, Assignment> {
+    pub(super) fn assignments(
+        self,
+        has_origins: bool,
+        verifies_chunks: bool,
+    ) -> BTreeMap<NodeName, Assignment> {
         let mut assignments = BTreeMap::new();
         for (position, (leader, process, report)) in self.sources {
-            let empty =
-                Assignment { process, origins: BTreeMap::new(), steady_ms: report.steady_ms };
+            let empty = Assignment {
+                process,
+                origins: BTreeMap::new(),
+                steady_ms: report.steady_ms,
+                verifies_chunks,
+            };
             let assignment = assignments.entry(leader).or_insert(empty);
             assignment.origins.insert(position, has_origins.then_some(report.now_ms));
         }

@@ -262,6 +262,11 @@ fn run_stalled_switches(seed: u64) -> Report {
     run_with(seed, Resharding(Some(faults)), workloads::of_versions)
 }
 
+fn run_corrupt_leaders(seed: u64) -> Report {
+    let faults = &[(Stage::Planned, Fault::CorruptLeader)];
+    run_with(seed, Resharding(Some(faults)), workloads::of_versions)
+}
+
 /// The aimed faults alone must cause no violation.
 #[test]
 #[ignore = "long"]
@@ -277,6 +282,20 @@ fn resharding_scenarios_pass_without_a_bug() {
 #[ignore = "long"]
 fn resharding_that_closes_with_a_prepared_transaction_is_found() {
     assert_found_by(Bug::CloseWithPreparedTxn, run_busy_drains, 1, &["is torn"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn resharding_repairs_corrupt_leaders_without_a_bug() {
+    for seed in selected(1, &[]) {
+        assert_eq!(run_corrupt_leaders(seed).violation, None, "seed {seed}");
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn resharding_that_spreads_corruption_is_found() {
+    assert_found_by(Bug::UnverifiedCopy, run_corrupt_leaders, 0, &["corruption has spread"]);
 }
 
 #[test]

@@ -38,6 +38,8 @@ pub(in super::super) enum Fault {
     SustainedLoad,
     /// A source elects a lagging follower, so that its clock loses time. The copy waits meanwhile.
     LaggingSuccessor,
+    /// A value changes on a source's leader alone, just before the resharding starts.
+    CorruptLeader,
     NarrowLinks,
     DegradedNode,
     /// A node is down or isolated until after the switch.
@@ -145,6 +147,8 @@ impl Operator<'_> {
             Fault::LateTargets => self.hold_targets().await,
             Fault::SustainedLoad => self.sustain_load(resharding).await,
             Fault::LaggingSuccessor => self.elect_lagging_follower(resharding).await,
+            // `reshard` has changed the value already, because the copy could overtake this call.
+            Fault::CorruptLeader => world.count("fault: corrupt leader"),
             Fault::NarrowLinks => self.narrow_links(resharding).await?,
             Fault::DegradedNode => {
                 let fault =

@@ -8,8 +8,10 @@
 //! |---|---|
 //! | `stages` | starts, cancels and observes one resharding |
 //! | `faults` | the faults, each of which is aimed at a stage |
+//! | `corruption` | a wrong value on a source's leader, which must not reach the targets |
 //! | `pause` | a separate scenario without faults, which measures the pause at the switch |
 
+mod corruption;
 mod faults;
 mod pause;
 mod stages;
@@ -18,6 +20,7 @@ use std::sync::Arc;
 
 use futures::future::try_join;
 
+use self::corruption::CorruptKey;
 pub(super) use self::faults::{AimedFault, Fault};
 use self::stages::Resharding;
 pub(super) use self::stages::Stage;
@@ -138,6 +141,12 @@ impl Operator<'_> {
     async fn reshard(&mut self, shards: u32, faults: &[AimedFault]) -> Check {
         let world = self.world;
         let resharding = Resharding::new(self.client, shards).await?;
+        let corrupt_key = if faults.iter().any(|(_, fault)| *fault == Fault::CorruptLeader) {
+            Some(Box::pin(CorruptKey::plant(self.client, resharding.sources)).await?)
+        } else {
+            None
+        };
+
         let span = SplitSpan {
             started: world.now(),
             ended: None,
@@ -169,6 +178,10 @@ impl Operator<'_> {
             Ok(())
         };
         try_join(disturb, observe).await?;
+
+        if let Some(key) = corrupt_key {
+            key.check(self.client).await?;
+        }
         resharding.check_layout().await
     }
 

@@ -1,0 +1,73 @@
+//! Runs consistency checks for operations that erase replicas, and so must not act on a diverged one.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::{GroupReport, ReplicaReport, Verdict};
+use crate::cluster::NodeName;
+use crate::node::Node;
+use crate::prelude::*;
+use crate::raft::types::GroupId;
+
+/// The pause between two checks doubles up to this many election timeouts.
+const BACKOFF_TIMEOUTS_MAX: u32 = 30;
+
+/// A long check is followed by an equally long pause, up to this limit, because it reads all data.
+const PAUSE_MAX: Duration = Duration::from_mins(10);
+
+/// Checks `group`, which also starts the repair of faulty replicas. Succeeds if no hashes differ, and
+/// a majority of the voters that includes the `required` node has a hash. An error names the
+/// obstacle and the remedy.
+pub(in crate::node) async fn check_agreement(
+    node: &Node,
+    group: GroupId,
+    required: Option<&NodeName>,
+) -> Result<(), String> {
+    let report = Box::pin(node.check_group(group)).await;
+    let hashed = || report.replicas.iter().filter(|replica| replica.digest.is_some());
+    let has_quorum = 2 * hashed().count() > report.replicas.len()
+        && required.is_none_or(|name| hashed().any(|replica| replica.node == *name));
+
+    let (problem, remedy) = match report.verdict {
+        Verdict::Diverged => ("differ", "the diverged replica is replaced automatically"),
+        Verdict::NoMajority => (
+            "differ, and no state has a majority",
+            "start any node that is down, or see docs/operations.md, Consistency checks",
+        ),
+        _ if has_quorum => return Ok(()),
+        _ => (
+            "cannot be compared",
+            "start any node that is down, and run `kvstore cluster check` for the details",
+        ),
+    };
+    let shard = report.shard.map_or(group.0, |shard| shard.0);
+    Err(format!("the replicas of shard {shard} {problem} ({}); {remedy}", statuses(&report)))
+}
+
+/// Repeats [`check_agreement`] until it succeeds, and passes each error to `on_obstacle`.
+pub(in crate::node) async fn until_agreement(
+    node: &Node,
+    group: GroupId,
+    on_obstacle: impl Fn(String),
+) {
+    let election_timeout = node.settings.election_timeout;
+    let mut backoff = election_timeout;
+    loop {
+        let started = Instant::now();
+        let Err(obstacle) = check_agreement(node, group, None).await else { return };
+        on_obstacle(obstacle);
+
+        sleep(started.elapsed().min(PAUSE_MAX).max(backoff)).await;
+        backoff = (backoff * 2).min(election_timeout * BACKOFF_TIMEOUTS_MAX);
+    }
+}
+
+fn statuses(report: &GroupReport) -> String {
+    if report.replicas.is_empty() {
+        return report.detail.clone();
+    }
+
+    let describe = |it: &ReplicaReport| format!("{} is {}", it.node, it.status.as_str());
+    report.replicas.iter().map(describe).collect::<Vec<_>>().join(", ")
+}
