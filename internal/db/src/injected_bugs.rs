@@ -162,6 +162,8 @@ pub enum Bug {
     RemovalWithoutQuorum,
     /// A corrupt replica is retired although no other replica is verified to be intact.
     UnverifiedSource,
+    /// A move replaces a healthy voter with a copy of the leader, without comparing the replicas.
+    UncheckedMove,
     /// A degraded node keeps serving clients, and its peers keep sending it reads and other work.
     DegradedNodeInUse,
     /// A renewal is acknowledged, but does not move the lease's deadline.

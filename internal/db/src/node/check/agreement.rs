@@ -9,6 +9,7 @@ use crate::cluster::NodeName;
 use crate::node::Node;
 use crate::prelude::*;
 use crate::raft::types::GroupId;
+use crate::types::ShardId;
 
 /// The pause between two checks doubles up to this many election timeouts.
 const BACKOFF_TIMEOUTS_MAX: u32 = 30;
@@ -16,15 +17,19 @@ const BACKOFF_TIMEOUTS_MAX: u32 = 30;
 /// A long check is followed by an equally long pause, up to this limit, because it reads all data.
 const PAUSE_MAX: Duration = Duration::from_mins(10);
 
-/// Checks `group`, which also starts the repair of faulty replicas. Succeeds if no hashes differ, and
-/// a majority of the voters that includes the `required` node has a hash. An error names the
-/// obstacle and the remedy.
+/// Succeeds if no hashes of `group` differ, and a majority of the voters that includes the `required`
+/// node has a hash. A fault leads to a full check, which raises the alarm and starts the repair. An
+/// error names the obstacle and the remedy.
 pub(in crate::node) async fn check_agreement(
     node: &Node,
     group: GroupId,
     required: Option<&NodeName>,
 ) -> Result<(), String> {
-    let report = Box::pin(node.check_group(group)).await;
+    let mut report = Box::pin(node.compare_voters(group)).await;
+    if matches!(report.verdict, Verdict::Diverged | Verdict::NoMajority | Verdict::Corrupt) {
+        report = Box::pin(node.check_group(group)).await;
+    }
+
     let hashed = || report.replicas.iter().filter(|replica| replica.digest.is_some());
     let has_quorum = 2 * hashed().count() > report.replicas.len()
         && required.is_none_or(|name| hashed().any(|replica| replica.node == *name));
@@ -41,7 +46,10 @@ pub(in crate::node) async fn check_agreement(
             "start any node that is down, and run `kvstore cluster check` for the details",
         ),
     };
-    let shard = report.shard.map_or(group.0, |shard| shard.0);
+
+    let id = ShardId(group.0);
+    let number = node.meta().state().and_then(|state| state.client_number(id));
+    let shard = number.unwrap_or(id).public_number();
     Err(format!("the replicas of shard {shard} {problem} ({}); {remedy}", statuses(&report)))
 }
 

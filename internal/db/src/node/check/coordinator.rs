@@ -7,7 +7,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::rpc::Reply;
-use super::{GroupReport, ReplicaReport, ReplicaStatus, Verdict, new_id};
+use super::{Depth, GroupReport, ReplicaReport, ReplicaStatus, Verdict, new_id};
 use crate::cluster::{Capability, CheckOutcome, ClusterState, VersionGate as _};
 use crate::command::{Change, Command};
 use crate::error::{Error, Reason, Result};
@@ -38,6 +38,7 @@ const POLL_MAX: Duration = Duration::from_millis(250);
 struct CheckId {
     id: u64,
     group: GroupId,
+    depth: Depth,
 }
 
 impl Node {
@@ -52,9 +53,28 @@ impl Node {
         report.replicas = self.replicas_in(state, group)?;
         report.replicas.retain(|replica| replica.is_voter && replica.node != *self.name());
 
-        self.collect_results(CheckId { id: new_id(), group }, &mut report.replicas).await;
+        self.collect_results(
+            CheckId { id: new_id(), group, depth: Depth::Full },
+            &mut report.replicas,
+        )
+        .await;
         report.compare();
         Ok(report.replicas)
+    }
+
+    /// Compares the hashes of a shard's voters, without recording the outcome or replacing any replica.
+    pub(super) async fn compare_voters(&self, group: GroupId) -> GroupReport {
+        let mut report = GroupReport::new(group, None);
+        match self.replicas_to_check(group).await {
+            Ok(replicas) => {
+                let check = CheckId { id: new_id(), group, depth: Depth::HashOnly };
+                report.replicas = replicas;
+                self.collect_results(check, &mut report.replicas).await;
+                report.compare();
+            }
+            Err(error) => error.message().clone_into(&mut report.detail),
+        }
+        report
     }
 
     async fn replicas_to_check(&self, group: GroupId) -> Result<Vec<ReplicaReport>> {
@@ -147,7 +167,8 @@ impl Node {
     }
 
     async fn prepare_replica(&self, check: CheckId, replica: &mut ReplicaReport) {
-        match self.send(check, replica, Action::Prepare(true)).await.map(|reply| reply.outcome) {
+        let prepare = Action::Prepare(check.depth == Depth::Full);
+        match self.send(check, replica, prepare).await.map(|reply| reply.outcome) {
             Ok(Outcome::Progress(_)) => {}
             other => set_result(replica, other.and_then(into_result)),
         }
@@ -279,7 +300,7 @@ pub impl Node {
         let shard = (group != GroupId::META).then(|| shard.unwrap_or(position));
         let mut report = GroupReport::new(group, shard);
 
-        let check = CheckId { id: new_id(), group };
+        let check = CheckId { id: new_id(), group, depth: Depth::Full };
         match self.replicas_to_check(group).await {
             Ok(replicas) => {
                 report.replicas = replicas;

@@ -40,6 +40,16 @@ pub(crate) use self::verdict::{GroupReport, ReplicaReport, ReplicaStatus};
 use self::worker::Worker;
 use crate::raft::types::random_id;
 
+/// How much work the replicas do for a check.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Depth {
+    /// They hash and scrub, within the node's rate for all checks.
+    Full,
+    /// They only hash, at the rate of a replica move, because a move or a resharding is waiting.
+    /// Sent as `Prepare(false)`, for which release 0.5.0 does the full work, with the same hash.
+    HashOnly,
+}
+
 /// A node's state for consistency checks.
 #[derive(Default)]
 pub(super) struct Checks {

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use prost::Message;
 
+use super::Depth;
 use crate::cluster::NodeName;
 use crate::node::Node;
 use crate::proto::raft::check_request::Action;
@@ -85,7 +86,8 @@ impl Node {
         let CheckRequest { id, group, replica, action } = request;
         let group = GroupId(group);
         let outcome = match action {
-            Some(Action::Prepare(_)) => self.prepare_check(id, group, replica),
+            Some(Action::Prepare(true)) => self.prepare_check(id, group, replica, Depth::Full),
+            Some(Action::Prepare(false)) => self.prepare_check(id, group, replica, Depth::HashOnly),
             Some(Action::Poll(_)) => self.poll_check(id),
             Some(Action::Release(_)) => {
                 self.checks.worker.release(id);

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::Depth;
 use crate::node::Node;
 use crate::proto::raft::check_response::Outcome;
 use crate::proto::raft::{CheckProgress, CheckResult, StateDigest};
@@ -70,6 +71,7 @@ struct Job {
     id: u64,
     group: GroupId,
     replica: ReplicaId,
+    depth: Depth,
     hasher: oneshot::Receiver<storage::Result<StateHasher>>,
 }
 
@@ -125,8 +127,7 @@ impl Worker {
         let micros = bytes.saturating_mul(1_000_000) / self.rate.load(Ordering::Relaxed);
         let mut next_step = self.next_step.lock();
         let from = next_step.map_or(started, |next| next.max(started));
-        let next = *next_step.insert(from + Duration::from_micros(micros));
-        next.max(Instant::now() + PAUSE_MIN)
+        *next_step.insert(from + Duration::from_micros(micros))
     }
 }
 
@@ -158,6 +159,7 @@ impl Node {
         id: u64,
         group: GroupId,
         replica: ReplicaId,
+        depth: Depth,
     ) -> Result<Outcome, String> {
         if let Some(corruption) = self.open_failure(group, replica) {
             return Ok(Outcome::Finished(CheckResult { corruption, ..CheckResult::default() }));
@@ -173,7 +175,7 @@ impl Node {
             return Err(busy());
         }
 
-        let job = Job { id, group, replica, hasher: local.state().hasher_at_check(id) };
+        let job = Job { id, group, replica, depth, hasher: local.state().hasher_at_check(id) };
         worker.sender.try_send(job).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => busy(),
             mpsc::error::TrySendError::Closed(_) => "the node is stopping".to_owned(),
@@ -208,6 +210,7 @@ impl Node {
         let worker = &self.checks.worker;
         let mut result = CheckResult::default();
         let outcome = match self.hash_and_scrub(&mut job, &mut result).await {
+            Ok(()) if job.depth == Depth::HashOnly => Outcome::Finished(result),
             Ok(()) => {
                 worker.corruption.lock().remove(&job.group);
                 Outcome::Finished(result)
@@ -243,6 +246,9 @@ impl Node {
         }
         result.digest =
             Some(StateDigest { index: hasher.index(), keys: hasher.keys(), hash: hasher.finish() });
+        if job.depth == Depth::HashOnly {
+            return Ok(());
+        }
 
         let replica = self.replica_with_id(job.group, job.replica).map_err(JobError::Aborted)?;
         let scrub = replica.state().engine().scrub();
@@ -271,7 +277,12 @@ impl Node {
             if let Some(status) = worker.jobs.lock().get_mut(&job.id) {
                 status.progress.steps += 1;
             }
-            sleep_until(worker.reserve(started, bytes)).await;
+
+            let next_step = match job.depth {
+                Depth::Full => worker.reserve(started, bytes),
+                Depth::HashOnly => started + self.resharder.time_to_move(bytes),
+            };
+            sleep_until(next_step.max(Instant::now() + PAUSE_MIN)).await;
         }
     }
 

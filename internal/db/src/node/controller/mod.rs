@@ -21,11 +21,13 @@
 //! | A creates an empty R (`node/replicas`) | A | A opens R |
 //! | R becomes a learner and receives entries or a snapshot | the shard's leader | the next leader sees the learner |
 //! | R has almost caught up; if S leads, it transfers leadership | the shard's leader | the next leader continues |
+//! | a consistency check finds that the voters agree (`move_checks`) | the shard's leader | the next leader checks again |
 //! | joint consensus promotes R and demotes S | the shard's leader | the next leader leaves the joint configuration |
 //! | the cluster state lists R instead of S, which completes the change | the shard's leader | the same or the next leader reports again |
 //! | B erases S (`node/replicas`) | B | B erases S at startup |
 
 mod automatic_split;
+mod move_checks;
 mod reconcile;
 mod replica_moves;
 pub(crate) mod resharding;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
+use super::move_checks::{Clearance, MoveChecks};
 use crate::cluster::{ClusterState, ReplicaChange, Replicas, Shard};
 use crate::error::Result;
 use crate::node::Node;
@@ -23,6 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Advances the membership changes of the shards that this node leads, until the task is cancelled.
 pub(crate) async fn move_replicas(node: Arc<Node>) {
+    let checks = MoveChecks::default();
     loop {
         let version = node.meta().version();
         let mut busy = false;
@@ -30,8 +32,10 @@ pub(crate) async fn move_replicas(node: Arc<Node>) {
             let led = node.replicas().into_iter().filter(|replica| replica.is_leader());
             let due: Vec<_> = led.filter(|replica| is_due(replica, &state)).collect();
             busy = !due.is_empty();
+            checks.retain(&due);
+
             // The groups advance concurrently, although their cluster state updates are serialized.
-            let steps = due.iter().map(|replica| advance_change(&node, replica));
+            let steps = due.iter().map(|replica| advance_change(&node, replica, &checks));
             for (replica, outcome) in due.iter().zip(join_all(steps).await) {
                 if let Err(error) = outcome {
                     logging::debug!(group = %replica.group(), %error, "membership change failed; will retry");
@@ -65,7 +69,7 @@ fn index_of(membership: &StoredMembership) -> u64 {
 }
 
 /// Performs one step of a shard's membership change, then reports the committed membership.
-async fn advance_change(node: &Node, replica: &Replica) -> Result<()> {
+async fn advance_change(node: &Arc<Node>, replica: &Replica, checks: &MoveChecks) -> Result<()> {
     let meta = node.meta();
     // Use a linearizable read, because a stale state could restart a completed change.
     let state = meta.confirmed().await?;
@@ -74,6 +78,17 @@ async fn advance_change(node: &Node, replica: &Replica) -> Result<()> {
     let Some(goal) = goal(replica, shard) else { return replica.end_joint().await };
     if may_drop_last_intact_copy(node, replica, shard, &goal) {
         return Ok(());
+    }
+
+    match checks.clearance(node, replica, &state, shard) {
+        Clearance::Proceed => {}
+        Clearance::KeepVoters => {
+            let voters = replica.voters().into_iter().collect();
+            return replica.step_towards(&TargetMembership { voters, ..goal }).await.map(drop);
+        }
+        Clearance::Discard(learner) => {
+            return meta.change(|state| state.renew_replica(id, learner)).await;
+        }
     }
 
     let reached = replica.step_towards(&goal).await? == Step::Reached;

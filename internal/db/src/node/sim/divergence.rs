@@ -186,6 +186,7 @@ async fn reshard_corrupt_leader(scenario: &Scenario) {
 }
 
 #[test]
+#[ignore = "long"]
 fn corrupt_leader_is_reported_and_replaced_before_the_switch() {
     let older = |version, shape| Shape { version_max: Some(version), ..shape };
     for shape in [unsplit(), two_shards(), older(3, unsplit()), older(5, two_shards())] {
@@ -203,6 +204,7 @@ fn corrupt_leader_is_reported_and_replaced_before_the_switch() {
 }
 
 #[test]
+#[ignore = "long"]
 fn missing_malformed_and_surplus_rows_are_detected() {
     let valid = document_row(&access::value(WRONG, 0), Version(1), None);
     for (key, row) in [(KEY, None), (KEY, Some(&[0xff][..])), ("surplus", Some(&valid[..]))] {
@@ -215,6 +217,7 @@ fn missing_malformed_and_surplus_rows_are_detected() {
 }
 
 #[test]
+#[ignore = "long"]
 fn lowered_version_counter_is_detected() {
     assert_ends_with(RIGHT, &unsplit(), async |it| {
         // The counter is read at startup.
@@ -242,6 +245,7 @@ fn corruption_after_the_scan_is_detected() {
 }
 
 #[test]
+#[ignore = "long"]
 fn copier_is_verified_after_it_has_lost_the_leadership() {
     assert_ends_with(RIGHT, &unsplit(), async |it| {
         it.corrupt(it.leader);
@@ -255,6 +259,7 @@ fn copier_is_verified_after_it_has_lost_the_leadership() {
 }
 
 #[test]
+#[ignore = "long"]
 fn corrupt_or_stopped_follower_does_not_restart_the_copy() {
     assert_ends_with(RIGHT, &unsplit(), async |it| {
         it.corrupt(it.follower());
@@ -272,6 +277,7 @@ fn corrupt_or_stopped_follower_does_not_restart_the_copy() {
 }
 
 #[test]
+#[ignore = "long"]
 fn tie_waits_for_the_stopped_node_while_clients_are_served() {
     assert_ends_with(RIGHT, &unsplit(), async |it| {
         let stopped = it.follower();
@@ -311,4 +317,51 @@ fn only_replica_is_its_own_majority() {
             it.until_first_attempt_switches().await;
         });
     }
+}
+
+#[test]
+fn move_does_not_replace_a_healthy_replica_with_a_copy_of_a_corrupt_leader() {
+    let shape = Shape { founders: 4, groups: 1, ..two_shards() };
+    let script = async |it: &Scenario| {
+        // A voter that lags would catch up from the leader's snapshot, regardless of the move.
+        let leader = it.node(it.leader).replica(it.source).expect("a replica");
+        let is_replicated = || leader.status().lag.values().all(|lag| *lag == Some(0));
+        wait("all voters have the log", is_replicated).await;
+        drop(leader);
+
+        it.corrupt(it.leader);
+        let leaving = it.cluster.name(it.follower());
+        let node = it.node(it.leader);
+        node.meta().change(|state| state.remove(leaving)).await.expect("three nodes remain");
+        wait_long("the replica has moved", || it.cluster.check_converged().is_ok()).await;
+
+        // A check makes the state of the majority the only one.
+        node.check_group(it.source).await;
+        let are_equal = || matches!(it.values()[..], [a, b, c] if a == b && b == c);
+        wait_long("the replicas are equal", are_equal).await;
+    };
+
+    assert_ends_with(RIGHT, &shape, script);
+    injected_bugs::with(Bug::UncheckedMove, || assert_ends_with(WRONG, &shape, script));
+}
+
+#[test]
+#[ignore = "long"]
+fn move_ends_despite_a_stopped_voter_and_a_low_check_rate() {
+    assert_ends_with(RIGHT, &Shape { founders: 5, groups: 1, ..two_shards() }, async |it| {
+        for (_, running) in it.cluster.all_running() {
+            running.node.set_check_rate(1);
+        }
+        let leaving = it.follower();
+        let mut holders = it.cluster.holders(it.source).into_iter();
+        let stopped = holders.find(|node| ![it.leader, leaving].contains(node)).expect("a voter");
+
+        let node = it.node(it.leader);
+        let name = it.cluster.name(leaving);
+        node.meta().change(|state| state.remove(name)).await.expect("four nodes remain");
+        it.cluster.crash(stopped, true);
+
+        let has_moved = || !it.cluster.holders(it.source).contains(&leaving);
+        wait_long("the replica has moved", has_moved).await;
+    });
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -58,6 +59,12 @@ pub(super) struct CoordinatorStatus {
 }
 
 impl Resharder {
+    /// Returns how long `bytes` take at `kvstore.cluster.move-rate`.
+    pub(in crate::node) fn time_to_move(&self, bytes: u64) -> Duration {
+        let micros = self.rate.get().map_or(0, |rate| bytes.saturating_mul(1_000_000) / rate.get());
+        Duration::from_micros(micros)
+    }
+
     pub(super) fn update_status(&self, update: impl FnOnce(&mut CoordinatorStatus)) {
         if let Some(status) = &mut *self.status.lock() {
             update(status);
