@@ -128,9 +128,14 @@ pub enum Bug {
     /// Reads rely on openraft's record of the last quorum acknowledgement, which can include
     /// responses that followers sent before the read began.
     StaleAcknowledgement,
-    /// A follower skips a snapshot whose entries it knows to be committed, and acknowledges the
-    /// snapshot before those entries are durable locally.
-    EarlySnapshotResponse,
+    /// A follower passes a snapshot to openraft without first probing its own log.
+    UnprobedSnapshot,
+    /// A leader whose successor does not take over waits for an election.
+    AbandonedTransfer,
+    /// A pre-vote round ends when one voter rejects it in favor of an already known leader.
+    CancelledPreVote,
+    /// openraft's ticks keep queuing up while its core task waits for a hung disk.
+    UnboundedTicks,
     /// A standalone replica keeps committing commands after it was stopped.
     AppendAfterStop,
     /// A replica stays quiesced although its leader's node no longer sends heartbeats for it.

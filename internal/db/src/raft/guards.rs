@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::types::{AppendRequest, LeaderId, ReplicaId, Vote, VoteRequest};
+use super::types::{AppendRequest, LeaderId, NodeName, ReplicaId, Vote, VoteReply, VoteRequest};
 use crate::injected_bugs::{self, Bug};
 
 /// Removes the commit index from `request` if the committed entry was proposed by a newer leader
@@ -38,6 +38,55 @@ pub(super) fn drop_stale_transfer(request: &mut VoteRequest, local_vote: Option<
     let started_by = request.last_log_id.map(|last| last.leader_id);
     if local_vote != Some(request.vote) && !injected_bugs::is(Bug::StaleTransfer) {
         request.leadership_transfer &= started_by == local_vote.map(|vote| vote.leader_id);
+    }
+}
+
+/// Clears the committed flag of the vote in a pre-vote response.
+///
+/// If this replica voted for a leader but missed its victory, openraft takes that leader's committed
+/// vote for a newer one. It then cancels the pre-vote round, which the other voters may still grant,
+/// and restarts its election timer. openraft never adopts the flag, so nothing else changes.
+pub(super) fn drop_committed_flag(mut reply: VoteReply) -> VoteReply {
+    reply.vote.committed &= injected_bugs::is(Bug::CancelledPreVote);
+    reply
+}
+
+/// Tracks whether the successor has accepted this leader's leadership transfer. openraft ignores the
+/// response, and accepts no more writes in that term even if the transfer has failed.
+#[derive(Debug, Default)]
+pub(super) struct TransferAttempts(Mutex<Option<UnacceptedTransfer>>);
+
+#[derive(Debug)]
+struct UnacceptedTransfer {
+    term: u64,
+    /// The successors that were tried in this term, each once, with the latest at the end.
+    successors: Vec<NodeName>,
+    /// When the latest attempt counts as failed.
+    deadline: Instant,
+}
+
+impl TransferAttempts {
+    /// Records that the transfer to `successor` has failed unless it is accepted within `timeout`.
+    pub(super) fn expire_after(&self, term: u64, successor: &NodeName, timeout: Duration) {
+        let mut transfer = self.0.lock();
+        let earlier = transfer.take().filter(|it| it.term == term);
+        let mut successors = earlier.map(|it| it.successors).unwrap_or_default();
+        successors.retain(|node| node != successor);
+        successors.push(successor.clone());
+
+        *transfer =
+            Some(UnacceptedTransfer { term, successors, deadline: Instant::now() + timeout });
+    }
+
+    pub(super) fn record_acceptance(&self, term: u64) {
+        self.0.lock().take_if(|it| it.term == term);
+    }
+
+    /// Returns the term and the tried successors, oldest first, if the latest attempt has failed.
+    pub(super) fn failure(&self) -> Option<(u64, Vec<NodeName>)> {
+        let transfer = self.0.lock();
+        let failed = transfer.as_ref().filter(|it| it.deadline <= Instant::now())?;
+        Some((failed.term, failed.successors.clone()))
     }
 }
 

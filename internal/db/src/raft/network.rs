@@ -36,7 +36,7 @@ use super::commits::{CommitDemand, delay_commit_only};
 use super::delivery::{PeerLane, TRANSFER_MAX};
 use super::encoding::entry_bytes;
 use super::files::remove_files;
-use super::guards::{Acknowledgements, drop_later_commit};
+use super::guards::{Acknowledgements, TransferAttempts, drop_committed_flag, drop_later_commit};
 use super::health::HealthTable;
 use super::late_heartbeats::PendingHeartbeats;
 use super::message::{Envelope, Rejection, Reply, Request};
@@ -81,6 +81,8 @@ pub(super) struct Network {
     pub(super) announced: Arc<AnnouncedCommit>,
     /// The requests that followers have acknowledged, for lease reads.
     pub(super) acknowledgements: Arc<Acknowledgements>,
+    /// The leadership transfer that no successor has accepted yet.
+    pub(super) transfer_attempts: Arc<TransferAttempts>,
     /// In-flight snapshot transfers.
     pub(super) copies: Arc<SnapshotTransfers>,
     /// The directory for outgoing checkpoints, on the file system `fs`.
@@ -321,7 +323,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: VoteRequest,
         option: RPCOption,
     ) -> Result<VoteReply, CallError> {
-        self.ask_vote(Request::PreVote(request), &option).await
+        self.ask_vote(Request::PreVote(request), &option).await.map(drop_committed_flag)
     }
 
     async fn full_snapshot(
@@ -374,7 +376,23 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, CallError> {
         let expected = request.last_log_id().copied();
-        match self.ask(Request::Transfer(request), &option).await? {
+        let term = request.from_leader().leader_id.term;
+        // openraft notifies every voter, and drops this future when its timeout expires.
+        let is_successor = *request.to_node_id() == self.envelope.to;
+        let attempts = &self.network.transfer_attempts;
+        if is_successor {
+            attempts.expire_after(term, &self.node, option.hard_ttl());
+        }
+
+        let call = self.call(Lane::Control, &Request::Transfer(request), option.hard_ttl());
+        let reply = reply(call.await);
+        match &reply {
+            _ if !is_successor => {}
+            Ok(Reply::Transferred(true)) => attempts.record_acceptance(term),
+            _ => attempts.expire_after(term, &self.node, Duration::ZERO),
+        }
+
+        match reply? {
             Reply::Transferred(true) => Ok(Ok(())),
             Reply::Transferred(false) => {
                 Ok(Err(TransferLeaderError::LogNotFlushed { expected, actual: None }))
@@ -586,6 +604,7 @@ mod tests {
             silent: Arc::default(),
             announced: Arc::default(),
             acknowledgements: Arc::default(),
+            transfer_attempts: Arc::default(),
             copies: Arc::default(),
             commit_wanted: Arc::default(),
             outbox: PathBuf::new(),
@@ -625,6 +644,13 @@ mod tests {
         let (sent, _) = send(4, vec![request(5, 10), later]).await;
         let commits: Vec<_> = sent.iter().map(|request| request.leader_commit).collect();
         assert_eq!(commits, [Some(entry(1, 5, 0).log_id), None]);
+    }
+
+    /// openraft would apply a further error to the operation that it starts after the first failure.
+    #[tokio::test]
+    async fn stream_has_no_result_after_its_first_failure() {
+        let (asked, answers) = sent(3, vec![request(5, 10), request(6, 10)]).await;
+        assert_eq!((asked, answers), (vec![(4, 1), (5, 1)], 1));
     }
 
     #[tokio::test]

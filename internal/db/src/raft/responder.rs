@@ -29,8 +29,10 @@ pub(super) fn respond(responder: ApplyResponder<TypeConfig>, outcomes: Outcomes)
     OUTCOMES.set(outcomes);
     responder.send(compat::commands::Outcomes::default());
 
+    // Release builds check this too, because a responder that ran later could take the outcomes of
+    // another entry.
     let Outcomes(undelivered, _) = OUTCOMES.take();
-    debug_assert!(undelivered.is_empty(), "commands are proposed with a `Responder`");
+    assert!(undelivered.is_empty(), "openraft did not call the entry's `Responder` synchronously");
 }
 
 /// The result of a proposed entry, with its timings.

@@ -9,6 +9,8 @@ use tokio::time::{Instant, sleep};
 use super::cluster::Cluster;
 use super::run::simulate;
 use super::scenarios::{GROUP, led_by_first, put, shape, wait};
+use super::seeds;
+use crate::injected_bugs::{self, Bug};
 use crate::raft::replica::{Replica, Step, TargetMembership};
 
 fn replica(cluster: &Cluster, node: usize) -> Arc<Replica> {
@@ -95,4 +97,39 @@ fn unresponsive_candidate_delays_the_choice_by_at_most_one_heartbeat() {
         }
         cluster.end().await;
     });
+}
+
+/// Returns how long writes stall if the successor has `fault` when the transfer starts.
+fn stall_after_failed_transfer(seed: u64, fault: fn(&Cluster)) -> Duration {
+    simulate(seed, async || {
+        let cluster = led_by_first(seed).await;
+        sleep(shape().heartbeat_interval).await;
+        put(&cluster, 0, 2).await;
+        fault(&cluster);
+
+        let started = Instant::now();
+        replica(&cluster, 0).hand_over_to(cluster.name(1)).await.expect_err("it cannot take over");
+        put(&cluster, 0, 3).await;
+        let stall = started.elapsed();
+
+        cluster.end().await;
+        stall
+    })
+}
+
+#[test]
+fn failed_transfer_is_redirected_before_an_election() {
+    let crash: fn(&Cluster) = |cluster| cluster.crash(1, true);
+    let partition: fn(&Cluster) = |cluster| cluster.network.isolate(1);
+
+    for seed in seeds::selected(2, &[]) {
+        for (fault, limit_ms) in [(crash, 300), (partition, 950)] {
+            let stall_ms = || stall_after_failed_transfer(seed, fault).as_millis();
+            let guarded = stall_ms();
+            let unguarded = injected_bugs::with(Bug::AbandonedTransfer, stall_ms);
+
+            println!("KVSTORE_SIM_SEED={seed}: {guarded} ms, and {unguarded} ms without the guard");
+            assert!(guarded < limit_ms && limit_ms < unguarded);
+        }
+    }
 }

@@ -94,6 +94,10 @@ impl Replica {
             });
             silent.store(is_silent, Ordering::Release);
 
+            // A transfer stops the heartbeats, so after this time the followers hold an election.
+            if unanswered.is_some_and(|ago| ago < self.settings.silence()) {
+                self.redirect_failed_transfer(raft).await;
+            }
             if unanswered.is_some() && raft.trigger().heartbeat().await.is_err() {
                 // openraft's task has ended.
                 return;

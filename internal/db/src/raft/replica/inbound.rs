@@ -1,17 +1,14 @@
 //! Handles the requests that a replica receives from other nodes.
 
-use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use tokio::time::Instant;
 
 use super::Replica;
-use crate::injected_bugs::{self, Bug};
-use crate::raft::blocking::blocking;
 use crate::raft::guards::{drop_later_commit, drop_stale_transfer};
 use crate::raft::message::rejection_for;
 use crate::raft::message::{Envelope, Rejection, Reply, Request};
-use crate::raft::types::{AppendReply, NodeName, Snapshot, Vote, VoteRequest};
+use crate::raft::types::{AppendReply, NodeName, Vote, VoteRequest};
 
 impl Replica {
     /// Handles a request from another replica, or a request that another node addresses to the
@@ -44,6 +41,10 @@ impl Replica {
 
         match request {
             Request::Append(request) => {
+                let Ok(_appending) = self.appending.try_read() else {
+                    return self.not_here("this replica is about to install a snapshot");
+                };
+
                 let reply = if request.entries.is_empty() {
                     self.handle_heartbeat(raft, request).await
                 } else {
@@ -116,7 +117,7 @@ impl Replica {
         }
     }
 
-    fn not_here(&self, why: &str) -> Reply {
+    pub(super) fn not_here(&self, why: &str) -> Reply {
         Reply::Refused(Rejection::NotHere(format!("{}: {why}", self.group)))
     }
 
@@ -138,41 +139,6 @@ impl Replica {
                 Reply::ReadIndex(index)
             }
             Err(error) => Reply::Refused(Rejection::NoQuorum(error.message().to_owned())),
-        }
-    }
-
-    /// Installs the snapshot whose files are in `directory`, sent by the leader with `vote`.
-    pub(crate) async fn install_snapshot(&self, vote: Vote, directory: &Path) -> Reply {
-        let staged = blocking(|| self.state.stage(directory));
-        let (meta, snapshot) = match staged {
-            Ok(staged) => staged,
-            Err(error) => return Reply::Refused(Rejection::NotHere(error.to_string())),
-        };
-
-        let last = meta.last_log_id;
-        let index = last.map_or(0, |log_id| log_id.index);
-        let raft = match self.raft() {
-            Ok(raft) => raft,
-            Err(error) => return Reply::Refused(Rejection::NotHere(error.message().to_owned())),
-        };
-
-        match raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await {
-            Ok(reply) => {
-                // Delay the response until this replica has applied all entries that the snapshot
-                // covers. If openraft already knows that those entries are committed, it skips the
-                // installation and returns before they are durable on this node. An immediate
-                // response would make the leader wrongly count them as replicated.
-                if reply.vote == vote && !injected_bugs::is(Bug::EarlySnapshotResponse) {
-                    let mut applied = raft.watch_apply_progress();
-                    if applied.wait_until_ge(&last).await.is_err() {
-                        return self.refuse_failed(&"it stopped");
-                    }
-                }
-                self.settings.metrics.snapshots_received.inc();
-                logging::info!(group = %self.group, index, "installed a snapshot from the leader");
-                Reply::Installed(reply.vote)
-            }
-            Err(fatal) => self.refuse_failed(&fatal),
         }
     }
 }

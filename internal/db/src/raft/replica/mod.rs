@@ -18,9 +18,10 @@
 //! | degraded nodes and full disks | `degraded`, `full_disks` |
 //! | heartbeats | `heartbeat` |
 //! | quiescing idle groups | `quiescence` |
+//! | pausing openraft's timer | `ticks` |
 //! | requests from other replicas | `inbound` |
 //! | membership changes | `membership` |
-//! | snapshots and log compaction | `log_compaction` |
+//! | snapshots and log compaction | `log_compaction`, `snapshot_install` |
 //! | single-member groups | `standalone` |
 //!
 //! # Guarantees
@@ -52,8 +53,8 @@
 //! # Tasks
 //!
 //! In addition to openraft's tasks, each replica has one task that confirms reads, one that sends
-//! heartbeats, one that synchronizes the clock, and one that ends the no-voting period after a
-//! restart. [`Replica::stop`] stops all of them.
+//! heartbeats, one that synchronizes the clock, one that detects a stalled core task, and one that
+//! ends the no-voting period after a restart. [`Replica::stop`] stops all of them.
 
 mod batched_reads;
 mod bootstrap;
@@ -76,10 +77,12 @@ mod read_rounds;
 mod read_scheduler;
 mod reads;
 mod settings;
+mod snapshot_install;
 mod standalone;
 pub(crate) mod status;
 #[cfg(test)]
 mod tests;
+mod ticks;
 mod transfer;
 mod writes;
 
@@ -115,7 +118,7 @@ use crate::injected_bugs::{self, Bug};
 use crate::raft::blocking::blocking;
 use crate::raft::clock::{LeaderClockState, is_due};
 use crate::raft::commits::CommitDemand;
-use crate::raft::guards::Acknowledgements;
+use crate::raft::guards::{Acknowledgements, TransferAttempts};
 use crate::raft::health::HealthTable;
 use crate::raft::log::GroupLog;
 use crate::raft::message::{Envelope, Rejection, Reply};
@@ -157,6 +160,11 @@ pub struct Replica {
     commit_wanted: Arc<CommitDemand>,
     announced: Arc<AnnouncedCommit>,
     acknowledgements: Arc<Acknowledgements>,
+    transfer_attempts: Arc<TransferAttempts>,
+    /// AppendEntries requests hold a read lock, so that a snapshot can exclude them.
+    appending: tokio::sync::RwLock<()>,
+    /// True while openraft's core task does not respond (`ticks.rs`).
+    is_core_stalled: Mutex<bool>,
     copies: Arc<SnapshotTransfers>,
     clock_sync: ClockSync,
     /// Each proposed entry holds a read lock until it is applied, so a writer waits for all of them.
@@ -253,6 +261,7 @@ impl Replica {
             commit_wanted: Arc::default(),
             announced: Arc::default(),
             acknowledgements: Arc::default(),
+            transfer_attempts: Arc::default(),
             copies: Arc::new(SnapshotTransfers::counted(settings.metrics.snapshots_sent.clone())),
             outbox: settings.outbox.clone(),
             fs: Arc::clone(&settings.fs),
@@ -268,6 +277,7 @@ impl Replica {
             commit_wanted: network.commit_wanted,
             announced: network.announced,
             acknowledgements: network.acknowledgements,
+            transfer_attempts: network.transfer_attempts,
             copies: network.copies,
             health: network.health,
             quarantined: AtomicBool::new(!pristine),
@@ -284,6 +294,7 @@ impl Replica {
             spawn(Arc::clone(&replica).serve_reads()),
             spawn(Arc::clone(&replica).serve_clock_sync()),
             spawn(Arc::clone(&replica).send_heartbeats(silent)),
+            spawn(Arc::clone(&replica).pause_ticks_during_stalls()),
         ];
         if !pristine {
             tasks.push(spawn(Arc::clone(&replica).end_quarantine(started)));
@@ -311,6 +322,9 @@ impl Replica {
             commit_wanted: Arc::default(),
             announced: Arc::default(),
             acknowledgements: Arc::default(),
+            transfer_attempts: Arc::default(),
+            appending: tokio::sync::RwLock::default(),
+            is_core_stalled: Mutex::new(false),
             copies: Arc::default(),
             clock_sync: ClockSync::default(),
             proposing: Arc::default(),

@@ -156,8 +156,8 @@ impl Replica {
     /// changed.
     fn set_quiesced(&self, is_asleep: bool) -> bool {
         let changes = self.sleep.is_asleep.swap(is_asleep, Ordering::AcqRel) != is_asleep;
-        if changes && let Ok(raft) = self.raft() {
-            raft.runtime_config().tick(!is_asleep);
+        if changes {
+            self.update_ticks();
             self.sleep.woken.notify_one();
         }
         changes

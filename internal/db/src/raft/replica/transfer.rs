@@ -11,10 +11,11 @@ use futures::stream::FuturesOrdered;
 use tokio::time::{sleep, timeout};
 
 use super::leadership::Leader;
-use super::{APPEND_ENTRIES_MAX, RETRY_PAUSE, Replica};
+use super::{APPEND_ENTRIES_MAX, OpenRaft, RETRY_PAUSE, Replica};
 use crate::error::{Error, Reason, Result};
+use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
-use crate::raft::types::NodeName;
+use crate::raft::types::{NodeName, ReplicaId};
 
 /// Interval between probes of the successor while a leader steps down.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,8 +30,8 @@ impl Replica {
     ///
     /// # Errors
     ///
-    /// FAILED_PRECONDITION if this node is not the leader, or if `node` has no voter of the group
-    /// or is lagging; NO_LEADER if the transfer times out.
+    /// FAILED_PRECONDITION if this node is not the leader, if `node` has no voter of the group or is
+    /// lagging, or if a third node takes over instead; NO_LEADER if the transfer times out.
     pub async fn hand_over_to(&self, node: &NodeName) -> Result<()> {
         let status = self.status();
         let precondition = |why: String| Err(Error::new(Reason::FailedPrecondition, why));
@@ -69,14 +70,43 @@ impl Replica {
         // Wait until another replica is the leader. The caller may stop this replica next, but the
         // election may still need its vote.
         let moved = async {
-            while !matches!(self.leader(), Some(Leader::There(..))) {
+            loop {
+                if let Some(Leader::There(_, leader)) = self.leader() {
+                    return leader;
+                }
                 sleep(RETRY_PAUSE).await;
             }
         };
-        timeout(self.settings.election_timeout * 2, moved).await.map_err(|_| {
-            let message = format!("{}: leadership transfer to {node} timed out", self.group);
-            Error::new(Reason::NoLeader, message)
-        })
+        match timeout(self.settings.election_timeout * 2, moved).await {
+            Ok(leader) if leader == *node => Ok(()),
+            Ok(leader) => precondition(format!(
+                "{}: {node} did not take over, and {leader} leads instead; check {node} with kvstore doctor, and try again",
+                self.group
+            )),
+            Err(_) => {
+                let message = format!("{}: leadership transfer to {node} timed out", self.group);
+                Err(Error::new(Reason::NoLeader, message))
+            }
+        }
+    }
+
+    /// Offers the leadership to the next voter if the successor has not accepted it. This leader
+    /// cannot resume its term instead, because the transfer has released the followers from its lease.
+    pub(super) async fn redirect_failed_transfer(&self, raft: &OpenRaft) {
+        let Some((term, tried)) = self.transfer_attempts.failure() else { return };
+        if self.led_term() != Some(term) || injected_bugs::is(Bug::AbandonedTransfer) {
+            return;
+        }
+
+        let rank =
+            |node: &NodeName| (self.is_peer_degraded(node), tried.iter().position(|it| it == node));
+        let Some(node) = self.transfer_candidates().into_iter().min_by_key(rank) else { return };
+        let is_successor = |voter: &ReplicaId| self.node_of(*voter).as_ref() == Some(&node);
+        let Some(successor) = self.voters().into_iter().find(is_successor) else { return };
+
+        logging::info!(group = %self.group, "leadership transfer was not accepted; trying {node}");
+        // This only fails if openraft has stopped.
+        let _ = raft.trigger().transfer_leader(successor).await;
     }
 
     /// Returns true if this leader has replicated its log up to `index` to the replica on `node`.

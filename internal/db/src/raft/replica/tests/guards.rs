@@ -10,7 +10,7 @@ use openraft::vote::RaftLeaderId as _;
 
 use super::*;
 use crate::raft::state::SnapshotData;
-use crate::raft::types::{AppendRequest, Entry, LeaderId, LogId, Membership, Vote, VoteRequest};
+use crate::raft::types::{AppendRequest, Entry, LeaderId, LogId, Membership, VoteRequest};
 
 /// The leader in the scenarios in which replica 1 is a follower.
 const LEADER: ReplicaId = 2;
@@ -50,6 +50,24 @@ async fn follower(last: u64) -> Fixture {
     assert_eq!(reply, Reply::Append(AppendReply::Success));
     fixture.replica.wait_applied(Some(log_id(1, last))).await.expect("the entries are applied");
     fixture
+}
+
+/// Returns a snapshot of the entries up to `last`.
+async fn checkpoint(last: u64) -> tempfile::TempDir {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let source = SnapshotData::Current(Arc::clone(follower(last).await.replica.state()));
+    source.checkpoint(directory.path()).expect("a checkpoint");
+    directory
+}
+
+/// Returns a heartbeat that follows the entry `previous`, and commits up to `commit`.
+fn heartbeat(vote: Vote, previous: u64, commit: u64) -> Request {
+    Request::Append(AppendRequest {
+        vote,
+        prev_log_id: Some(log_id(1, previous)),
+        entries: Vec::new(),
+        leader_commit: Some(log_id(1, commit)),
+    })
 }
 
 /// Starts a leader and delays both followers' acknowledgements of its last write. When this
@@ -145,24 +163,138 @@ fn lease_read_needs_no_peer_while_the_lease_is_valid() {
 
 #[test]
 fn redundant_snapshot_is_acknowledged_only_once_it_is_durable() {
-    assert_only_with(Bug::EarlySnapshotResponse, async || {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let checkpoint = directory.path().join("checkpoint");
-        let source = SnapshotData::Current(Arc::clone(follower(3).await.replica.state()));
-        source.checkpoint(&checkpoint).expect("a checkpoint");
-
+    assert_only_with(Bug::UnprobedSnapshot, async || {
+        let checkpoint = checkpoint(3).await;
         let Fixture { replica, disk_stalled, .. } = follower(1).await;
         disk_stalled.store(true, Ordering::Release);
         let appended = timeout(QUIESCE, receive(&replica, append(2..=3, log_id(1, 3)))).await;
         assert!(appended.is_err(), "the entries are committed, but not durable here");
         let vote = Vote::new_committed(1, LEADER);
-        let mut install = std::pin::pin!(replica.install_snapshot(vote, &checkpoint));
+        let mut install = std::pin::pin!(replica.install_snapshot(vote, checkpoint.path()));
         if let Ok(reply) = timeout(QUIESCE, &mut install).await {
             return reply == Reply::Installed(vote);
         }
         disk_stalled.store(false, Ordering::Release);
         assert_eq!(timeout(QUIESCE, install).await, Ok(Reply::Installed(vote)));
         false
+    });
+}
+
+#[test]
+fn snapshot_within_the_log_does_not_hold_back_later_entries() {
+    assert_only_with(Bug::UnprobedSnapshot, async || {
+        let checkpoint = checkpoint(3).await;
+        let Fixture { replica, .. } = follower(1).await;
+        let vote = Vote::new_committed(1, LEADER);
+        receive(&replica, append(2..=5, log_id(1, 1))).await;
+
+        replica.install_snapshot(vote, checkpoint.path()).await;
+        receive(&replica, heartbeat(vote, 5, 5)).await;
+        sleep(QUIESCE).await;
+        replica.state().applied() != Some(log_id(1, 5))
+    });
+}
+
+/// The first snapshot blocks openraft's command queue. The heartbeats behind it then make entry 4
+/// applicable, although the queued second snapshot has already purged that entry.
+#[test]
+fn entries_do_not_overtake_a_queued_snapshot() {
+    assert_only_with(Bug::UnprobedSnapshot, async || {
+        let first = checkpoint(3).await;
+        let second = checkpoint(9).await;
+        let Fixture { replica, .. } = follower(1).await;
+        replica.state().is_apply_paused.store(true, Ordering::Relaxed);
+        receive(&replica, append(2..=6, log_id(1, 2))).await;
+
+        // The leader does not wait for the responses.
+        let vote = Vote::new_committed(2, LEADER);
+        let _ = timeout(QUIESCE, replica.install_snapshot(vote, first.path())).await;
+        for previous in [4, 5] {
+            let _ = timeout(QUIESCE, receive(&replica, heartbeat(vote, previous, 2))).await;
+        }
+        let _ = timeout(QUIESCE, replica.install_snapshot(vote, second.path())).await;
+        assert!(replica.raft().expect("it runs").with_raft_state(|_| ()).await.is_ok());
+
+        replica.state().is_apply_paused.store(false, Ordering::Relaxed);
+        sleep(QUIESCE * 10).await;
+        replica.state().applied() != Some(log_id(1, 9))
+    });
+}
+
+#[test]
+fn heartbeats_are_admitted_during_a_slow_installation() {
+    run(async {
+        let checkpoint = checkpoint(9).await;
+        let Fixture { replica, disk_stalled, .. } = follower(1).await;
+        let vote = Vote::new_committed(1, LEADER);
+        disk_stalled.store(true, Ordering::Release);
+
+        let (installed, acknowledged, ()) = tokio::join!(
+            replica.install_snapshot(vote, checkpoint.path()),
+            async {
+                sleep(QUIESCE).await;
+                receive(&replica, heartbeat(vote, 1, 1)).await
+            },
+            async {
+                sleep(QUIESCE * 2).await;
+                disk_stalled.store(false, Ordering::Release);
+            },
+        );
+        assert_eq!(installed, Reply::Installed(vote));
+        assert_eq!(acknowledged, Reply::Append(AppendReply::Success));
+    });
+}
+
+#[test]
+fn snapshot_with_entries_of_a_later_leader_is_rejected() {
+    run(async {
+        let checkpoint = checkpoint(3).await;
+        let Fixture { replica, .. } = Fixture::start(StartMode::WithOthers).await;
+
+        let reply = replica.install_snapshot(Vote::new_committed(0, 3), checkpoint.path()).await;
+        assert!(matches!(reply, Reply::Refused(Rejection::NotHere(_))), "{reply:?}");
+    });
+}
+
+/// Asks replica 1 to vote for the leader again, in term 2.
+async fn request_vote(replica: &Replica) -> Reply {
+    let vote = Vote::new(2, LEADER);
+    let request = VoteRequest { vote, last_log_id: Some(log_id(1, 1)), leadership_transfer: true };
+    receive(replica, Request::Vote(request)).await
+}
+
+#[test]
+fn one_rejection_does_not_cancel_a_pre_vote() {
+    assert_only_with(Bug::CancelledPreVote, async || {
+        let Fixture { replica, peers, .. } = follower(1).await;
+        request_vote(&replica).await;
+        *peers.rejecting_vote.lock() = Some(Vote::new_committed(2, LEADER));
+
+        sleep(ELECTION_TIMEOUT * 3).await;
+        !replica.is_leader()
+    });
+}
+
+#[test]
+fn replica_resumes_after_its_disk_has_hung_for_hours() {
+    assert_only_with(Bug::UnboundedTicks, async || {
+        let Fixture { replica, disk_stalled, .. } = follower(1).await;
+        disk_stalled.store(true, Ordering::Release);
+        assert!(timeout(QUIESCE, request_vote(&replica)).await.is_err(), "the vote needs a sync");
+
+        // Each step lets one tick pass, and skips the fixture's shorter timers.
+        for _ in 0..70_000 {
+            tokio::time::advance(ELECTION_TIMEOUT / 5).await;
+            tokio::task::yield_now().await;
+        }
+        disk_stalled.store(false, Ordering::Release);
+        sleep(QUIESCE).await;
+
+        // Only a new tick can start an election after this heartbeat.
+        let vote = Vote::new_committed(9, LEADER);
+        let _ = timeout(QUIESCE, receive(&replica, heartbeat(vote, 1, 1))).await;
+        sleep(ELECTION_TIMEOUT * 3).await;
+        replica.led_term() != Some(10)
     });
 }
 

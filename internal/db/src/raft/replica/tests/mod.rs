@@ -21,7 +21,7 @@ use crate::peers::transport::{Failure, Lane, Transport};
 use crate::raft::log::tests::opened;
 use crate::raft::message::Request;
 use crate::raft::queued::{Origin, QueuedCommands};
-use crate::raft::types::{AppendReply, VoteReply, seeded};
+use crate::raft::types::{AppendReply, Vote, VoteReply, seeded};
 use crate::raft::{Budget, CommitterRuntime, Committers, DiskSpace};
 use crate::storage::memory::MemoryEnvironment;
 use crate::ticket::{Ticket, ticket};
@@ -141,6 +141,8 @@ struct Peers {
     /// leadership confirmations and drop heartbeats. They still accept entries, but the test
     /// decides when each response arrives.
     partitioned: AtomicBool,
+    /// If set, replica 2 rejects pre-votes with this vote, before replica 3 grants them.
+    rejecting_vote: Mutex<Option<Vote>>,
     delayed: Mutex<BTreeMap<NodeName, oneshot::Sender<()>>>,
 }
 
@@ -173,6 +175,13 @@ impl Transport for Peers {
             }
             _ if partitioned => return Box::pin(pending()),
             Request::Append(_) => Reply::Append(AppendReply::Success),
+            Request::PreVote(_) if let Some(vote) = *self.rejecting_vote.lock() => {
+                let vote_granted = node.0 == "n3";
+                return Box::pin(async move {
+                    sleep(QUIESCE * u32::from(vote_granted)).await;
+                    Ok(Reply::Vote(VoteReply { vote, vote_granted, last_log_id: None }).encode())
+                });
+            }
             Request::Vote(request) | Request::PreVote(request) => {
                 Reply::Vote(VoteReply { vote: request.vote, vote_granted: true, last_log_id: None })
             }

@@ -68,6 +68,7 @@ impl One {
             silent: Arc::default(),
             announced: Arc::default(),
             acknowledgements: Arc::default(),
+            transfer_attempts: Arc::default(),
             copies: Arc::default(),
             fs: shared,
         };
