@@ -144,6 +144,12 @@ pub enum Bug {
     UnmonitoredHealth,
     /// Nodes do not compare their links, so a badly connected node keeps or regains its leaderships.
     UncomparedLinks,
+    /// A link is judged only by its shortest round trip, which hides packet loss.
+    IgnoredJitter,
+    /// A node blames its network for delays that its own traffic or CPU load causes.
+    SelfInflictedJitter,
+    /// A briefly slow node is degraded, although its peers are slow just as often.
+    HastyDegradation,
     /// A crash hint starts an election immediately, although the leader has not waived its lease.
     HintOverridesLease,
     /// A leader serves lease reads after it has waived its lease.

@@ -41,7 +41,8 @@ const SCHEDULING_DELAY_SEVERE: Duration = Duration::from_millis(250);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkState {
     Up,
-    /// The link, or the whole network of one of its ends, is much slower than the other links.
+    /// The link, or the whole network of one of its ends, is much slower than the other links, at
+    /// least part of the time.
     Slow,
     /// The link is up, but has failed repeatedly while both ends were running.
     Flapping,

@@ -8,8 +8,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::SAMPLE_INTERVAL;
+use super::jitter::{JITTER_FLOOR, JITTER_SUSPECT};
 use super::link::{LinkMeter, ROUND_TRIP_FLOOR};
 use super::probation::Probation;
+use crate::injected_bugs::{self, Bug};
 use crate::raft::health::{
     Connectivity, HealthTable, LinkFault, LinkHealth, LinkReport, LinkState, NetworkReport,
     REPORT_TTL, REPORTED_LINKS_MAX, SLOWDOWN_FACTOR,
@@ -22,6 +25,9 @@ pub(super) const THROUGHPUT_FLOOR: u64 = 2_500_000;
 /// The fault of a link must last for this many samples, because nodes notice at different times that
 /// a peer has stopped, returned or slowed down.
 const CONFIRMATION_SAMPLES: u32 = 9;
+
+/// The inverse weight of one sample in the moving average of this node's traffic.
+const TRAFFIC_SAMPLES: u64 = 16;
 
 /// The number of consecutive samples at which a condition held.
 #[derive(Debug, Clone, Copy, Default)]
@@ -46,6 +52,8 @@ struct PeerLink {
     severed: Streak,
     /// The link is much slower than the path through a third node.
     delayed: Streak,
+    /// The link has much more jitter than the path through a third node.
+    jittery: Probation,
 }
 
 impl PeerLink {
@@ -64,7 +72,8 @@ impl PeerLink {
             return Some(LinkFault::Severed);
         }
         let is_peer_slow = self.report().is_some_and(|report| report.connectivity.is_slow);
-        (is_peer_slow || self.delayed.is_confirmed()).then_some(LinkFault::Slow)
+        let is_link_slow = self.delayed.is_confirmed() || self.jittery.is_active(Instant::now());
+        (is_peer_slow || is_link_slow).then_some(LinkFault::Slow)
     }
 }
 
@@ -77,6 +86,12 @@ pub(in crate::node) struct LinkMonitor {
     flapping: Streak,
     slowness: Probation,
     poor_links: Probation,
+    /// Most of this node's links have much more jitter than the links between its peers.
+    is_jitter_outlier: bool,
+    /// The transport's counters at the last sample, summed over all peers.
+    delivered_bytes: u64,
+    /// The moving average of the bytes delivered per sample, over the samples with late responses.
+    bytes_while_late: u64,
 }
 
 impl LinkMonitor {
@@ -91,6 +106,13 @@ impl LinkMonitor {
             // A node with a hung disk sends reports, but may be unable to respond to requests.
             let is_excused = table.peer(node).is_some_and(|health| health.sample.is_stalled());
             self.peers.entry(node.clone()).or_default().meter.sample(bytes, is_excused);
+        }
+
+        let total: u64 = delivered_bytes.values().sum();
+        let bytes = total.saturating_sub(std::mem::replace(&mut self.delivered_bytes, total));
+        if self.has_late_link() {
+            self.bytes_while_late =
+                (self.bytes_while_late * (TRAFFIC_SAMPLES - 1) + bytes) / TRAFFIC_SAMPLES;
         }
 
         self.own.samples += 1;
@@ -121,6 +143,8 @@ impl LinkMonitor {
         if self.own.is_suspect && self.is_majority(|peer| is_much_slower(&self.own, peer)) {
             self.slowness.record_fault(now);
         }
+        self.assess_link_jitter(own, now);
+        self.assess_node_jitter(now);
 
         let severed = self.peers.values().filter(|peer| peer.severed.is_confirmed());
         self.own.connectivity = Connectivity {
@@ -128,6 +152,78 @@ impl LinkMonitor {
             is_slow: self.slowness.is_active(now),
             has_poor_link: self.poor_links.is_active(now),
         };
+    }
+
+    /// Finds the links with much more jitter than a detour. Load on either end cannot cause that,
+    /// because it would delay the detour too.
+    fn assess_link_jitter(&mut self, own: &NodeName, now: Instant) {
+        let judge = |(node, peer): (&NodeName, &PeerLink)| {
+            let jitter = peer.meter.jitter;
+            let floor = jitter_floor(&peer.jittery, now);
+            let is_better = |third: &PeerLink| {
+                let has_measured = third.report().is_some_and(|report| report.jitter.is_some());
+                let second = third.link_to(node).filter(|link| has_measured && !link.is_down);
+                second.zip(third.meter.round_trip()).is_some_and(|(second, round_trip)| {
+                    outweighs(jitter.low, third.meter.jitter.high + second.jitter, round_trip)
+                })
+            };
+
+            jitter.is_late
+                && jitter.low >= floor
+                && peer.link_to(own).is_some_and(|link| link.jitter >= floor)
+                && self.peers.values().any(is_better)
+        };
+
+        let verdicts: Vec<_> = self.peers.iter().map(judge).collect();
+        for (peer, is_jittery) in self.peers.values_mut().zip(verdicts) {
+            if is_jittery {
+                peer.jittery.record_fault(now);
+                self.poor_links.record_fault(now);
+            }
+        }
+    }
+
+    /// Decides whether this node's whole network has much more jitter than that of a majority.
+    fn assess_node_jitter(&mut self, now: Instant) {
+        let jitter = median(self.working_links().map(|(_, link)| link.jitter.low));
+        self.is_jitter_outlier = jitter >= jitter_floor(&self.slowness, now)
+            && self.is_majority(|peer| {
+                peer.jitter.is_some_and(|other| outweighs(jitter, other, peer.round_trip))
+            });
+        if !self.is_jitter_outlier || !self.has_late_link() {
+            return;
+        }
+
+        // Bursts that saturate this node's interface would also saturate its successor's. The floor
+        // is needed because a narrow link can be busy with an append that is not counted yet.
+        let traffic = u128::from(self.bytes_while_late) * 1_000 / SAMPLE_INTERVAL.as_millis();
+        let needed = (traffic * u128::from(SLOWDOWN_FACTOR.pow(2))).max(THROUGHPUT_FLOOR.into());
+        let has_headroom = self.is_majority(|peer| peer.throughput.map(u128::from) >= Some(needed));
+        logging::debug!(?jitter, traffic, has_headroom, "this node's links have unusual jitter");
+
+        // A slow node has already given up its leaderships, so they cannot be the cause.
+        if has_headroom
+            || self.slowness.is_active(now)
+            || injected_bugs::is(Bug::SelfInflictedJitter)
+        {
+            self.slowness.record_fault(now);
+        }
+    }
+
+    fn working_links(&self) -> impl Iterator<Item = (&NodeName, &LinkMeter)> {
+        self.peers.iter().map(|(node, peer)| (node, &peer.meter)).filter(|(_, it)| !it.is_down())
+    }
+
+    fn has_late_link(&self) -> bool {
+        self.peers.values().any(|peer| peer.meter.jitter.is_late)
+    }
+
+    /// Returns true if any link in the cluster has suspect jitter. All links are then measured at
+    /// every sample, because a link with fewer requests would have fewer late responses.
+    pub(super) fn has_suspect_jitter(&self) -> bool {
+        let own = self.peers.values().map(|peer| peer.meter.jitter.high);
+        let reported = self.reports().flat_map(|peer| peer.links.values()).map(|link| link.jitter);
+        own.chain(reported).any(|jitter| jitter >= JITTER_SUSPECT)
     }
 
     /// Returns the round-trip time of each working path to `node` through a third node.
@@ -207,13 +303,21 @@ impl LinkMonitor {
     }
 
     pub(super) fn report_for(&self, recipient: &NodeName) -> NetworkReport {
+        let others = self.working_links().filter(|(node, _)| *node != recipient);
+        let jitter = median(others.map(|(_, link)| link.jitter.high));
+
         let recipient = self.peers.get(recipient);
         let links = self.peers.iter().filter_map(|(node, peer)| {
             let link = peer.meter.report()?;
             let is_wanted = recipient.and_then(|it| it.link_to(node)).is_some_and(is_abnormal);
             (is_wanted || is_abnormal(link)).then(|| (node.clone(), link))
         });
-        NetworkReport { links: links.take(REPORTED_LINKS_MAX).collect(), ..self.own }
+        NetworkReport {
+            links: links.take(REPORTED_LINKS_MAX).collect(),
+            jitter: Some(jitter),
+            is_suspect: self.own.is_suspect || self.is_jitter_outlier,
+            ..self.own
+        }
     }
 
     pub(super) const fn connectivity(&self) -> Connectivity {
@@ -248,7 +352,20 @@ impl LinkMonitor {
 }
 
 fn is_abnormal(link: LinkReport) -> bool {
-    link.is_down || link.is_flapping || link.round_trip_max >= ROUND_TRIP_FLOOR
+    link.is_down
+        || link.is_flapping
+        || link.round_trip_max >= ROUND_TRIP_FLOOR
+        || link.jitter >= JITTER_SUSPECT
+}
+
+/// Halves the floor during a probation, so that jitter near the floor does not keep moving leaders.
+fn jitter_floor(probation: &Probation, now: Instant) -> Duration {
+    if probation.is_active(now) { JITTER_FLOOR / 2 } else { JITTER_FLOOR }
+}
+
+/// Returns true if `jitter` makes another path preferable, although that path may be longer.
+fn outweighs(jitter: Duration, other_jitter: Duration, other_round_trip: Duration) -> bool {
+    is_much_longer(jitter, other_jitter) && jitter >= other_round_trip
 }
 
 fn is_much_longer(round_trip: Duration, other: Duration) -> bool {

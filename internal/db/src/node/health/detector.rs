@@ -4,7 +4,7 @@
 //! The comparison is deliberately asymmetric. A node judges itself by the better of its latest
 //! sample and its recent median, but reports the worse of the two. When all nodes slow down or
 //! recover together, each therefore looks better to itself than to its peers, even if their samples
-//! are a second apart.
+//! are a second apart. An outlier is degraded only if it is likely to remain one (`persistence`).
 //!
 //! A degraded node withdraws from service only if its fault is severe and a healthy majority remains.
 //! It reports its degradation first, so that nodes which degrade together do not count on each other.
@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::persistence::Persistence;
 use super::probation::Probation;
 use crate::injected_bugs::{self, Bug};
 use crate::raft::health::{Degradation, HealthSample, NodeHealth};
@@ -29,6 +30,7 @@ pub(super) struct Detector {
     samples: VecDeque<HealthSample>,
     degradation: Option<Degradation>,
     is_withdrawn: bool,
+    persistence: Persistence,
     faults: Probation,
     severe_faults: Probation,
     /// The number of consecutive samples at which this node was degraded.
@@ -43,6 +45,7 @@ impl Default for Detector {
             samples: VecDeque::from([HealthSample::default(); WINDOW]),
             degradation: None,
             is_withdrawn: false,
+            persistence: Persistence::default(),
             faults: Probation::default(),
             severe_faults: Probation::default(),
             degraded_samples: 0,
@@ -66,10 +69,18 @@ impl Detector {
         self.samples.push_back(latest);
 
         let own = self.smoothed(latest, Duration::min, bool::min);
-        let fault = Degradation::ALL.into_iter().find(|respect| {
+        let outlier = Degradation::ALL.into_iter().find(|respect| {
             is_majority(peers, |peer| {
                 own.is_worse_in(*respect, &peer.sample) && !peer.sample.is_worse_than(&own)
             })
+        });
+
+        let reported = self.smoothed(latest, Duration::max, bool::max);
+        self.persistence.record(outlier.is_some(), &reported, peers, now);
+        let fault = outlier.filter(|respect| {
+            *respect == Degradation::DiskFull
+                || self.persistence.confirms(&own, now)
+                || injected_bugs::is(Bug::HastyDegradation)
         });
 
         // A degraded node is better than none, so it serves again if its peers need it. One sample
@@ -98,7 +109,7 @@ impl Detector {
         self.is_withdrawn &= is_degraded && !is_needed && self.severe_faults.is_active(now);
 
         NodeHealth {
-            sample: self.smoothed(latest, Duration::max, bool::max),
+            sample: reported,
             degradation: self.degradation,
             is_withdrawn: self.is_withdrawn
                 || is_degraded && injected_bugs::is(Bug::EagerWithdrawal),
@@ -194,6 +205,27 @@ mod tests {
         for (sync_ms, rounds) in [([700, 1, 1], 3), ([700; 3], 20), ([700, 1, 1], 3), ([1; 3], 20)]
         {
             assert_eq!(trio.run(sync_ms, rounds), [0; 3], "{sync_ms:?}");
+        }
+    }
+
+    #[test]
+    fn mild_fault_counts_once_it_lasts_or_recurs() {
+        assert_eq!(Trio::new().run([300, 1, 1], 20), [2, 0, 0]);
+
+        let mut trio = Trio::new();
+        for expected in [0, 0, 10] {
+            trio.run([300, 1, 1], 10);
+            assert_eq!(trio.run([1; 3], 10), [expected, 0, 0]);
+        }
+    }
+
+    #[test]
+    fn severe_fault_that_all_nodes_have_had_counts_once_it_lasts_or_worsens() {
+        for (sync_ms, rounds) in [(700, 19), (2_000, 5)] {
+            let mut trio = Trio::new();
+            trio.run([5_000; 3], 10);
+            trio.run([1; 3], 10);
+            assert_eq!(trio.run([sync_ms, 1, 1], rounds), [1, 0, 0], "{sync_ms}");
         }
     }
 

@@ -4,11 +4,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::Node;
+use super::history::LONG_DELAY;
+use super::throughput::detect_overload;
 use crate::cluster::ClusterState;
 use crate::peers::transport::Lane;
 use crate::raft::health::{HealthReport, REPORT_TTL};
@@ -25,21 +28,32 @@ impl Node {
                 continue;
             }
 
+            let is_down = self.connectivity_of(peer).is_none();
             let request = Request::Ask(self.encode_report(peer)).encode(&envelope);
             let sent = Instant::now();
             let call = self.settings.transport.call(peer, Lane::Control, request, REPORT_TTL);
             let node = Arc::downgrade(self);
             let peer = peer.clone();
             spawn(async move {
-                let reply = call.await;
+                let start_delay = sent.elapsed();
+                // Detecting overload takes frequent wakeups, which a dead peer should not cause.
+                let (reply, is_overloaded) = if is_down {
+                    (call.await, false)
+                } else {
+                    detect_overload(call, Duration::ZERO).await
+                };
+                let round_trip = sent.elapsed();
                 let Some(node) = node.upgrade() else { return };
 
                 if let Ok(reply) = reply
                     && let Some(Reply::Told(payload)) = Reply::decode(&reply)
                 {
                     let peer_samples = node.record_report(&peer, &payload);
+                    let was_busy = round_trip >= LONG_DELAY
+                        && (is_overloaded || start_delay > round_trip / 3 || node.sends_snapshot());
                     if let Some(link) = node.links.lock().meter(&peer) {
-                        link.record_response(sent.elapsed(), peer_samples);
+                        link.record_response(round_trip, peer_samples);
+                        link.jitter_meter.record(round_trip, was_busy);
                     }
                 } else if let Some(link) = node.links.lock().meter(&peer) {
                     link.probes.failures.fetch_add(1, Ordering::Relaxed);

@@ -1,5 +1,5 @@
-//! Measures the link to one peer from the responses to health requests: its round-trip time, and
-//! its outages.
+//! Measures the link to one peer from the responses to health requests: its round-trip time, its
+//! jitter and its outages.
 //!
 //! Silence is counted in samples instead of seconds, so that a process which was paused does not
 //! blame its links.
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::jitter::{Jitter, JitterMeter};
 use super::probation::Probation;
 use super::probes::ProbeCounts;
 use crate::raft::health::LinkReport;
@@ -39,6 +40,9 @@ pub(super) struct LinkMeter {
     peer_samples: Option<u64>,
     outages: Probation,
     has_relapsed: bool,
+    pub(super) jitter_meter: JitterMeter,
+    /// The estimates at the last sample.
+    pub(super) jitter: Jitter,
     pub(super) probes: Arc<ProbeCounts>,
 }
 
@@ -50,6 +54,7 @@ impl LinkMeter {
         self.delivered_bytes = delivered_bytes;
         self.samples_until_request = self.samples_until_request.saturating_sub(1);
         self.samples_since_response += 1;
+        self.jitter = self.jitter_meter.estimate();
 
         // Only a health response ends an outage, because it shows whether the peer was running.
         let is_alive = is_excused || has_progress && !self.is_down();
@@ -112,7 +117,12 @@ impl LinkMeter {
         let is_down = self.is_down();
         let round_trip_max =
             if is_down { Duration::ZERO } else { *self.round_trips.iter().max()? };
-        Some(LinkReport { is_down, is_flapping: self.is_flapping(), round_trip_max })
+        Some(LinkReport {
+            is_down,
+            is_flapping: self.is_flapping(),
+            round_trip_max,
+            jitter: self.jitter.high,
+        })
     }
 }
 

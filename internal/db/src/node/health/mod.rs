@@ -1,8 +1,8 @@
 //! Detects gray failures, in which a node is alive but much slower than its peers, out of space or
 //! badly connected.
 //!
-//! Each node measures itself (`meters`) and its links (`link`, `throughput`), and exchanges the
-//! results with the other members (`exchange`). It then decides whether it is **degraded**
+//! Each node measures itself (`meters`) and its links (`link`, `jitter`, `throughput`), and exchanges
+//! the results with the other members (`exchange`). It then decides whether it is **degraded**
 //! (`detector`) or has network faults (`connectivity`). In both cases `node/leader_placement` moves
 //! its leaderships away. A severely degraded node also **withdraws**: it is not ready, and turns its
 //! clients away. `docs/internals/node-health.md` has the design.
@@ -13,8 +13,11 @@
 mod connectivity;
 mod detector;
 mod exchange;
+mod history;
+mod jitter;
 mod link;
 mod meters;
+mod persistence;
 mod probation;
 mod probes;
 mod throughput;
@@ -112,7 +115,8 @@ impl Node {
         meters.probe_disk(self, is_urgent || peers.iter().flatten().any(needs_attention));
 
         let has_changed = self.assess_links(state);
-        self.exchange_health(state, is_urgent || has_changed);
+        let has_jitter = self.links.lock().has_suspect_jitter();
+        self.exchange_health(state, is_urgent || has_changed || has_jitter);
     }
 
     /// Samples the links. Returns true if this node's network faults have changed.

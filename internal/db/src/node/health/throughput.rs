@@ -149,20 +149,18 @@ impl Node {
         }
 
         // The transport does not count the bytes of snapshots.
-        let sends_snapshot = || self.status().iter().any(|status| !status.copies.is_empty());
-        let sent_snapshot = sends_snapshot();
-        let started = Instant::now();
-        let mut overrun = Duration::ZERO;
-        let throughput = tokio::select! {
-            biased;
-            never = sum_overruns(&mut overrun) => match never {},
-            result = timeout(MEASUREMENT_TIMEOUT, self.probe_peers(&peers)) => result.ok()?.ok()?,
-        };
+        let sent_snapshot = self.sends_snapshot();
+        let probing = timeout(MEASUREMENT_TIMEOUT, self.probe_peers(&peers));
+        let (result, is_overloaded) = detect_overload(probing, ROUND_TRIP_FLOOR).await;
+        let throughput = result.ok()?.ok()?;
 
-        let is_overloaded = overrun > (started.elapsed() / 3).max(ROUND_TRIP_FLOOR);
-        let is_distorted = is_overloaded || sent_snapshot || sends_snapshot();
+        let is_distorted = is_overloaded || sent_snapshot || self.sends_snapshot();
         logging::debug!(throughput, is_distorted, "measured the network throughput");
         (!has_symptoms || !is_distorted).then_some(throughput)
+    }
+
+    pub(super) fn sends_snapshot(&self) -> bool {
+        self.replicas.load().values().any(|replica| replica.sends_snapshot())
     }
 
     async fn probe_peers(&self, peers: &[NodeName]) -> Result<u64, Failure> {
@@ -221,6 +219,22 @@ impl Node {
         let limit = MEASUREMENT_TIMEOUT * 2;
         self.settings.transport.call(node, Lane::Entries, request, limit).await.map(drop)
     }
+}
+
+/// Runs `work`. Also returns whether this task waited for a CPU for over a third of that time, and for
+/// longer than `tolerance`.
+pub(super) async fn detect_overload<T>(
+    work: impl Future<Output = T>,
+    tolerance: Duration,
+) -> (T, bool) {
+    let started = Instant::now();
+    let mut overrun = Duration::ZERO;
+    let output = tokio::select! {
+        biased;
+        never = sum_overruns(&mut overrun) => match never {},
+        output = work => output,
+    };
+    (output, overrun > (started.elapsed() / 3).max(tolerance))
 }
 
 /// Adds the time that this task spends waiting for a CPU to `total`.

@@ -43,12 +43,15 @@ mod false_hints;
 mod gray_faults;
 mod invariants;
 #[cfg(test)]
+mod jitter;
+#[cfg(test)]
 mod metadata;
 #[cfg(test)]
 mod moves;
 mod nemesis;
 mod network;
 mod operators;
+mod packet_loss;
 #[cfg(test)]
 mod pending_split;
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The simulated network. Every request and reply is delayed and may be dropped. Links can be cut
 //! or delayed separately in each direction, and nodes can have a finite bandwidth (`bandwidth`).
+//! A link can also lose packets that TCP retransmits (`packet_loss`).
 //!
 //! It upholds the contract of [`Transport`]: messages on one channel arrive in order and at most
 //! once. As on a real network, a lost message shows up as a timeout or a broken connection, and a
@@ -26,6 +27,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::bandwidth::{Bandwidth, Flow, Payload};
+use super::packet_loss::PacketLoss;
 use crate::peers::Progress;
 use crate::peers::transport::{CrashHints, Failure, Lane, Receiver, Transport};
 use crate::raft::files::{directory_bytes, remove_files};
@@ -98,6 +100,7 @@ struct State {
     /// The hints of each node's latest transport.
     crash_hints: BTreeMap<NodeIndex, CrashHints>,
     link_delays: BTreeMap<(NodeIndex, NodeIndex), Duration>,
+    packet_loss: PacketLoss,
     /// The size of the completed calls, by sender and receiver.
     delivered_bytes: BTreeMap<(NodeIndex, NodeIndex), u64>,
     endpoints: BTreeMap<NodeIndex, Endpoint>,
@@ -135,6 +138,7 @@ impl SimNetwork {
             refusals: BTreeSet::new(),
             crash_hints: BTreeMap::new(),
             link_delays: BTreeMap::new(),
+            packet_loss: PacketLoss::default(),
             delivered_bytes: BTreeMap::new(),
             endpoints: BTreeMap::new(),
             reports_crashes: false,
@@ -253,6 +257,11 @@ impl SimNetwork {
         self.state.lock().link_delays.insert((from, to), delay);
     }
 
+    /// Makes the link from `from` to `to` lose a share of its packets, which delays messages.
+    pub fn set_packet_loss(&self, from: NodeIndex, to: NodeIndex, percent: u32) {
+        self.state.lock().packet_loss.percent.insert((from, to), percent);
+    }
+
     /// Limits each direction of the interface of `node`, or removes the limit.
     pub fn set_bandwidth(&self, node: NodeIndex, bytes_per_second: Option<u64>) {
         self.bandwidth.set_limit(node, bytes_per_second);
@@ -268,10 +277,11 @@ impl SimNetwork {
         self.bandwidth.sent_bytes(node)
     }
 
-    /// Removes all cuts, stalls, firewalls, link delays and bandwidth limits.
+    /// Removes all cuts, stalls, firewalls, link delays, packet loss and bandwidth limits.
     pub fn heal(&self) {
         self.bandwidth.remove_limits();
         self.state.lock().link_delays.clear();
+        self.state.lock().packet_loss = PacketLoss::default();
         self.state.lock().cuts.clear();
         self.state.lock().stalled = None;
         self.state.lock().refusals.clear();
@@ -316,10 +326,16 @@ impl SimNetwork {
         Duration::from_millis(state.random.random_range(range))
     }
 
-    /// Starts sending `bytes`. If the link is narrow or long, returns a task that ends at their arrival.
+    /// Starts sending `bytes`. If the link delays them, returns a task that ends at their arrival.
     fn transmit(&self, flow: Flow, bytes: usize) -> Option<JoinHandle<()>> {
         let transmission = self.bandwidth.send(flow, bytes);
-        let delay = self.state.lock().link_delays.get(&(flow.from, flow.to)).copied();
+        let delay = {
+            let state = &mut *self.state.lock();
+            let distance = state.link_delays.get(&(flow.from, flow.to)).copied();
+            let retransmissions = state.packet_loss.delay(flow, bytes, &mut state.random);
+            distance.into_iter().chain(retransmissions).reduce(Duration::saturating_add)
+        };
+
         (transmission.is_some() || delay.is_some()).then(|| {
             tokio::spawn(async move {
                 OptionFuture::from(transmission).await;

@@ -8,7 +8,9 @@
 //! 1. [`AskKind::Health`]; the sync latency, apply delay and scheduling delay; a flag for a full
 //!    disk; and the [`Degradation`], or 0. The reports of release 0.4.0 end here.
 //! 2. A flag for a withdrawn node.
-//! 3. An optional [`NetworkReport`], with its fields in the order of their declaration.
+//! 3. An optional [`NetworkReport`], with its fields in the order of their declaration, but without
+//!    the jitter. The reports of release 0.5.0 end here.
+//! 4. The jitter of that network report, and then the jitter of each of its links.
 //!
 //! Further bytes are ignored, so that a later release can add fields.
 
@@ -49,6 +51,9 @@ pub(crate) struct NetworkReport {
     /// The links to those members to which the sender or the recipient has an abnormal link. In a
     /// healthy cluster, the size of a report is therefore independent of the number of members.
     pub(crate) links: BTreeMap<NodeName, LinkReport>,
+    /// The median jitter of the working links to members other than the recipient. Missing if the
+    /// sender's release does not measure jitter.
+    pub(crate) jitter: Option<Duration>,
 }
 
 /// The network faults that make a node a worse leader.
@@ -69,6 +74,8 @@ pub(crate) struct LinkReport {
     pub(crate) is_flapping: bool,
     /// The longest of the recent round trips.
     pub(crate) round_trip_max: Duration,
+    /// The mean time by which round trips exceed the shortest one, or zero if it is not measured.
+    pub(crate) jitter: Duration,
 }
 
 impl HealthReport {
@@ -132,6 +139,13 @@ impl NetworkReport {
             payload.push(link.is_flapping.into());
             put_duration(payload, link.round_trip_max);
         }
+
+        if let Some(jitter) = self.jitter {
+            put_duration(payload, jitter);
+            for link in self.links.values() {
+                put_duration(payload, link.jitter);
+            }
+        }
     }
 
     fn decode(cursor: &mut Cursor<'_>) -> Option<Self> {
@@ -146,6 +160,7 @@ impl NetworkReport {
             throughput: if flag(cursor)? { Some(cursor.varint()?) } else { None },
             is_suspect: flag(cursor)?,
             links: BTreeMap::new(),
+            jitter: None,
         };
 
         let count = cursor.varint().filter(|count| *count <= REPORTED_LINKS_MAX as u64)?;
@@ -155,8 +170,16 @@ impl NetworkReport {
                 is_down: flag(cursor)?,
                 is_flapping: flag(cursor)?,
                 round_trip_max: duration(cursor)?,
+                jitter: Duration::ZERO,
             };
             report.links.insert(node, link);
+        }
+
+        report.jitter = duration(cursor);
+        if report.jitter.is_some() {
+            for link in report.links.values_mut() {
+                link.jitter = duration(cursor)?;
+            }
         }
         Some(report)
     }
@@ -204,7 +227,12 @@ mod tests {
     #[test]
     fn format_is_stable_and_extensible() {
         let round_trip_max = Duration::from_micros(8);
-        let link = LinkReport { is_down: true, is_flapping: false, round_trip_max };
+        let link = LinkReport {
+            is_down: true,
+            is_flapping: false,
+            round_trip_max,
+            jitter: Duration::ZERO,
+        };
         let network = NetworkReport {
             samples: 9,
             connectivity: Connectivity { severed_links: 2, is_slow: true, has_poor_link: false },
@@ -212,13 +240,21 @@ mod tests {
             throughput: Some(50),
             is_suspect: true,
             links: BTreeMap::from([("n2".into(), link)]),
+            jitter: None,
         };
-        let report = HealthReport { health: health(false), network: Some(network) };
+        let mut report = HealthReport { health: health(false), network: Some(network) };
         let added = [0, 1, 9, 2, 1, 0, 7, 1, 50, 1, 1, 2, b'n', b'2', 1, 0, 8];
         let mut bytes = [&RELEASED[..], &added].concat();
 
         assert_eq!(report.encode(), bytes);
         assert!((9..bytes.len()).all(|length| HealthReport::decode(&bytes[..length]).is_none()));
+        assert_eq!(HealthReport::decode(&bytes).as_ref(), Some(&report));
+
+        let network = report.network.as_mut().expect("it was set");
+        network.jitter = Some(Duration::from_micros(4));
+        network.links.insert("n2".into(), LinkReport { jitter: Duration::from_micros(6), ..link });
+        bytes.extend([4, 6]);
+        assert_eq!(report.encode(), bytes);
 
         bytes.push(99);
         assert_eq!(HealthReport::decode(&bytes), Some(report));

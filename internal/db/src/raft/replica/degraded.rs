@@ -32,6 +32,11 @@ impl Replica {
         self.with_metrics(|metrics| metrics.last_log_index.unwrap_or(0))
     }
 
+    /// Returns true while this leader transfers a snapshot. Does not lock the log either.
+    pub(crate) fn sends_snapshot(&self) -> bool {
+        !self.copies.copied().is_empty()
+    }
+
     /// Returns the index of the first committed entry that this voter has yet to apply.
     pub(crate) fn next_to_apply(&self) -> Option<u64> {
         let committed = self.with_metrics(|metrics| {

@@ -48,27 +48,26 @@ async fn check_all_serve(client: &Client<'_>, delay_ms: impl Fn(NodeIndex, usize
 
 #[test]
 fn mildly_slow_node_gives_up_leadership_but_serves() {
-    let result = on_shape(shape(), 1, async |client, cluster| {
-        check_all_serve(client, |node, _| if node == 0 { 250 } else { 0 }).await?;
-        assert!(!leaders(cluster).contains(&0));
-        Ok(())
-    });
-    assert_eq!(result, Ok(()));
-}
-
-/// A write waits for up to two syncs of 150 ms.
-#[test]
-fn all_nodes_serve_while_mildly_slow_disks_take_turns() {
     let scenario = || {
-        on_shape(shape(), 1, async |client, _| {
-            check_all_serve(client, |node, second| if second / 3 % 3 == node { 300 } else { 0 })
-                .await
+        on_shape(shape(), 1, async |client, cluster| {
+            check_all_serve(client, |node, _| if node == 0 { 250 } else { 0 }).await?;
+            assert!(!leaders(cluster).contains(&0));
+            Ok(())
         })
     };
     assert_eq!(scenario(), Ok(()));
 
     let violation = injected_bugs::with(Bug::EagerWithdrawal, scenario).expect_err("rejections");
     assert!(violation.contains("degraded"), "{violation}");
+}
+
+/// A write waits for up to two syncs of 150 ms.
+#[test]
+fn all_nodes_serve_while_mildly_slow_disks_take_turns() {
+    let result = on_shape(shape(), 1, async |client, _| {
+        check_all_serve(client, |node, second| if second / 3 % 3 == node { 300 } else { 0 }).await
+    });
+    assert_eq!(result, Ok(()));
 }
 
 #[test]
