@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
-from harness import Node, require
+from harness import Node, require, run
 
 from .network import Network
 from .tasks import background
@@ -50,6 +50,22 @@ def cut(network: Network, links: list[Link]) -> Iterator[None]:
 
     for source, target in both_directions(links):
         require(network.probe(source, target, 1) is not None, f"{source.name} does not reach {target.name} after the cut")
+
+
+@contextmanager
+def lossy(network: Network, directions: list[Link], percent: int) -> Iterator[None]:
+    """Drops a random share of the packets from each source to its target."""
+    nft = [*network.router.prefix, "nft"]
+    run(*nft, "add table ip loss; add chain ip loss forward { type filter hook forward priority 0; }")
+    for source, target in directions:
+        packets = f'iifname "from-{source.name}" ip daddr {target.host}'
+        run(*nft, f"add rule ip loss forward {packets} numgen random mod 100 < {percent} counter drop")
+    yield
+
+    rules = [item["rule"] for item in json.loads(run(*nft, "--json", "list table ip loss"))["nftables"] if "rule" in item]
+    dropped = [part["counter"]["packets"] for rule in rules for part in rule["expr"] if "counter" in part]
+    require(len(dropped) == len(directions) and all(dropped), f"not every link dropped packets: {dropped}")
+    run(*nft, "delete table ip loss")
 
 
 def relay(device: int, delay: float, stop: threading.Event) -> None:

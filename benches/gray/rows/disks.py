@@ -44,7 +44,6 @@ def availability(testbed: Testbed, load: Load, seconds: int) -> Iterator[Measure
         yield at_most("NOT_SERVING, % of calls", 100 * outcomes.count("NOT_SERVING") / len(outcomes), 0)
     yield Measurement("failed, % of calls", f"{100 - 100 * outcomes.count(OK) / len(outcomes):.1f}")
     yield Measurement("relative put rate", f"{testbed.rates(load, (0, seconds)).ratio:.2f}")
-    yield testbed.leader_changes()
 
 
 def slow_disks(testbed: Testbed, schedule: Schedule) -> Iterator[Measurement]:
@@ -67,6 +66,7 @@ def slow_disks(testbed: Testbed, schedule: Schedule) -> Iterator[Measurement]:
         list(pool.map(follow_schedule, range(len(testbed.nodes))))
     testbed.sleep_until(SECONDS)
     yield from availability(testbed, load, SECONDS)
+    yield at_most("leader changes", testbed.monitor.leaders.changes, 0, decimals=0)
 
 
 def mildly_slow_leader(testbed: Testbed) -> Iterator[Measurement]:
@@ -77,6 +77,7 @@ def mildly_slow_leader(testbed: Testbed) -> Iterator[Measurement]:
     with slow_syncs(testbed.leader, SYNC_DELAY_MS):
         testbed.sleep_until(seconds)
         yield from availability(testbed, load, seconds)
+        yield testbed.leader_changes()
         yield yes_or_no("another node leads", testbed.has_new_leader(), "yes")
 
 

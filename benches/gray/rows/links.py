@@ -1,4 +1,4 @@
-"""Rows in which links are broken, slow or flapping."""
+"""Rows in which links are broken, slow, lossy or flapping."""
 
 import itertools
 from collections.abc import Iterator
@@ -7,7 +7,7 @@ from harness import Node
 
 from ..clients import OK, Load
 from ..doctor import Finding, collect_findings
-from ..link_faults import Link, cut, delayed, limited
+from ..link_faults import Link, cut, delayed, limited, lossy
 from ..rates import RECOVERED
 from ..report import Measurement, at_most, equal, yes_or_no
 from ..tasks import time_until
@@ -16,6 +16,8 @@ from ..testbed import Row, Testbed
 ROUND_TRIP = 0.3
 # Alarms are raised with a delay, so doctor has this many seconds from the fault to name a link.
 DIAGNOSIS_TIMEOUT = 45
+# Packet loss delays only some requests, so it takes this many more seconds to detect.
+LOSS_DETECTION = 20
 FLAPS = 4
 FLAP_PERIOD = 11
 FLAP_SECONDS = 3
@@ -29,9 +31,9 @@ def format_findings(findings: list[Finding]) -> str:
     return ", ".join(sorted({finding.name for finding in findings})) or "none"
 
 
-def recovery(testbed: Testbed, load: Load, ends: list[Node]) -> Iterator[Measurement]:
-    """Measures a lasting fault. One of doctor's findings must name all of `ends`."""
-    start, end = testbed.options.window
+def recovery(testbed: Testbed, load: Load, ends: list[Node], grace: int = 0) -> Iterator[Measurement]:
+    """Measures a lasting fault. One of doctor's findings must name all of `ends`. `grace` extends all time limits."""
+    start, end = (seconds + grace for seconds in testbed.options.window)
     with collect_findings(testbed) as findings:
 
         def names_link() -> bool:
@@ -45,7 +47,7 @@ def recovery(testbed: Testbed, load: Load, ends: list[Node]) -> Iterator[Measure
 
         if not testbed.is_kvstore:
             return
-        time_until(names_link, DIAGNOSIS_TIMEOUT - end)
+        time_until(names_link, DIAGNOSIS_TIMEOUT + grace - end)
 
     suggests_recover = any("cluster recover" in f"{finding.text} {finding.remedy}" for finding in findings)
     yield Measurement("doctor's findings", format_findings(findings))
@@ -78,6 +80,24 @@ def narrow_leader(testbed: Testbed) -> Iterator[Measurement]:
     with limited(testbed.network, [testbed.leader], 1, testbed.options.queue):
         yield from recovery(testbed, load, [testbed.leader])
         yield yes_or_no("another node leads", testbed.has_new_leader(), "yes")
+
+
+def lossy_leader(testbed: Testbed) -> Iterator[Measurement]:
+    load = testbed.start_load(testbed.followers)
+
+    testbed.start_monitor(testbed.followers)
+    with lossy(testbed.network, leader_links(testbed), 20):
+        yield from recovery(testbed, load, [testbed.leader], LOSS_DETECTION)
+        yield yes_or_no("another node leads", testbed.has_new_leader(), "yes")
+
+
+def all_lossy(testbed: Testbed) -> Iterator[Measurement]:
+    testbed.start_load(testbed.nodes)
+
+    testbed.start_monitor(testbed.nodes)
+    with lossy(testbed.network, list(itertools.permutations(testbed.nodes, 2)), 10):
+        testbed.sleep_until(DIAGNOSIS_TIMEOUT + LOSS_DETECTION)
+        yield at_most("leader changes", testbed.monitor.leaders.changes, 0, decimals=0)
 
 
 def flapping(testbed: Testbed) -> Iterator[Measurement]:
@@ -114,6 +134,8 @@ ROWS = {
     "broken-link": Row("two of five nodes cannot reach each other, and the clients use these two", broken_link, size=5),
     "distant-leader": Row("only the leader has round trips of 300 ms", distant_leader),
     "narrow-leader": Row("only the leader has 1 Mbit/s, and values have 20 KB", narrow_leader),
+    "lossy-leader": Row("the leader loses 20 % of the packets that it sends", lossy_leader),
+    "all-lossy": Row("all links lose 10 % of their packets", all_lossy),
     "flapping": Row(f"the first leader's links fail for {FLAP_SECONDS} s in every {FLAP_PERIOD} s", flapping),
     "all-distant": Row("all links have round trips of 300 ms", all_distant),
 }
