@@ -88,7 +88,7 @@ pub use self::handshake::{PeerIdentity, Secret};
 pub use self::join::{JoinInfo, JoinResult, join, leads_here};
 pub use self::local::{Addresses, LocalPeer};
 pub use self::other_cluster::cluster_conflict;
-pub use self::progress::{Progress, TransferStatus};
+pub use self::progress::{Progress, TransferStatus, TransferUrgency};
 pub use self::rejection::{PeerRejection, Reason};
 pub use self::service::{PeerServer, PeerService};
 pub use self::tls_info::TlsInfo;

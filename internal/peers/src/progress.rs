@@ -1,12 +1,13 @@
 //! Tracks the progress of a file transfer and estimates the remaining time.
 //!
 //! The transport updates the counters, and any thread may read them. They are only displayed,
-//! so reads need not be a consistent snapshot.
+//! so reads need not be a consistent snapshot. The caller can also mark the transfer as urgent.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// The counters of one transfer.
@@ -20,6 +21,8 @@ pub struct Progress {
     /// attempt.
     sent: AtomicU64,
     begun: OnceLock<Instant>,
+    is_urgent: AtomicBool,
+    became_urgent: Notify,
 }
 
 /// A snapshot of a transfer's progress.
@@ -62,6 +65,40 @@ impl Progress {
         let left = (sent > 0)
             .then(|| Duration::try_from_secs_f64(begun.elapsed().as_secs_f64() * times).ok());
         Some(TransferStatus { bytes, of, left: left.flatten() })
+    }
+}
+
+/// The priority of a transfer. An urgent transfer has no rate limit, and does not wait for the slots
+/// of other transfers. This is a trait because the methods of [`Progress`] are released API.
+pub trait TransferUrgency {
+    /// Changes the priority, before or during the transfer.
+    fn set_urgent(&self, is_urgent: bool);
+
+    /// Returns true while the transfer is urgent.
+    fn is_urgent(&self) -> bool;
+
+    /// Waits until the transfer is urgent.
+    fn until_urgent(&self) -> impl Future<Output = ()> + Send;
+}
+
+impl TransferUrgency for Progress {
+    fn set_urgent(&self, is_urgent: bool) {
+        self.is_urgent.store(is_urgent, Ordering::Release);
+        if is_urgent {
+            self.became_urgent.notify_waiters();
+        }
+    }
+
+    fn is_urgent(&self) -> bool {
+        self.is_urgent.load(Ordering::Acquire)
+    }
+
+    async fn until_urgent(&self) {
+        // Subscribe before the check, so that no change is missed in between.
+        let notified = self.became_urgent.notified();
+        if !self.is_urgent() {
+            notified.await;
+        }
     }
 }
 

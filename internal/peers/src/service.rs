@@ -322,7 +322,7 @@ impl RaftService for PeerService {
         let (session, receiver) = self.authorize_stream(&token(request.metadata()))?;
         let receiving = Arc::clone(&self.0.receiving);
         let node = session.node.clone();
-        let transfer = Transfer::new(receiving, node, receiver, request.into_inner());
+        let transfer = Transfer::new(receiving, node, receiver, request);
         let state = (transfer, self.0.session_ended(session));
         let steps = stream::try_unfold(state, |(mut transfer, mut over)| async move {
             let step = tokio::select! {

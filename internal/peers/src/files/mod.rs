@@ -20,6 +20,8 @@
 //!   before any write. Files that are not on the list are removed.
 //! * A node runs at most [`TRANSFERS_MAX`] transfers in each direction, and only one at a time
 //!   per sender and header. The header is an opaque message that identifies the transfer.
+//! * As many slots again are reserved for [urgent](crate::TransferUrgency) transfers, which would
+//!   otherwise wait for throttled transfers to end.
 
 mod receive;
 mod send;
@@ -31,6 +33,9 @@ use super::rejection::{PeerRejection, Reason};
 
 /// Maximum number of concurrent transfers in each direction.
 const TRANSFERS_MAX: usize = 2;
+
+/// The gRPC header that marks a transfer as urgent. Releases up to 0.5.0 ignore it.
+const URGENT_HEADER: &str = "kvstore-urgent";
 
 /// The size of the chunks that this node sends. The receiver expects a chunk every 10 s, so a
 /// transfer needs about 100 kbit/s.

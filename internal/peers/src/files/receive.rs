@@ -13,10 +13,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
-use tonic::Streaming;
+use tonic::{Request, Streaming};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{CHUNK_BYTES_MAX, FILES_MAX, TRANSFERS_MAX, check_name};
+use super::{CHUNK_BYTES_MAX, FILES_MAX, TRANSFERS_MAX, URGENT_HEADER, check_name};
 use crate::cluster::NodeName;
 use crate::proto::raft::{
     Chunk, Complete, Done, FileInfo, FileList, SendFilesRequest, Wanted, send_files_request,
@@ -45,6 +45,7 @@ const READ_BYTES: usize = 1 << 20;
 pub(crate) struct IncomingTransfers {
     fs: Arc<dyn FileSystem>,
     permits: Arc<Semaphore>,
+    urgent_permits: Arc<Semaphore>,
     running: Mutex<HashSet<Key>>,
     ended: Notify,
 }
@@ -71,12 +72,17 @@ impl IncomingTransfers {
         Arc::new(Self {
             fs,
             permits: Arc::new(Semaphore::new(TRANSFERS_MAX)),
+            urgent_permits: Arc::new(Semaphore::new(TRANSFERS_MAX)),
             running: Mutex::default(),
             ended: Notify::new(),
         })
     }
 
-    async fn acquire_slot(self: &Arc<Self>, key: Key) -> Result<Arc<TransferSlot>, PeerRejection> {
+    async fn acquire_slot(
+        self: &Arc<Self>,
+        key: Key,
+        is_urgent: bool,
+    ) -> Result<Arc<TransferSlot>, PeerRejection> {
         let busy = |message: String| PeerRejection::new(Reason::Busy, message);
         let turn = async {
             loop {
@@ -90,7 +96,12 @@ impl IncomingTransfers {
         let late =
             |_| busy("an earlier transfer of the same files is still in progress".to_owned());
         timeout(TURN_TIMEOUT, turn).await.map_err(late)?;
-        let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
+
+        let mut permit = Arc::clone(&self.permits).try_acquire_owned();
+        if permit.is_err() && is_urgent {
+            permit = Arc::clone(&self.urgent_permits).try_acquire_owned();
+        }
+        let Ok(permit) = permit else {
             self.running.lock().remove(&key);
             return Err(busy(format!("{TRANSFERS_MAX} file transfers are already in progress")));
         };
@@ -104,6 +115,7 @@ pub(crate) struct Transfer {
     from: NodeName,
     receiver: Arc<dyn Receiver>,
     steps: Streaming<SendFilesRequest>,
+    is_urgent: bool,
     phase: Phase,
 }
 
@@ -144,9 +156,17 @@ impl Transfer {
         receiving: Arc<IncomingTransfers>,
         from: NodeName,
         receiver: Arc<dyn Receiver>,
-        steps: Streaming<SendFilesRequest>,
+        request: Request<Streaming<SendFilesRequest>>,
     ) -> Self {
-        Self { receiving, from, receiver, steps, phase: Phase::Begin }
+        let is_urgent = request.metadata().contains_key(URGENT_HEADER);
+        Self {
+            receiving,
+            from,
+            receiver,
+            steps: request.into_inner(),
+            is_urgent,
+            phase: Phase::Begin,
+        }
     }
 
     /// Advances the transfer and returns the next message for the sender; `None` when it is
@@ -218,7 +238,8 @@ impl Transfer {
     /// the transfer, returns the reply to send back to the sender.
     async fn begin(&mut self, list: FileList) -> Result<Option<Bytes>, PeerRejection> {
         check_list(&list.files)?;
-        let place = self.receiving.acquire_slot((self.from.clone(), list.header.clone())).await?;
+        let key = (self.from.clone(), list.header.clone());
+        let place = self.receiving.acquire_slot(key, self.is_urgent).await?;
         let directory = match self.receiver.staging(&self.from, &list.header) {
             Ok(directory) => directory,
             Err(reply) => return Ok(Some(reply)),

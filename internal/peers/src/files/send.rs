@@ -8,18 +8,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{Semaphore, mpsc};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
+use tonic::metadata::MetadataValue;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{CHUNK_BYTES, TRANSFERS_MAX};
+use super::{CHUNK_BYTES, TRANSFERS_MAX, URGENT_HEADER};
 use crate::cluster::NodeName;
 use crate::dial::{DialError, dial_for_data, with_dial_timeout};
 use crate::grpc::SentBytes;
 use crate::local::LocalPeer;
-use crate::progress::Progress;
+use crate::progress::{Progress, TransferUrgency as _};
 use crate::proto::raft::{
     Chunk, FileInfo, FileList, SendFilesRequest, SendFilesResponse, Wanted, send_files_request,
     send_files_response,
@@ -39,6 +40,7 @@ const CHUNKS_AHEAD: usize = 4;
 pub(crate) struct OutgoingTransfers {
     fs: Arc<dyn FileSystem>,
     permits: Semaphore,
+    urgent_permits: Semaphore,
     /// The rate limit per transfer, in bytes per second.
     rate: Option<NonZeroU64>,
     sent: Arc<SentBytes>,
@@ -56,7 +58,33 @@ impl OutgoingTransfers {
         rate: Option<NonZeroU64>,
         sent: Arc<SentBytes>,
     ) -> Arc<Self> {
-        Arc::new(Self { fs, permits: Semaphore::new(TRANSFERS_MAX), rate, sent })
+        Arc::new(Self {
+            fs,
+            permits: Semaphore::new(TRANSFERS_MAX),
+            urgent_permits: Semaphore::new(TRANSFERS_MAX),
+            rate,
+            sent,
+        })
+    }
+
+    /// Waits for a free slot. A transfer may use a reserved slot as soon as it becomes urgent.
+    async fn acquire_slot(&self, progress: &Progress) -> SemaphorePermit<'_> {
+        let reserved = async {
+            loop {
+                progress.until_urgent().await;
+                let permit = self.urgent_permits.acquire().await;
+                if progress.is_urgent() {
+                    return permit;
+                }
+            }
+        };
+
+        let permit = tokio::select! {
+            biased;
+            permit = self.permits.acquire() => permit,
+            permit = reserved => permit,
+        };
+        permit.expect("the semaphores are never closed")
     }
 
     /// Implements [`Transport::send_files`](crate::transport::Transport::send_files).
@@ -69,7 +97,7 @@ impl OutgoingTransfers {
         progress: Arc<Progress>,
     ) -> Result<Bytes, Failure> {
         let unreachable = |why: &str| Failure::Unreachable(format!("node {node}: {why}"));
-        let _permit = self.permits.acquire().await.expect("the semaphore is never closed");
+        let _permit = self.acquire_slot(&progress).await;
         let fs = Arc::clone(&self.fs);
         let opened = tokio::task::spawn_blocking(move || {
             Files::open(&*fs, &directory)
@@ -85,7 +113,11 @@ impl OutgoingTransfers {
         let dialled = dialled.map_err(|error| unreachable(&error.to_string()))?;
         let (steps, outgoing) = mpsc::channel(CHUNKS_AHEAD);
         let list = FileList { header, files: files.infos.clone() };
-        let request = dialled.request(ReceiverStream::new(outgoing));
+        let mut request = dialled.request(ReceiverStream::new(outgoing));
+        if progress.is_urgent() {
+            request.metadata_mut().insert(URGENT_HEADER, MetadataValue::from_static("1"));
+        }
+
         let mut client = dialled.client;
         let opened =
             with_dial_timeout(async { Ok(client.send_files(request).await?.into_inner()) }).await;
@@ -135,6 +167,7 @@ async fn run_transfer(
 struct Steps {
     outgoing: mpsc::Sender<SendFilesRequest>,
     rate: Option<NonZeroU64>,
+    /// The start of the current throttled period, during which `sent` bytes were sent.
     began: Instant,
     sent: u64,
     /// Counts the bytes of all transfers.
@@ -186,11 +219,16 @@ impl Steps {
         Ok(true)
     }
 
-    /// Sleeps as long as needed to stay within the rate limit.
-    async fn pace(&self) {
-        if let Some(rate) = self.rate {
-            let millis = self.sent.saturating_mul(1_000) / rate;
-            sleep_until(self.began + Duration::from_millis(millis)).await;
+    /// Sleeps as long as needed to stay within the rate limit, or until the transfer is urgent.
+    async fn pace(&mut self) {
+        let Some(rate) = self.rate else { return };
+        let due = self.began + Duration::from_millis(self.sent.saturating_mul(1_000) / rate);
+
+        if timeout_at(due, self.progress.until_urgent()).await.is_ok() {
+            // Urgent bytes do not count, because the pause to make up for them would exceed the
+            // receiver's timeout when the limit applies again.
+            self.began = Instant::now();
+            self.sent = 0;
         }
     }
 }

@@ -10,7 +10,7 @@ use tonic::{Code, Request, Status, Streaming};
 use super::handshake::{connect, shake};
 use super::*;
 use crate::handshake::ClientHandshake;
-use crate::progress::Progress;
+use crate::progress::{Progress, TransferUrgency as _};
 use crate::proto::raft::{
     Chunk, FileInfo, FileList, SendFilesRequest, SendFilesResponse, Wanted, send_files_request,
     send_files_response,
@@ -140,6 +140,41 @@ async fn files_arrive_complete_and_other_files_are_removed() {
     assert_eq!(world.installed(), read_all(world.source.path()));
     let bytes: usize = files.iter().map(|(_, bytes)| bytes).sum();
     assert_eq!(world.sender.transport.sent().files(), bytes as u64);
+}
+
+#[tokio::test]
+async fn urgent_transfer_waits_neither_for_the_rate_limit_nor_for_other_transfers() {
+    // A throttled transfer takes four minutes.
+    let world = World::with(&[("a", 8 << 20)]);
+    let slow = {
+        let _inside = world.sender.runtime.as_ref().expect("it runs").enter();
+        PeerTransport::new(Arc::clone(&world.sender.local), fs(), NonZeroU64::new(32 << 10))
+    };
+
+    // Two transfers occupy the ordinary slots of both nodes, and the third is queued.
+    let mut transfers = Vec::new();
+    for header in ["first", "second", "queued"] {
+        let staging = world.staging.path().join(header);
+        *world.receiver.staging.lock() = Some(staging.clone());
+        let progress = Arc::<Progress>::default();
+        let source = world.source.path().to_owned();
+        let sending = slow.send_files(&name("n2"), header.into(), source, Arc::clone(&progress));
+        transfers.push((progress, tokio::spawn(sending)));
+        if header != "queued" {
+            grown(&staging.join("a"), 1).await;
+        }
+    }
+
+    for (progress, sending) in transfers.into_iter().rev() {
+        assert!(!sending.is_finished(), "only urgent transfers are fast");
+        progress.set_urgent(true);
+
+        let sent = tokio::time::timeout(Duration::from_secs(30), sending).await;
+        let reply = sent.expect("it is not throttled").expect("it does not panic");
+        assert_eq!(reply.expect("the receiver has a slot"), "installed");
+        let (_, files) = world.receiver.installed.lock().pop().expect("the files arrived");
+        assert_eq!(files, read_all(world.source.path()));
+    }
 }
 
 #[tokio::test]
