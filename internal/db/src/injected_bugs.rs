@@ -136,6 +136,10 @@ pub enum Bug {
     CancelledPreVote,
     /// openraft's ticks keep queuing up while its core task waits for a hung disk.
     UnboundedTicks,
+    /// A node is ready as soon as its groups have leaders, although its replicas lack their data.
+    ReadyBeforeCatchUp,
+    /// A snapshot transfer stays throttled although no write can commit without its recipient.
+    ThrottledQuorum,
     /// A standalone replica keeps committing commands after it was stopped.
     AppendAfterStop,
     /// A replica stays quiesced although its leader's node no longer sends heartbeats for it.

@@ -186,7 +186,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.cluster.move-rate",
         "64MB",
-        "rate limit for each snapshot transfer to another node, and for each node's copy during resharding, in bytes per second; 0 means unlimited",
+        "rate limit for each snapshot transfer to another node, and for each node's copy during resharding, in bytes per second; lifted while a quorum depends on the snapshot; 0 means unlimited",
         Kind::Size(0, TB, |s, v| s.base.cluster.move_rate = NonZeroU64::new(v)),
     ),
     key(

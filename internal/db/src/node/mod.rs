@@ -17,6 +17,7 @@
 //! | detecting that this node is degraded or badly connected | `health/` |
 //! | balancing and evacuating leaders | `leader_placement`, `leader_transfer` |
 //! | early elections after a peer crashes | `failover/` |
+//! | finding the voters that lag, for operators | `lag_survey` |
 //! | keeping peer connections open | `maintenance` |
 //! | measuring downtime for TTLs | `saved_clocks` |
 //! | the replicated cluster state | `meta` |
@@ -53,6 +54,7 @@ pub mod events;
 mod failover;
 pub(crate) mod health;
 mod inbound;
+pub mod lag_survey;
 mod leader_placement;
 mod leader_transfer;
 mod log_retention;

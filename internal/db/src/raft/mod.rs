@@ -36,6 +36,7 @@ pub(crate) mod process;
 pub(crate) mod queued;
 pub(crate) mod replica;
 mod responder;
+mod snapshot_transfers;
 #[cfg(test)]
 pub(crate) mod stalling_disk;
 pub mod state;
@@ -50,5 +51,6 @@ pub use self::committer::{CommitterRuntime, Committers};
 pub use self::disk_space::DiskPressure;
 pub use self::disk_space::DiskSpace;
 pub use self::queued::Budget;
+pub use self::replica::catch_up::CatchUp;
 pub(crate) use self::replica::{FollowerRead, confirm_all, confirm_followers};
 pub use self::replica::{Leadership, Replica, Settings, Status};

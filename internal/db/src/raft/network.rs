@@ -8,7 +8,6 @@
 //! openraft may still be searching for the point where the logs diverge, or an earlier stream may
 //! already have sent the entries.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, ready};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +26,6 @@ use openraft::raft::{
     TransferLeaderResponse,
 };
 use parking_lot::Mutex;
-use prometheus::IntCounter;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -40,6 +38,7 @@ use super::guards::{Acknowledgements, TransferAttempts, drop_committed_flag, dro
 use super::health::HealthTable;
 use super::late_heartbeats::PendingHeartbeats;
 use super::message::{Envelope, Rejection, Reply, Request};
+use super::snapshot_transfers::{SnapshotTransfer, SnapshotTransfers};
 use super::state::SnapshotData;
 use super::types::{
     AppendReply, AppendRequest, GroupId, LogId, NodeName, ReplicaId, Snapshot, TransferRequest,
@@ -47,7 +46,6 @@ use super::types::{
 };
 use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::{Failure, Lane, Transport};
-use crate::peers::{Progress, TransferStatus};
 use crate::util::fs::FileSystem;
 
 /// Maximum number of in-flight AppendEntries requests per follower. The transport bounds their
@@ -423,68 +421,6 @@ impl AnnouncedCommit {
     }
 }
 
-/// The in-flight snapshot transfers to followers.
-#[derive(Debug, Default)]
-pub(super) struct SnapshotTransfers {
-    running: Mutex<BTreeMap<ReplicaId, Arc<Progress>>>,
-    /// The followers that were sent a snapshot, and may still need the entries after it.
-    recipients: Mutex<BTreeSet<ReplicaId>>,
-    /// Counts completed transfers.
-    arrived: Option<IntCounter>,
-}
-
-impl SnapshotTransfers {
-    /// Creates an empty set of snapshot transfers. Each completed transfer increments the `arrived`
-    /// metric.
-    pub(super) fn counted(arrived: IntCounter) -> Self {
-        Self { arrived: Some(arrived), ..Self::default() }
-    }
-
-    /// Returns the lowest log index that a recipient of a snapshot has reached. `lagging` returns a
-    /// follower's index while it is catching up. Other followers are forgotten after their transfer.
-    pub(super) fn slowest_recipient(
-        &self,
-        lagging: impl Fn(ReplicaId) -> Option<u64>,
-    ) -> Option<u64> {
-        let running: BTreeSet<ReplicaId> = self.running.lock().keys().copied().collect();
-        let mut recipients = self.recipients.lock();
-        recipients.retain(|id| running.contains(id) || lagging(*id).is_some());
-        recipients.iter().map(|id| lagging(*id).unwrap_or(0)).min()
-    }
-
-    /// Returns the progress of each transfer.
-    pub(super) fn copied(&self) -> BTreeMap<ReplicaId, TransferStatus> {
-        let copies = self.running.lock();
-        copies.iter().filter_map(|(id, copy)| Some((*id, copy.copied()?))).collect()
-    }
-}
-
-/// A guard for one in-flight snapshot transfer, which unregisters the transfer when dropped.
-struct SnapshotTransfer<'a> {
-    copies: &'a SnapshotTransfers,
-    to: ReplicaId,
-    progress: Arc<Progress>,
-}
-
-impl<'a> SnapshotTransfer<'a> {
-    fn begin(copies: &'a SnapshotTransfers, to: ReplicaId) -> Self {
-        let progress = Arc::<Progress>::default();
-        copies.running.lock().insert(to, Arc::clone(&progress));
-        copies.recipients.lock().insert(to);
-        Self { copies, to, progress }
-    }
-}
-
-impl Drop for SnapshotTransfer<'_> {
-    fn drop(&mut self) {
-        let mut copies = self.copies.running.lock();
-        // A later transfer to the same follower may have replaced this one in the map.
-        if copies.get(&self.to).is_some_and(|copy| Arc::ptr_eq(copy, &self.progress)) {
-            copies.remove(&self.to);
-        }
-    }
-}
-
 /// Decodes a reply for openraft. Failures are reported as "unreachable", which makes openraft back
 /// off before it retries.
 fn reply(reply: Result<Bytes, Failure>) -> Result<Reply, CallError> {
@@ -537,6 +473,7 @@ fn stream_result(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::peers::Progress;
     use crate::raft::log::tests::entry;
     use crate::util::fs::RealFileSystem;
 

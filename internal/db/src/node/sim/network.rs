@@ -28,8 +28,8 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::bandwidth::{Bandwidth, Flow, Payload};
 use super::packet_loss::PacketLoss;
-use crate::peers::Progress;
 use crate::peers::transport::{CrashHints, Failure, Lane, Receiver, Transport};
+use crate::peers::{Progress, TransferUrgency as _};
 use crate::raft::files::{directory_bytes, remove_files};
 use crate::raft::message::{Reply, Request};
 use crate::raft::process::Process;
@@ -159,9 +159,10 @@ impl SimNetwork {
         self.state.lock().weather = weather;
     }
 
-    /// Makes each snapshot transfer take that much longer, like the transfer of a large shard.
-    pub(super) fn slow_down_transfers(&self, time: Duration) {
-        self.state.lock().transfer_time = Some(time);
+    /// Makes each snapshot transfer take that much longer, like the throttled transfer of a large
+    /// shard. The delay ends when the transfer becomes urgent.
+    pub fn slow_down_transfers(&self, time: Duration) {
+        self.state.lock().transfer_time = Some(time).filter(|time| !time.is_zero());
     }
 
     /// Makes transports report stopped nodes as unreachable. By default all nodes seem reachable.
@@ -588,14 +589,14 @@ impl Transport for SimTransport {
         node: &NodeName,
         header: Bytes,
         directory: PathBuf,
-        _: Arc<Progress>,
+        progress: Arc<Progress>,
     ) -> BoxFuture<'static, Result<Bytes, Failure>> {
         let network = Arc::clone(&self.network);
         let (own, to, fs) = (self.own, self.network.index(node), self.fs.clone());
         let alive = self.check_alive();
         Box::pin(async move {
             alive?;
-            network.send_files(own, to, &fs, header, &directory).await
+            network.send_files(own, to, &fs, header, &directory, &progress).await
         })
     }
 }
@@ -608,6 +609,7 @@ impl SimNetwork {
         fs: &SimFileSystem,
         header: Bytes,
         directory: &Path,
+        progress: &Progress,
     ) -> Result<Bytes, Failure> {
         let lost = |error: &dyn std::fmt::Display| Failure::Lost(error.to_string());
         let endpoint = self.pass(from, to).await?;
@@ -625,7 +627,7 @@ impl SimNetwork {
         drop(endpoint);
         let transfer_time = self.state.lock().transfer_time;
         if let Some(time) = transfer_time {
-            tokio::time::sleep(time).await;
+            let _ = tokio::time::timeout(time, progress.until_urgent()).await;
         }
         let names = fs.list(directory).map_err(|error| lost(&error))?;
         for name in &names {

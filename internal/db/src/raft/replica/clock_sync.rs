@@ -32,14 +32,14 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::quorum::is_majority;
-use super::{Leader, Replica, StandaloneWriter};
+use super::{Leader, Replica, Settings, StandaloneWriter};
 use crate::command::{Change, Command};
 use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::Lane;
 use crate::prelude::*;
 use crate::raft::ask::AskKind;
 use crate::raft::clock::ClockReading;
-use crate::raft::message::{Reply, Request};
+use crate::raft::message::{Envelope, Reply, Request};
 use crate::raft::queued::{Origin, QueuedCommands};
 use crate::raft::types::{LeaderId, Membership, NodeName, ReplicaId};
 use crate::storage::Reader;
@@ -284,7 +284,8 @@ impl Replica {
         node: &NodeName,
         fence: Timestamp,
     ) -> Option<ClockReading> {
-        self.request_progress(replica, node, fence).await.map(|(reading, _)| reading)
+        let progress = request_progress(&self.settings, &self.envelope(replica), node, fence).await;
+        progress.map(|(reading, _)| reading)
     }
 
     /// Returns the applied index of the replica on `node`, or `None` if it does not respond. Replicas
@@ -292,33 +293,7 @@ impl Replica {
     pub(crate) async fn applied_index_on(&self, node: &NodeName) -> Option<u64> {
         let replicas = self.status().replicas;
         let (replica, _) = replicas.iter().find(|(_, name)| *name == node)?;
-        let (_, applied) = self.request_progress(*replica, node, Timestamp::BEGINNING).await?;
-        Some(applied.unwrap_or(u64::MAX))
-    }
-
-    /// Returns a peer's clock reading, and its applied index if the response has one.
-    async fn request_progress(
-        &self,
-        replica: ReplicaId,
-        node: &NodeName,
-        fence: Timestamp,
-    ) -> Option<(ClockReading, Option<u64>)> {
-        let mut payload = vec![KIND];
-        put_varint(&mut payload, fence.as_millis());
-        let message = Request::Ask(payload.into()).encode(&self.envelope(replica));
-
-        let limit = self.settings.election_timeout;
-        let reply = self.settings.transport.call(node, Lane::Control, message, limit).await.ok()?;
-        let Reply::Told(response) = Reply::decode(&reply)? else { return None };
-
-        let mut cursor = Cursor::new(&response);
-        let mut next = || cursor.varint().map(Timestamp::from_millis);
-        let stamp = next()?;
-        let time = next()?;
-        let guess = next()?;
-        let is_certain = cursor.varint()? == 1;
-        let epoch = if cursor.is_empty() { 0 } else { cursor.varint()? };
-        Some((ClockReading { stamp, time, guess, is_certain, epoch }, cursor.varint()))
+        request_applied_index(&self.settings, &self.envelope(*replica), node).await
     }
 
     /// Responds to a request for a clock reading, and appends the applied index, which earlier
@@ -344,6 +319,42 @@ pub impl Replica {
     fn vote_term(&self) -> u64 {
         self.with_server(|metrics| metrics.vote.leader_id.term)
     }
+}
+
+/// Like [`Replica::applied_index_on`], for the replica that `envelope` addresses. The sender need not
+/// be a member of the group.
+pub(crate) async fn request_applied_index(
+    settings: &Settings,
+    envelope: &Envelope,
+    node: &NodeName,
+) -> Option<u64> {
+    let (_, applied) = request_progress(settings, envelope, node, Timestamp::BEGINNING).await?;
+    Some(applied.unwrap_or(u64::MAX))
+}
+
+/// Returns a peer's clock reading, and its applied index if the response has one.
+async fn request_progress(
+    settings: &Settings,
+    envelope: &Envelope,
+    node: &NodeName,
+    fence: Timestamp,
+) -> Option<(ClockReading, Option<u64>)> {
+    let mut payload = vec![KIND];
+    put_varint(&mut payload, fence.as_millis());
+    let message = Request::Ask(payload.into()).encode(envelope);
+
+    let limit = settings.election_timeout;
+    let reply = settings.transport.call(node, Lane::Control, message, limit).await.ok()?;
+    let Reply::Told(response) = Reply::decode(&reply)? else { return None };
+
+    let mut cursor = Cursor::new(&response);
+    let mut next = || cursor.varint().map(Timestamp::from_millis);
+    let stamp = next()?;
+    let time = next()?;
+    let guess = next()?;
+    let is_certain = cursor.varint()? == 1;
+    let epoch = if cursor.is_empty() { 0 } else { cursor.varint()? };
+    Some((ClockReading { stamp, time, guess, is_certain, epoch }, cursor.varint()))
 }
 
 /// Returns the latest time that the `guesses` of a quorum have all reached.

@@ -50,6 +50,7 @@ impl Replica {
             // estimate of the group's time if it becomes leader.
             self.now();
             self.request_clock_sync();
+            self.prioritize_snapshots();
 
             let unanswered = {
                 let metrics = raft.metrics();

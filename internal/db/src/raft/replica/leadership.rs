@@ -7,7 +7,7 @@
 //! are reachable. If they are not a quorum, no leader can be elected, and requests fail
 //! immediately.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::ServerState;
@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::Replica;
 use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
 use crate::raft::message::{Rejection, Reply};
 use crate::raft::types::{LeaderId, NodeName, ReplicaId};
 
@@ -42,6 +43,8 @@ pub(crate) enum Leader {
 pub(super) struct LastLeaderContact {
     /// The time of the last contact, or the replica's start time if there has been none.
     at: Mutex<Instant>,
+    /// The longest recent interval between two contacts, in milliseconds.
+    longest_gap_ms: AtomicU64,
     /// True once there has been any contact.
     ever: AtomicBool,
     /// True if the replica had no leader when it last checked.
@@ -52,14 +55,22 @@ impl LastLeaderContact {
     pub(super) fn new() -> Self {
         let ever = AtomicBool::new(false);
         let leaderless = AtomicBool::new(false);
-        Self { at: Mutex::new(Instant::now()), ever, leaderless }
+        Self { at: Mutex::new(Instant::now()), longest_gap_ms: AtomicU64::new(0), ever, leaderless }
     }
 
     /// Records the time of a contact with the leader or, if this replica is the leader, with a
     /// quorum.
     pub(super) fn note(&self, at: Instant) {
-        *self.at.lock() = at;
+        let mut last = self.at.lock();
+        let gap = at.saturating_duration_since(*last).as_millis();
+        self.longest_gap_ms.fetch_max(gap.try_into().unwrap_or(u64::MAX), Ordering::AcqRel);
+        *last = at;
         self.ever.store(true, Ordering::Release);
+    }
+
+    /// Returns the longest interval between two contacts that has ended since the previous call.
+    pub(super) fn take_longest_gap(&self) -> Duration {
+        Duration::from_millis(self.longest_gap_ms.swap(0, Ordering::AcqRel))
     }
 
     pub(super) fn at(&self) -> Instant {
@@ -161,11 +172,13 @@ impl Replica {
         }
     }
 
-    /// Returns true if at least one voter is unreachable, and the group would have no quorum if one
-    /// more voter failed.
+    /// Returns true if at least one voter is unreachable or needs a snapshot from this leader, and
+    /// the group would have no quorum if one more voter failed.
     pub fn is_at_risk(&self) -> bool {
         let (voters, missing) = self.missing_voters();
-        !missing.is_empty() && 2 * (missing.len() + 1) >= voters
+        let mut absent = self.nodes_needing_snapshot();
+        absent.extend(missing);
+        !absent.is_empty() && 2 * (absent.len() + 1) >= voters
     }
 
     /// Returns the number of voter nodes, and the voter nodes that are unreachable.

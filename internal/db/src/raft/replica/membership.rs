@@ -162,7 +162,7 @@ impl Replica {
         let status = self.status();
         for replica in goal.voters.difference(&voters) {
             match status.lag.get(replica).copied().flatten() {
-                Some(lag) if lag <= APPEND_ENTRIES_MAX => {}
+                Some(lag) if lag <= APPEND_ENTRIES_MAX && !self.needs_snapshot(*replica) => {}
                 lag => return Ok(Step::Copying(lag)),
             }
         }

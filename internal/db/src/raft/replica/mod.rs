@@ -15,13 +15,14 @@
 //! | agreeing on the group's time after a restart or an election | `clock_sync` |
 //! | completing an interrupted bootstrap | `bootstrap` |
 //! | withholding votes after a restart | `quarantine` |
+//! | checking that a returning replica has caught up | `catch_up` |
 //! | degraded nodes and full disks | `degraded`, `full_disks` |
 //! | heartbeats | `heartbeat` |
 //! | quiescing idle groups | `quiescence` |
 //! | pausing openraft's timer | `ticks` |
 //! | requests from other replicas | `inbound` |
 //! | membership changes | `membership` |
-//! | snapshots and log compaction | `log_compaction`, `snapshot_install` |
+//! | snapshots and log compaction | `log_compaction`, `snapshot_install`, `snapshot_priority` |
 //! | single-member groups | `standalone` |
 //!
 //! # Guarantees
@@ -53,11 +54,13 @@
 //! # Tasks
 //!
 //! In addition to openraft's tasks, each replica has one task that confirms reads, one that sends
-//! heartbeats, one that synchronizes the clock, one that detects a stalled core task, and one that
-//! ends the no-voting period after a restart. [`Replica::stop`] stops all of them.
+//! heartbeats, one that synchronizes the clock, one that detects a stalled core task, one that checks
+//! whether the replica has caught up, and one that ends the no-voting period after a restart.
+//! [`Replica::stop`] stops all of them.
 
 mod batched_reads;
 mod bootstrap;
+pub(crate) mod catch_up;
 pub(crate) mod clock_sync;
 pub(crate) mod degraded;
 mod disk_admission;
@@ -78,6 +81,7 @@ mod read_scheduler;
 mod reads;
 mod settings;
 mod snapshot_install;
+pub(crate) mod snapshot_priority;
 mod standalone;
 pub(crate) mod status;
 #[cfg(test)]
@@ -100,6 +104,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 pub(crate) use self::batched_reads::{FollowerRead, confirm_all, confirm_followers};
+use self::catch_up::CatchUpCheck;
 use self::clock_sync::ClockSync;
 use self::failover::LeaseWaivers;
 use self::leadership::LastLeaderContact;
@@ -122,8 +127,9 @@ use crate::raft::guards::{Acknowledgements, TransferAttempts};
 use crate::raft::health::HealthTable;
 use crate::raft::log::GroupLog;
 use crate::raft::message::{Envelope, Rejection, Reply};
-use crate::raft::network::{AnnouncedCommit, Network, SnapshotTransfers};
+use crate::raft::network::{AnnouncedCommit, Network};
 use crate::raft::responder::respond;
+use crate::raft::snapshot_transfers::SnapshotTransfers;
 use crate::raft::state::{ReplicaState, StateMachine};
 use crate::raft::types::{GroupId, NodeName, ReplicaId, TypeConfig, spawn};
 use crate::storage::{Reader, StorageEngine};
@@ -166,6 +172,7 @@ pub struct Replica {
     /// True while openraft's core task does not respond (`ticks.rs`).
     is_core_stalled: Mutex<bool>,
     copies: Arc<SnapshotTransfers>,
+    catch_up: CatchUpCheck,
     clock_sync: ClockSync,
     /// Each proposed entry holds a read lock until it is applied, so a writer waits for all of them.
     proposing: Arc<tokio::sync::RwLock<()>>,
@@ -295,6 +302,7 @@ impl Replica {
             spawn(Arc::clone(&replica).serve_clock_sync()),
             spawn(Arc::clone(&replica).send_heartbeats(silent)),
             spawn(Arc::clone(&replica).pause_ticks_during_stalls()),
+            spawn(Arc::clone(&replica).serve_catch_up_checks()),
         ];
         if !pristine {
             tasks.push(spawn(Arc::clone(&replica).end_quarantine(started)));
@@ -326,6 +334,7 @@ impl Replica {
             appending: tokio::sync::RwLock::default(),
             is_core_stalled: Mutex::new(false),
             copies: Arc::default(),
+            catch_up: CatchUpCheck::default(),
             clock_sync: ClockSync::default(),
             proposing: Arc::default(),
             last_contact: LastLeaderContact::new(),

@@ -51,7 +51,7 @@ impl Replica {
         }
 
         match status.lag.get(&target) {
-            Some(Some(lag)) if *lag <= APPEND_ENTRIES_MAX => {}
+            Some(Some(lag)) if *lag <= APPEND_ENTRIES_MAX && !self.needs_snapshot(target) => {}
             _ => {
                 return precondition(format!(
                     "{}: the replica on {node} lags behind or is unreachable",
@@ -123,7 +123,8 @@ impl Replica {
     pub(crate) fn transfer_candidates(&self) -> Vec<NodeName> {
         let status = self.status();
         let voters = self.voters();
-        let others = status.lag.iter().filter(|(id, _)| voters.contains(id));
+        let others =
+            status.lag.iter().filter(|(id, _)| voters.contains(id) && !self.needs_snapshot(**id));
         let mut others: Vec<_> =
             others.filter_map(|(id, lag)| Some(((*lag)?, status.replicas.get(id)?))).collect();
 
