@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 
-use super::admin::{InspectArgs, cluster_health};
+use super::admin::{InspectArgs, request_health};
+use super::doctor::LAG_UNCHECKED;
 use super::error::Result;
 use super::output::{Output, print_message};
 use crate::net::{Client, Failure};
 use crate::proto::admin::{
-    CordonNodeRequest, ListNodesRequest, ListShardsRequest, NodeHealth, Shard,
+    CordonNodeRequest, GetClusterHealthRequest, ListNodesRequest, ListShardsRequest, NodeHealth,
+    Shard,
 };
 
 pub(super) async fn run(id: &str, look: &InspectArgs, output: &mut Output) -> Result<()> {
@@ -19,48 +21,66 @@ pub(super) async fn run(id: &str, look: &InspectArgs, output: &mut Output) -> Re
     client.cordon_node(request).await?;
 
     // The cordon is committed, so a failed check must not fail the command.
-    let warning = check_quorums(&client, id).await.unwrap_or_else(|failure| {
-        Some(format!("cannot check whether {id} is safe to stop: {failure}"))
-    });
+    let QuorumCheck { warning, lag_checked } =
+        check_quorums(&client, id).await.unwrap_or_else(|failure| {
+            let warning = format!("cannot check whether {id} is safe to stop: {failure}");
+            QuorumCheck { warning: Some(warning), lag_checked: false }
+        });
 
     let text = format!("{id} is cordoned; its leaders are moving to other nodes");
-    look.form.done(output, &text, &json!({ "node": id, "cordoned": true, "warning": warning }))?;
+    let json =
+        json!({ "node": id, "cordoned": true, "warning": warning, "lagChecked": lag_checked });
+    look.form.done(output, &text, &json)?;
     output.finish()?;
     if let Some(warning) = warning {
         print_message(&format!("warning: {warning}"));
+    } else if !lag_checked {
+        print_message(LAG_UNCHECKED);
     }
     Ok(())
 }
 
-async fn check_quorums(client: &Client, id: &str) -> Result<Option<String>, Failure> {
+struct QuorumCheck {
+    warning: Option<String>,
+    lag_checked: bool,
+}
+
+async fn check_quorums(client: &Client, id: &str) -> Result<QuorumCheck, Failure> {
     let nodes = client.list_nodes(ListNodesRequest {}).await?.nodes;
     let shards = client.list_shards(ListShardsRequest {}).await?.shards;
-    let health = cluster_health(client).await?.nodes;
+
+    let mut request = GetClusterHealthRequest::default();
+    request.check_lag = true;
+    let health = request_health(client, request).await?;
 
     let meta_voters: Vec<_> =
         nodes.into_iter().filter(|node| node.meta_voter).map(|node| node.id).collect();
-    Ok(quorum_warning(id, &meta_voters, &shards, &health))
+    let warning = quorum_warning(id, &meta_voters, &shards, &health.nodes);
+    Ok(QuorumCheck { warning, lag_checked: health.lag_checked })
 }
 
 /// Describes the groups that have no quorum without the node `id`. Other cordoned nodes count as
-/// stopped, because an operator may stop them at any time.
+/// stopped, because an operator may stop them at any time. So do lagging voters, which cannot
+/// acknowledge a write until they have caught up.
 fn quorum_warning(
     id: &str,
     meta_voters: &[String],
     shards: &[Shard],
     health: &[NodeHealth],
 ) -> Option<String> {
-    let absent: Vec<_> =
-        health.iter().filter(|node| node.id != id && (node.cordoned || !node.reachable)).collect();
-
     let mut causes = BTreeSet::new();
-    let mut loses_quorum = |voters: &[String]| {
-        let absent = absent.iter().filter(|node| voters.contains(&node.id));
+    let mut loses_quorum = |voters: &[String], lags: &dyn Fn(&NodeHealth) -> bool| {
+        let others = health.iter().filter(|node| node.id != id && voters.contains(&node.id));
+        let absent = others.filter(|node| node.cordoned || !node.reachable || lags(node));
         let is_lost = voters.iter().any(|voter| voter == id)
             && 2 * (absent.clone().count() + 1) >= voters.len();
         if is_lost {
             causes.extend(absent.map(|node| {
-                let state = if node.reachable { "cordoned and may be stopped too" } else { "down" };
+                let state = match (node.reachable, node.cordoned) {
+                    (false, _) => "down",
+                    (true, true) => "cordoned and may be stopped too",
+                    (true, false) => "catching up",
+                };
                 format!("{} is {state}", node.id)
             }));
         }
@@ -68,10 +88,15 @@ fn quorum_warning(
     };
 
     let mut groups = Vec::new();
-    if loses_quorum(meta_voters) {
+    if loses_quorum(meta_voters, &|node| node.meta_lagging) {
         groups.push("the meta group".to_owned());
     }
-    let affected = shards.iter().filter(|shard| loses_quorum(&shard.voters)).count();
+    let affected = shards
+        .iter()
+        .filter(|shard| {
+            loses_quorum(&shard.voters, &|node| node.lagging_shards.contains(&shard.id))
+        })
+        .count();
     if affected > 0 {
         groups.push(format!("{affected} of {} shards", shards.len()));
     }

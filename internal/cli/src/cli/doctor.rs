@@ -35,6 +35,9 @@ machine, also checks the data directory that `kvstore serve` would use with the 
 Recommends a shard count if the observed requests would gain from it; that advice is not a problem.
 Exit codes: 0 no problems, 1 problems found.";
 
+/// The notice for a response without the lag of the voters.
+pub(super) const LAG_UNCHECKED: &str = "note: lagging replicas were not checked; for that check, use a member with release 0.6.0 or later as --endpoint";
+
 /// Maximum tolerated clock skew in seconds. Token and certificate expiry depend on the clocks.
 const CLOCK_SKEW_MAX: f64 = 1.0;
 
@@ -87,6 +90,7 @@ impl Doctor {
         if look.form.is_json() {
             output.json(&json!({
                 "nodes": answered,
+                "lagChecked": health.lag_checked,
                 "findings": findings.iter().map(Finding::to_json).collect::<Vec<Value>>(),
                 "resharding": shard_count::resharding_to_json(&health),
                 "recommendation": shard_count::recommendation_to_json(&health),
@@ -96,6 +100,9 @@ impl Doctor {
             if findings.is_empty() {
                 let nodes = count(answered as u64, "node answers", "nodes answer");
                 lines.push(format!("nothing is wrong: {nodes}"));
+            }
+            if answered > 1 && !health.lag_checked {
+                lines.push(LAG_UNCHECKED.to_owned());
             }
             lines.extend(shard_count::resharding_notice(&health));
             lines.extend(shard_count::recommendation_notice(&health));
@@ -138,6 +145,7 @@ async fn check_cluster(connection: &Connection) -> Result<Diagnosis> {
     let mut request = GetClusterHealthRequest::default();
     request.all_links = true;
     request.recommend_shards = true;
+    request.check_lag = true;
 
     let nodes = client.list_nodes(ListNodesRequest {}).await?.nodes;
     if nodes.is_empty() {
@@ -157,7 +165,12 @@ async fn check_cluster(connection: &Connection) -> Result<Diagnosis> {
     let health = health?;
 
     let answered = observed.nodes.len();
+    let responds =
+        |node: &&NodeHealth| node.reachable && observed.silent.iter().all(|it| it.id != node.id);
+    let lagging: Vec<_> = health.nodes.iter().filter(responds).filter_map(check_lag).collect();
+
     let mut findings = check_nodes(observed, &health.nodes, nodes.iter().zip(probes));
+    findings.extend(lagging);
     if let Some(split) = &health.pending_split {
         let members: Vec<_> = nodes.iter().map(|node| node.id.as_str()).collect();
         findings.push(pending_split::finding(split, &members));
@@ -177,6 +190,21 @@ async fn check_cluster(connection: &Connection) -> Result<Diagnosis> {
         findings.extend(zones::check(&nodes, &listed.unwrap_or_default().shards));
     }
     Ok(Diagnosis { findings, answered, health })
+}
+
+/// Returns a finding if a quorum cannot rely on some of the node's voters.
+fn check_lag(node: &NodeHealth) -> Option<Finding> {
+    let shards = count(node.lagging_shards.len() as u64, "shard", "shards");
+    let groups = match (node.meta_lagging, node.lagging_shards.is_empty()) {
+        (false, true) => return None,
+        (false, false) => shards,
+        (true, true) => "the meta group".to_owned(),
+        (true, false) => format!("the meta group and {shards}"),
+    };
+
+    let text = format!("is catching up in {groups}, where it cannot acknowledge writes yet");
+    let remedy = "keep the other nodes running until it has caught up; if it does not, check its disk, its links and kvstore.cluster.move-rate";
+    Some(Finding::warn("catching_up", &[&node.id], text, remedy))
 }
 
 /// Returns findings for all alarms, followed by those for links, unresponsive nodes and clocks.

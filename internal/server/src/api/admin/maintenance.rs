@@ -1,6 +1,6 @@
 //! The maintenance service: node health, cordons, split cancellation and bulk lease revocation.
 
-use futures::future::{OptionFuture, join4};
+use futures::future::{OptionFuture, join5};
 
 use super::handlers::Handler;
 use super::member::Member;
@@ -17,6 +17,7 @@ use crate::proto::admin::{
     GetClusterHealthRequest, GetClusterHealthResponse, NodeHealth, RevokeLeasesRequest,
     RevokeLeasesResponse, UncordonNodeRequest, UncordonNodeResponse,
 };
+use crate::raft::types::GroupId;
 
 impl Handler<'_> {
     pub(super) async fn cordon_node(
@@ -95,11 +96,12 @@ pub(super) async fn collect_cluster_health(
     };
     let mut response = describe_health(member, node, &state);
 
-    let (pending, resharding, recommendation, links) = join4(
+    let (pending, resharding, recommendation, links, lagging) = join5(
         pending_split::describe(node),
         split::describe(node, &state),
         OptionFuture::from(request.recommend_shards.then(|| pending_split::recommend(node))),
         OptionFuture::from(request.all_links.then(|| node.collect_links())),
+        OptionFuture::from(request.check_lag.then(|| Box::pin(member.lag.survey(node)))),
     )
     .await;
     response.pending_split = pending;
@@ -110,6 +112,17 @@ pub(super) async fn collect_cluster_health(
     links.insert(node.name().0.clone(), node.describe_links());
     for health in &mut response.nodes {
         health.links = links.remove(&health.id).unwrap_or_default();
+    }
+
+    if let Some(lagging) = lagging {
+        response.lag_checked = true;
+        for health in &mut response.nodes {
+            let name = NodeName(health.id.clone());
+            let lags = |group| lagging.contains(&(group, name.clone()));
+            let shards = (0..).zip(state.serving()).filter(|(_, (id, _))| lags(GroupId(id.0)));
+            health.lagging_shards = shards.map(|(number, _)| number).collect();
+            health.meta_lagging = lags(GroupId::META);
+        }
     }
     response
 }

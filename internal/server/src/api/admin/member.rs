@@ -24,6 +24,7 @@ use crate::api::middleware::admin_call::change_committed;
 use crate::cluster::{BackupPlan, Capability, ClusterState, Feature, TransitionError, list};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
+use crate::node::lag_survey::LagSurveyor;
 use crate::prelude::*;
 use crate::proto::admin::{self, ClusterSettings, ListNodesResponse, UpdateClusterSettingsRequest};
 use crate::proto::v1::GetRingResponse;
@@ -45,6 +46,7 @@ pub struct Member {
     reaches: PeerLookup,
     is_wiped: PeerLookup,
     kept: Mutex<Option<(Instant, Arc<GetRingResponse>)>>,
+    pub(in crate::api) lag: LagSurveyor,
 }
 
 /// A predicate on a peer node.
@@ -61,7 +63,7 @@ impl Member {
         is_wiped: impl Fn(&NodeName) -> bool + Send + Sync + 'static,
     ) -> Self {
         let (reaches, is_wiped) = (Box::new(reaches), Box::new(is_wiped));
-        Self { own, node, reaches, is_wiped, kept: Mutex::new(None) }
+        Self { own, node, reaches, is_wiped, kept: Mutex::new(None), lag: LagSurveyor::default() }
     }
 
     pub(in crate::api) fn node(&self) -> Result<&Arc<Node>> {

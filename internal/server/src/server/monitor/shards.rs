@@ -35,12 +35,15 @@ pub(super) fn describe(
         }
     }
 
-    let is_degraded = |name: &NodeName| degradation(name).is_some();
-    signals.at_risk = at_risk(state, is_up, &is_degraded);
+    let is_impaired = |group, name: &NodeName| {
+        degradation(name).is_some()
+            || node.replica(group).is_some_and(|it| it.nodes_needing_snapshot().contains(name))
+    };
+    signals.at_risk = at_risk(state, is_up, &is_impaired);
     let voters = meta.map(|meta| meta.voters()).unwrap_or_default();
     let members = state.members.iter().filter(|(_, member)| voters.contains(&member.meta));
     let up: Vec<_> = members.map(|(name, _)| name).filter(|name| is_up(name)).collect();
-    if is_at_risk(&up, voters.len(), &is_degraded) {
+    if is_at_risk(&up, voters.len(), &|name| is_impaired(GroupId::META, name)) {
         signals.at_risk.push(META.to_owned());
     }
 
@@ -94,11 +97,13 @@ fn is_at_risk(up: &[&NodeName], all: usize, is_degraded: &dyn Fn(&NodeName) -> b
 fn at_risk(
     state: &ClusterState,
     is_up: &dyn Fn(&NodeName) -> bool,
-    is_degraded: &dyn Fn(&NodeName) -> bool,
+    is_impaired: &dyn Fn(GroupId, &NodeName) -> bool,
 ) -> Vec<String> {
-    let shards = state.numbered().filter(|(_, shard)| {
+    let shards = state.numbered().filter(|(id, shard)| {
         let up = shard.voters.values().filter(|node| is_up(node) && shard.votes_on(node));
-        is_at_risk(&up.collect::<Vec<_>>(), shard.voters.len(), is_degraded)
+        is_at_risk(&up.collect::<Vec<_>>(), shard.voters.len(), &|node| {
+            is_impaired(GroupId(id.0), node)
+        })
     });
     shards.map(|(id, _)| id.to_string()).collect()
 }
@@ -145,7 +150,7 @@ mod tests {
     fn shard_is_at_risk_if_its_majority_has_no_spare_node() {
         let at_risk = |nodes, replicas, down: &[&str]| {
             let is_up = |node: &NodeName| !down.contains(&node.0.as_str());
-            at_risk(&founded(nodes, replicas), &is_up, &|_| false).len()
+            at_risk(&founded(nodes, replicas), &is_up, &|_, _| false).len()
         };
         assert_eq!(at_risk(1, 3, &[]), 0, "it never tolerated a failure");
         assert_eq!(at_risk(2, 2, &[]), 0, "it never tolerated a failure");
@@ -157,10 +162,16 @@ mod tests {
 
     #[test]
     fn degraded_node_is_no_spare() {
-        let is_degraded = |node: &NodeName| node.0 == "n2";
+        let is_degraded = |_, node: &NodeName| node.0 == "n2";
         assert_eq!(at_risk(&founded(3, 3), &|_| true, &is_degraded).len(), 2);
         assert_eq!(at_risk(&founded(3, 3), &|node| node.0 != "n3", &is_degraded).len(), 2);
         assert_eq!(at_risk(&founded(5, 5), &|_| true, &is_degraded).len(), 0);
+    }
+
+    #[test]
+    fn voter_that_needs_a_snapshot_puts_only_its_shard_at_risk() {
+        let needs_snapshot = |group, node: &NodeName| group == GroupId(1) && node.0 == "n2";
+        assert_eq!(at_risk(&founded(3, 3), &|_| true, &needs_snapshot), ["shard-1"]);
     }
 
     #[test]
