@@ -42,7 +42,7 @@ fn plain_node(name: &str, parent: &Path, settings: &[(&str, &str)]) -> Process {
 }
 
 /// Waits until `condition` returns a value.
-async fn eventually<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
+pub(crate) async fn eventually<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Some(value) = condition().await {
@@ -54,7 +54,7 @@ async fn eventually<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>
 }
 
 /// Returns the URL of the etcd port that the node has logged.
-async fn etcd_url(node: &Process) -> String {
+pub(crate) async fn etcd_url(node: &Process) -> String {
     let logged = async || {
         let log = node.log_text();
         let address = log.split_whitespace().find_map(|word| word.strip_prefix("etcd="))?;
@@ -63,13 +63,13 @@ async fn etcd_url(node: &Process) -> String {
     eventually("the node logs its etcd port", logged).await
 }
 
-async fn connect(url: String) -> Channel {
+pub(crate) async fn connect(url: String) -> Channel {
     let endpoint = Endpoint::from_shared(url).expect("a URL").timeout(WAIT_TIMEOUT);
     endpoint.connect().await.expect("the node listens")
 }
 
 /// Stores a value, and returns the new revision.
-async fn put(node: &Process, key: &'static str, value: impl Into<Vec<u8>>) -> i64 {
+pub(crate) async fn put(node: &Process, key: &'static str, value: impl Into<Vec<u8>>) -> i64 {
     let request = PutRequest { key: key.into(), value: value.into().into(), ..Default::default() };
     let response = KvClient::new(connect(etcd_url(node).await).await).put(request).await;
     response.expect("the put succeeds").into_inner().header.expect("a header").revision

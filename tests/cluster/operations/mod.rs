@@ -1,5 +1,6 @@
 //! Monitoring, consistency checks, token revocation and upgrades.
 
+mod catch_up;
 mod check;
 mod counts;
 mod events;

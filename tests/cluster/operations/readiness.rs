@@ -39,7 +39,7 @@ async fn page(http: SocketAddr, path: &str) -> (u16, String) {
     (answer.status().as_u16(), answer.text().await.expect("text"))
 }
 
-async fn is_ready(http: SocketAddr) -> bool {
+pub(super) async fn is_ready(http: SocketAddr) -> bool {
     page(http, "/actuator/health/readiness").await.0 == 200
 }
 
@@ -54,7 +54,7 @@ async fn readiness_is(cluster: &Cluster, node: usize, ready: bool) {
     }
 }
 
-async fn serving(grpc: SocketAddr, service: &str) -> ServingStatus {
+pub(super) async fn serving(grpc: SocketAddr, service: &str) -> ServingStatus {
     let mut client = HealthClient::new(channel(grpc).await.expect("it listens"));
     let request = HealthCheckRequest { service: service.to_owned() };
     client.check(request).await.expect("it is known").into_inner().status()
@@ -80,7 +80,7 @@ pub(crate) async fn get(grpc: SocketAddr, key: &str) -> Result<(), Status> {
 }
 
 /// Writes twenty keys, which is enough to write to nearly every shard.
-async fn puts_all(grpc: SocketAddr) {
+pub(super) async fn puts_all(grpc: SocketAddr) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     for number in 0..20 {
         // Retry, because a shard may be electing a leader.

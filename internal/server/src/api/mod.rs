@@ -9,6 +9,7 @@
 //! * `etcd`: the etcd v3 API of a cluster in etcd mode.
 //! * `admin`: the admin service.
 //! * `actuator`: health, build information and metrics.
+//! * `readiness`: the rule behind every readiness probe.
 //! * `memory`, `elements` and `decompress`: the memory that a call may use.
 //! * `traffic_gate`: rejects key/value calls while the node is degraded.
 //! * `middleware`: tracing, authentication and admission control, which run before all handlers.
@@ -37,6 +38,7 @@ mod kv;
 mod memory;
 mod middleware;
 mod operations;
+pub(crate) mod readiness;
 mod rest;
 mod status;
 #[cfg(test)]

@@ -9,7 +9,7 @@
 //! connections, stops the Raft groups, flushes the engines and closes the log.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -28,6 +28,7 @@ use super::readiness;
 use super::sharding::{cpu_meter, initial_layout, split_policy};
 use super::staging;
 use crate::access::Access;
+use crate::api::readiness::{DAMAGED, Readiness};
 use crate::api::{Member, Observer};
 use crate::backup::{Agent, BackupServer};
 use crate::cluster::{self, BackupPlan, NodeName};
@@ -75,9 +76,6 @@ const REPLACED: &str = "another data directory took over this node's name while 
 /// How often a standalone node polls its shards for readiness during startup.
 const READY_POLL: Duration = Duration::from_millis(2);
 
-/// The message for a node that is waiting for a restore to complete.
-const RESTORING: &str = "a backup is being restored into this cluster";
-
 /// Reasons why a node is not serving yet.
 const NOT_JOINED: &str = "this node has not reached all members of its cluster yet";
 const NO_METADATA: &str = "this node has not received the cluster metadata yet";
@@ -108,8 +106,9 @@ pub(super) struct Cluster {
     access: Arc<Access>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     stopping: CancellationToken,
-    /// True if the node was ready at the last check.
-    serves: AtomicBool,
+    readiness: Readiness,
+    /// True once the node has begun to open its replicas, which includes replaying their logs.
+    has_begun_opening: AtomicBool,
 }
 
 /// The staging directory for backup checkpoints. It is next to the staging directories for snapshot
@@ -201,7 +200,8 @@ impl Cluster {
             access: Arc::default(),
             tasks: Mutex::default(),
             stopping,
-            serves: AtomicBool::new(false),
+            readiness: Readiness::default(),
+            has_begun_opening: AtomicBool::new(false),
         })
     }
 
@@ -324,6 +324,7 @@ impl Cluster {
         let downtime =
             if config.count_downtime { node::Downtime::Counted } else { node::Downtime::Ignored };
 
+        self.has_begun_opening.store(true, Ordering::Release);
         let node = Node::start_with(
             downtime,
             directory.identity.is_etcd_mode,
@@ -377,8 +378,7 @@ impl Cluster {
         if formed.members.len() == 1 {
             // Wait until the node is ready. This is quick, because a single node does not wait for
             // peers.
-            while self.why_not_ready().is_some_and(|why| why != readiness::DAMAGED)
-                && self.failure().is_none()
+            while self.why_not_ready().is_some_and(|why| why != DAMAGED) && self.failure().is_none()
             {
                 sleep(READY_POLL).await;
             }
@@ -476,24 +476,22 @@ impl Cluster {
         }
     }
 
-    /// Returns why the node is not ready, or `None` if it is. [`readiness::LeaderCounts`] defines
-    /// the rule.
+    /// Returns why the node is not ready, or `None` if it is. [`Readiness`] defines the rule.
     pub(super) fn why_not_ready(&self) -> Option<String> {
         let (node, state) = match self.as_member() {
             Ok(member) => member,
             Err(why) => return Some(why),
         };
-        if let Some(why) = readiness::why_degraded(node) {
-            return Some(why);
-        }
-
-        if node.current_routes().iter().any(|route| route.is_restoring()) {
-            return Some(RESTORING.to_owned());
-        }
 
         let rejects_clients = self.config.security.dir.is_some() && !node.trusts_users();
-        let why = readiness::leader_counts(node, &state).why_not_ready(&self.serves);
+        let why = self.readiness.why_not_ready(node, &state);
         why.or_else(|| rejects_clients.then(|| USERS_UNCONFIRMED.to_owned()))
+    }
+
+    /// True if the node is replaying its log or catching up, for which no other node has to start.
+    pub(super) fn is_loading_data(&self) -> bool {
+        let is_opening = self.has_begun_opening.load(Ordering::Acquire) && self.node().is_none();
+        is_opening || self.readiness.is_receiving_data()
     }
 
     /// Returns the node and its cluster state, or the reason why the node is not a member.

@@ -1,12 +1,15 @@
 //! Runs a node as a process: sets up logging, the runtime and signal handling.
 
 mod signals;
+mod startup;
 mod watchdog;
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::try_join;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;
 use tokio::runtime;
@@ -130,9 +133,7 @@ async fn serve(
     watchdog: &Watchdog,
 ) -> Result<(), Error> {
     let mut server = Server::start_node(settings, metrics).await?;
-    // Notify systemd before joining, because an initial member may wait a long time for the others,
-    // and systemd would kill it.
-    notify_systemd(&[NotifyState::Ready]);
+    let startup = startup::complete(&server);
 
     let announce = |server: &Server, message: &str| {
         let config = &settings.base;
@@ -158,7 +159,7 @@ async fn serve(
         biased;
         () = wait_for_shutdown(&mut stop) => {}
         error = &mut broken => return give_up(server, error, watchdog).await,
-        joined = server.joined() => {
+        joined = try_join(server.joined(), startup.map(Ok)) => {
             if let Err(error) = joined {
                 watchdog.arm(time_limit(&settings.base), error.exit_code());
                 // Ignore a shutdown error, because nothing has been stored yet.
@@ -166,10 +167,20 @@ async fn serve(
                 return Err(error);
             }
 
-            announce(&server, "ready");
-            tokio::select! {
-                () = wait_for_shutdown(&mut stop) => {}
-                error = &mut broken => return give_up(server, error, watchdog).await,
+            // Only the log line waits for readiness without a time limit.
+            let announce_readiness = async {
+                startup::until_ready(&server).await;
+                announce(&server, "ready");
+                std::future::pending().await
+            };
+            let failure = tokio::select! {
+                biased;
+                failure = announce_readiness => failure,
+                () = wait_for_shutdown(&mut stop) => None,
+                error = &mut broken => Some(error),
+            };
+            if let Some(error) = failure {
+                return give_up(server, error, watchdog).await;
             }
         }
     }

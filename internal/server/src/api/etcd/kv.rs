@@ -39,6 +39,11 @@ impl Kv for EtcdService {
         let (request, call) = self.call(request)?;
         let op = if request.range_end.is_empty() { Rpc::Get } else { Rpc::Range };
 
+        // This is the request of `etcdctl endpoint health`, on which rolling restarts wait.
+        if request.key == b"health"[..] && request.range_end.is_empty() && !request.serializable {
+            self.check_ready()?;
+        }
+
         let read = async {
             validate::range(&request)?;
             self.read_range(&request, &call).await

@@ -72,7 +72,7 @@ use crate::node::ShardRoute;
 use crate::prelude::*;
 use crate::proto::etcd::etcdserverpb::ResponseHeader;
 use crate::router::Router;
-use crate::telemetry::{Subject, stages};
+use crate::telemetry::{Health, Subject, stages};
 
 /// A stream that requires a leader fails after this many election timeouts without one. An ordinary
 /// election is shorter, and so does not make every client reconnect.
@@ -88,13 +88,32 @@ pub(crate) struct EtcdService {
     member_id: u64,
     snapshots: snapshot::SnapshotQueue,
     passwords: Arc<PasswordChecker>,
+    /// The readiness that the probes report; `None` if the service has no port.
+    health: Option<Arc<Health>>,
 }
 
 impl EtcdService {
     /// Creates the handlers for the node that serves `api`.
     pub(crate) fn new(api: Api) -> Self {
         let snapshots = snapshot::SnapshotQueue::default();
-        Self { member_id: member_id(&api.0.node.id), snapshots, passwords: Arc::default(), api }
+        Self {
+            member_id: member_id(&api.0.node.id),
+            snapshots,
+            passwords: Arc::default(),
+            health: None,
+            api,
+        }
+    }
+
+    /// Fails unless the node is ready. In etcd, a linearizable read proves that a member has caught
+    /// up. Here a lagging node forwards the read, so health checks need this check too.
+    fn check_ready(&self) -> Result<(), Status> {
+        if self.health.as_ref().is_some_and(|health| health.why_not_ready().is_some()) {
+            return Err(Status::unavailable(
+                "the node is not ready; `kvstore health` shows the reason",
+            ));
+        }
+        Ok(())
     }
 
     /// Splits a request into its message and its context. Fails if the node is stopping or degraded.

@@ -52,7 +52,8 @@ impl EtcdPort {
         cors: &Cors,
         host: &str,
     ) -> (Self, Self) {
-        let service = EtcdService::new(api.clone());
+        let service =
+            EtcdService { health: Some(Arc::clone(&health)), ..EtcdService::new(api.clone()) };
         let calls = CallCounts::new();
         let exporter = Arc::new(Exporter::new(service.clone(), calls.clone()));
 

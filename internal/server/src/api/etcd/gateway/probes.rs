@@ -168,10 +168,14 @@ fn check_liveness(service: &EtcdService) -> Result<(), String> {
     }
 }
 
-/// Reads the current revision as a client would, so a degraded node fails.
+/// Reads the current revision as a client would, so a degraded node fails. A linearizable read also
+/// needs the node to be ready.
 async fn read(service: &EtcdService, freshness: Freshness) -> Result<(), String> {
     let read = async {
         service.api.check_serving().map_err(to_status)?;
+        if freshness == Freshness::Linearizable {
+            service.check_ready()?;
+        }
         service
             .unchecked_router()
             .etcd_revisions(freshness, service.deadline())

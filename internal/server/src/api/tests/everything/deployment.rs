@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::api::readiness::Readiness;
 use crate::api::{self, AdminApi, Api, Member, Observer, Operations};
 use crate::backup::{self, Agent};
 use crate::budget::{Account, Budget, ClientId};
@@ -40,6 +41,7 @@ pub(super) struct Services {
     pub(super) router: Router,
     pub(super) member: Arc<Member>,
     pub(super) agent: Agent,
+    pub(super) readiness: Arc<Readiness>,
     /// The memory budget for clients, deliberately so small that reads have to wait for each other.
     pub(super) memory: Arc<Account>,
     stopping: CancellationToken,
@@ -169,6 +171,7 @@ impl Deployment {
             api,
             router,
             member,
+            readiness: Arc::default(),
             agent,
             stopping,
         };

@@ -92,6 +92,13 @@ fn clock_correction_that_counts_as_downtime_is_found() {
 
 #[test]
 #[ignore = "long"]
+fn node_that_is_ready_without_its_data_is_found() {
+    let run = |seed| run_with(seed, Full, Vec::new);
+    assert_found_by(Bug::ReadyBeforeCatchUp, run, 1, &["is ready with"]);
+}
+
+#[test]
+#[ignore = "long"]
 fn outdated_guess_of_the_time_is_found() {
     let run = |seed| run_with(seed, WrongClocks, Vec::new);
     assert_found_by(Bug::OutdatedGuess, run, 3, &["expire early"]);

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use super::Check;
 use super::client::Client;
 use super::resharding::{Absence, AimedFault};
+use super::rolling_restart::{await_ready, committed_indexes};
 use super::run::eventually;
 use super::world::World;
 use crate::api::ClusterAdmin as _;
@@ -51,6 +52,7 @@ enum Phase {
     Renew,
     Upgrade,
     GrayFailure,
+    RollingRestart,
     Overload,
 }
 
@@ -65,6 +67,7 @@ impl Phase {
             Self::Renew => "phase: renew",
             Self::Upgrade => "phase: upgrade",
             Self::GrayFailure => "phase: gray failure",
+            Self::RollingRestart => "phase: rolling restart",
             Self::Overload => "phase: overload",
         }
     }
@@ -100,7 +103,8 @@ impl<'a> Operator<'a> {
             return Box::pin(self.reshard_repeatedly(script)).await;
         }
         if extent.is_etcd() {
-            let phases = [Standalone, GrowToThree, GrowToFive, Shrink, Renew];
+            let phases =
+                [Standalone, GrowToThree, GrowToFive, Shrink, Renew, Phase::RollingRestart];
             for phase in if extent == Extent::Etcd { &phases[..] } else { &phases[..3] } {
                 self.run_phase(*phase).await?;
             }
@@ -120,7 +124,7 @@ impl<'a> Operator<'a> {
 
         // Runs with random clock jumps do not count downtime, so only the others can miscount it.
         let wrong_clocks_after = self.cluster.counts_downtime().then(|| self.world.pick(&phases));
-        for phase in phases.into_iter().chain([Phase::Overload]) {
+        for phase in phases.into_iter().chain([Phase::RollingRestart, Phase::Overload]) {
             self.run_phase(phase).await?;
             if wrong_clocks_after == Some(phase) || extent == Extent::WrongClocks {
                 Box::pin(self.restart_with_wrong_clocks()).await?;
@@ -160,6 +164,7 @@ impl<'a> Operator<'a> {
             Phase::Renew => self.renew().await?,
             Phase::Upgrade => self.upgrade().await?,
             Phase::GrayFailure => self.degrade_one().await?,
+            Phase::RollingRestart => Box::pin(self.restart_in_turn()).await?,
             Phase::Overload => self.overload().await?,
         }
         eventually(|| self.cluster.check_converged()).await?;
@@ -300,7 +305,8 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    /// Restarts each node with the new binary, and then raises the cluster version.
+    /// Restarts each node with the new binary as soon as the previous node is ready, and then raises
+    /// the cluster version.
     pub(super) async fn upgrade(&mut self) -> Check {
         let nodes = self.cluster.present();
         let disturbed = self.world.pick(&nodes);
@@ -308,8 +314,10 @@ impl<'a> Operator<'a> {
             self.cluster.crash(node, true);
             self.cluster.upgrade(node);
             self.world.sleep_ms(1..200).await;
+            let committed = committed_indexes(self.cluster);
             self.nemesis.start(node).await;
             self.admit(node).await?;
+            await_ready(self.client, node, &committed).await?;
             if node == disturbed {
                 self.disturb().await;
             }

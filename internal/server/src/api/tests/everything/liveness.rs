@@ -64,7 +64,7 @@ impl Operator<'_> {
 }
 
 /// Checks that no node is degraded, and that the meta group tolerates a failure.
-fn check_healthy(cluster: &Cluster) -> Check {
+pub(super) fn check_healthy(cluster: &Cluster) -> Check {
     for (index, running) in cluster.all_running() {
         if let Some(reason) = running.node.degradation() {
             return Err(format!("node {index} is degraded, because {reason}"));

@@ -12,6 +12,7 @@
 //! | `client` | sends requests to random nodes, and retries them |
 //! | `deployment` | a simulated cluster (`node/sim`) with the API on each node |
 //! | `lifecycle`, `split`, `wrong_clocks` | the operator's phases, and the faults |
+//! | `rolling_restart` | restarts each node as soon as the previous node is ready |
 //! | `overload` | large writes on narrow links |
 //! | `resharding` | a separate lifecycle through 1, 4, 6, 2 and 1 shards |
 //! | `run` | one run from start to verdict |
@@ -35,6 +36,7 @@ mod lifecycle;
 mod liveness;
 mod overload;
 mod resharding;
+mod rolling_restart;
 mod run;
 mod slow_disks;
 mod split;
