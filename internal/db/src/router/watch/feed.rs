@@ -25,6 +25,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::READ_WITHIN;
 use super::index::Index;
+use super::large_changes::LargeChanges;
 use super::position::{Lookups, Position, checksum};
 use crate::budget::Account;
 use crate::error::{Error, Reason, Result};
@@ -73,6 +74,7 @@ pub(in crate::router) struct Hub {
     cache_bytes: AtomicUsize,
     pub(super) response_bytes_max: AtomicUsize,
     pub(super) lookups: Lookups,
+    pub(super) large_changes: LargeChanges,
 }
 
 /// The newest changes of a shard.
@@ -136,18 +138,24 @@ impl Default for Hub {
             cache_bytes: AtomicUsize::new(RECENT_BYTES),
             response_bytes_max: AtomicUsize::new(RESPONSE_BYTES),
             lookups: Lookups::default(),
+            large_changes: LargeChanges::default(),
         }
     }
 }
 
 impl Hub {
-    /// Scales the default size of the change buffers to this node's memory.
+    /// Scales the change buffers, responses and concurrent reads to this node's memory.
     pub(in crate::router) fn limit_cache(&self, scale: impl FnOnce(usize) -> usize) {
         let cache_bytes = scale(RECENT_BYTES);
         self.cache_bytes.store(cache_bytes, Ordering::Relaxed);
 
         let response_bytes = cache_bytes.saturating_mul(RESPONSE_BYTES / RECENT_BYTES);
         self.response_bytes_max.store(response_bytes.max(RESPONSE_BYTES_MIN), Ordering::Relaxed);
+
+        // Each read may briefly hold two copies of the largest change.
+        let readers = (cache_bytes / (RECENT_BYTES / READERS_MAX)).max(1);
+        self.turns.forget_permits(self.turns.available_permits().saturating_sub(readers));
+        self.lookups.limit_reads(readers);
     }
 
     /// Removes the feeds and positions of other layouts.
@@ -310,7 +318,7 @@ impl Feed {
     /// Decodes `changes` and appends them to the buffer, evicting the oldest changes if it is full.
     /// Returns the decoded changes.
     fn add(&self, changes: &Changes) -> Vec<Arc<Change>> {
-        let added: Vec<_> = decode(changes).into_iter().map(Arc::new).collect();
+        let added: Vec<_> = changes.rows.iter().map(Change::decode).map(Arc::new).collect();
         let mut recent = self.recent.write();
         recent.bytes += added.iter().map(|change| change.bytes).sum::<usize>();
         recent.changes.extend(added.iter().cloned());
@@ -340,10 +348,11 @@ impl RecentChanges {
     }
 }
 
-/// Decodes change log rows. A corrupt row makes watchers reset and rescan the state.
-pub(super) fn decode(changes: &Changes) -> Vec<Change> {
-    static NEXT_ID: AtomicU64 = AtomicU64::new(0);
-    let decode = |row: &Bytes| {
+impl Change {
+    /// Decodes a change log row. A corrupt row makes watchers reset and rescan the state.
+    pub(super) fn decode(row: &Bytes) -> Self {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+
         let events = decode_events(row);
         if events.is_none() {
             logging::error!("corrupt change log record; watchers must read their keys again");
@@ -353,9 +362,8 @@ pub(super) fn decode(changes: &Changes) -> Vec<Change> {
         let events = events.unwrap_or_default();
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
         let etcd = EtcdEvents { row: row.clone(), decoded: OnceLock::new() };
-        Change { id, events, is_reset, bytes: row.len(), checksum: checksum(row), etcd }
-    };
-    changes.rows.iter().map(decode).collect()
+        Self { id, events, is_reset, bytes: row.len(), checksum: checksum(row), etcd }
+    }
 }
 
 impl Router {

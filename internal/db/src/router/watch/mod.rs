@@ -31,6 +31,7 @@ pub(crate) mod filter;
 #[cfg(any(test, feature = "testing"))]
 pub(super) mod fuzzing;
 mod index;
+mod large_changes;
 mod position;
 mod token;
 mod update;
@@ -47,7 +48,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 pub use self::etcd::{EventBatch, WatchId, WatchOptions, WatchSet, WatchSetUpdate, is_transient};
 pub(super) use self::feed::Hub;
-use self::feed::{ChangeList, Feed, decode};
+use self::feed::{ChangeList, Feed};
 pub use self::filter::Filter;
 use self::index::Registration;
 pub(super) use self::position::Position;
@@ -555,6 +556,10 @@ impl Cursor {
         let shard = self.shard;
         let next = self.next;
         let read = Box::pin(router.with_read_permit(account, move |router| async move {
+            if let Some(changes) = router.hub.large_changes.get(shard, next) {
+                return Ok(Some(changes));
+            }
+
             let read = |freshness| router.changes_of(slices, shard, next, freshness, READ_WITHIN);
             let stale = read(Freshness::Stale).await?;
 
@@ -563,12 +568,13 @@ impl Cursor {
                 Some(changes) => changes.rows.is_empty(),
                 None => stale.next <= next,
             };
-            if is_lagging { read(Freshness::Linearizable).await } else { Ok(stale) }
-        }));
-        let ShardChanges { changes, .. } = read.await?;
+            let ShardChanges { changes, .. } =
+                if is_lagging { read(Freshness::Linearizable).await? } else { stale };
 
-        // An empty list would mark the cursor as caught up, and it would skip to the feed's position.
-        let changes = changes.filter(|changes| !changes.rows.is_empty());
-        Ok(changes.map(|changes| decode(&changes).into_iter().map(Arc::new).collect()))
+            // An empty list would mark the cursor as caught up, and it would skip to the feed's position.
+            let changes = changes.filter(|changes| !changes.rows.is_empty());
+            Ok(changes.map(|changes| router.hub.large_changes.decode(shard, &changes)))
+        }));
+        read.await
     }
 }

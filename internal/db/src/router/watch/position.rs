@@ -62,6 +62,11 @@ impl Default for Lookups {
 }
 
 impl Lookups {
+    /// Lowers the number of concurrent reads. Call this before the first lookup.
+    pub(super) fn limit_reads(&self, reads: usize) {
+        self.permits.forget_permits(self.permits.available_permits().saturating_sub(reads));
+    }
+
     /// Removes the positions of other layouts.
     pub(super) fn retain(&self, slices: ShardMap) {
         self.ends.lock().retain(|shard, _| slices.contains(*shard));

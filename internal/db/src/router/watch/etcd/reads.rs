@@ -1,13 +1,12 @@
 //! The reads of etcd watches: the revision at which they start, and old changes that the feed no
 //! longer has.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use super::super::READ_WITHIN;
-use super::super::feed::{ChangeList, decode};
+use super::super::feed::ChangeList;
 use crate::command::etcd::Revision;
 use crate::error::{Error, Kind, Result};
 use crate::prelude::*;
@@ -34,12 +33,16 @@ impl Router {
     pub(super) async fn old_changes(self, from: Revision) -> Result<OldChanges> {
         let read = self.with_read_permit(self.account.as_ref(), move |router| async move {
             let shard = router.etcd_shard().id();
+            if let Some(changes) = router.hub.large_changes.get(shard, from) {
+                return Ok(OldChanges::Found(changes));
+            }
+
             let read = router
                 .changes_of(router.slices(), shard, from, Freshness::Stale, READ_WITHIN)
                 .await?;
             match read.changes.filter(|changes| !changes.rows.is_empty()) {
                 Some(changes) => {
-                    Ok(OldChanges::Found(decode(&changes).into_iter().map(Arc::new).collect()))
+                    Ok(OldChanges::Found(router.hub.large_changes.decode(shard, &changes)))
                 }
                 // The replica is behind the one that the feed reads.
                 None if read.next <= from => Ok(OldChanges::Unavailable),
