@@ -1534,10 +1534,11 @@ _in_flight""
 id (	"7
 DeleteTokenResponse
 \x07deleted (\b
-\x07pending (	"F
+\x07pending (	"Y
 GetClusterHealthRequest
 	all_links (\b
-recommend_shards (\b"®
+recommend_shards (\b
+	check_lag (\b"Ã
 GetClusterHealthResponse+
 nodes (\v2.kvstore.admin.v1.NodeHealth
 split_cancellation (	5
@@ -1546,7 +1547,8 @@ _in_flight""
 shards (\r0
 
 resharding (\v2.kvstore.admin.v1.Resharding=
-recommendation\x07 (\v2%.kvstore.admin.v1.ShardRecommendation"
+recommendation\x07 (\v2%.kvstore.admin.v1.ShardRecommendation
+\vlag_checked\b (\b"
 
 Resharding
 shards (\r2
@@ -1558,7 +1560,7 @@ key_groups (\v2.kvstore.admin.v1.KeyGroupRule\r
 	_progress"5
 ShardRecommendation
 shards (\r
-reason (	"
+reason (	"¯
 
 NodeHealth
 
@@ -1574,7 +1576,9 @@ NodeHealth
 \betcd_url
  (	)
 links\v (\v2.kvstore.admin.v1.PeerLink
-no_replica_reason\f (	B
+no_replica_reason\f (	
+lagging_shards\r (\r
+\fmeta_lagging (\bB
 \r_sync_secondsB
 _apply_delay_secondsB\x1B
 _scheduling_delay_seconds"_

@@ -252,8 +252,8 @@ type Alarm struct {
 	// A stable identifier: no_leader, at_risk, read_only, disk_full, disk_filling, slow_disk, behind,
 	// damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
 	// certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded,
-	// many_leases, restore_point_late, index_mismatch, commits_stalled, replica_stalled, bad_link or
-	// backup_target_shared. Later releases may add more.
+	// many_leases, restore_point_late, index_mismatch, commits_stalled, replica_stalled, bad_link,
+	// backup_target_shared or other_cluster. Later releases may add more.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// "page" (act now) or "warn" (act within days).
 	Severity string `protobuf:"bytes,2,opt,name=severity,proto3" json:"severity,omitempty"`
@@ -7842,8 +7842,11 @@ type GetClusterHealthRequest struct {
 	AllLinks bool `protobuf:"varint,1,opt,name=all_links,json=allLinks,proto3" json:"all_links,omitempty"`
 	// Whether to return a recommended shard count, which may need requests to other nodes.
 	RecommendShards bool `protobuf:"varint,2,opt,name=recommend_shards,json=recommendShards,proto3" json:"recommend_shards,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Whether to find the voters that lag behind their groups. The node queries every voter, and
+	// gives each a second to catch up.
+	CheckLag      bool `protobuf:"varint,3,opt,name=check_lag,json=checkLag,proto3" json:"check_lag,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetClusterHealthRequest) Reset() {
@@ -7890,6 +7893,13 @@ func (x *GetClusterHealthRequest) GetRecommendShards() bool {
 	return false
 }
 
+func (x *GetClusterHealthRequest) GetCheckLag() bool {
+	if x != nil {
+		return x.CheckLag
+	}
+	return false
+}
+
 // The health of all members.
 type GetClusterHealthResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -7908,8 +7918,11 @@ type GetClusterHealthResponse struct {
 	// A better shard count. Absent without `recommend_shards`, during a resharding, and if the
 	// observed requests would not gain from another count.
 	Recommendation *ShardRecommendation `protobuf:"bytes,7,opt,name=recommendation,proto3" json:"recommendation,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Whether the lag of the voters was checked. False without `check_lag`, and in releases up to
+	// 0.5.0.
+	LagChecked    bool `protobuf:"varint,8,opt,name=lag_checked,json=lagChecked,proto3" json:"lag_checked,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetClusterHealthResponse) Reset() {
@@ -7989,6 +8002,13 @@ func (x *GetClusterHealthResponse) GetRecommendation() *ShardRecommendation {
 		return x.Recommendation
 	}
 	return nil
+}
+
+func (x *GetClusterHealthResponse) GetLagChecked() bool {
+	if x != nil {
+		return x.LagChecked
+	}
+	return false
 }
 
 // A running change of the shard count.
@@ -8161,8 +8181,13 @@ type NodeHealth struct {
 	// A human-readable reason why the node holds no replica of any shard. Empty if it holds one, or
 	// is draining, leaving or lost.
 	NoReplicaReason string `protobuf:"bytes,12,opt,name=no_replica_reason,json=noReplicaReason,proto3" json:"no_replica_reason,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The numbers of the shards whose voter on this node lags or does not respond, so that a quorum
+	// cannot rely on it. Empty without `check_lag`.
+	LaggingShards []uint32 `protobuf:"varint,13,rep,packed,name=lagging_shards,json=laggingShards,proto3" json:"lagging_shards,omitempty"`
+	// Whether the same is true of the node's voter in the meta group.
+	MetaLagging   bool `protobuf:"varint,14,opt,name=meta_lagging,json=metaLagging,proto3" json:"meta_lagging,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeHealth) Reset() {
@@ -8277,6 +8302,20 @@ func (x *NodeHealth) GetNoReplicaReason() string {
 		return x.NoReplicaReason
 	}
 	return ""
+}
+
+func (x *NodeHealth) GetLaggingShards() []uint32 {
+	if x != nil {
+		return x.LaggingShards
+	}
+	return nil
+}
+
+func (x *NodeHealth) GetMetaLagging() bool {
+	if x != nil {
+		return x.MetaLagging
+	}
+	return false
 }
 
 // The network link from a node to another member, as that node measures it.
@@ -11720,10 +11759,11 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\"I\n" +
 	"\x13DeleteTokenResponse\x12\x18\n" +
 	"\adeleted\x18\x01 \x01(\bR\adeleted\x12\x18\n" +
-	"\apending\x18\x02 \x03(\tR\apending\"a\n" +
+	"\apending\x18\x02 \x03(\tR\apending\"~\n" +
 	"\x17GetClusterHealthRequest\x12\x1b\n" +
 	"\tall_links\x18\x01 \x01(\bR\ballLinks\x12)\n" +
-	"\x10recommend_shards\x18\x02 \x01(\bR\x0frecommendShards\"\x84\x03\n" +
+	"\x10recommend_shards\x18\x02 \x01(\bR\x0frecommendShards\x12\x1b\n" +
+	"\tcheck_lag\x18\x03 \x01(\bR\bcheckLag\"\xa5\x03\n" +
 	"\x18GetClusterHealthResponse\x122\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x1c.kvstore.admin.v1.NodeHealthR\x05nodes\x12-\n" +
 	"\x12split_cancellation\x18\x02 \x01(\tR\x11splitCancellation\x12C\n" +
@@ -11733,7 +11773,9 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"resharding\x18\x06 \x01(\v2\x1c.kvstore.admin.v1.ReshardingR\n" +
 	"resharding\x12M\n" +
-	"\x0erecommendation\x18\a \x01(\v2%.kvstore.admin.v1.ShardRecommendationR\x0erecommendation\"\xbf\x01\n" +
+	"\x0erecommendation\x18\a \x01(\v2%.kvstore.admin.v1.ShardRecommendationR\x0erecommendation\x12\x1f\n" +
+	"\vlag_checked\x18\b \x01(\bR\n" +
+	"lagChecked\"\xbf\x01\n" +
 	"\n" +
 	"Resharding\x12\x16\n" +
 	"\x06shards\x18\x01 \x01(\rR\x06shards\x12=\n" +
@@ -11745,7 +11787,7 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\t_progress\"E\n" +
 	"\x13ShardRecommendation\x12\x16\n" +
 	"\x06shards\x18\x01 \x01(\rR\x06shards\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x9b\x04\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xe5\x04\n" +
 	"\n" +
 	"NodeHealth\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
@@ -11760,7 +11802,9 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\betcd_url\x18\n" +
 	" \x01(\tR\aetcdUrl\x120\n" +
 	"\x05links\x18\v \x03(\v2\x1a.kvstore.admin.v1.PeerLinkR\x05links\x12*\n" +
-	"\x11no_replica_reason\x18\f \x01(\tR\x0fnoReplicaReasonB\x0f\n" +
+	"\x11no_replica_reason\x18\f \x01(\tR\x0fnoReplicaReason\x12%\n" +
+	"\x0elagging_shards\x18\r \x03(\rR\rlaggingShards\x12!\n" +
+	"\fmeta_lagging\x18\x0e \x01(\bR\vmetaLaggingB\x0f\n" +
 	"\r_sync_secondsB\x16\n" +
 	"\x14_apply_delay_secondsB\x1b\n" +
 	"\x19_scheduling_delay_seconds\"~\n" +

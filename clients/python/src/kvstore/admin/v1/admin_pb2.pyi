@@ -147,8 +147,8 @@ class Alarm(google.protobuf.message.Message):
     """A stable identifier: no_leader, at_risk, read_only, disk_full, disk_filling, slow_disk, behind,
     damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
     certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded,
-    many_leases, restore_point_late, index_mismatch, commits_stalled, replica_stalled, bad_link or
-    backup_target_shared. Later releases may add more.
+    many_leases, restore_point_late, index_mismatch, commits_stalled, replica_stalled, bad_link,
+    backup_target_shared or other_cluster. Later releases may add more.
     """
     severity: builtins.str
     """"page" (act now) or "warn" (act within days)."""
@@ -3474,17 +3474,23 @@ class GetClusterHealthRequest(google.protobuf.message.Message):
 
     ALL_LINKS_FIELD_NUMBER: builtins.int
     RECOMMEND_SHARDS_FIELD_NUMBER: builtins.int
+    CHECK_LAG_FIELD_NUMBER: builtins.int
     all_links: builtins.bool
     """Whether to return the links of all members. By default, only the responding node's are returned."""
     recommend_shards: builtins.bool
     """Whether to return a recommended shard count, which may need requests to other nodes."""
+    check_lag: builtins.bool
+    """Whether to find the voters that lag behind their groups. The node queries every voter, and
+    gives each a second to catch up.
+    """
     def __init__(
         self,
         *,
         all_links: builtins.bool = ...,
         recommend_shards: builtins.bool = ...,
+        check_lag: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["all_links", b"all_links", "recommend_shards", b"recommend_shards"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["all_links", b"all_links", "check_lag", b"check_lag", "recommend_shards", b"recommend_shards"]) -> None: ...
 
 global___GetClusterHealthRequest = GetClusterHealthRequest
 
@@ -3501,12 +3507,17 @@ class GetClusterHealthResponse(google.protobuf.message.Message):
     SHARDS_FIELD_NUMBER: builtins.int
     RESHARDING_FIELD_NUMBER: builtins.int
     RECOMMENDATION_FIELD_NUMBER: builtins.int
+    LAG_CHECKED_FIELD_NUMBER: builtins.int
     split_cancellation: builtins.str
     """A human-readable reason why the last split was cancelled. Empty once another split has begun."""
     etcd_mode: builtins.bool
     """Whether the cluster is in etcd mode."""
     shards: builtins.int
     """The current number of shards. Releases up to 0.4.0 report 0."""
+    lag_checked: builtins.bool
+    """Whether the lag of the voters was checked. False without `check_lag`, and in releases up to
+    0.5.0.
+    """
     @property
     def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NodeHealth]:
         """The members, ordered by id. Empty until the responding node has joined its cluster."""
@@ -3535,9 +3546,10 @@ class GetClusterHealthResponse(google.protobuf.message.Message):
         shards: builtins.int = ...,
         resharding: global___Resharding | None = ...,
         recommendation: global___ShardRecommendation | None = ...,
+        lag_checked: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["pending_split", b"pending_split", "recommendation", b"recommendation", "resharding", b"resharding"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["etcd_mode", b"etcd_mode", "nodes", b"nodes", "pending_split", b"pending_split", "recommendation", b"recommendation", "resharding", b"resharding", "shards", b"shards", "split_cancellation", b"split_cancellation"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["etcd_mode", b"etcd_mode", "lag_checked", b"lag_checked", "nodes", b"nodes", "pending_split", b"pending_split", "recommendation", b"recommendation", "resharding", b"resharding", "shards", b"shards", "split_cancellation", b"split_cancellation"]) -> None: ...
 
 global___GetClusterHealthResponse = GetClusterHealthResponse
 
@@ -3625,6 +3637,8 @@ class NodeHealth(google.protobuf.message.Message):
     ETCD_URL_FIELD_NUMBER: builtins.int
     LINKS_FIELD_NUMBER: builtins.int
     NO_REPLICA_REASON_FIELD_NUMBER: builtins.int
+    LAGGING_SHARDS_FIELD_NUMBER: builtins.int
+    META_LAGGING_FIELD_NUMBER: builtins.int
     id: builtins.str
     """The node's id."""
     reachable: builtins.bool
@@ -3651,10 +3665,18 @@ class NodeHealth(google.protobuf.message.Message):
     """A human-readable reason why the node holds no replica of any shard. Empty if it holds one, or
     is draining, leaving or lost.
     """
+    meta_lagging: builtins.bool
+    """Whether the same is true of the node's voter in the meta group."""
     @property
     def links(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PeerLink]:
         """The node's links to the other members, ordered by peer. For a node other than the responding
         one, empty without all_links, if the node is unreachable, and below cluster version 5.
+        """
+
+    @property
+    def lagging_shards(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """The numbers of the shards whose voter on this node lags or does not respond, so that a quorum
+        cannot rely on it. Empty without `check_lag`.
         """
 
     def __init__(
@@ -3672,9 +3694,11 @@ class NodeHealth(google.protobuf.message.Message):
         etcd_url: builtins.str = ...,
         links: collections.abc.Iterable[global___PeerLink] | None = ...,
         no_replica_reason: builtins.str = ...,
+        lagging_shards: collections.abc.Iterable[builtins.int] | None = ...,
+        meta_lagging: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds", "_scheduling_delay_seconds", b"_scheduling_delay_seconds", "_sync_seconds", b"_sync_seconds", "apply_delay_seconds", b"apply_delay_seconds", "scheduling_delay_seconds", b"scheduling_delay_seconds", "sync_seconds", b"sync_seconds"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds", "_scheduling_delay_seconds", b"_scheduling_delay_seconds", "_sync_seconds", b"_sync_seconds", "apply_delay_seconds", b"apply_delay_seconds", "cordoned", b"cordoned", "degradation", b"degradation", "degradation_text", b"degradation_text", "disk_full", b"disk_full", "etcd_url", b"etcd_url", "id", b"id", "links", b"links", "no_replica_reason", b"no_replica_reason", "reachable", b"reachable", "scheduling_delay_seconds", b"scheduling_delay_seconds", "sync_seconds", b"sync_seconds"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds", "_scheduling_delay_seconds", b"_scheduling_delay_seconds", "_sync_seconds", b"_sync_seconds", "apply_delay_seconds", b"apply_delay_seconds", "cordoned", b"cordoned", "degradation", b"degradation", "degradation_text", b"degradation_text", "disk_full", b"disk_full", "etcd_url", b"etcd_url", "id", b"id", "lagging_shards", b"lagging_shards", "links", b"links", "meta_lagging", b"meta_lagging", "no_replica_reason", b"no_replica_reason", "reachable", b"reachable", "scheduling_delay_seconds", b"scheduling_delay_seconds", "sync_seconds", b"sync_seconds"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_apply_delay_seconds", b"_apply_delay_seconds"]) -> typing.Literal["apply_delay_seconds"] | None: ...
     @typing.overload
