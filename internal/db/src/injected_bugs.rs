@@ -174,7 +174,10 @@ pub enum Bug {
     /// A restore discards the request ids of the backup.
     DroppedRequestIds,
     /// A leader removes a voter although no majority of the remaining voters is responding.
+    /// Implies [`Self::UncheckedMove`].
     RemovalWithoutQuorum,
+    /// A leader that steps down never completes the purge that it has postponed.
+    AbandonedPurge,
     /// A corrupt replica is retired although no other replica is verified to be intact.
     UnverifiedSource,
     /// A move replaces a healthy voter with a copy of the leader, without comparing the replicas.

@@ -45,6 +45,8 @@ mod invariants;
 #[cfg(test)]
 mod jitter;
 #[cfg(test)]
+mod log_retention;
+#[cfg(test)]
 mod metadata;
 #[cfg(test)]
 mod moves;

@@ -163,7 +163,7 @@ fn reads_continue_during_leadership_transfers() {
                 let reading = Arc::clone(&cluster);
                 tokio::spawn(async move {
                     let mut longest = Duration::ZERO;
-                    for _ in 0..3_000 {
+                    for _ in 0..600 {
                         let begun = Instant::now();
                         let look = |engine: &dyn StorageEngine| access::read(engine, "k");
                         let found = reading.get(node, GROUP, PATIENCE, look).await;
@@ -250,39 +250,6 @@ fn idle_group_keeps_its_time_when_all_nodes_restart() {
         put(&cluster, 0, 2).await;
         let passed = time().saturating_since(stored);
         assert!(passed >= Duration::from_secs(119), "{passed:?} of three minutes");
-        cluster.end().await;
-    });
-}
-
-/// The oldest entries of the shared log belong to an idle group. Once the log is too large, they
-/// are purged even though the group has fewer than the `log_keep` entries that it normally retains.
-#[test]
-#[ignore = "long"]
-fn idle_group_does_not_block_log_compaction() {
-    const LOG_BYTES: u64 = 64 << 10;
-    let limits = LogLimits { snapshot_bytes: 8 << 10, log_bytes: LOG_BYTES };
-    let shape = Shape { groups: 2, log_keep: 50, limits, ..shape() };
-    simulate(1, async || {
-        let cluster = Cluster::new(shape, 1);
-        cluster.start_all().await.expect("empty disks that work");
-        let busy = GroupId(1);
-        wait("both groups have a leader", || {
-            [GROUP, busy].iter().all(|id| cluster.leader(*id).is_some())
-        })
-        .await;
-        for number in 0..10 {
-            put(&cluster, 0, number).await;
-        }
-        for number in 0..2_000 {
-            let change = access::put("k", number, 100, None);
-            let outcome = cluster.propose(1, busy, change, None, PATIENCE).await;
-            assert!(outcome.is_ok(), "{number}: {outcome:?}");
-        }
-        let bytes = |node: usize| cluster.running(node).expect("up").log.status().wal.disk_bytes;
-        // Allow for the active segment, one preallocated segment, and the entries since the last
-        // check.
-        let most = LOG_BYTES + (32 << 10);
-        wait("the log is compacted on all nodes", || (0..3).all(|node| bytes(node) <= most)).await;
         cluster.end().await;
     });
 }

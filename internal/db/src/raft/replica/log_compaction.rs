@@ -6,7 +6,15 @@
 use std::collections::BTreeSet;
 
 use super::{Replica, ReplicaId, Status, TypeConfig};
+use crate::injected_bugs::{self, Bug};
 use crate::raft::blocking::blocking;
+
+/// The highest index that openraft was requested to purge, and the term of that request.
+#[derive(Default)]
+pub(super) struct PurgeRequest {
+    index: u64,
+    term: u64,
+}
 
 impl Replica {
     /// Takes a snapshot, so that the entries it covers can be purged.
@@ -79,11 +87,36 @@ impl Replica {
         let unneeded = snapshot.saturating_sub(keep);
         let unneeded = unneeded.min(self.snapshot_recipients_index(unneeded));
         let upto = unneeded.max(index.min(snapshot));
-        if upto > purged
-            && let Err(fatal) = raft.trigger().purge_log(upto).await
-        {
+        if upto <= purged {
+            return;
+        }
+
+        if self.renews_abandoned_purge(upto) {
+            self.snapshot().await;
+        } else if let Err(fatal) = raft.trigger().purge_log(upto).await {
             logging::error!(group = %self.group, %fatal, "failed to compact the log");
         }
+    }
+
+    /// Records a request to purge up to `index`, and returns true if it needs a new snapshot.
+    ///
+    /// A leader postpones a purge while it is sending the entries. If it then steps down, openraft
+    /// ignores repeated requests, and resumes the purge only after a newer snapshot. An idle group
+    /// would never take one, and would pin all later segments of the shared log.
+    fn renews_abandoned_purge(&self, index: u64) -> bool {
+        let term = self.with_metrics(|metrics| metrics.current_term);
+        let has_new_entries = self.with_metrics(|metrics| metrics.last_applied > metrics.snapshot);
+
+        let mut last = self.last_purge.lock();
+        if index > last.index {
+            *last = PurgeRequest { index, term };
+        }
+
+        let is_abandoned = term > last.term && has_new_entries;
+        if is_abandoned {
+            last.term = term;
+        }
+        is_abandoned && !injected_bugs::is(Bug::AbandonedPurge)
     }
 
     /// Compacts a large log that has never been purged, so that a new replica receives a snapshot

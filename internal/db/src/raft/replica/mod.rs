@@ -188,6 +188,7 @@ pub struct Replica {
     health: Arc<OnceLock<Arc<HealthTable>>>,
     /// When this replica last rejected entries or a snapshot for lack of disk space.
     rejected_data_at: Mutex<Option<Instant>>,
+    last_purge: Mutex<log_compaction::PurgeRequest>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -345,6 +346,7 @@ impl Replica {
             leaders_seen: AtomicU64::new(0),
             health: Arc::default(),
             rejected_data_at: Mutex::default(),
+            last_purge: Mutex::default(),
             tasks: Mutex::default(),
         }
     }
