@@ -109,4 +109,5 @@ fn needs_check(node: &Node, leader: &Replica, state: &ClusterState, shard: &Shar
         && shard.voters.len() > 1
         && state.has_capability(Capability::ConsistencyChecks)
         && !injected_bugs::is(Bug::UncheckedMove)
+        && !injected_bugs::is(Bug::RemovalWithoutQuorum)
 }

@@ -87,6 +87,9 @@ async fn shrink_right_after_losing(lost: usize) -> bool {
 fn shards_shrink_safely_right_after_a_node_is_lost() {
     let arrives = |lost| simulate(1, async || shrink_right_after_losing(lost).await);
     assert!((0..3).all(arrives));
+
+    // The failure is detected during the move's consistency check, which would hide the bug.
+    assert!(injected_bugs::with(Bug::UncheckedMove, || (0..3).all(arrives)));
     assert!(!injected_bugs::with(Bug::RemovalWithoutQuorum, || (0..3).all(arrives)));
 }
 
