@@ -193,7 +193,7 @@ pub struct Cluster {
     /// The disk reserve of the nodes that start from now on.
     pub(super) disk_free_min: AtomicU64,
     /// A node that starts with this many bytes of memory. The other nodes have plenty.
-    pub(super) small_node: Mutex<Option<(NodeIndex, u64)>>,
+    pub small_node: Mutex<Option<(NodeIndex, u64)>>,
     /// Called for each node that starts.
     started: OnceLock<OnStart>,
     /// The cleanup tasks that stop whatever is still running of each crashed node.

@@ -55,14 +55,14 @@ fn torn_batch_at_the_split_is_found() {
 #[test]
 #[ignore = "long"]
 fn torn_snapshot_at_the_split_is_found() {
-    assert_found(Bug::TornSnapshotAtSplit, UntilSplit, 19, &["in a BatchGet"]);
+    assert_found(Bug::TornSnapshotAtSplit, UntilSplit, 27, &["in a BatchGet"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn read_that_ignores_later_locks_is_found() {
     let run = |seed| run_with(seed, Full, workloads::of_causality);
-    assert_found_by(Bug::IgnoredLaterLocks, run, 5, &["ahead of its twin"]);
+    assert_found_by(Bug::IgnoredLaterLocks, run, 6, &["ahead of its twin"]);
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn assert_restore_point_differs(bug: Bug, known_seed: u64) {
 #[test]
 #[ignore = "long"]
 fn restore_point_without_locked_keys_is_found() {
-    assert_restore_point_differs(Bug::UnexportedLocks, 1);
+    assert_restore_point_differs(Bug::UnexportedLocks, 2);
 }
 
 #[test]
@@ -198,13 +198,13 @@ fn index_entry_that_outlives_its_document_is_found() {
 #[test]
 #[ignore = "long"]
 fn index_backfill_that_skips_a_key_is_found() {
-    assert_found_by(Bug::SkippedBackfillKey, run_indexes, 3, &["differs from its scan"]);
+    assert_found_by(Bug::SkippedBackfillKey, run_indexes, 4, &["differs from its scan"]);
 }
 
 #[test]
 #[ignore = "long"]
 fn index_order_without_committed_intents_is_found() {
-    assert_found_by(Bug::UnorderedIntents, run_indexes, 2, &["differs from its scan"]);
+    assert_found_by(Bug::UnorderedIntents, run_indexes, 4, &["differs from its scan"]);
 }
 
 #[test]

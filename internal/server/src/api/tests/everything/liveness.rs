@@ -47,7 +47,25 @@ impl Operator<'_> {
         self.world.slowdown.set(slowdown);
         self.world.burst();
 
-        if self.world.one_in(2) { Box::pin(self.cut_one_link()).await } else { Ok(()) }
+        if self.world.one_in(2) {
+            Box::pin(self.cut_one_link()).await
+        } else {
+            Box::pin(self.lose_packets()).await
+        }
+    }
+
+    /// Makes one node lose a fifth of the packets that it sends under load. `node::sim::jitter`
+    /// checks where the leaders go.
+    async fn lose_packets(&mut self) -> Check {
+        let victim = self.nemesis.victim();
+        for peer in healthy_nodes(self.cluster, &[victim]) {
+            self.cluster.network.set_packet_loss(victim, peer, 20);
+        }
+
+        self.world.count("fault: packet loss");
+        self.world.sleep_ms(1_000..5_000).await;
+        self.cluster.network.heal();
+        eventually(|| check_healthy(self.cluster)).await
     }
 
     /// Cuts one link under load, and checks that all nodes keep serving.

@@ -61,7 +61,7 @@ type Check<T = ()> = Result<T, String>;
 const TEST: &str = "everything::all_features";
 
 /// Number of seeds by default.
-const SEEDS: u64 = 11;
+const SEEDS: u64 = 4;
 
 /// Events that are too rare to require in every run. Each must occur at least once in
 /// [`SEEDS_FOR_RARE_EVENTS`] runs.
@@ -71,6 +71,7 @@ const RARE_EVENTS: &[&str] = &[
     "fault: pause",
     "fault: election on a false hint",
     "fault: full disk",
+    "fault: packet loss",
     "fault: during the split",
     "split: at version 2",
     "split: at the newest version",

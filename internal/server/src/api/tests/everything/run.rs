@@ -21,7 +21,7 @@ use super::world::World;
 use super::{Check, resharding};
 use crate::cluster::{KeyGroups, ShardLayout, VersionGate as _};
 use crate::node::LogLimits;
-use crate::node::sim::{Invariants, Shape, panics, prefetched_rows, shape, simulate};
+use crate::node::sim::{Invariants, NodeIndex, Shape, panics, prefetched_rows, shape, simulate};
 use crate::shard::ChangeLogLimits;
 
 /// Interval at which conditions and Raft invariants are checked.
@@ -29,6 +29,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The replicas' state hashes are compared once in this many polling intervals.
 const POLLS_PER_HASH: u32 = 200;
+
+const SMALL_NODE_BYTES: u64 = 512 << 10;
 
 /// The rule of the runs that have key groups.
 pub(super) const KEY_GROUPS: KeyGroups = KeyGroups { delimiter: '/', segments: 2 };
@@ -73,6 +75,7 @@ pub(super) fn run_with(
         if has_crash_hints(seed) {
             deployment.cluster.enable_crash_hints(&deployment.cluster.random_lease_readers());
         }
+        *deployment.cluster.small_node.lock() = small_node(seed);
         deployment.cluster.start_all().await.expect("empty disks that work");
         let invariants = RefCell::new(Invariants::new(&deployment.cluster, &world.record));
         let client = Client::new(&world, &deployment, 0);
@@ -104,6 +107,13 @@ pub(super) fn run_with(
 /// without hints.
 fn has_crash_hints(seed: u64) -> bool {
     matches!(seed % 5, 0 | 3) && !crate::injected_bugs::is_any()
+}
+
+/// In every fourth seed, one of the first three nodes has so little memory that leaders execute
+/// ordinary commands before proposing them, and that the node streams its larger entries.
+fn small_node(seed: u64) -> Option<(NodeIndex, u64)> {
+    let node = usize::try_from(seed / 4 % 3).expect("a small number");
+    (seed % 4 == 1 && !crate::injected_bugs::is_any()).then_some((node, SMALL_NODE_BYTES))
 }
 
 /// True if the cluster of this seed is split with key groups.
