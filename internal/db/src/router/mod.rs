@@ -16,6 +16,8 @@
 //! Used by `api/`.
 
 mod advice;
+#[cfg(feature = "simulation")]
+mod auto_traits;
 pub(crate) mod batch;
 mod cover;
 pub(crate) mod delete_range;

@@ -10,6 +10,7 @@ use std::cell::Cell;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use linz::{Action, Answer, Outcome as Seen, STATES_MAX, Verdict, check};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -160,20 +161,26 @@ fn log_if_asked(start: Instant) {
 
 /// Runs `work` on a virtual clock. Fails if any task panics, for example on a broken invariant.
 pub fn simulate<T>(seed: u64, work: impl AsyncFnOnce() -> T) -> T {
+    let mut output = None;
+    run_to_completion(seed, Box::pin(async { output = Some(work().await) }));
+    output.expect("the work has completed")
+}
+
+/// Not generic, so that the runtime is compiled once instead of once for each test.
+fn run_to_completion(seed: u64, work: LocalBoxFuture<'_, ()>) {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime");
 
     let panics_before = panics();
-    let output = seeded(seed, || {
+    seeded(seed, || {
         runtime.block_on(async {
             log_if_asked(Instant::now());
-            work().await
-        })
+            work.await;
+        });
     });
 
     let has_panicked = panics() > panics_before;
     assert!(!has_panicked || crate::injected_bugs::is_any(), "seed {seed}: a task panicked");
-    output
 }
 
 #[test]

@@ -17,42 +17,45 @@ use crate::util::fs::sim::Operation;
 
 const GROUP: GroupId = GroupId(7);
 
-/// A log in a separate directory for each test of the suite.
-struct OnDisk {
-    cache_bytes: usize,
+/// What must live as long as a test uses its log.
+type Guard = Box<dyn Send + Sync>;
+
+/// Opens a log for each test of the suite. All logs share this type, because each instantiation of
+/// the suite is one huge function that is slow to optimize.
+struct Opener<'a>(&'a (dyn Fn() -> (Guard, GroupLog) + Sync));
+
+impl StoreBuilder<TypeConfig, GroupLog, Machine, Guard> for Opener<'_> {
+    async fn build(&self) -> Result<(Guard, GroupLog, Machine), StorageError<TypeConfig>> {
+        let (guard, log) = self.0();
+        Ok((guard, log, Machine::default()))
+    }
 }
 
-impl StoreBuilder<TypeConfig, GroupLog, Machine, (tempfile::TempDir, LogStore)> for OnDisk {
-    async fn build(
-        &self,
-    ) -> Result<((tempfile::TempDir, LogStore), GroupLog, Machine), StorageError<TypeConfig>> {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let cache_bytes = self.cache_bytes;
-        let options = LogOptions { cache_bytes, background: Background::Threads, ..small(5) };
-        let store = LogStore::open(Arc::new(RealFileSystem), dir.path().to_owned(), options);
-        let store = store.expect("opened");
-        let log = store.group(GROUP);
-        Ok(((dir, store), log, Machine::default()))
-    }
+/// Opens a log in a new directory.
+fn on_disk(cache_bytes: usize) -> (Guard, GroupLog) {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let options = LogOptions { cache_bytes, background: Background::Threads, ..small(5) };
+    let store = LogStore::open(Arc::new(RealFileSystem), dir.path().to_owned(), options);
+    let store = store.expect("opened");
+
+    let log = store.group(GROUP);
+    (Box::new((dir, store)), log)
 }
 
 #[test]
 #[ignore = "long"]
 fn suite_passes_on_the_real_file_system() {
-    passes_in(&mut Builder::new_multi_thread(), OnDisk { cache_bytes: 0 });
+    passes_in(&mut Builder::new_multi_thread(), Opener(&|| on_disk(0)));
 }
 
 #[test]
 fn suite_passes_when_all_is_read_from_memory() {
-    passes_in(Builder::new_current_thread().start_paused(true), OnDisk { cache_bytes: 1 << 20 });
+    passes_in(Builder::new_current_thread().start_paused(true), Opener(&|| on_disk(1 << 20)));
 }
 
-fn passes_in<B, G: Send + Sync>(runtime: &mut Builder, builder: B)
-where
-    B: StoreBuilder<TypeConfig, GroupLog, Machine, G>,
-{
+fn passes_in(runtime: &mut Builder, opener: Opener<'_>) {
     let runtime = runtime.worker_threads(2).enable_time().build().expect("a runtime");
-    runtime.block_on(Suite::test_all(builder)).expect("the suite passes");
+    runtime.block_on(Suite::test_all(opener)).expect("the suite passes");
 }
 
 /// A task that runs the log's syncs and segment maintenance in virtual time, until it is dropped.
@@ -76,27 +79,19 @@ impl Drop for Driver {
     }
 }
 
-/// A log on a simulated disk, which may already contain a log.
-struct Simulated {
-    fs: SimFileSystem,
-    /// A group of the existing log to remove and then reuse.
-    used: Option<GroupId>,
-}
-
-impl StoreBuilder<TypeConfig, GroupLog, Machine, Driver> for Simulated {
-    async fn build(&self) -> Result<(Driver, GroupLog, Machine), StorageError<TypeConfig>> {
-        let store = open(&self.fs.restart(3)).expect("opened");
-        if let Some(used) = self.used {
+/// Runs the suite on a simulated disk, which may already contain a log. `used` is a group of that
+/// log to remove and then reuse.
+fn passes_on(fs: &SimFileSystem, used: Option<GroupId>) {
+    let simulated = || -> (Guard, GroupLog) {
+        let store = open(&fs.restart(3)).expect("opened");
+        if let Some(used) = used {
             done(&store, store.forget(used)).expect("forgotten");
         }
-        let log = store.group(self.used.unwrap_or(GROUP));
-        Ok((Driver::start(store), log, Machine::default()))
-    }
-}
 
-fn passes_on(fs: &SimFileSystem, used: Option<GroupId>) {
-    let simulated = Simulated { fs: fs.clone(), used };
-    passes_in(Builder::new_current_thread().start_paused(true), simulated);
+        let log = store.group(used.unwrap_or(GROUP));
+        (Box::new(Driver::start(store)), log)
+    };
+    passes_in(Builder::new_current_thread().start_paused(true), Opener(&simulated));
 }
 
 #[test]

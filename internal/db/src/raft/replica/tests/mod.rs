@@ -42,7 +42,7 @@ const QUIESCE: Duration = Duration::from_millis(50);
 fn run<T>(scenario: impl Future<Output = T>) -> T {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime");
-    seeded(1, || runtime.block_on(scenario))
+    seeded(1, || runtime.block_on(futures::FutureExt::boxed_local(scenario)))
 }
 
 /// Runs the `violation` scenario, which returns true if it observes incorrect behavior. Asserts
