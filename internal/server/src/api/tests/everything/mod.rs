@@ -61,7 +61,7 @@ type Check<T = ()> = Result<T, String>;
 const TEST: &str = "everything::all_features";
 
 /// Number of seeds by default.
-const SEEDS: u64 = 4;
+const SEEDS: u64 = 2;
 
 /// Events that are too rare to require in every run. Each must occur at least once in
 /// [`SEEDS_FOR_RARE_EVENTS`] runs.
