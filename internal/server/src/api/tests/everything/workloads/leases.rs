@@ -283,7 +283,8 @@ async fn end_long_lease(client: &Client<'_>, lease: &LeaseHistory, age_ms: u64) 
 /// Waits until the keys of `snapshot` that have a short lease are removed.
 async fn await_expiry(client: &Client<'_>, snapshot: &Snapshot, long: Option<u64>) -> Check {
     let leased = snapshot.entries.iter().filter(|(_, it)| it.lease.is_some() && it.lease != long);
-    let keys: Vec<_> = leased.map(|(key, _)| key.clone()).collect();
+    let expiring = leased.filter(|(key, _)| !key.starts_with(super::one_shard::PREFIX));
+    let keys: Vec<_> = expiring.map(|(key, _)| key.clone()).collect();
     if keys.is_empty() {
         return Ok(());
     }

@@ -14,13 +14,16 @@ use crate::proto::v1::{
     BatchPutRequest, Consistency, GrantLeaseRequest, PutOperation, RevokeLeaseRequest, TxnRequest,
 };
 
+/// The prefix of the keys. Their leases outlast a run, so they stay in a restored cluster.
+pub(super) const PREFIX: &str = "shard/";
+
 pub(super) struct OneShard;
 
 /// Returns new keys that share a shard in every layout of a run: they form one key group, and hash to
 /// the start of the hash space.
 fn colocated_keys(client: &Client<'_>) -> Vec<String> {
     let group = client.world.unique();
-    let keys = (0..u32::MAX).map(|number| format!("shard/{group}/{number}"));
+    let keys = (0..u32::MAX).map(|number| format!("{PREFIX}{group}/{number}"));
     keys.filter(|key| ShardLayout::ungrouped(16).slice_of(key.as_bytes()) == 0).take(3).collect()
 }
 
