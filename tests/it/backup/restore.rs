@@ -246,6 +246,19 @@ async fn resumed_restore_of_an_earlier_release_gets_the_request_ids() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn overlapping_starts_of_one_restore_share_an_attempt() {
+    let target = TestNode::start().await;
+    let admin = target.admin().await;
+    let begin = async |_| {
+        let request = BeginRestoreRequest { fingerprint: 7, supports_key_groups: true };
+        admin.clone().begin_restore(request).await.expect("it is empty").into_inner().run
+    };
+
+    let runs = futures::future::join_all((0..4).map(begin)).await;
+    assert_eq!(runs, [runs[0]; 4]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn prune_removes_leftovers_of_every_engine_and_nothing_else() {
     for engine in ["lsm", "sled", "memory"] {
         let root = tempfile::tempdir().expect("a temporary directory");

@@ -82,6 +82,8 @@ struct Inner {
     throttle: Throttle,
     /// The id of the last restore for which this node received a `LoadRequestIds` call.
     request_ids_run: AtomicU64,
+    /// Held while a restore begins.
+    restore_start: tokio::sync::Mutex<()>,
     /// The target of scheduled backups, once the scheduler has started.
     target: OnceLock<TargetSettings>,
     catalog: SharedCatalog,
@@ -183,6 +185,7 @@ impl Agent {
             runs,
             throttle,
             request_ids_run,
+            restore_start: tokio::sync::Mutex::default(),
             target,
             catalog: Arc::default(),
             progress: JobProgress::default(),
@@ -227,6 +230,10 @@ impl Agent {
 
     pub(super) fn request_ids_run(&self) -> &AtomicU64 {
         &self.0.request_ids_run
+    }
+
+    pub(super) fn restore_start(&self) -> &tokio::sync::Mutex<()> {
+        &self.0.restore_start
     }
 
     pub(super) fn node(&self) -> Result<&Arc<Node>> {

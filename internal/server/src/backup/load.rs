@@ -125,6 +125,14 @@ impl Agent {
     /// FAILED_PRECONDITION if the cluster has a document or a lease, or a split does not complete
     /// in time.
     pub async fn begin_load(&self, fingerprint: u32) -> Result<RestoreProgress> {
+        // A call continues after its client has gone. Run the calls in order of arrival, so that an
+        // abandoned call cannot supersede its own retry.
+        let _turn = timeout(SPLIT_TIMEOUT, self.restore_start().lock()).await.map_err(|_| {
+            let message =
+                "another restore is still starting; check that all nodes are up, and retry";
+            Error::new(Reason::FailedPrecondition, message)
+        })?;
+
         self.wait_for_split().await?;
         let shards = self.serving()?;
         // A restore is identified by an attempt number, which is a base number plus the backup's
