@@ -1,8 +1,8 @@
 # The image of one node: docker build -t kvstore .
 #
-# Runs as uid 10001, needs only /data and a port, and works on a read-only root file system. BUILDER_IMAGE needs `cargo`
-# and static glibc, which Debian installs with the compiler. RUNTIME_IMAGE needs a shell and the standard utilities
-# (docker-compose.yml uses them too), but no libraries.
+# Runs as uid 10001, needs only /data and a port, and works on a read-only root file system. BUILDER_IMAGE needs `cargo`,
+# CA certificates, and static glibc, which Debian installs with the compiler. RUNTIME_IMAGE needs a shell and the standard
+# utilities (docker-compose.yml uses them too), but no libraries.
 ARG BUILDER_IMAGE=rust:1.95-bookworm
 ARG RUNTIME_IMAGE=busybox:1.37
 # A profile from Cargo.toml. Releases use `dist`.
@@ -49,6 +49,8 @@ RUN echo 'kvstore:x:10001:10001::/nonexistent:/usr/sbin/nologin' >>/etc/passwd \
  && mkdir -p /data /run/kvstore/node1 /run/kvstore/node2 /run/kvstore/node3 \
  && chown -R 10001:10001 /data /run/kvstore \
  && chmod -R 0700 /data /run/kvstore
+# The public CAs, for connections to object stores, JWT issuers and trace collectors. busybox has none.
+COPY --from=builder /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 COPY --from=builder /build/target/${BUILD_PROFILE}/kvstore /usr/local/bin/kvstore
 # Inside a container loopback reaches nobody else; what is published decides who gets in.
 ENV SERVER_ADDRESS=0.0.0.0 KVSTORE_STORAGE_DATADIR=/data KVSTORE_BACKUP_DIR=/data/backups

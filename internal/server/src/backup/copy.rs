@@ -220,8 +220,9 @@ fn check_leftover(unfinished: &Path) -> Result<()> {
 
 fn unwritable(directory: &Path, error: &io::Error) -> Error {
     let message = format!(
-        "cannot write to the backup directory {}: {error}; set kvstore.backup.dir to a directory that the node may write to",
-        directory.display()
+        "cannot write to the backup directory {}: {}; set kvstore.backup.dir to a directory that the node may write to",
+        directory.display(),
+        super::target::describe_io(error)
     );
     Error::new(Reason::FailedPrecondition, message)
 }

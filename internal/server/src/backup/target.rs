@@ -328,6 +328,16 @@ pub(super) fn io_reason(error: &io::Error) -> Reason {
     if is_full { Reason::DiskFull } else { Reason::FailedPrecondition }
 }
 
+/// Describes a failed write. A read-only file system usually means that the node is sandboxed.
+pub(super) fn describe_io(error: &io::Error) -> String {
+    if error.kind() != io::ErrorKind::ReadOnlyFilesystem {
+        return error.to_string();
+    }
+    format!(
+        "{error}; under systemd, add the backup directory to ReadWritePaths= with `systemctl edit kvstore`, and in a container, mount a volume there"
+    )
+}
+
 fn is_missing(shown: &str) -> Error {
     Error::new(Reason::Corruption, format!("{shown} is missing"))
 }

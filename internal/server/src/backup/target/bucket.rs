@@ -134,7 +134,8 @@ impl Bucket {
         kind.check(&shown, &variables)?;
 
         let store = kind.build(bucket, &variables).map_err(|error| {
-            refused(format!("cannot open {shown} with the {}* variables: {error}", kind.variables))
+            let why = describe(&error);
+            refused(format!("cannot open {shown} with the {}* variables: {why}", kind.variables))
         })?;
         Ok(Self::new(shown, folder, store))
     }
@@ -311,10 +312,24 @@ impl Bucket {
             Failure::Unauthenticated { .. } => {
                 format!("cannot {operation} {shown}: the credentials are wrong or have expired")
             }
-            other => format!("cannot {operation} {shown}: {other}"),
+            other => format!("cannot {operation} {shown}: {}", describe(other)),
         };
         Error::new(Reason::FailedPrecondition, message)
     }
+}
+
+/// Describes `error` with its root cause, which the HTTP client omits from its own messages.
+fn describe(error: &object_store::Error) -> String {
+    let summary = error.to_string();
+    let cause = crate::net::root(error);
+    let message = if summary.contains(&cause) { summary } else { format!("{summary}: {cause}") };
+
+    if cause.contains("UnknownIssuer") || cause.contains("No CA certificates") {
+        return format!(
+            "{message}; install the system's CA certificates, or set SSL_CERT_FILE to a file with the object store's CA (in the Helm chart, set extraCaSecret)"
+        );
+    }
+    message
 }
 
 /// Reads the next chunk of a file to upload. Only the last chunk may be short or empty.

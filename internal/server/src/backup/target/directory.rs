@@ -226,6 +226,6 @@ fn is_abandoned_staging_dir(entry: &fs::DirEntry) -> io::Result<bool> {
 }
 
 fn failed(operation: &'static str, path: &Path, error: &io::Error) -> Error {
-    let message = format!("cannot {operation} {}: {error}", path.display());
+    let message = format!("cannot {operation} {}: {}", path.display(), super::describe_io(error));
     Error::new(super::io_reason(error), message)
 }
