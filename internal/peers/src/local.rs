@@ -5,12 +5,18 @@
 //! are tried for each peer: the one on the member list, the one that the peer last announced,
 //! and the one in this node's configuration. Trying a stale address is safe, because the
 //! handshake authenticates the node that responds.
+//!
+//! A peer that is listed by host name is also tried at the IP address from which it has just
+//! connected, because DNS caches keep the old address of a restarted pod for 30 seconds or more.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 use super::crash_detector::CrashDetector;
 use super::handshake::{PeerIdentity, Secret};
@@ -20,6 +26,9 @@ use super::tls_info::TlsInfo;
 use crate::cluster::{ClusterIdentity, Incarnation, MembershipState, NodeName};
 use crate::net::Endpoint;
 use crate::net::tls::NodeSecurity;
+
+/// How long the source address of a peer's connection is tried. Later, another host may have it.
+const SOURCE_LIFETIME: Duration = Duration::from_mins(2);
 
 /// The addresses of nodes.
 pub type Addresses = BTreeMap<NodeName, Endpoint>;
@@ -33,6 +42,8 @@ struct KnownAddresses {
     named: Addresses,
     /// Addresses from this node's configuration.
     configured: Addresses,
+    /// The IP address from which each node last connected, with its listed port, and the time.
+    sources: BTreeMap<NodeName, (Endpoint, Instant)>,
 }
 
 impl KnownAddresses {
@@ -41,7 +52,9 @@ impl KnownAddresses {
         let mut places: Vec<Endpoint> = Vec::new();
         if self.listed.contains_key(node) {
             let all = [&*self.listed, &self.named, &self.configured];
-            for place in all.into_iter().filter_map(|addresses| addresses.get(node)) {
+            let known = all.into_iter().filter_map(|addresses| addresses.get(node));
+            let source = self.sources.get(node).filter(|(_, at)| at.elapsed() < SOURCE_LIFETIME);
+            for place in known.chain(source.map(|(endpoint, _)| endpoint)) {
                 if !places.contains(place) {
                     places.push(place.clone());
                 }
@@ -49,13 +62,27 @@ impl KnownAddresses {
         }
         places
     }
+
+    /// True if a connection to `node` at `endpoint` may stay open.
+    fn includes(&self, node: &NodeName, endpoint: &Endpoint) -> bool {
+        let is_source = self.sources.get(node).is_some_and(|(source, _)| source == endpoint);
+        is_source || self.of(node).contains(endpoint)
+    }
+
+    /// Returns the listed address of `node`, with `ip` in place of its host name if it has one.
+    fn with_ip(&self, node: &NodeName, ip: IpAddr) -> Option<Endpoint> {
+        let listed = self.listed.get(node).filter(|it| it.host().parse::<IpAddr>().is_err())?;
+        let port = listed.to_string().rsplit_once(':')?.1.parse().ok()?;
+        SocketAddr::new(ip, port).to_string().parse().ok()
+    }
 }
 
 /// The local node's identity and its view of the cluster.
 #[derive(Debug)]
 pub struct LocalPeer {
     pub(super) who: PeerIdentity,
-    pub(super) secret: Secret,
+    /// The secrets for connections without TLS. There is at least one.
+    plaintext_secrets: Mutex<Vec<Secret>>,
     /// If set, the reason why this node does not admit joining nodes.
     pub(super) closed: Option<String>,
     /// Notified when a peer opens a stream to this node.
@@ -92,7 +119,7 @@ impl LocalPeer {
     ) -> Arc<Self> {
         Arc::new(Self {
             who,
-            secret,
+            plaintext_secrets: Mutex::new(vec![secret]),
             closed,
             peer_connected: Notify::new(),
             crash_detector: Arc::default(),
@@ -102,6 +129,7 @@ impl LocalPeer {
                 listed: Arc::new(addresses.clone()),
                 named: Addresses::new(),
                 configured: addresses,
+                sources: BTreeMap::new(),
             }),
             answered: Mutex::default(),
             expelled: watch::Sender::new(None),
@@ -152,7 +180,7 @@ impl LocalPeer {
                 let secrets = current.secrets().iter();
                 secrets.map(|text| Secret::new(text.as_str()).over(secured.key)).collect()
             }
-            _ => vec![self.secret.clone()],
+            _ => self.plaintext_secrets.lock().clone(),
         }
     }
 
@@ -218,7 +246,10 @@ impl LocalPeer {
     /// reestablished.
     pub fn set_addresses(&self, addresses: Addresses) {
         self.crash_detector.retain(|node| addresses.contains_key(node));
-        self.places.send_modify(|places| places.listed = Arc::new(addresses));
+        self.places.send_modify(|places| {
+            places.sources.retain(|node, _| addresses.contains_key(node));
+            places.listed = Arc::new(addresses);
+        });
     }
 
     /// Returns the addresses from the member list.
@@ -234,6 +265,22 @@ impl LocalPeer {
                 places.named.insert(node.clone(), endpoint);
             }
             !is_known
+        });
+    }
+
+    /// Records that the authenticated member `node` has connected from `ip`.
+    pub(super) fn record_source(&self, node: &NodeName, ip: IpAddr) {
+        // A loopback address belongs to a local proxy, or to a peer whose address cannot change.
+        let ip = ip.to_canonical();
+        if ip.is_loopback() {
+            return;
+        }
+
+        self.places.send_if_modified(|places| {
+            let Some(endpoint) = places.with_ip(node, ip) else { return false };
+            let is_new = !places.of(node).contains(&endpoint);
+            places.sources.insert(node.clone(), (endpoint, Instant::now()));
+            is_new
         });
     }
 
@@ -308,7 +355,7 @@ impl LocalPeer {
     pub(super) async fn wait_for_address_removal(&self, node: &NodeName, endpoint: &Endpoint) {
         let mut places = self.places.subscribe();
         // The wait cannot fail, because `self` owns the watch channel's sender.
-        let _ = places.wait_for(|now| !now.of(node).contains(endpoint)).await;
+        let _ = places.wait_for(|now| !now.includes(node, endpoint)).await;
     }
 
     /// Waits until the addresses of `node` differ from `known`, ignoring order.
@@ -327,11 +374,42 @@ impl LocalPeer {
     }
 }
 
+/// Replaces the secrets for new connections without TLS. The node authenticates with the first.
+pub fn set_plaintext_secrets(local: &LocalPeer, secrets: &[String]) {
+    assert!(!secrets.is_empty(), "a node needs a secret to authenticate with");
+    *local.plaintext_secrets.lock() = secrets.iter().map(|it| Secret::new(it.as_str())).collect();
+}
+
 #[cfg(test)]
 mod tests {
     use uuid::Uuid;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn source_address_replaces_a_host_name_for_a_limited_time() {
+        let node = NodeName::from("n2");
+        for (listed, source, expected) in [
+            ("pod:9090", "::ffff:192.0.2.7", Some("192.0.2.7:9090")),
+            ("pod:9090", "2001:db8::7", Some("[2001:db8::7]:9090")),
+            ("pod:9090", "127.0.0.6", None),
+            ("192.0.2.1:9090", "192.0.2.7", None),
+        ] {
+            let incarnation = Incarnation(Uuid::nil());
+            let who = PeerIdentity { node: "n1".into(), incarnation, shards: 4 };
+            let addresses = Addresses::from([(node.clone(), listed.parse().expect("an address"))]);
+            let local =
+                LocalPeer::new(who, Secret::new(""), MembershipState::Joining, addresses, None);
+
+            local.record_source(&node, source.parse().expect("an IP address"));
+            let endpoints = local.endpoints_of(&node);
+            assert_eq!(endpoints.get(1).map(Endpoint::to_string).as_deref(), expected);
+
+            tokio::time::advance(SOURCE_LIFETIME).await;
+            assert_eq!(local.endpoints_of(&node), endpoints[..1]);
+            assert!(endpoints.iter().all(|open| local.places.borrow().includes(&node, open)));
+        }
+    }
 
     #[test]
     fn last_address_that_answered_is_tried_first() {

@@ -13,6 +13,7 @@ mod handshakes;
 
 use std::collections::HashMap;
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
@@ -31,6 +32,7 @@ use tonic::server::NamedService;
 use tonic::{Request, Response, Status, Streaming};
 use tower::Service;
 
+pub use self::direct::serve_direct_from;
 use self::handshakes::{HANDSHAKES_MAX, Handshake};
 use super::admit::{AdmissionHandler, newcomer};
 use super::exchange::Exchange;
@@ -155,12 +157,21 @@ impl PeerService {
 
     /// Starts handling the incoming `messages` and returns the stream of replies. Fails unless the
     /// session `token` authorizes a stream.
-    fn replies<M>(&self, token: &[u8], messages: M) -> Result<Exchange<M>, PeerRejection>
+    fn replies<M>(
+        &self,
+        token: &[u8],
+        source: Option<IpAddr>,
+        messages: M,
+    ) -> Result<Exchange<M>, PeerRejection>
     where
         M: Stream<Item = Result<ExchangeRequest, Status>> + Unpin,
     {
         let (session, receiver) = self.authorize_stream(token)?;
+        if let Some(source) = source {
+            self.0.local.record_source(&session.node, source);
+        }
         self.0.local.peer_connected.notify_waiters();
+
         let node = session.node.clone();
         let tracer = self.0.tracer.get().cloned().unwrap_or_default();
         let guard = self.0.local.crash_detector.track_stream(&node, None);
@@ -310,7 +321,7 @@ impl RaftService for PeerService {
         request: Request<Streaming<ExchangeRequest>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
         let token = token(request.metadata());
-        Ok(Response::new(self.replies(&token, request.into_inner())?))
+        Ok(Response::new(self.replies(&token, None, request.into_inner())?))
     }
 
     type SendFilesStream = Steps<SendFilesResponse>;

@@ -8,5 +8,6 @@ pub(crate) mod inspect;
 mod links;
 pub(crate) mod readiness;
 mod revocation;
+mod secret_rotation;
 mod shard_count;
 pub(crate) mod upgrade;

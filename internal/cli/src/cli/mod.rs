@@ -72,7 +72,7 @@ use self::error::{Error, Result};
 pub use self::filter::fuzzing::field_syntax as fuzz_field_syntax;
 use self::notation::NativeKeyWarning;
 use self::output::{Output, print_message};
-use crate::{bench, build_stamp};
+use crate::{bench, build_stamp, server};
 
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let stamp = build_stamp::current();
@@ -222,6 +222,15 @@ enum Command {
     /// Print the settings, error reasons and alarms as JSON, for the reference pages
     #[command(hide = true)]
     Reference,
+    /// Run the controller of the Helm chart and the Kubernetes manifests
+    #[command(hide = true)]
+    KubernetesController {
+        /// Name of the StatefulSet
+        name: String,
+        /// Number of pods to which a smaller StatefulSet is scaled up
+        #[arg(long, default_value_t = 0, value_name = "COUNT")]
+        min_replicas: u64,
+    },
 }
 
 /// Runs the command line of this process.
@@ -342,6 +351,9 @@ fn execute(command: Command, output: &mut Output) -> Result<()> {
         }
         Command::Man { directory } => man::write(Cli::command(), &directory),
         Command::Reference => output.json(&reference::document()),
+        Command::KubernetesController { name, min_replicas } => block_on(async {
+            server::run_controller(&name, min_replicas, print_message).await.map_err(Error::Failed)
+        }),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The server side of a direct lane (see `wire`): the greeting, the handshake, and one message
 //! stream.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,10 +21,24 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// How long to wait for the client to read the last packets and disconnect.
 const LINGER_MAX: Duration = Duration::from_secs(1);
 
+/// Like [`PeerService::serve_direct`], and records that the peer has connected from `source`.
+pub async fn serve_direct_from(
+    service: PeerService,
+    io: Box<dyn Io>,
+    secured: Option<TlsInfo>,
+    source: IpAddr,
+) {
+    service.serve_lane(io, secured, Some(source)).await;
+}
+
 impl PeerService {
     /// Serves a connection that starts with [`GREETING`](crate::GREETING), until it closes or the
     /// node stops. `secured` is set if the connection uses TLS.
     pub async fn serve_direct(self, io: Box<dyn Io>, secured: Option<TlsInfo>) {
+        self.serve_lane(io, secured, None).await;
+    }
+
+    async fn serve_lane(self, io: Box<dyn Io>, secured: Option<TlsInfo>, source: Option<IpAddr>) {
         let stopping = &self.0.stopping;
         let greeted = timeout(HANDSHAKE_TIMEOUT, greet(io, SILENCE_MAX));
         let Some(Ok(Some((mut reader, mut writer)))) = stopping.run_until_cancelled(greeted).await
@@ -35,7 +50,7 @@ impl PeerService {
         let served = async {
             let token = token.ok_or_else(|| self.0.stopping_rejection())??;
             reader.mark_authenticated();
-            let replies = self.replies(&token, reader.messages())?;
+            let replies = self.replies(&token, source, reader.messages())?;
             // An empty response signals to the client that the stream is open.
             writer.send(&ExchangeResponse::default()).await?;
             writer.send_all(replies).await

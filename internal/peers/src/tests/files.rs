@@ -77,7 +77,8 @@ impl World {
         let local = &self.sender.local;
         let calling = ClientHandshake::new(&local.who, &local.standing(), Some(&name("n2")));
         let mut client = connect(&self.receiving).await;
-        let prove = |challenge| calling.prove(&local.secret, &challenge).expect("a challenge");
+        let prove =
+            |challenge| calling.prove(&local.secrets(None)[0], &challenge).expect("a challenge");
         let welcome = shake(&mut client, calling.hello(), prove).await?;
         let (steps, outgoing) = mpsc::channel(16);
         let mut request = Request::new(ReceiverStream::new(outgoing));

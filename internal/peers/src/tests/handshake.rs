@@ -147,7 +147,7 @@ async fn replayed_proof_is_rejected() {
     let caller = Node::start(member("n1", 1), &Double::new());
     let calling =
         ClientHandshake::new(&caller.local.who, &caller.local.standing(), Some(&name("n2")));
-    let secret = &caller.local.secret;
+    let secret = &caller.local.secrets(None)[0];
     let mut client = connect(&node).await;
     let mut overheard = None;
     let welcome = shake(&mut client, calling.hello(), |challenge| {
@@ -203,7 +203,7 @@ async fn stream_without_its_own_handshake_is_refused() {
 
     let calling =
         ClientHandshake::new(&caller.local.who, &caller.local.standing(), Some(&name("n2")));
-    let secret = &caller.local.secret;
+    let secret = &caller.local.secrets(None)[0];
     let prove = |challenge| calling.prove(secret, &challenge).expect("a challenge");
     let welcome = shake(&mut client, calling.hello(), prove).await.expect("let in");
     let reply = exchange(&mut client, Some(&welcome.token)).await.expect("let in");

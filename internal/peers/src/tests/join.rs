@@ -397,7 +397,8 @@ async fn token_of_a_joining_node_allows_one_join_only() {
 
     let third = Node::start(joiner(), &Double::new());
     let calling = ClientHandshake::new(&third.local.who, &third.local.standing(), None);
-    let prove = |challenge| calling.prove(&third.local.secret, &challenge).expect("a challenge");
+    let prove =
+        |challenge| calling.prove(&third.local.secrets(None)[0], &challenge).expect("a challenge");
     let welcome = shake(&mut client, calling.hello(), prove).await.expect("the secret is right");
     // A client with a token cannot make the node allocate much memory either.
     let mut large = Request::new(JoinRequest { zone: "z".repeat(200_000), ..Default::default() });
@@ -410,7 +411,8 @@ async fn token_of_a_joining_node_allows_one_join_only() {
     assert_eq!(refused.code(), Code::Unauthenticated);
     assert_eq!(list.newcomers(), []);
 
-    let prove = |challenge| calling.prove(&third.local.secret, &challenge).expect("a challenge");
+    let prove =
+        |challenge| calling.prove(&third.local.secrets(None)[0], &challenge).expect("a challenge");
     let welcome = shake(&mut client, calling.hello(), prove).await.expect("the secret is right");
     let joined = call_join(&mut client, Some(&welcome.token)).await.expect("let in");
     assert_eq!((joined.members.len(), joined.revision, joined.meta_replica), (3, 1, 3));
@@ -423,7 +425,9 @@ async fn token_of_a_joining_node_allows_one_join_only() {
         let mut tokens = Vec::new();
         for _ in 0..2 {
             let calling = ClientHandshake::new(&first.who, &first.standing(), to.as_ref());
-            let prove = |challenge| calling.prove(&first.secret, &challenge).expect("a challenge");
+            let prove = |challenge| {
+                calling.prove(&first.secrets(None)[0], &challenge).expect("a challenge")
+            };
             let welcome = shake(&mut client, calling.hello(), prove).await.expect("a member");
             tokens.push(welcome.token);
         }

@@ -38,6 +38,7 @@ pub(crate) struct Readiness(Mutex<History>);
 #[derive(Default, Clone, Copy)]
 struct History {
     first_check: Option<Instant>,
+    first_ready: Option<Instant>,
     is_serving: bool,
     is_withdrawn: bool,
     is_receiving_data: bool,
@@ -50,8 +51,15 @@ impl Readiness {
         // Work on a copy, so that a check that waits for a hung disk does not block the next check.
         let mut history = *self.0.lock();
         let why = history.check(node, state);
-        *self.0.lock() = History { is_serving: why.is_none(), ..history };
+        history.is_serving = why.is_none();
+        history.first_ready = history.first_ready.or_else(|| history.is_serving.then(Instant::now));
+        *self.0.lock() = history;
         why
+    }
+
+    /// Returns true if any check has found the node ready.
+    pub(crate) fn has_been_ready(&self) -> bool {
+        self.0.lock().first_ready.is_some()
     }
 
     /// Returns true if a replica was receiving or applying missing data at the last check.

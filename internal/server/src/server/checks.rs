@@ -13,6 +13,7 @@ use super::{Error, Server};
 use crate::access::Access;
 use crate::api::InFlight;
 use crate::config::Config;
+use crate::raft::Replica;
 use crate::telemetry::{
     ComponentHealth, EngineCollector, ExternalCounters, Health, Metrics, Status,
 };
@@ -212,6 +213,8 @@ fn watch_node_state(
     int_gauge(metrics, "kvstore_open", help).set(is_open.into());
     let help = "Shards on this node by state; at_risk, moving and asleep (quiesced) overlap with the other states";
     let shards = int_gauges(metrics, "kvstore_shards", help, &["state"]);
+    let help = "Like kvstore_shards, for the shards that this node leads, so that a sum over all nodes counts each shard once";
+    let led_shards = int_gauges(metrics, "kvstore_led_shards", help, &["state"]);
 
     let help = "Start time of the latest scheduled backup, in seconds since 1970";
     let backup = int_gauge(metrics, "kvstore_backup_timestamp_seconds", help);
@@ -228,9 +231,12 @@ fn watch_node_state(
         backup.set(i64::try_from(backups.made_ms / 1_000).unwrap_or(i64::MAX));
         backup_failed.set(backups.trouble.is_some().into());
 
-        for (state, count) in cluster.shards_by_state() {
-            let count = i64::try_from(count).unwrap_or(i64::MAX);
-            shards.with_label_values(&[state]).set(count);
+        let all = cluster.shards_by_state(|_| true);
+        let led = cluster.shards_by_state(Replica::is_leader);
+        for (gauges, counts) in [(&shards, all), (&led_shards, led)] {
+            for (state, count) in counts {
+                gauges.with_label_values(&[state]).set(i64::try_from(count).unwrap_or(i64::MAX));
+            }
         }
     }));
 }

@@ -25,6 +25,7 @@ use super::identity::{self, DataDirectory};
 use super::log;
 use super::membership::{Admission, Membership, first_state};
 use super::readiness;
+use super::secret_file;
 use super::sharding::{cpu_meter, initial_layout, split_policy};
 use super::staging;
 use crate::access::Access;
@@ -41,7 +42,7 @@ use crate::peers::{LocalPeer, PeerService, PeerTransport, SentBytes, cluster_con
 use crate::prelude::*;
 use crate::raft::log::LogStore;
 use crate::raft::types::GroupId;
-use crate::raft::{Budget, CommitterRuntime, Committers, DiskSpace, Settings};
+use crate::raft::{Budget, CommitterRuntime, Committers, DiskSpace, Replica, Settings};
 use crate::router::{RemoteReadServer, Router};
 use crate::shard::Shard;
 use crate::storage::Environment;
@@ -213,6 +214,18 @@ impl Cluster {
     /// Enables TLS for peer connections. Must be called before [`Self::join`].
     pub(super) fn secure_with(&self, security: Arc<NodeSecurity>) {
         self.local.secure_with(security);
+    }
+
+    /// Starts the task that reloads `kvstore.cluster.secret-file`, if that is set.
+    pub(super) fn watch_secret_file(&self) -> Option<JoinHandle<()>> {
+        let cluster = &self.config.cluster;
+        let path = cluster.secret_file.clone()?;
+        let watch = secret_file::watch(path, cluster.secret.clone(), Arc::clone(&self.local));
+        let stopping = self.stopping.clone();
+
+        Some(tokio::spawn(async move {
+            stopping.run_until_cancelled(watch).await;
+        }))
     }
 
     /// Returns the node's backup agent.
@@ -488,6 +501,11 @@ impl Cluster {
         why.or_else(|| rejects_clients.then(|| USERS_UNCONFIRMED.to_owned()))
     }
 
+    /// True if the node has been ready at some time since it started.
+    pub(super) fn has_been_ready(&self) -> bool {
+        self.readiness.has_been_ready()
+    }
+
     /// True if the node is replaying its log or catching up, for which no other node has to start.
     pub(super) fn is_loading_data(&self) -> bool {
         let is_opening = self.has_begun_opening.load(Ordering::Acquire) && self.node().is_none();
@@ -529,9 +547,13 @@ impl Cluster {
         self.node.get()?.meta().state()?.backups.clone()
     }
 
-    /// Counts the local shards by state: the labels of `kvstore_shards`.
-    pub(super) fn shards_by_state(&self) -> Vec<(&'static str, usize)> {
-        self.node.get().map(|node| readiness::by_state(node)).unwrap_or_default()
+    /// Counts the local shards by state: the labels of `kvstore_shards`. Only replicas for which
+    /// `counts` is true are included.
+    pub(super) fn shards_by_state(
+        &self,
+        counts: fn(&Replica) -> bool,
+    ) -> Vec<(&'static str, usize)> {
+        self.node.get().map(|node| readiness::by_state(node, counts)).unwrap_or_default()
     }
 
     /// Returns the fatal error that requires this process to exit, if any.

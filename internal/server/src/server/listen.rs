@@ -179,7 +179,9 @@ async fn work<M, S>(
                 );
                 match shared.stopping.run_until_cancelled(looked).await {
                     Some(Ok(Ok(false))) => {}
-                    Some(Ok(Ok(true))) => return shared.lanes.serve(stream, arrived.kind).await,
+                    Some(Ok(Ok(true))) => {
+                        return shared.lanes.serve(stream, arrived.kind, peer.ip()).await;
+                    }
                     _ => return,
                 }
             }

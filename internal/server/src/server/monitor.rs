@@ -55,6 +55,10 @@ use crate::util::time::{Clock as _, SystemClock};
 /// The sampling interval.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
+/// How long a starting node may know no leader without an alarm. Exceeds the usual 30 seconds of DNS
+/// caching in Kubernetes.
+const STARTUP_GRACE: Duration = Duration::from_secs(45);
+
 /// Number of samples over which rates are computed. The oldest and newest are ten seconds apart.
 const RATE_SAMPLES: usize = 6;
 
@@ -69,6 +73,7 @@ pub(super) struct Monitor {
     data: Option<PathBuf>,
     disk_reserve: u64,
     is_open: bool,
+    started: Instant,
     alarms: Alarms,
     alarm_events: AlarmEvents,
     trend: Trend,
@@ -107,6 +112,7 @@ impl Monitor {
             is_open: !config.server.address.is_loopback()
                 && !config.security.keeps_out()
                 && config.cluster.secret.is_empty(),
+            started: Instant::now(),
             alarms: Alarms::default(),
             alarm_events: AlarmEvents::default(),
             trend: Trend::default(),
@@ -250,6 +256,14 @@ impl Monitor {
 
         let is_up = |name: &NodeName| self.cluster.is_up(name);
         let leads = shards::describe(&mut signals, node, &state, &is_up);
+
+        // The leaders may not have resolved a restarted node's new address yet. The majority that
+        // this node reaches reports the groups that really have no leader.
+        let is_starting = now < self.started + STARTUP_GRACE && !self.cluster.has_been_ready();
+        let reached = state.members.keys().filter(|name| is_up(name)).count();
+        if is_starting && 2 * reached > state.members.len() {
+            signals.leaderless.clear();
+        }
         self.leaderless.retain_persistent(&mut signals.leaderless, now);
 
         let is_severed = |peer: &NodeName| node.is_severed_from(peer);

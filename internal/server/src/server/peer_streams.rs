@@ -4,6 +4,7 @@
 //! them without waking another thread.
 
 use std::io;
+use std::net::IpAddr;
 use std::os::fd::AsFd as _;
 
 use tokio::io::AsyncBufReadExt as _;
@@ -12,7 +13,7 @@ use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::tls::{Kind, Stream};
-use crate::peers::{GREETING, PeerService};
+use crate::peers::{GREETING, PeerService, serve_direct_from};
 
 /// Serves direct peer streams.
 #[derive(Clone)]
@@ -38,7 +39,7 @@ pub(super) async fn is_peer_stream(stream: &mut Stream, kind: &Kind) -> io::Resu
 
 impl PeerStreamAcceptor {
     /// Serves a peer stream until it ends.
-    pub(super) async fn serve(&self, mut stream: Stream, kind: Kind) {
+    pub(super) async fn serve(&self, mut stream: Stream, kind: Kind, source: IpAddr) {
         let secured = if let Kind::Peer(secured) = kind { Some(secured) } else { None };
         let service = self.service.clone();
         let served = self.runtime.spawn(async move {
@@ -47,7 +48,7 @@ impl PeerStreamAcceptor {
                 Stream::Right(tls) => tls.get_mut().0,
             };
             match adopt(socket) {
-                Ok(()) => service.serve_direct(Box::new(stream), secured).await,
+                Ok(()) => serve_direct_from(service, Box::new(stream), secured, source).await,
                 Err(error) => logging::warn!(%error, "a connection could not be served"),
             }
         });

@@ -21,12 +21,12 @@ pub(super) const APPLY_LAG_MAX: u64 = 10_000;
 
 /// Counts the shards on `node` by state. Each shard is exactly one of `led`, `leaderless`, `behind`
 /// and `failed`. It may also be at risk (one more failure would lose its quorum), moving, or
-/// quiesced (`asleep`).
-pub(super) fn by_state(node: &Node) -> Vec<(&'static str, usize)> {
+/// quiesced (`asleep`). Only replicas for which `counts` is true are included.
+pub(super) fn by_state(node: &Node, counts: fn(&Replica) -> bool) -> Vec<(&'static str, usize)> {
     let [mut led, mut leaderless, mut behind, mut failed] = [0; 4];
     let [mut at_risk, mut moving, mut asleep] = [0; 3];
     let state = node.meta().state();
-    for replica in node.replicas() {
+    for replica in node.replicas().into_iter().filter(|replica| counts(replica)) {
         let id = ShardId(replica.group().0);
         let place = state.as_ref().and_then(|state| state.shard(id));
         if state.is_some() && place.is_none() {
