@@ -158,6 +158,21 @@ async fn assert_reports_no_quorum(cluster: &Cluster, node: usize, missing: &str)
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
+async fn follower_of_a_leader_without_a_quorum_is_not_ready() {
+    let _turn = TURN.lock().await;
+    let setup = Setup::of(5).whole().with(&[("KVSTORE_HASHRING_REPLICATIONFACTOR", "5")]);
+    let mut cluster = Cluster::start(&setup).await;
+    puts_all(cluster.nodes[0].grpc).await;
+
+    let leader = cluster.leaders().await.into_values().next().unwrap_or(0);
+    (2..5).for_each(|offset| cluster.kill_node((leader + offset) % 5));
+    readiness_is(&cluster, (leader + 1) % 5, false).await;
+
+    cluster.heal().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn node_without_quorum_reports_it_and_fails_fast() {
     let _turn = TURN.lock().await;
     let mut cluster = Cluster::start(&Setup::of(3)).await;

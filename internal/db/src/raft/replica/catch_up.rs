@@ -6,7 +6,9 @@
 //! written meanwhile, whereas the latest index would be a moving target under sustained writes.
 //!
 //! The result holds until the replica has no leader for [`Settings::patience`](super::Settings::patience),
-//! so a replica in service sends no messages for this check.
+//! so a replica in service sends no messages for this check. The exception is a follower that reaches its
+//! leader but no quorum. A leader that has lost its quorum still sends heartbeats, so such a follower
+//! keeps requesting read indexes, and the result holds only while it gets them.
 
 use std::sync::Arc;
 
@@ -15,6 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::Replica;
+use super::leadership::Leader;
 use crate::prelude::*;
 
 /// Whether a replica has caught up since its last absence.
@@ -62,6 +65,13 @@ impl Replica {
     pub(super) async fn serve_catch_up_checks(self: Arc<Self>) {
         loop {
             self.catch_up.requested.notified().await;
+
+            let is_quorum_probe = *self.catch_up.phase.lock() == Phase::Passed;
+            if is_quorum_probe && self.catch_up_target().await.is_some() {
+                continue;
+            }
+
+            *self.catch_up.phase.lock() = Phase::Requested;
             self.run_catch_up_rounds().await;
 
             // The last round covers every absence before it.
@@ -103,6 +113,12 @@ impl Replica {
         Some(index.map_or(0, |entry| entry.index))
     }
 
+    fn reaches_leader_but_no_quorum(&self) -> bool {
+        let Some(Leader::There(_, leader)) = self.leader() else { return false };
+        let (voters, missing) = self.missing_voters();
+        2 * missing.len() >= voters && !missing.contains(&leader)
+    }
+
     /// Returns true if the leader joined the group in an entry that this replica lacks. The replica
     /// then has no address from which to get a read index.
     fn follows_unknown_member(&self) -> bool {
@@ -128,6 +144,10 @@ pub impl Replica {
             }
             *phase
         };
+
+        if phase == Phase::Passed && self.reaches_leader_but_no_quorum() {
+            self.catch_up.requested.notify_one();
+        }
 
         match phase {
             Phase::Passed => CatchUp::Done,
