@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
@@ -33,6 +33,9 @@ use crate::proto::raft::{
 
 /// The timeout for connecting and completing the handshake, and separately for opening a stream.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The pause before each attempt at a peer's source address, as RFC 8305 recommends.
+const SOURCE_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// A direct lane (a peer connection that bypasses HTTP/2, see `wire`) is closed after this long
 /// without incoming data.
@@ -162,6 +165,24 @@ pub(super) async fn dial_direct(
         Ok(Some(DirectStream { reader, writer, peer, address }))
     })
     .await
+}
+
+/// Opens a direct lane to the address from which `node` has connected, and returns that address too.
+/// Completes only on success, so race it against the attempt at `primary` (Happy Eyeballs). That attempt
+/// takes the whole timeout if DNS returns the address of a deleted pod.
+pub(super) async fn dial_source(
+    local: &LocalPeer,
+    node: &NodeName,
+    primary: &Endpoint,
+) -> (Endpoint, DirectStream) {
+    loop {
+        sleep(SOURCE_ATTEMPT_DELAY).await;
+        if let Some(source) = local.source_of(node).filter(|source| source != primary)
+            && let Ok(Some(direct)) = dial_direct(local, node, &source).await
+        {
+            return (source, direct);
+        }
+    }
 }
 
 /// Opens a connection to a node, using TLS if both sides support it.

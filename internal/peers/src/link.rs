@@ -39,7 +39,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
 use super::batch::{Batch, FRAME_OVERHEAD_BYTES, wake_after_other_tasks};
-use super::dial::{DialError, DirectStream, dial, dial_direct, dial_for_data, with_dial_timeout};
+use super::dial::{
+    DialError, DirectStream, dial, dial_direct, dial_for_data, dial_source, with_dial_timeout,
+};
 use super::grpc::SentBytes;
 use super::local::LocalPeer;
 use super::rejection::describe;
@@ -531,13 +533,13 @@ async fn run(shared: Arc<Shared>) {
             shared.wanted.notified().await;
         }
         let places = shared.local.endpoints_of(&shared.node);
-        let Some(endpoint) = places.get(misses % places.len().max(1)).cloned() else {
+        let Some(mut endpoint) = places.get(misses % places.len().max(1)).cloned() else {
             let why = shared.error_message("the peer's address is not known");
             shared.end(Phase::Down(why.clone()), &why);
             sleep(BACKOFF_MAX).await;
             continue;
         };
-        let why = match connect(&shared, &endpoint).await {
+        let why = match connect(&shared, &mut endpoint).await {
             Ok((replies, address)) => {
                 let _guard = shared.local.crash_detector.track_stream(&shared.node, Some(address));
                 misses = 0;
@@ -589,10 +591,10 @@ async fn run(shared: Arc<Shared>) {
 type Replies = BoxStream<'static, Result<ExchangeResponse, Status>>;
 
 /// Opens a stream, and returns its replies and the peer's socket address. Prefers a direct lane (no
-/// HTTP/2), and falls back to gRPC.
+/// HTTP/2), and falls back to gRPC. Replaces `endpoint` if the peer's source address responds first.
 async fn connect(
     shared: &Arc<Shared>,
-    endpoint: &Endpoint,
+    endpoint: &mut Endpoint,
 ) -> Result<(Replies, SocketAddr), DialError> {
     let outgoing = |age: Option<Duration>| Outgoing {
         shared: Arc::clone(shared),
@@ -600,7 +602,15 @@ async fn connect(
         until: age.map(|age| Instant::now() + age),
         gathered: false,
     };
-    if let Some(direct) = dial_direct(&shared.local, &shared.node, endpoint).await? {
+
+    let direct = tokio::select! {
+        direct = dial_direct(&shared.local, &shared.node, endpoint) => direct?,
+        (source, direct) = Box::pin(dial_source(&shared.local, &shared.node, endpoint)) => {
+            *endpoint = source;
+            Some(direct)
+        }
+    };
+    if let Some(direct) = direct {
         let DirectStream { mut reader, mut writer, peer, address } = direct;
         let (calls, noting) = (outgoing(peer.stream_age).map(Ok), Arc::clone(shared));
         reader.set_clock_callback(move |theirs| noting.note_clock(theirs));

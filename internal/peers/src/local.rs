@@ -53,14 +53,18 @@ impl KnownAddresses {
         if self.listed.contains_key(node) {
             let all = [&*self.listed, &self.named, &self.configured];
             let known = all.into_iter().filter_map(|addresses| addresses.get(node));
-            let source = self.sources.get(node).filter(|(_, at)| at.elapsed() < SOURCE_LIFETIME);
-            for place in known.chain(source.map(|(endpoint, _)| endpoint)) {
+            for place in known.chain(self.source_of(node)) {
                 if !places.contains(place) {
                     places.push(place.clone());
                 }
             }
         }
         places
+    }
+
+    fn source_of(&self, node: &NodeName) -> Option<&Endpoint> {
+        let (endpoint, seen) = self.sources.get(node)?;
+        (seen.elapsed() < SOURCE_LIFETIME).then_some(endpoint)
     }
 
     /// True if a connection to `node` at `endpoint` may stay open.
@@ -343,6 +347,11 @@ impl LocalPeer {
             places[..=last].rotate_right(1);
         }
         places
+    }
+
+    /// Returns the address from which `node` has recently connected.
+    pub(super) fn source_of(&self, node: &NodeName) -> Option<Endpoint> {
+        self.places.borrow().source_of(node).cloned()
     }
 
     /// Records a successful handshake with `node` at `endpoint`.
