@@ -21,7 +21,9 @@ use crate::api::admin::cluster::{
 };
 use crate::api::admin::split;
 use crate::api::middleware::admin_call::change_committed;
-use crate::cluster::{BackupPlan, Capability, ClusterState, Feature, TransitionError, list};
+use crate::cluster::{
+    BackupPlan, Capability, ClusterState, Feature, NodeLifecycle, TransitionError, list,
+};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::node::lag_survey::LagSurveyor;
@@ -223,7 +225,10 @@ impl ClusterAdmin for Member {
                     "{why}. If only the data of {name} is lost, start it with an empty data directory and run: kvstore node renew {name}"
                 ));
             }
-            if !force {
+
+            let is_drained = state.members[&name].life == NodeLifecycle::Draining
+                && state.numbered().all(|(_, shard)| shard.replicas().all(|(_, on)| *on != name));
+            if !force && !is_drained {
                 return refused(format!(
                     "node {name} cannot be reached, so its data cannot be copied; start it, or, if it is permanently lost, remove it with --force to rebuild its replicas from the other nodes"
                 ));
