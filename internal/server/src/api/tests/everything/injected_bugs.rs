@@ -80,7 +80,7 @@ fn key_that_reappears_after_the_split_is_found() {
 #[test]
 #[ignore = "long"]
 fn locked_key_that_expires_in_a_snapshot_is_found() {
-    assert_found(Bug::LockedKeyExpiresInSnapshot, Full, 2, &["reappeared"]);
+    assert_found(Bug::LockedKeyExpiresInSnapshot, Full, 4, &["reappeared"]);
 }
 
 #[test]
