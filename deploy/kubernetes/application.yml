@@ -17,3 +17,10 @@ kvstore:
       - kvstore-0=kvstore-0.kvstore-peers:9090
       - kvstore-1=kvstore-1.kvstore-peers:9090
       - kvstore-2=kvstore-2.kvstore-peers:9090
+---
+# Once the cluster exists, an empty pod only joins. After a recovery, any pod may be the only member.
+spring.config.activate.on-profile: existing
+kvstore:
+  cluster:
+    initial-state: existing
+    join: [kvstore:9090, kvstore-0.kvstore-peers:9090, kvstore-1.kvstore-peers:9090, kvstore-2.kvstore-peers:9090]

@@ -7,7 +7,7 @@
 # kustomization that lists this directory under `resources`.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
-resources: [statefulset.yaml, services.yaml, budget.yaml]
+resources: [statefulset.yaml, services.yaml, budget.yaml, controller.yaml]
 # The ConfigMap's name includes a hash of its content, so a change triggers a rolling restart.
 configMapGenerator:
   - name: kvstore

@@ -8,6 +8,9 @@ spec:
   serviceName: kvstore-peers
   # The initial members wait for each other during bootstrap, so they must start in parallel.
   podManagementPolicy: Parallel
+  # If the type is omitted, Kubernetes adds `partition: 0`, and then recreates every deleted pod from the newest
+  # revision, even while that revision fails. The null removes that default from an existing StatefulSet.
+  updateStrategy: { type: RollingUpdate, rollingUpdate: null }
   # Lets clients reconnect and leadership stabilise before the next pod is replaced.
   minReadySeconds: 10
   # Only the operator deletes volumes, so a scale-down by mistake loses no data.
@@ -52,6 +55,9 @@ spec:
             # Use the DNS name, because all IP addresses change when all pods restart.
             - { name: NODE_HOST, value: $(POD_NAME).kvstore-peers }
             - { name: SPRING_PROFILES_ACTIVE, value: $(POD_NAME) }
+            # Activates the profile `existing` once the controller has recorded that the cluster exists.
+            - name: SPRING_PROFILES_INCLUDE
+              valueFrom: { configMapKeyRef: { name: kvstore-state, key: initial-state, optional: true } }
             # Kubernetes 1.35 and later copy the zone label to pods. On earlier versions, this is empty.
             - name: KVSTORE_NODE_ZONE
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }

@@ -17,6 +17,19 @@ tests:
           - exp_labels: { job: kvstore, instance: n2, severity: page }
             exp_annotations: { summary: "n2 is unreachable" }
 
+  - name: all nodes disappear from service discovery
+    interval: 1m
+    input_series:
+      - { series: 'up{job="kvstore",instance="n1"}', values: "1 stale" }
+      - { series: 'up{job="kvstore",instance="n2"}', values: "1x4 stale" }
+    alert_rule_test:
+      - { eval_time: 6m, alertname: KvstoreClusterGone }
+      - eval_time: 7m
+        alertname: KvstoreClusterGone
+        exp_alerts:
+          - exp_labels: { job: kvstore, severity: page }
+            exp_annotations: { summary: "Prometheus finds no node of kvstore" }
+
   - name: calls that fail
     interval: 1m
     input_series:

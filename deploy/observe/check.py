@@ -30,7 +30,7 @@ START_SECONDS = 60
 # Scrapes that a rate needs, and the time between two.
 SCRAPES, SCRAPE_SECONDS = 5, 1
 # The board's variables, as Grafana would fill them.
-VARIABLES = {"$node": ".*", "$__rate_interval": "1m"}
+VARIABLES = {"$cluster": "kvstore", "$node": ".*", "$__rate_interval": "1m"}
 
 
 class Cluster:

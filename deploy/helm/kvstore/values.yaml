@@ -9,8 +9,13 @@ image:
 imagePullSecrets: []
 
 # The minimum number of pods, 3 or more. Raising it adds pods, but lowering it never removes any.
-# With 0, the chart creates no HorizontalPodAutoscaler, and you set the number with `kubectl scale`.
+# With 0, you set the number with `kubectl scale`.
 minReplicas: 3
+
+controller:
+  # A small pod that enforces minReplicas, and prevents pods that lost their volumes from creating a second cluster.
+  # Set to false if you may not create a Role, or if pods may not reach the Kubernetes API.
+  enabled: true
 
 # An existing Secret whose key `secret` authenticates the nodes to each other. Defaults to the name of
 # the StatefulSet followed by `-cluster`.
@@ -58,6 +63,17 @@ backup:
   pointEvery: ""
   # The size limit of /tmp, where backups stage SSTables. A restore needs space for the whole backup.
   stagingSize: 2Gi
+
+# A Secret whose key `ca.crt` holds private CAs that outgoing connections trust besides the public ones.
+extraCaSecret: ""
+
+monitoring:
+  # `operator` creates a PodMonitor and a PrometheusRule. `config` creates a ConfigMap for a Prometheus without the operator.
+  prometheus: ""
+  # Creates a ConfigMap with the Grafana dashboard.
+  dashboard: false
+  # The labels by which your Prometheus or Grafana selects these objects.
+  labels: {}
 
 # Node settings, as in application.yml. A change restarts the pods one at a time.
 config:

@@ -34,11 +34,25 @@ labels:
   helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version | replace "+" "_" }}
 {{- end }}
 
-{{/* The pod fields that the nodes and the backup schedule Job share. */}}
-{{- define "kvstore.pod" -}}
+{{/* Not empty if image.tag names a release before 0.6.0, which has no controller and no kvstore.cluster.initial-state. */}}
+{{- define "kvstore.hasOldImage" -}}
+{{ regexFind `^v?0\.[1-5]\b` (.Values.image.tag | default "") }}
+{{- end }}
+
+{{/* Not empty if the release has a controller. The value is missing after an upgrade with --reuse-values. */}}
+{{- define "kvstore.hasController" -}}
+{{ if and (dig "enabled" true (.Values.controller | default dict)) (not (include "kvstore.hasOldImage" .)) }}true{{ end }}
+{{- end }}
+
+{{/* The service account of the pods that do not use the Kubernetes API. */}}
+{{- define "kvstore.account" -}}
 automountServiceAccountToken: false
-enableServiceLinks: false
 serviceAccountName: {{ include "kvstore.name" . }}
+{{- end }}
+
+{{/* The fields of every pod. */}}
+{{- define "kvstore.pod" -}}
+enableServiceLinks: false
 securityContext: {{ toJson .Values.podSecurityContext }}
 {{- range $field, $value := pick .Values "imagePullSecrets" "nodeSelector" "priorityClassName" "tolerations" }}
 {{- if $value }}
@@ -47,7 +61,15 @@ securityContext: {{ toJson .Values.podSecurityContext }}
 {{- end }}
 {{- end }}
 
-{{/* The container fields that the nodes and the backup schedule Job share. */}}
+{{/* The fields of the pods that are not nodes. Pod anti-affinity is left out, because it could exclude every host. */}}
+{{- define "kvstore.helperPod" -}}
+{{ include "kvstore.pod" . }}
+{{- with (.Values.affinity).nodeAffinity }}
+affinity: { nodeAffinity: {{ toJson . }} }
+{{- end }}
+{{- end }}
+
+{{/* The fields of every container. */}}
 {{- define "kvstore.container" -}}
 image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}

@@ -1,5 +1,5 @@
-{{- if .Values.minReplicas -}}
-# Enforces only the minimum number of pods. Scaling by metrics is disabled in both directions.
+{{- if and .Values.minReplicas (not (include "kvstore.hasController" .)) -}}
+# Without the controller, this enforces the minimum number of pods. Scaling by metrics is disabled in both directions.
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata:

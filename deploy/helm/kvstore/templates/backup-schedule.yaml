@@ -21,11 +21,8 @@ spec:
         app.kubernetes.io/name: kvstore-backup-schedule
         app.kubernetes.io/instance: {{ .Release.Name | quote }}
     spec:
-      {{- include "kvstore.pod" . | nindent 6 }}
-      {{- with (.Values.affinity | default dict).nodeAffinity }}
-      # Pod anti-affinity is left out, because it could exclude every host.
-      affinity: { nodeAffinity: {{ toJson . }} }
-      {{- end }}
+      {{- include "kvstore.account" . | nindent 6 }}
+      {{- include "kvstore.helperPod" . | nindent 6 }}
       restartPolicy: Never
       containers:
         - name: schedule

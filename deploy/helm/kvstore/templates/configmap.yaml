@@ -1,29 +1,21 @@
-{{- $name := include "kvstore.name" . }}
-{{- $domain := include "kvstore.peerDomain" . -}}
+{{- $name := include "kvstore.name" . -}}
+# The controller adds the key `initial-state: existing` once a pod has been ready. Upgrades and rollbacks keep that key.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-state
+  {{- include "kvstore.metadata" . | nindent 2 }}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $isUpdating := ne (dig "status" "currentRevision" "" $live) (dig "status" "updateRevision" "" $live) }}
+{{- if or $isUpdating (dig "spec" "template" "metadata" "annotations" "checksum/config" "" $live) }}
+{{- with lookup "v1" "ConfigMap" .Release.Namespace $name }}
+---
+# The pods of chart 0.5.0 mount this ConfigMap, so it stays unchanged while any of them may restart.
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}
-  {{- include "kvstore.metadata" . | nindent 2 }}
-data:
-  application.yml: |
-    {{- toYaml .Values.config | nindent 4 }}
-    ---
-    kvstore:
-      cluster:
-        secret-file: /run/kvstore/secret
-        # Additional pods join through the initial members.
-        join:
-          {{- range until 3 }}
-          - {{ $name }}-{{ . }}.{{ $domain }}:9090
-          {{- end }}
-    ---
-    # The first three pods bootstrap the cluster. Each pod's active profile is its own name.
-    spring.config.activate.on-profile: {{ $name }}-0 | {{ $name }}-1 | {{ $name }}-2
-    kvstore:
-      cluster:
-        join: []
-        members:
-          {{- range until 3 }}
-          - {{ $name }}-{{ . }}={{ $name }}-{{ . }}.{{ $domain }}:9090
-          {{- end }}
+  {{- include "kvstore.metadata" $ | nindent 2 }}
+data: {{ toJson .data }}
+{{- end }}
+{{- end }}

@@ -3,8 +3,8 @@
 {{- $backup := .Values.backup }}
 {{- $probeScheme := ternary ", scheme: HTTPS" "" .Values.tls.enabled }}
 {{- $annotations := dict
-  "checksum/config" ((include (print .Template.BasePath "/configmap.yaml") . | fromYaml).data | toJson | sha256sum)
-  "prometheus.io/scrape" "true"
+  "kvstore/application.yml" (include "kvstore.settings" .)
+  "prometheus.io/scrape" (not (.Values.monitoring).prometheus | toString)
   "prometheus.io/scheme" (include "kvstore.scheme" .)
   "prometheus.io/port" "8080"
   "prometheus.io/path" "/actuator/prometheus"
@@ -16,9 +16,10 @@ metadata:
   {{- include "kvstore.metadata" . | nindent 2 }}
 spec:
   # `replicas` is left out, because a rollback applies an earlier revision without rendering it again, and
-  # would scale down a cluster that has grown since. The HorizontalPodAutoscaler sets the minimum.
+  # would scale down a cluster that has grown since. The controller sets the minimum.
   serviceName: {{ $name }}-peers
   podManagementPolicy: Parallel
+  updateStrategy: { type: RollingUpdate, rollingUpdate: null }
   minReadySeconds: 10
   persistentVolumeClaimRetentionPolicy: { whenScaled: Retain, whenDeleted: Retain }
   selector:
@@ -34,6 +35,7 @@ spec:
       annotations:
         {{- mergeOverwrite $annotations (.Values.podAnnotations | default dict) | toYaml | nindent 8 }}
     spec:
+      {{- include "kvstore.account" . | nindent 6 }}
       {{- include "kvstore.pod" . | nindent 6 }}
       terminationGracePeriodSeconds: {{ int64 .Values.terminationGracePeriodSeconds }}
       {{- with .Values.affinity }}
@@ -51,34 +53,10 @@ spec:
       containers:
         - name: kvstore
           {{- include "kvstore.container" . | nindent 10 }}
-          # Settings that depend on a volume are variables, because pods of the previous revision read the new ConfigMap too.
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
-            - { name: NODE_ID, value: $(POD_NAME) }
-            - { name: NODE_HOST, value: $(POD_NAME).{{ include "kvstore.peerDomain" . }} }
-            - { name: SPRING_PROFILES_ACTIVE, value: $(POD_NAME) }
-            {{- if not (contains `"name":"KVSTORE_NODE_ZONE"` (toJson .Values.extraEnv)) }}
-            - name: KVSTORE_NODE_ZONE
-              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
-            {{- end }}
-            - { name: KVSTORE_STORAGE_DATADIR, value: /data/node }
-            {{- if .Values.etcd.enabled }}
-            - { name: KVSTORE_ETCD_ENABLED, value: "true" }
-            {{- end }}
-            {{- if .Values.tls.enabled }}
-            - { name: KVSTORE_SECURITY_DIR, value: /run/kvstore-security }
-            - { name: KVSTORE_SECURITY_REQUIRED, value: {{ quote .Values.tls.required }} }
-            {{- end }}
-            {{- if or $backup.url $backup.existingClaim }}
-            - { name: KVSTORE_BACKUP_URL, value: {{ $backup.url | default (print "/mnt/backups/" $name) | quote }} }
-            {{- end }}
-            {{- if $backup.encryptionKeySecret }}
-            - { name: KVSTORE_BACKUP_KEY_FILE, value: /run/kvstore-backup/key }
-            {{- end }}
-            {{- range .Values.extraEnv }}
-            - {{ toJson . }}
-            {{- end }}
+            {{- include "kvstore.env" . | nindent 12 }}
           {{- with $backup.credentialsSecret }}
           envFrom:
             - secretRef: { name: {{ quote . }} }
@@ -120,13 +98,13 @@ spec:
             {{- if $backup.encryptionKeySecret }}
             - { name: backup-key, mountPath: /run/kvstore-backup, readOnly: true }
             {{- end }}
+            {{- if .Values.extraCaSecret }}
+            - { name: ca, mountPath: /run/kvstore-ca, readOnly: true }
+            {{- end }}
       volumes:
         - name: tmp
           emptyDir: { sizeLimit: {{ $backup.stagingSize }} }
-        - name: settings
-          configMap: { name: {{ $name }} }
-        - name: secret
-          secret: { secretName: {{ include "kvstore.clusterSecret" . }}, defaultMode: 0440 }
+        {{- include "kvstore.settingsVolumes" . | nindent 8 }}
         {{- if .Values.tls.enabled }}
         - name: security
           projected:
@@ -142,6 +120,10 @@ spec:
         {{- with $backup.encryptionKeySecret }}
         - name: backup-key
           secret: { secretName: {{ quote . }}, defaultMode: 0440 }
+        {{- end }}
+        {{- with .Values.extraCaSecret }}
+        - name: ca
+          secret: { secretName: {{ quote . }}, items: [{ key: ca.crt, path: ca.crt }] }
         {{- end }}
   volumeClaimTemplates:
     - metadata:

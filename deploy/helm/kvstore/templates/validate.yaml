@@ -16,6 +16,24 @@
   {{- end }}
 {{- end }}
 
+{{- /* Rejects an upgrade that drops a value on which the running cluster depends. `helm template` sees no cluster. */}}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- range dig "spec" "template" "spec" "containers" list $live }}
+  {{- $env := .env | default list }}
+  {{- if and (has (dict "name" "KVSTORE_ETCD_ENABLED" "value" "true") $env) (not $.Values.etcd.enabled) }}
+    {{- fail "the release has etcd.enabled=true, and without that value etcd's clients would be cut off; pass your values to every upgrade, or use `helm rollback` if you set it by mistake" }}
+  {{- end }}
+  {{- if and (has (dict "name" "KVSTORE_SECURITY_REQUIRED" "value" "true") $env) (not $.Values.tls.enabled) }}
+    {{- fail "the release requires TLS, and its pods would not start without the tls values; pass your values to every upgrade, or upgrade with tls.required=false first to disable TLS" }}
+  {{- end }}
+{{- end }}
+
+{{- with .Values.monitoring }}
+  {{- if and .labels (not (or .prometheus .dashboard)) }}
+    {{- fail "monitoring.labels needs monitoring.prometheus or monitoring.dashboard" }}
+  {{- end }}
+{{- end }}
+
 {{- with .Values.backup }}
   {{- $scheduled := not (has (toString .every) (list "" "0")) }}
   {{- if and .url .existingClaim }}
