@@ -5,7 +5,7 @@
 
 Runs etcd, kube-apiserver and kube-controller-manager on loopback; scripts/kubernetes-tools installs
 them. There is no kubelet, so pods stay pending, but the real controllers create and delete the pods
-and their volume claims. check.py tests what runs inside the pods. MANIFESTS is this directory by default.
+and their volume claims. tests/deployment tests what runs inside the pods. MANIFESTS is this directory by default.
 """
 
 import contextlib
