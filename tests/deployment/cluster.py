@@ -38,6 +38,17 @@ def start() -> None:
 
     spawn(f"kube-proxy --kubeconfig .kube/config --proxy-mode nftables --cluster-cidr {POD_NETWORK} --conntrack-max-per-core 0 --oom-score-adj 0")
     start_dns()
+    run_canary()
+
+
+def run_canary() -> None:
+    """Checks that a pod with a memory limit runs, and reaches a Service by name."""
+    container = {"name": "canary", "image": PAUSE_IMAGE, "resources": {"limits": {"memory": "64Mi", "cpu": "100m"}}}
+    wait_until("pods can be created", lambda: shell("kubectl get serviceaccount default"))
+    create({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "canary"}, "spec": {"containers": [container]}})
+
+    connect = "kubectl exec canary -- nc -w 3 kubernetes.default.svc.cluster.local 443 && echo connected"
+    wait_until("a pod reaches a Service", lambda: shell(connect))
 
 
 def spawn(command: str, name: str = "") -> None:

@@ -46,12 +46,11 @@ def why_unsupported() -> str | None:
     if (CGROUPS / "cgroup.controllers").exists():
         return "they need cgroup v1, and this machine has only v2"
 
-    for hierarchy in hierarchies():
-        if not os.access(hierarchy.mount_point / hierarchy.group, os.W_OK):
-            return f"they cannot create a cgroup in {hierarchy.mount_point}"
-
-    probe = subprocess.run([*UNSHARE, "bash", "-ec", KERNEL_PROBE], capture_output=True, text=True, check=False)
-    return f"they need namespaces, bridges, nftables and overlayfs: {probe.stderr.strip()}" if probe.returncode else None
+    try:
+        has_features = run(["bash", "-ec", KERNEL_PROBE], dict(os.environ)) == 0
+    except (OSError, subprocess.SubprocessError) as error:
+        return f"they need their own cgroups and namespaces: {error}"
+    return None if has_features else "they need namespaces, bridges, nftables and overlayfs"
 
 
 def run(command: list[str], environment: dict[str, str]) -> int:
