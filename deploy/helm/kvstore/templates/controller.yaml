@@ -52,5 +52,5 @@ spec:
           args: [kubernetes-controller, {{ $name }}, --min-replicas={{ .Values.minReplicas }}]
           resources:
             requests: { cpu: 10m, memory: 32Mi }
-            limits: { memory: 128Mi }
+            limits: { cpu: 200m, memory: 128Mi }
 {{- end }}
