@@ -39,11 +39,12 @@ const SINGLE_MODULE_CRATES: [&str; 7] = [
 
 /// Modules and their ranks (layer numbers). A module may import only modules of a lower rank.
 /// `lib.rs`, `prelude` and `compat` are exempt.
-const RANKS: [(&str, u32); 34] = [
+const RANKS: [(&str, u32); 35] = [
     ("build_stamp", 0),
     ("etcd-snapshot", 0),
     ("histogram", 0),
     ("logging", 0),
+    ("tasks", 0),
     ("test_mode", 0),
     ("util", 0),
     ("proto", 0),

@@ -11,6 +11,8 @@ use self::working::Package;
 
 #[path = "build/default_methods.rs"]
 mod default_methods;
+#[path = "build/erasure.rs"]
+mod erasure;
 #[cfg(feature = "server")]
 #[path = "build/json.rs"]
 mod json;
@@ -52,6 +54,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         package.generate(configure(), false, module, &out_dir.join("working"))?;
 
         let file = out_dir.join(format!("{name}.rs"));
+        erasure::erase_unary_rpcs(&file)?;
         default_methods::add(&file, package.released, &record, UNIMPLEMENTED)?;
         #[cfg(feature = "server")]
         std::fs::write(

@@ -15,6 +15,8 @@ use self::working::Package;
 
 #[path = "../../clients/rust/build/default_methods.rs"]
 mod default_methods;
+#[path = "../../clients/rust/build/erasure.rs"]
+mod erasure;
 #[path = "build/etcd_schema.rs"]
 mod etcd_schema;
 #[path = "build/forwarding.rs"]
@@ -166,6 +168,9 @@ fn generate_etcd(record: &Record, out_dir: &Path) -> Result<(), Box<dyn Error>> 
     let builder =
         tonic_prost_build::configure().bytes(".").codec_path("crate::proto::codec::PublicCodec");
     builder.clone().compile_fds(released.clone())?;
+    for file in released.file.iter().filter(|file| !file.service.is_empty()) {
+        erasure::erase_unary_rpcs(&out_dir.join(format!("{}.rs", file.package())))?;
+    }
 
     let package = Package::compare("etcdserverpb", &current, &released);
     let released_module = "crate::compat::proto::etcd::etcdserverpb";

@@ -76,6 +76,7 @@ impl<'a> Package<'a> {
         if !self.copies.is_empty() {
             let builder = builder.build_server(has_server).out_dir(directory);
             self.generate_copies(builder, released_module)?;
+            crate::erasure::erase_unary_rpcs(&file)?;
             code = fs::read_to_string(&file)?;
         }
 

@@ -9,8 +9,9 @@
 //!     name: String,
 //! }
 //!
-//! # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |_| {
+//! # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |test_client| {
 //! let client = Client::from_env()?;
+//! # let client = test_client;
 //! let ada = User { name: "Ada".into() };
 //! client.put("users/1", &ada).await?;
 //! assert_eq!(client.get("users/1").json().await?, Some(ada));
@@ -32,6 +33,7 @@
 //! | Coordinate processes | [`Client::lease`], [`Client::lock`], [`Client::election`] |
 //! | Pipeline operations | [`Client::session`] |
 //! | Handle errors | [`Error`], [`ErrorKind`] |
+//! | Test an application | [`TestServer`] |
 //! | Administer the cluster | [`raw::Client`] |
 
 mod api;

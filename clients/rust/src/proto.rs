@@ -3,6 +3,7 @@
 #[doc(hidden)]
 pub mod codec;
 mod operation;
+mod unary;
 
 pub use self::generated::{admin, v1};
 

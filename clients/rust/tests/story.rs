@@ -6,7 +6,7 @@ mod node;
 
 #[tokio::main(worker_threads = 1)]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let client = node::client();
+    let (_server, client) = node::connect()?;
     let lock = client.lock("lock/rust").ttl(std::time::Duration::from_secs(15)).await?;
     for line in std::io::stdin().lines() {
         let line = line?;

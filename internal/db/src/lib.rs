@@ -22,6 +22,7 @@ pub mod raft;
 pub mod router;
 pub mod shard;
 pub mod state_machine;
+pub mod tasks;
 #[cfg(test)]
 #[path = "../../../crates/storage/src/storage/lsm/testing.rs"]
 mod test_allocator;

@@ -10,6 +10,8 @@ pub mod etcd_schema;
 pub mod peer_codec;
 #[doc(hidden)]
 pub mod routes;
+#[path = "../../../clients/rust/src/proto/unary.rs"]
+pub(crate) mod unary;
 
 #[doc(hidden)]
 pub use kvstore_client::proto::codec;

@@ -19,7 +19,7 @@ mod test_ports;
 use kvstore_internal_config as config;
 use kvstore_internal_core::{access, cluster, command, error, telemetry, ticket, types};
 use kvstore_internal_db::{
-    budget, injected_bugs, node, prelude, raft, router, shard, state_machine,
+    budget, injected_bugs, node, prelude, raft, router, shard, state_machine, tasks,
 };
 use kvstore_internal_net::{net, proto};
 use kvstore_internal_peers as peers;

@@ -11,4 +11,5 @@ pub(crate) mod lock;
 mod narrow_link;
 mod retries;
 mod terminal;
+mod test_server;
 mod usage;

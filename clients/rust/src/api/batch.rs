@@ -1,6 +1,7 @@
 //! Reads and writes of many keys in one call.
 
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::request::{Call, awaitable, encode, options};
 use super::{Client, Entry, Result};
@@ -74,6 +75,11 @@ awaitable!(BatchGet => Vec<Entry>);
 
 impl BatchGet {
     options!(consistency, timeout);
+
+    /// Sends the request, and returns each deserialized document with its key.
+    pub async fn json<T: DeserializeOwned>(self) -> Result<Vec<(String, T)>> {
+        self.await?.iter().map(|entry| Ok((entry.key().to_owned(), entry.json()?))).collect()
+    }
 
     async fn send(self) -> Result<Vec<Entry>> {
         let response = self.call.client()?.batch_get(self.message).await?;

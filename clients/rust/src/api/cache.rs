@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
 
+use super::cache_callback::{CacheChange, Callback};
 use super::request::awaitable;
 use super::{Change, ChangeKind, Client, Entry, Error, FieldTest, Result, ResultStream};
 use crate::raw::Failure;
@@ -27,7 +28,13 @@ impl Client {
     /// ```
     pub fn cache(&self, prefix: impl Into<String>) -> OpenCache {
         let limits = Limits { prefix: prefix.into(), max_keys: 100_000, max_bytes: 64 << 20 };
-        OpenCache { client: self.clone(), filter: Vec::new(), timeout: self.raw.timeout(), limits }
+        OpenCache {
+            client: self.clone(),
+            filter: Vec::new(),
+            timeout: self.raw.timeout(),
+            limits,
+            callback: None,
+        }
     }
 }
 
@@ -39,6 +46,7 @@ pub struct OpenCache {
     filter: Vec<FieldTest>,
     timeout: Duration,
     limits: Limits,
+    callback: Option<Callback>,
 }
 
 awaitable!(OpenCache => Cache);
@@ -68,8 +76,38 @@ impl OpenCache {
         self
     }
 
+    /// Calls `callback` after the cache has applied each change, one call at a time and in order. The
+    /// initial state causes no calls, and a reload causes one for each key that differs.
+    ///
+    /// The callback may read or close the cache. It runs in the cache's task, so it should not block.
+    /// If it fails or panics, the application has missed a change, so every later read fails with the
+    /// reason `CALLBACK_FAILED`.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |client| {
+    /// let flags = client
+    ///     .cache("flags/")
+    ///     .on_change(|_cache, change| {
+    ///         if let Some(entry) = &change.current {
+    ///             println!("{} is {}", change.key, entry.json::<bool>()?);
+    ///         }
+    ///         Ok(())
+    ///     })
+    ///     .await?;
+    /// # Ok(()) });
+    /// ```
+    pub fn on_change(
+        mut self,
+        callback: impl FnMut(&Cache, &CacheChange) -> Result<(), Box<dyn std::error::Error>>
+        + Send
+        + 'static,
+    ) -> Self {
+        self.callback = Some(Callback(Arc::new(Mutex::new(callback))));
+        self
+    }
+
     async fn send(self) -> Result<Cache> {
-        let Self { mut client, filter, timeout: limit, limits } = self;
+        let Self { mut client, filter, timeout: limit, limits, callback } = self;
         if limits.max_keys == 0 || limits.max_bytes == 0 {
             return Err(Error::invalid("INVALID_LIMIT", "max_keys and max_bytes must be positive"));
         }
@@ -87,12 +125,16 @@ impl OpenCache {
         })??;
 
         let state = Arc::new(RwLock::new(Ok(contents)));
-        let updater = Updater { state: state.clone(), limits };
+        let shared =
+            Arc::new(Shared { client, prefix, state: state.clone(), task: OnceLock::new() });
+
+        let updater = Updater { state, limits, callback, cache: Arc::downgrade(&shared) };
         let task = AbortOnDropHandle::new(tokio::spawn(async move {
             let Err(error) = updater.follow(&mut changes).await;
             *updater.state.write() = Err(error);
         }));
-        Ok(Cache(Arc::new(Shared { client, prefix, state, task })))
+        shared.task.set(task).expect("a cache has one task");
+        Ok(Cache(shared))
     }
 }
 
@@ -111,7 +153,8 @@ struct Shared {
     client: Client,
     prefix: String,
     state: Arc<RwLock<Result<Contents>>>,
-    task: AbortOnDropHandle<()>,
+    /// Set after the task has been spawned, because the task refers to this struct.
+    task: OnceLock<AbortOnDropHandle<()>>,
 }
 
 impl Cache {
@@ -153,8 +196,10 @@ impl Cache {
 
     /// Closes the watch and drops the entries, for all clones.
     pub fn close(&self) {
-        self.0.task.abort();
         *self.0.state.write() = Err(closed());
+        if let Some(task) = self.0.task.get() {
+            task.abort();
+        }
     }
 
     fn read<T>(&self, read: impl FnOnce(&Contents) -> T) -> Result<T> {
@@ -203,21 +248,25 @@ impl Contents {
         }
     }
 
-    fn apply(&mut self, change: ChangeKind, limits: &Limits) -> Result<()> {
+    /// Applies a change, and returns its effect on an entry, if any.
+    fn apply(&mut self, change: ChangeKind, limits: &Limits) -> Result<Option<CacheChange>> {
+        let mut previous = None;
+        let mut current = None;
         match change {
             ChangeKind::Put(entry) => {
-                self.bytes += entry.size();
-                let old = self.entries.insert(entry.key().to_owned(), Arc::new(entry));
-                self.bytes -= old.map_or(0, |old| old.size());
+                let entry = Arc::new(entry);
+                previous = self.entries.insert(entry.key().to_owned(), entry.clone());
+                current = Some(entry);
             }
             ChangeKind::Deleted(entry)
             | ChangeKind::Expired(entry)
-            | ChangeKind::Unmatched(entry) => {
-                self.bytes -= self.entries.remove(entry.key()).map_or(0, |old| old.size());
-            }
+            | ChangeKind::Unmatched(entry) => previous = self.entries.remove(entry.key()),
             ChangeKind::Reset => (self.entries, self.bytes) = (BTreeMap::new(), 0),
             ChangeKind::Progress => self.progress = Instant::now(),
         }
+
+        self.bytes += current.as_deref().map_or(0, Entry::size);
+        self.bytes -= previous.as_deref().map_or(0, Entry::size);
         for (unit, actual, allowed) in
             [("keys", self.entries.len(), limits.max_keys), ("bytes", self.bytes, limits.max_bytes)]
         {
@@ -229,7 +278,7 @@ impl Contents {
                 return Err(Error::new(Code::OutOfRange, "CACHE_TOO_LARGE", message));
             }
         }
-        Ok(())
+        Ok(CacheChange::new(previous.as_ref(), current.as_ref()))
     }
 }
 
@@ -237,6 +286,9 @@ impl Contents {
 struct Updater {
     state: Arc<RwLock<Result<Contents>>>,
     limits: Limits,
+    callback: Option<Callback>,
+    /// Weak, so that dropping the application's last clone ends the task.
+    cache: Weak<Shared>,
 }
 
 impl Updater {
@@ -244,13 +296,37 @@ impl Updater {
         loop {
             match changes.try_next().await?.ok_or_else(closed)?.kind {
                 // Readers see the old state until the new state is complete.
-                ChangeKind::Reset => {
-                    let new = Contents::load(changes, &self.limits).await?;
-                    self.update(|contents| std::mem::replace(contents, new))?;
+                ChangeKind::Reset => self.replace(Contents::load(changes, &self.limits).await?)?,
+                change => {
+                    let applied =
+                        self.update(|contents| contents.apply(change, &self.limits))??;
+                    self.notify(applied.as_slice())?;
                 }
-                change => self.update(|contents| contents.apply(change, &self.limits))??,
             }
         }
+    }
+
+    fn replace(&self, new: Contents) -> Result<()> {
+        let differences = match &*self.state.read() {
+            Ok(old) if self.callback.is_some() => CacheChange::between(&old.entries, &new.entries),
+            _ => Vec::new(),
+        };
+
+        self.update(|contents| std::mem::replace(contents, new))?;
+        self.notify(&differences)
+    }
+
+    /// Calls the callback for each change, unless the cache is closed first. The state is unlocked, so
+    /// that the callback can use the cache.
+    fn notify(&self, changes: &[CacheChange]) -> Result<()> {
+        let Some(callback) = &self.callback else { return Ok(()) };
+
+        for change in changes {
+            let cache = Cache(self.cache.upgrade().ok_or_else(closed)?);
+            cache.read(|_| ())?;
+            callback.call(&cache, change)?;
+        }
+        Ok(())
     }
 
     fn update<T>(&self, update: impl FnOnce(&mut Contents) -> T) -> Result<T> {
@@ -263,7 +339,8 @@ impl Drop for Updater {
     fn drop(&mut self) {
         let mut state = self.state.write();
         if state.is_ok() {
-            *state = Err(closed());
+            let message = "the cache's runtime has shut down; open a new cache in this runtime";
+            *state = Err(Error::new(Code::Cancelled, "CLIENT_CLOSED", message));
         }
     }
 }
@@ -294,16 +371,39 @@ mod tests {
         let limits = Limits { prefix: String::new(), max_keys: 2, max_bytes: 2 };
         send(false, "a", "1");
         let state = Arc::new(RwLock::new(Contents::load(&mut changes, &limits).await));
-        let updater = Updater { state, limits };
+
+        let client = crate::ClientBuilder::isolated("node.example:1").build().expect("valid");
+        let shared = Arc::new(Shared {
+            client,
+            prefix: String::new(),
+            state: state.clone(),
+            task: OnceLock::new(),
+        });
+        let calls = Arc::new(Mutex::new(String::new()));
+        let recorded = calls.clone();
+        let builder = shared.client.cache("").on_change(move |cache, change| {
+            assert_eq!(cache.get(&change.key)?, change.current);
+            recorded.lock().push_str(&change.key);
+            Ok(())
+        });
+
+        let updater =
+            Updater { state, limits, callback: builder.callback, cache: Arc::downgrade(&shared) };
         let mut following = Box::pin(updater.follow(&mut changes));
-        for (reset, key, token, expected) in
-            [(true, "b", "", "a"), (true, "c", "", "a"), (false, "d", "2", "cd")]
-        {
+        for (reset, key, token, expected) in [
+            (true, "b", "", "a"),
+            (true, "c", "", "a"),
+            (false, "d", "2", "cd"),
+            (true, "c", "3", "c"),
+        ] {
             send(reset, key, token);
             assert!(poll!(&mut following).is_pending());
             let keys =
                 updater.update(|contents| contents.entries.keys().cloned().collect::<String>());
             assert_eq!(keys.expect("the cache is open"), expected);
         }
+
+        // The second reset removes d, and leaves c unchanged.
+        assert_eq!(*calls.lock(), "acdd");
     }
 }

@@ -12,7 +12,10 @@ use crate::raw;
 /// A client of one cluster. Clones are cheap and share their connections.
 ///
 /// Most methods return a builder, which sends its request when it is awaited. Dropping the future
-/// cancels the call, but a cancelled write may still be applied. Calls need a Tokio runtime.
+/// cancels the call, but a cancelled write may still be applied.
+///
+/// Calls need a Tokio runtime. Several runtimes can share a client, but a stream, session, cache or
+/// lease depends on the runtime that opened it.
 #[derive(Debug, Clone)]
 pub struct Client {
     pub(super) raw: raw::Client,
@@ -81,6 +84,12 @@ pub struct ClientBuilder {
 }
 
 impl ClientBuilder {
+    /// Returns a builder for one endpoint that takes nothing from the environment.
+    pub(super) fn isolated(endpoint: &str) -> Self {
+        let config = raw::Config { reads_environment: false, ..raw::Config::default() };
+        Self { endpoints: Some(vec![endpoint.to_owned()]), config }
+    }
+
     /// Sets the nodes, as `http://host:port`, `https://host:port` or `host:port`. The default is the
     /// comma-separated list in `KVSTORE_ENDPOINTS`, or else `127.0.0.1:9090`.
     pub fn endpoints(mut self, endpoints: impl IntoIterator<Item = impl Into<String>>) -> Self {

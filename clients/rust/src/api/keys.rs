@@ -22,8 +22,9 @@ impl Client {
     /// ```
     /// # use std::time::Duration;
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |client| {
-    /// let version = client.put("greeting", "hello").ttl(Duration::from_secs(60)).await?;
-    /// client.put("greeting", "hi").if_version(version).keep_ttl().await?;
+    /// client.put("greeting", "hello").ttl(Duration::from_secs(60)).await?;
+    /// let entry = client.get("greeting").await?;
+    /// client.put("greeting", "hi").if_unchanged(&entry).keep_ttl().await?;
     ///
     /// let entry = client.get("greeting").await?.expect("the key exists");
     /// assert_eq!(entry.json::<&str>()?, "hi");

@@ -3,6 +3,7 @@
 
 mod batch;
 mod cache;
+mod cache_callback;
 mod change;
 mod client;
 mod election;
@@ -10,6 +11,7 @@ mod entry;
 mod error;
 mod field;
 mod field_expression;
+mod finite;
 mod index;
 mod keys;
 mod lease;
@@ -22,11 +24,13 @@ mod range;
 mod request;
 mod session;
 mod stream;
+mod test_server;
 mod transact;
 mod txn;
 mod watch;
 
 pub use self::cache::Cache;
+pub use self::cache_callback::CacheChange;
 pub use self::change::{Change, ChangeKind};
 pub use self::client::{Client, ClientBuilder};
 pub use self::election::Election;
@@ -43,6 +47,7 @@ pub use self::range::FolderItem;
 pub use self::request::Consistency;
 pub use self::session::{Pending, Session, SessionRequest};
 pub use self::stream::ResultStream;
+pub use self::test_server::{TestServer, TestServerBuilder};
 pub use self::transact::Transaction;
 pub use self::txn::{OpResult, TxnResult};
 pub use crate::proto::v1::Index;

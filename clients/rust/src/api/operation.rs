@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::request::{ArgumentError, encode, options, seconds};
-use super::{FieldTest, Result};
+use super::request::{ArgumentError, encode, options, seconds, unchanged_version};
+use super::{Entry, FieldTest, Result};
 use crate::proto::working::v1 as pb;
 use crate::proto::working::v1::condition::Test;
 use crate::proto::working::v1::operation::Kind;
@@ -32,6 +32,13 @@ impl Condition {
     /// Holds if the key has this version. A missing key has version 0.
     pub fn version(key: impl Into<String>, version: u64) -> Self {
         Self::new(key.into(), Ok(Test::Version(version)))
+    }
+
+    /// Holds if the key is as a get returned it: at the entry's version, or still missing for `None`.
+    pub fn unchanged<'a>(key: impl Into<String>, entry: impl Into<Option<&'a Entry>>) -> Self {
+        let key = key.into();
+        let version = unchanged_version(&key, entry.into());
+        Self::new(key, version.map(Test::Version))
     }
 
     /// Holds if the stored text is byte for byte the serialization of `value`.

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::{Error, Result};
+use super::finite::Finite;
+use super::{Entry, Error, Result};
 use crate::proto::working::v1 as pb;
 use crate::raw;
 
@@ -84,9 +85,27 @@ impl Call {
 }
 
 pub(super) fn encode(value: &(impl Serialize + ?Sized)) -> Result<String> {
-    serde_json::to_string(value).map_err(|cause| {
-        Error::invalid("INVALID_JSON", format!("cannot encode the value as JSON: {cause}"))
-    })
+    serde_json::to_string(&Finite(value)).map_err(encoding_error)
+}
+
+fn encoding_error(cause: serde_json::Error) -> Error {
+    Error::invalid("INVALID_JSON", format!("cannot encode the value as JSON: {cause}"))
+}
+
+/// Returns the version that `key` has if it is unchanged since a read returned `entry`.
+pub(super) fn unchanged_version(key: &str, entry: Option<&Entry>) -> Result<u64> {
+    let Some(entry) = entry else { return Ok(0) };
+
+    let problem = if entry.key() != key {
+        format!("belongs to {:?}", entry.key())
+    } else if entry.version() == 0 {
+        "is an uncommitted write".to_owned()
+    } else {
+        return Ok(entry.version());
+    };
+
+    let message = format!("the condition's entry {problem}; pass the result of a get of {key:?}");
+    Err(Error::invalid("INVALID_REQUEST", message))
 }
 
 /// Rounds a TTL up to whole seconds.
@@ -120,6 +139,14 @@ macro_rules! options {
         /// version. A missing key has version 0.
         pub fn if_version(mut self, version: u64) -> Self {
             self.message.if_version = Some(version);
+            self
+        }
+
+        /// Fails with [`VersionMismatch`](crate::ErrorKind::VersionMismatch) unless the key is as a
+        /// get returned it: at the entry's version, or still missing for `None`.
+        pub fn if_unchanged<'a>(mut self, entry: impl Into<Option<&'a crate::Entry>>) -> Self {
+            let version = super::request::unchanged_version(&self.message.key, entry.into());
+            self.message.if_version = self.call.check(version);
             self
         }
     };

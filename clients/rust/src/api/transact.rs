@@ -3,13 +3,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, sleep};
+use tokio::sync::watch;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Code;
 
 use super::operation::PutOp;
@@ -26,6 +29,9 @@ impl Client {
     /// The function **runs again** if another client changes a key that it has read, so it must have
     /// no other side effects. The client's timeout covers all runs. If conflicts persist until then,
     /// the call fails with [`VersionMismatch`](crate::ErrorKind::VersionMismatch).
+    ///
+    /// The function must await every task that uses the transaction. If such a task is still reading
+    /// when the function returns, the call fails and writes nothing. Any later use fails too.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs")).run(async |client| {
@@ -53,10 +59,10 @@ impl Client {
         let client = Self { raw: self.raw.with_deadline(deadline) };
         let mut delay_max = DELAY_FIRST;
         loop {
-            let shared = Arc::new(Mutex::new(Some(Run::default())));
+            let shared = Arc::new(Shared::new());
             let outcome =
-                function(Transaction { client: client.clone(), run: shared.clone() }).await;
-            let mut run = shared.lock().take().expect("only this function ends a run");
+                function(Transaction { client: client.clone(), shared: shared.clone() }).await;
+            let mut run = shared.end();
             if let Some(error) = run.error {
                 return outcome.and(Err(error.into()));
             }
@@ -64,6 +70,8 @@ impl Client {
             // caused the failure.
             if outcome.is_err() {
                 run.writes.clear();
+            } else {
+                shared.reject_unfinished_tasks(deadline).await?;
             }
             if run.commit(&client, deadline).await? {
                 return outcome;
@@ -85,8 +93,7 @@ impl Client {
 #[derive(Debug)]
 pub struct Transaction {
     client: Client,
-    /// `None` once the function has returned.
-    run: Arc<Mutex<Option<Run>>>,
+    shared: Arc<Shared>,
 }
 
 impl Transaction {
@@ -94,6 +101,8 @@ impl Transaction {
     /// written has version 0.
     pub async fn get(&self, key: impl Into<String>) -> Result<Option<Entry>> {
         let key = key.into();
+        let _pending = self.shared.pending_reads.subscribe();
+
         let known = self.update(|run| {
             let written = run.writes.get(&key).map(|put| put.clone().map(Entry::from_put));
             Ok(written.or_else(|| run.reads.get(&key).cloned()))
@@ -154,12 +163,61 @@ impl Transaction {
 
     /// Applies `change` to the run, and records its error.
     fn update<T>(&self, change: impl FnOnce(&mut Run) -> Result<T>) -> Result<T> {
-        let mut run = self.run.lock();
+        let mut run = self.shared.run.lock();
         let Some(run) = run.as_mut() else {
-            return Err(Error::invalid("INVALID_REQUEST", "the transaction has already ended"));
+            self.shared.was_used_late.store(true, Ordering::Release);
+            return Err(misuse("the transaction has already ended"));
         };
         change(run).map_err(|error| run.error.get_or_insert(error).clone())
     }
+}
+
+/// The state that [`Client::transact`] shares with the handle of one run.
+#[derive(Debug)]
+struct Shared {
+    /// `None` once the function has returned.
+    run: Mutex<Option<Run>>,
+    /// Each read holds a receiver until it completes or is cancelled.
+    pending_reads: watch::Sender<()>,
+    was_used_late: AtomicBool,
+}
+
+impl Shared {
+    fn new() -> Self {
+        Self {
+            run: Mutex::new(Some(Run::default())),
+            pending_reads: watch::Sender::new(()),
+            was_used_late: AtomicBool::new(false),
+        }
+    }
+
+    fn end(&self) -> Run {
+        self.run.lock().take().expect("a run ends only once")
+    }
+
+    /// Fails if a task uses the ended run, because that task's writes would be missing from the commit.
+    async fn reject_unfinished_tasks(self: Arc<Self>, deadline: Instant) -> Result<()> {
+        if Arc::strong_count(&self) > 1 {
+            // The handle has outlived the function, perhaps in a task that has not started yet.
+            yield_now().await;
+        }
+
+        // The read of an aborted task is harmless, but stays pending until the runtime drops the task.
+        // Waiting distinguishes the two cases, because only a read that completes is a late use.
+        let is_idle = self.pending_reads.is_closed()
+            || timeout_at(deadline, self.pending_reads.closed()).await.is_ok();
+        if is_idle && !self.was_used_late.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        Err(misuse(
+            "the transaction was still in use when its function returned, so nothing was written",
+        ))
+    }
+}
+
+fn misuse(problem: &str) -> Error {
+    let message = format!("{problem}; await every task that uses it before the function returns");
+    Error::invalid("INVALID_REQUEST", message)
 }
 
 /// The read set and the write set of a transaction. `None` is a missing key or a delete.

@@ -22,6 +22,7 @@ impl Client {
     /// while let Some(change) = changes.try_next().await? {
     ///     if let ChangeKind::Put(job) = change.kind {
     ///         assert_eq!(job.key(), "jobs/1");
+    ///         assert_eq!(job.json::<String>()?, "build");
     ///         break;
     ///     }
     /// }

@@ -122,13 +122,17 @@ impl Dialer<'_> {
     /// True if `connection` accepts new calls and has the current credential and certificates.
     pub(super) fn can_reuse(&self, connection: &Connection) -> bool {
         !connection.is_retired.load(Ordering::Relaxed)
-            && !connection.sender.is_closed()
+            && !connection.is_closed()
             && connection.security.as_ref().map(Arc::as_ptr)
                 == self.security.as_ref().map(Arc::as_ptr)
     }
 }
 
 impl Connection {
+    pub(super) fn is_closed(&self) -> bool {
+        self.sender.is_closed()
+    }
+
     /// Excludes the connection from new calls. Calls in flight continue.
     pub(super) fn retire(&self) {
         self.is_retired.store(true, Ordering::Relaxed);

@@ -53,6 +53,8 @@ pub(crate) struct Config {
     pub(crate) token: Option<String>,
     /// Whether calls go directly to the replicas of their shard.
     pub(crate) routing: bool,
+    /// Whether the environment variables above apply.
+    pub(crate) reads_environment: bool,
 }
 
 impl Default for Config {
@@ -63,6 +65,7 @@ impl Default for Config {
             security_dir: None,
             token: None,
             routing: true,
+            reads_environment: true,
         }
     }
 }
@@ -119,8 +122,10 @@ impl Client {
 
     /// Validates `config`, and reads the security directory. Needs no runtime.
     pub(crate) fn from_config(config: Config) -> Result<Self, Failure> {
-        let Config { mut endpoints, timeout, security_dir, token, routing } = config;
-        let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
+        let Config { mut endpoints, timeout, security_dir, token, routing, reads_environment } =
+            config;
+        let variable =
+            |name| env::var_os(name).filter(|value| reads_environment && !value.is_empty());
         let security_dir =
             security_dir.or_else(|| variable("KVSTORE_SECURITY_DIR").map(Into::into));
         if endpoints.is_empty() {

@@ -2,12 +2,16 @@
 //!
 //! A server limits the concurrent streams of a connection, and HTTP/2 queues further requests
 //! without an error. Long-lived streams have their own connections so that no call waits for them.
+//!
+//! Each Tokio runtime has its own connections, because a connection makes progress only while the
+//! runtime that opened it is running.
 
 use std::fmt;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tokio::runtime::{self, Handle};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -29,8 +33,7 @@ pub(super) struct Peer {
     pub(super) endpoint: Endpoint,
     /// True if the node has passed a health check, and has failed no call since.
     pub(super) is_healthy: AtomicBool,
-    unary: Mutex<Option<Arc<Connection>>>,
-    pool: Mutex<Vec<PoolEntry>>,
+    runtimes: parking_lot::Mutex<Vec<Arc<RuntimeConnections>>>,
     /// The last failure to connect, and its time.
     connect_failure: parking_lot::Mutex<Option<(Instant, Failure)>>,
 }
@@ -38,6 +41,21 @@ pub(super) struct Peer {
 impl fmt::Debug for Peer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Peer").field("endpoint", &self.endpoint).finish_non_exhaustive()
+    }
+}
+
+/// The connections that one runtime has opened.
+struct RuntimeConnections {
+    runtime: runtime::Id,
+    unary: Mutex<Option<Arc<Connection>>>,
+    pool: Mutex<Vec<PoolEntry>>,
+}
+
+impl RuntimeConnections {
+    /// True if no connection is open, for example because the runtime has shut down.
+    fn are_closed(&mut self) -> bool {
+        self.unary.get_mut().as_ref().is_none_or(|connection| connection.is_closed())
+            && self.pool.get_mut().iter().all(|entry| entry.connection.strong_count() == 0)
     }
 }
 
@@ -67,16 +85,37 @@ impl Peer {
         Arc::new(Self {
             endpoint,
             is_healthy: AtomicBool::new(false),
-            unary: Mutex::default(),
-            pool: Mutex::default(),
+            runtimes: parking_lot::Mutex::default(),
             connect_failure: parking_lot::Mutex::default(),
         })
+    }
+
+    /// Returns the connections of the current runtime.
+    fn connections(&self) -> Arc<RuntimeConnections> {
+        let runtime = Handle::current().id();
+        let mut runtimes = self.runtimes.lock();
+        if let Some(known) = runtimes.iter().find(|known| known.runtime == runtime) {
+            return Arc::clone(known);
+        }
+
+        // Pruning here bounds the list by the number of runtimes that exist at the same time.
+        runtimes
+            .retain_mut(|known| !Arc::get_mut(known).is_some_and(RuntimeConnections::are_closed));
+
+        let new = Arc::new(RuntimeConnections {
+            runtime,
+            unary: Mutex::default(),
+            pool: Mutex::default(),
+        });
+        runtimes.push(Arc::clone(&new));
+        new
     }
 
     /// Returns a slot on the connection for unary calls, and connects if necessary.
     pub(super) async fn unary_slot(&self, dialer: &Dialer<'_>) -> Result<Slot, Failure> {
         let queued_at = Instant::now();
-        let mut unary = self.unary.lock().await;
+        let connections = self.connections();
+        let mut unary = connections.unary.lock().await;
         let connection = match unary.take().filter(|connection| dialer.can_reuse(connection)) {
             Some(connection) => connection,
             None => self.connect(dialer, STREAMS_PER_CONNECTION, queued_at).await?,
@@ -89,7 +128,8 @@ impl Peer {
     /// become idle, or else on a new connection.
     pub(super) async fn stream_slot(&self, dialer: &Dialer<'_>) -> Result<Slot, Failure> {
         let queued_at = Instant::now();
-        let mut pool = self.pool.lock().await;
+        let connections = self.connections();
+        let mut pool = connections.pool.lock().await;
         pool.retain(|entry| entry.connection.upgrade().is_some_and(|open| dialer.can_reuse(&open)));
         for PoolEntry { connection, streams } in pool.iter() {
             let Some(connection) = connection.upgrade() else { continue };

@@ -6,6 +6,7 @@
 mod fields;
 #[path = "../support/node.rs"]
 mod node;
+mod programs;
 mod steps;
 
 use std::collections::HashMap;
@@ -22,7 +23,9 @@ type Saved = HashMap<String, Value>;
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
     let filter = std::env::args().skip(1).find(|word| !word.starts_with('-')).unwrap_or_default();
-    let (client, mut passed, mut failed) = (node::client(), 0, 0);
+    let (_server, client) = node::connect()?;
+    let mut passed = 0;
+    let mut failed = 0;
     for file in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../conformance"))? {
         let file = file?;
         let name = file.file_name();

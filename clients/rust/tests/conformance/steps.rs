@@ -130,7 +130,7 @@ async fn query_service(client: &Client, op: &str, step: &mut Fields) -> Result<V
             indexes.iter().find(|index| index.name == name).map_or_else(missing, index)
         }
         "drop_index" => json!({"dropped": client.drop_index(step.text("name")).await?}),
-        unknown => panic!("unknown step {unknown}"),
+        other => crate::programs::run(client, other, step).await?,
     })
 }
 

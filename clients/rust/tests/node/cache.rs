@@ -1,6 +1,6 @@
 //! Prefix caches.
 
-use kvstore_client::{ErrorKind, Field, Result};
+use kvstore_client::{Entry, ErrorKind, Field, Result};
 
 use crate::proxy::{Mode, Proxy};
 use crate::{eventually, kind, setup};
@@ -39,5 +39,53 @@ async fn exceeding_a_limit_fails_the_cache() -> Result<()> {
     client.put(format!("{key}b"), &1).await?;
     eventually(async || Ok(cache.len().is_err_and(|e| e.message().contains("max_keys is 1"))))
         .await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn callback_receives_applied_changes_and_may_close_the_cache() -> Result<()> {
+    let (client, key) = setup();
+    client.put(&key, &1).await?;
+
+    let (sender, calls) = std::sync::mpsc::sync_channel(8);
+    let cache = client.cache(&key).filter(Field::at("").greater(&0));
+    let cache = cache.on_change(move |cache, change| {
+        assert_eq!(cache.get(&change.key)?, change.current);
+        let previous = change.previous.as_deref().map(Entry::json::<u32>).transpose()?;
+        let current = change.current.as_deref().map(Entry::json::<u32>).transpose()?;
+        sender.try_send((previous, current))?;
+
+        if current == Some(3) {
+            cache.close();
+        }
+        Ok(())
+    });
+    let cache = cache.await?;
+
+    for value in [2, 0, 0, 3, 4] {
+        client.put(&key, &value).await?;
+    }
+    eventually(async || Ok(cache.len().is_err())).await;
+    assert_eq!(kind(cache.len()), ErrorKind::Closed);
+    assert_eq!(
+        calls.try_iter().collect::<Vec<_>>(),
+        [(Some(1), Some(2)), (Some(2), None), (None, Some(3))]
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn failing_callback_fails_the_cache() -> Result<()> {
+    let (client, key) = setup();
+    let failing = client.cache(&key).on_change(|_, _| Err("no space".into())).await?;
+    let panicking = client.cache(&key).on_change(|_, _| panic!("on purpose")).await?;
+    client.put(&key, &1).await?;
+
+    for (cache, cause) in [(failing, "no space"), (panicking, "panicked")] {
+        eventually(async || Ok(cache.len().is_err())).await;
+        let error = cache.len().expect_err("the error is final");
+        assert_eq!(error.reason(), "CALLBACK_FAILED");
+        assert!(error.message().contains(&key) && error.message().contains(cause), "{error}");
+    }
     Ok(())
 }

@@ -35,6 +35,11 @@ async fn decode_errors_name_the_key() -> Result<()> {
     let error = client.get(&key).json::<u32>().await.expect_err("not a number");
     assert_eq!(error.kind(), ErrorKind::Decode);
     assert!(error.message().contains(&key));
+
+    assert_eq!(client.batch_get([&key]).json().await?, [(key.clone(), "text".to_owned())]);
+    let error = client.batch_get([&key]).json::<u32>().await.expect_err("not a number");
+    assert!(error.message().contains(&key));
+
     client.put_raw(&key, "1").await?;
     assert_eq!(kind(client.get(&key).json::<u32>().await), ErrorKind::Decode);
     Ok(())

@@ -40,7 +40,7 @@ async fn at_each_moment(test: impl AsyncFn(&Case) -> Result<()>) -> Result<()> {
     let cases = moments.map(|moment| async move {
         let (direct, key) = setup();
         let proxy = Proxy::start().await;
-        let endpoints = [proxy.endpoint.clone(), node::endpoints().remove(0)];
+        let endpoints = [proxy.endpoint.clone(), node::endpoint()];
         let client = Client::builder().endpoints(endpoints).routing(false).build()?;
 
         if moment == Moment::BeforeCall {

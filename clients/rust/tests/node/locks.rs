@@ -22,7 +22,7 @@ async fn count_leases(client: &Client, ttl: Duration) -> Result<usize> {
 #[tokio::test]
 async fn lease_outlives_its_ttl_although_its_endpoint_freezes() -> Result<()> {
     let ((direct, timer), proxy) = (setup(), Proxy::start().await);
-    let endpoints = [proxy.endpoint.clone(), node::endpoints().remove(0)];
+    let endpoints = [proxy.endpoint.clone(), node::endpoint()];
     let client = Client::builder().endpoints(endpoints).routing(false).build()?;
     let lease = client.lease(Duration::from_secs(9)).await?;
     proxy.set(Mode::DropResponses);

@@ -1,13 +1,14 @@
-//! Tests the typed API against the plaintext node in `KVSTORE_ENDPOINTS`.
+//! Tests the typed API against a real node.
 
 mod cache;
 mod calls;
 mod frozen;
 mod locks;
-#[path = "../support/node.rs"]
+mod mistakes;
 mod node;
 mod proxy;
 mod streams;
+mod test_server;
 mod transact;
 
 use std::fmt::Debug;

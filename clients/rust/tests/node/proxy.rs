@@ -57,7 +57,7 @@ impl Proxy {
 }
 
 async fn relay(mut client: TcpStream, mut modes: watch::Receiver<Mode>) -> std::io::Result<()> {
-    let address = node::endpoints().remove(0);
+    let address = node::endpoint();
     let mut node = TcpStream::connect(address.strip_prefix("http://").expect("no TLS")).await?;
     client.set_nodelay(true)?;
     node.set_nodelay(true)?;

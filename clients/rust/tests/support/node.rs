@@ -1,15 +1,13 @@
-// Connects to the test node. Tests never fall back to the default endpoint, where a real node may run.
+//! Connects to the cluster under test. It never falls back to the default endpoint, where a real node
+//! may run.
 
-pub(crate) const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
+use kvstore_client::{Client, Result, TestServer};
 
-pub(crate) fn endpoints() -> Vec<String> {
-    let list = std::env::var("KVSTORE_ENDPOINTS").expect(
-        "KVSTORE_ENDPOINTS must name a test node; run `scripts/with-node clients/rust/test`",
-    );
-    list.split(',').map(str::to_owned).collect()
-}
+/// Returns a client of the cluster in `KVSTORE_ENDPOINTS`, or else a new server and its client.
+pub(crate) fn connect() -> Result<(Option<TestServer>, Client)> {
+    let is_external = std::env::var("KVSTORE_ENDPOINTS").is_ok_and(|list| !list.is_empty());
+    let server = if is_external { None } else { Some(TestServer::start()?) };
 
-pub(crate) fn client() -> kvstore_client::Client {
-    let builder = kvstore_client::Client::builder().endpoints(endpoints()).timeout(TIMEOUT);
-    builder.build().expect("the configuration is valid")
+    let builder = server.as_ref().map_or_else(Client::builder, TestServer::client_builder);
+    Ok((server, builder.timeout(std::time::Duration::from_secs(30)).build()?))
 }

@@ -94,19 +94,19 @@ impl DevArgs {
     /// Runs the cluster until a signal asks it to stop.
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         self.check()?;
-        let stop_signal = stop_signal().map_err(failed("cannot handle signals"))?;
+        let stop_signal = stop_signal().map_err(Error::of_io("cannot handle signals"))?;
         let temporary;
         let directory = if let Some(directory) = &self.data_dir {
             directory.as_path()
         } else {
             let created = tempfile::Builder::new().prefix("kvstore-dev-").tempdir();
-            temporary = created.map_err(failed("cannot create a temporary directory"))?;
+            temporary = created.map_err(Error::of_io("cannot create a temporary directory"))?;
             temporary.path()
         };
         let nodes = (0..self.nodes).map(|index| self.start_node(index, directory));
         let nodes = nodes.collect::<io::Result<Vec<_>>>();
-        let mut nodes =
-            nodes.map_err(failed(&format!("cannot start a node in {}", directory.display())))?;
+        let mut nodes = nodes
+            .map_err(Error::of_io(&format!("cannot start a node in {}", directory.display())))?;
         let served = tokio::select! {
             () = stop_signal => Ok(()),
             served = self.serve(&mut nodes, output) => served,
@@ -290,8 +290,4 @@ fn stop_signal() -> io::Result<impl Future<Output = ()>> {
             _ = hangup.recv() => {}
         }
     })
-}
-
-fn failed(what: &str) -> impl FnOnce(io::Error) -> Error {
-    move |error| Error::Failed(format!("{what}: {error}"))
 }

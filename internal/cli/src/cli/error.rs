@@ -57,6 +57,11 @@ impl Error {
         Self::WithCode(server::NO_RESTART_HELPS, Box::new(error.into()))
     }
 
+    /// Returns a function that adds `what` failed to an I/O error.
+    pub(super) fn of_io(what: &str) -> impl FnOnce(std::io::Error) -> Self {
+        move |error| Self::Failed(format!("{what}: {error}"))
+    }
+
     /// Returns true if no message should be printed.
     pub(super) fn is_quiet(&self) -> bool {
         match self {

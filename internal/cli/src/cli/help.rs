@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use clap::Command;
 
 const GROUPS: [(&str, &[&str]); 7] = [
-    ("Run", &["serve", "dev"]),
+    ("Run", &["serve", "dev", "test-server"]),
     (
         "Read and write",
         &[

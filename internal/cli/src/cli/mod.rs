@@ -46,6 +46,7 @@ mod serve;
 mod shard_count;
 mod split;
 mod syntax;
+mod test_server;
 mod top;
 mod txn;
 mod update;
@@ -109,6 +110,9 @@ enum Command {
     /// Run a local cluster in this terminal until Ctrl-C
     #[command(after_help = dev::HELP)]
     Dev(dev::DevArgs),
+    /// Run a temporary node for tests until standard input closes
+    #[command(after_help = test_server::HELP)]
+    TestServer(test_server::TestServerArgs),
     /// Store a value under a key and print its new version
     #[command(alias = "set")]
     Put(kv::Put),
@@ -300,6 +304,7 @@ fn execute(command: Command, output: &mut Output) -> Result<()> {
     match command {
         Command::Serve(config) => serve::serve(config),
         Command::Dev(dev) => block_on(dev.run(output)),
+        Command::TestServer(server) => server.run(),
         Command::Put(put) => block_on(put.run(output)),
         Command::Get(get) => block_on(get.run(output)),
         Command::Patch(patch) => block_on(patch.run(output)),

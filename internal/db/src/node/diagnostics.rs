@@ -8,14 +8,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use prost::Message as _;
 
 use super::Node;
 use crate::cluster::{Capability, NodeName, VersionGate as _};
+use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::prelude::*;
 use crate::proto::admin::{NodeHealth, PeerLink};
 use crate::raft::ask::AskKind;
 use crate::raft::health::{LinkFault, LinkHealth, LinkState};
+
+const LINKS: PeerRpc<(), NodeHealth> =
+    PeerRpc::new(AskKind::Links, Encoding::EMPTY, Encoding::PROTOBUF).on_control_lane();
 
 /// How long a nearby peer has to report its links.
 const LINKS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -39,7 +42,7 @@ impl Node {
     pub(super) fn respond_with_links(&self) -> Bytes {
         let mut report = NodeHealth::default();
         report.links = self.describe_links();
-        report.encode_to_vec().into()
+        LINKS.encode_response(&report)
     }
 }
 
@@ -81,10 +84,8 @@ pub impl Node {
         let mut peers = self.links();
         peers.retain(|_, link| link.state != LinkState::Down);
         let reports = peers.into_iter().map(|(peer, link)| async move {
-            let request = Bytes::from_static(&[AskKind::Links as u8]);
             let limit = LINKS_TIMEOUT + allowance(&link);
-            let call = self.meta.route().ask_control(&peer, request, limit).ok()?;
-            let report = NodeHealth::decode(call.await.ok()?).ok()?;
+            let report = LINKS.call(self, &peer, &(), limit).await.ok()?;
             Some((peer.0, report.links))
         });
         join_all(reports).await.into_iter().flatten().collect()

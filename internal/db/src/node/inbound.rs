@@ -8,7 +8,6 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, Either, join_all};
 
 use super::controller::resharding::verification::witness;
-use super::controller::{SPLIT_COUNTDOWN_REQUEST, SPLIT_SPACE_REQUEST};
 use super::disk_pressure::DISK_FULL_NOTICE;
 use super::space_recovery::SIZE_REQUEST;
 use super::{Node, users};
@@ -129,6 +128,10 @@ impl Inbound {
         let handlers = node.peer_handlers.get();
 
         let respond = |response| reply(Reply::Told(response));
+        let or_malformed = |response: Option<Bytes>| response.map_or_else(malformed, Reply::Told);
+        let later = |response: BoxFuture<'static, Option<Bytes>>| -> BoxFuture<'static, Bytes> {
+            Box::pin(async move { or_malformed(response.await).encode() })
+        };
         let reject = || {
             let why = format!(
                 "node {} is not ready for this request, or belongs to another cluster",
@@ -147,9 +150,7 @@ impl Inbound {
             // Only this request addresses a replica, so its whole envelope is validated.
             Some(AskKind::Clock) => {
                 reply(match node.addressed(from, envelope, &Request::Ask(payload.clone())) {
-                    Ok(replica) => {
-                        replica.respond_with_clock(&payload).map_or_else(malformed, Reply::Told)
-                    }
+                    Ok(replica) => or_malformed(replica.respond_with_clock(&payload)),
                     Err(rejection) => Reply::Refused(rejection),
                 })
             }
@@ -161,36 +162,29 @@ impl Inbound {
                     Reply::Told(users::answer(&meta, &payload).await.unwrap_or_default()).encode()
                 })
             }
-            Some(AskKind::ConsistencyCheck) => respond(node.respond_to_check(&payload)),
+            Some(AskKind::ConsistencyCheck) => reply(or_malformed(node.respond_to_check(&payload))),
             Some(AskKind::Health) => respond(node.respond_to_report(from, &payload)),
             Some(AskKind::Links) => respond(node.respond_with_links()),
             Some(AskKind::LinkProbe) => respond(Bytes::new()),
-            Some(AskKind::LeaseWaiver) => {
-                reply(node.respond_with_waivers(&payload).map_or_else(malformed, Reply::Told))
-            }
+            Some(AskKind::LeaseWaiver) => reply(or_malformed(node.respond_with_waivers(&payload))),
             Some(AskKind::FailoverPoll) => {
-                reply(node.respond_to_failover_poll(&payload).map_or_else(malformed, Reply::Told))
+                reply(or_malformed(node.respond_to_failover_poll(&payload)))
             }
-            Some(AskKind::SplitSpace) if payload == SPLIT_SPACE_REQUEST => {
-                respond(node.respond_with_split_space())
+            Some(AskKind::SplitSpace) => {
+                reply(or_malformed(node.respond_with_split_space(&payload)))
             }
-            Some(AskKind::SplitCountdown) if payload == SPLIT_COUNTDOWN_REQUEST => {
-                respond(node.respond_with_countdown())
+            Some(AskKind::SplitCountdown) => {
+                reply(or_malformed(node.respond_with_countdown(&payload)))
             }
-            Some(AskKind::Workload) => {
-                reply(node.respond_with_workload(&payload).map_or_else(malformed, Reply::Told))
-            }
+            Some(AskKind::Workload) => reply(or_malformed(node.respond_with_workload(&payload))),
             Some(AskKind::SplitPrediction) => {
-                let response = Arc::clone(node).respond_with_prediction(payload);
-                Box::pin(async move { Reply::Told(response.await).encode() })
+                later(Box::pin(Arc::clone(node).respond_with_prediction(payload)))
             }
             Some(AskKind::Resharding) => {
-                let response = Arc::clone(node).respond_to_resharding(payload);
-                Box::pin(async move { Reply::Told(response.await).encode() })
+                later(Box::pin(Arc::clone(node).respond_to_resharding(payload)))
             }
             Some(AskKind::RowComparison) => {
-                let response = witness::respond(Arc::clone(node), payload);
-                Box::pin(async move { Reply::Told(response.await).encode() })
+                later(Box::pin(witness::respond(Arc::clone(node), payload)))
             }
             Some(AskKind::ReplicaSize) if payload == SIZE_REQUEST => {
                 respond(node.respond_with_size(envelope.group))
@@ -204,14 +198,9 @@ impl Inbound {
             Some(AskKind::Observe) => delegate(handlers.map(|it| &it.observe), payload),
             Some(AskKind::Inspect) => delegate(handlers.map(|it| &it.inspect), payload),
             // A one-byte request that has trailing bytes counts as unknown.
-            Some(
-                AskKind::Read
-                | AskKind::SplitSpace
-                | AskKind::SplitCountdown
-                | AskKind::ReplicaSize
-                | AskKind::DiskFull,
-            )
-            | None => delegate(handlers.map(|it| &it.read), payload),
+            Some(AskKind::Read | AskKind::ReplicaSize | AskKind::DiskFull) | None => {
+                delegate(handlers.map(|it| &it.read), payload)
+            }
         }
     }
 

@@ -62,6 +62,7 @@ mod maintenance;
 mod memory;
 pub(crate) mod meta;
 mod pause_budget;
+mod peer_rpc;
 pub(crate) mod recovery;
 mod replica_table;
 mod replicas;
@@ -316,7 +317,7 @@ impl Node {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
-        self.runtime.spawn(work)
+        self.runtime.spawn(futures::FutureExt::boxed(work))
     }
 
     /// The id of this node's cluster.

@@ -26,8 +26,9 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::sync::Semaphore;
-use tokio::task::{JoinError, JoinSet, block_in_place, spawn_blocking};
+use tokio::task::{JoinError, JoinSet, block_in_place};
 
+use crate::tasks::{ErasedResult, ErasedWork, downcast, erase, spawn_blocking};
 use crate::util::blocking::Scheduler;
 
 /// Interval at which `wait_while` polls its condition.
@@ -73,7 +74,17 @@ pub(crate) fn install_storage_scheduler() {
 
 /// Runs `work`, which may block on the disk, without stalling other tasks.
 pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
-    if has_threads() { block_in_place(work) } else { work() }
+    // Erase the closure's type, because `block_in_place` instantiates a whole task for each type.
+    let mut work = Some(work);
+    let mut result = None;
+    let run: &mut dyn FnMut() = &mut || result = work.take().map(|work| work());
+
+    if has_threads() {
+        block_in_place(run);
+    } else {
+        run();
+    }
+    result.expect("the work has run")
 }
 
 /// Runs `work` on tokio's blocking thread pool. A simulation runs `work` inline, because a second
@@ -101,7 +112,7 @@ pub(crate) async fn offload<T: Send + 'static>(
 pub async fn compute<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
-    offload_in_turn(&COMPUTATIONS, Handle::current, work).await
+    offload_in_turn(&COMPUTATIONS, Handle::current, erase(work)).await.map(downcast)
 }
 
 /// As [`offload`], for a short read that has missed the caches. These reads have threads of their
@@ -109,7 +120,9 @@ pub async fn compute<T: Send + 'static>(
 pub(crate) async fn read_from_disk<T: Send + 'static>(
     read: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
-    offload_in_turn(&DISK_READS, || DISK_READ_POOL.handle().clone(), read).await
+    offload_in_turn(&DISK_READS, || DISK_READ_POOL.handle().clone(), erase(read))
+        .await
+        .map(downcast)
 }
 
 /// Queues an optional `read` for the threads of [`read_from_disk`]. The caller limits their number.
@@ -119,11 +132,11 @@ pub(super) fn spawn_disk_read(read: impl FnOnce() + Send + 'static) {
 }
 
 /// Runs `work` on the blocking thread pool of `runtime` once one of `permits` is free.
-async fn offload_in_turn<T: Send + 'static>(
+async fn offload_in_turn(
     permits: &'static Semaphore,
     runtime: fn() -> Handle,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, JoinError> {
+    work: ErasedWork,
+) -> Result<ErasedResult, JoinError> {
     #[cfg(any(test, feature = "simulation"))]
     if super::types::is_seeded() {
         return Ok(work());

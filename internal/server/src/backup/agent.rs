@@ -45,6 +45,7 @@ use crate::state_machine::etcd::replay::staged_revisions;
 use crate::state_machine::leases::rows::lease_count;
 use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END};
 use crate::storage::{self, Direction, KeyRange, check_table, checkpoint_files};
+use crate::tasks::spawn;
 use crate::types::ShardId;
 use crate::util::fs::FileSystem;
 
@@ -414,7 +415,7 @@ impl Agent {
 
         // Hold a weak reference, so that the task does not keep the node alive during shutdown.
         let inner = Arc::downgrade(&self.0);
-        tokio::spawn(async move {
+        spawn(async move {
             loop {
                 let Some(inner) = inner.upgrade() else { return };
                 let used = inner.runs.lock().get(&id).map(|run| run.used);

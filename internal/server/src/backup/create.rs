@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use futures::future::try_join;
 use futures::stream::StreamExt as _;
-use tokio::task::{JoinError, spawn_blocking};
+use tokio::task::JoinError;
 use tokio::time::sleep;
 use uuid::Uuid;
 
@@ -39,6 +39,7 @@ use crate::error::{Error, Reason};
 use crate::net::Client;
 use crate::node::RESTORE;
 use crate::storage::{self, Checkpoint, check_table, checkpoint_files};
+use crate::tasks::spawn_blocking;
 use crate::types::ShardId;
 use crate::util::fs::{FileSystem, RealFileSystem, private};
 use crate::util::time::{Clock as _, SystemClock, Timestamp};

@@ -8,8 +8,6 @@
 
 use std::sync::Arc;
 
-use tokio::task::spawn_blocking;
-
 use super::BackupError;
 use super::load_etcd::check_etcd_document;
 use super::prepared::VerifiedBackup;
@@ -21,6 +19,7 @@ use crate::proto::admin::{GetEtcdModeRequest, GetEtcdModeResponse};
 use crate::state_machine::ChangeLogBounds;
 use crate::state_machine::record::HISTORY;
 use crate::storage::{Checkpoint, EntryRef, KeyRange};
+use crate::tasks::spawn_blocking;
 use crate::types::Key;
 
 /// Returns the mode of a cluster. A node of an earlier release belongs to an ordinary cluster.

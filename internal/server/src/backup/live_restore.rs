@@ -27,6 +27,7 @@ use crate::proto::admin::RecordRestoreRequest;
 use crate::proto::v1::{DeleteRequest, PutRequest, RangeRequest, StatsRequest, put_request};
 use crate::state_machine::record::document_key;
 use crate::storage::KeyRange;
+use crate::tasks::spawn_blocking;
 use crate::types::{Value, beyond_prefix};
 
 /// Maximum in-flight writes.
@@ -139,7 +140,7 @@ impl LiveRestore {
         let restore = self.clone();
         let check =
             move || restore.scan(|key, row| row.map_or(Ok(()), |row| check_row(key, row.lives_ms)));
-        joined(tokio::task::spawn_blocking(check)).await?;
+        joined(spawn_blocking(check)).await?;
         Ok(())
     }
 
@@ -231,7 +232,7 @@ impl LiveRestore {
 
         let (sender, mut receiver) = channel(WRITES_MAX);
         let budget = Arc::new(tokio::sync::Semaphore::new(WRITE_BYTES_MAX));
-        let producer = tokio::task::spawn_blocking(move || {
+        let producer = spawn_blocking(move || {
             let runtime = tokio::runtime::Handle::current();
             produce(&mut |write| {
                 let permit = runtime.block_on(Arc::clone(&budget).acquire_many_owned(write.cost()));

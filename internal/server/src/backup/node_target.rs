@@ -2,11 +2,14 @@
 
 use std::path::PathBuf;
 
+use futures::future::LocalBoxFuture;
+use futures::{FutureExt as _, TryFutureExt as _};
 use tokio::sync::oneshot;
 
 use super::cipher::Key;
 use super::target::BackupTarget;
 use crate::error::{Error, Reason, Result};
+use crate::tasks::{ErasedResult, downcast};
 
 /// A node's `kvstore.backup.url` and `kvstore.backup.key-file`.
 #[derive(Debug, Clone)]
@@ -53,15 +56,23 @@ pub(super) async fn on_thread<T, F>(
 ) -> Result<T>
 where
     T: Send + 'static,
-    F: Future<Output = Result<T>>,
+    F: Future<Output = Result<T>> + 'static,
 {
+    let erased = || work().map_ok(|value| Box::new(value) as ErasedResult).boxed_local();
+    run_on_thread(name, Box::new(erased)).await.map(downcast)
+}
+
+type ThreadWork = Box<dyn FnOnce() -> LocalBoxFuture<'static, Result<ErasedResult>> + Send>;
+
+/// Not generic, so that the thread and its runtime are compiled once instead of for each caller.
+async fn run_on_thread(name: &str, work: ThreadWork) -> Result<ErasedResult> {
     let (mut sender, receiver) = oneshot::channel();
     let run = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let result = runtime.map_err(|error| unusable(error.to_string())).and_then(|runtime| {
             runtime.block_on(async {
                 tokio::select! {
-                    result = Box::pin(work()) => result,
+                    result = work() => result,
                     () = sender.closed() => Err(unusable("cancelled")),
                 }
             })

@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
-use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::aging::Aging;
 use super::in_doubt::Decisions;
@@ -35,6 +34,7 @@ use crate::state_machine::StoredRow;
 use crate::state_machine::locks::ResolvedIntent;
 use crate::state_machine::record::{StoredDocument, document_key};
 use crate::storage::{EntryRef, KeyRange};
+use crate::tasks::{BlockingTask, spawn_blocking};
 use crate::types::{LeaseId, Value, Version};
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
@@ -164,7 +164,7 @@ fn intent_meta(version: Version, lease: Option<LeaseId>) -> RecordMeta {
 }
 
 /// Waits for a blocking task.
-pub(super) async fn joined<T>(task: JoinHandle<Result<T, Error>>) -> Result<T, Error> {
+pub(super) async fn joined<T: 'static>(task: BlockingTask<Result<T, Error>>) -> Result<T, Error> {
     task.await.unwrap_or_else(|error| Err(Error::new(Reason::Internal, error.to_string())))
 }
 

@@ -41,7 +41,7 @@ pub(super) enum BackupRequest {
     End { run: Uuid },
     /// Returns a shard's restore state.
     Look { shard: u32 },
-    /// Describes the node's replicas. Release 0.2.0 rejects this request.
+    /// Describes the node's replicas.
     Replicas,
     /// Verifies an SSTable of a checkpoint. Needs `Capability::BackupChecks`.
     Verify { run: Uuid, shard: u32, file: String },

@@ -28,8 +28,6 @@ pub(super) struct Survey {
     /// Each node's reports. The local node comes first, because it is the cheapest to read from,
     /// and degraded nodes come last.
     reports: Vec<(NodeName, Vec<ReplicaReport>)>,
-    /// The nodes that are up, but run release 0.2.0, which cannot report its replicas.
-    outdated: Vec<NodeName>,
 }
 
 impl Survey {
@@ -71,20 +69,10 @@ impl Agent {
         for (node, response) in members.into_iter().zip(responses) {
             match response {
                 Ok(reports) => survey.reports.push((node, reports)),
-                Err(error) if error.reason() == Reason::FailedPrecondition => {
-                    survey.outdated.push(node);
-                }
                 Err(error) => logging::debug!(%node, %error, "a node did not report its replicas"),
             }
         }
         Ok(survey)
-    }
-
-    /// Returns the nodes of release 0.2.0 that host `shard`, with the likely leader first.
-    fn outdated_hosts(&self, survey: &Survey, shard: u32) -> Result<Vec<NodeName>> {
-        let mut hosts = self.route(shard)?.holders().unwrap_or_default();
-        hosts.retain(|node| survey.outdated.contains(node));
-        Ok(hosts)
     }
 
     /// Returns the nodes that may lead `shard`, which is normally exactly one node. If the leader
@@ -105,10 +93,7 @@ impl Agent {
                 }
             }
         }
-        let mut candidates = survey.hosts(shard, |it| it.is_leader);
-        if candidates.is_empty() {
-            candidates = self.outdated_hosts(survey, shard)?;
-        }
+        let candidates = survey.hosts(shard, |it| it.is_leader);
         if candidates.is_empty() {
             let message = format!("no reachable node leads {}", GroupId(shard));
             return Err(Error::new(Reason::NoLeader, message));
@@ -125,7 +110,6 @@ impl Agent {
         request: BackupRequest,
     ) -> Result<T> {
         let mut nodes = survey.hosts(shard, |it| !it.is_corrupt);
-        nodes.extend(self.outdated_hosts(survey, shard)?);
         nodes.extend(survey.hosts(shard, |it| it.is_corrupt));
         let message = format!("no reachable node has a running replica of {}", GroupId(shard));
         let mut failure = Error::new(Reason::NoLeader, message);

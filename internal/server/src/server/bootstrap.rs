@@ -22,6 +22,7 @@ use crate::net::Endpoint;
 use crate::peers::{
     self, Addresses, JoinInfo, JoinResult, LocalPeer, PeerIdentity, PeerRejection, Reason, Secret,
 };
+use crate::tasks::spawn_blocking;
 use crate::util::fs::FileSystem;
 
 /// Why a node that must not bootstrap a cluster is not serving yet.
@@ -180,7 +181,7 @@ async fn make_durable(
 ) -> Result<DataDirectory, Error> {
     let formed = formed.clone();
     let fs = Arc::clone(fs);
-    tokio::task::spawn_blocking(move || data.set_formed(&*fs, formed).map(|()| data))
+    spawn_blocking(move || data.set_formed(&*fs, formed).map(|()| data))
         .await
         .unwrap_or_else(|error| Err(Error::Storage(error.to_string())))
 }

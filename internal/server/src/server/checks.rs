@@ -14,6 +14,7 @@ use crate::access::Access;
 use crate::api::InFlight;
 use crate::config::Config;
 use crate::raft::Replica;
+use crate::tasks::spawn;
 use crate::telemetry::{
     ComponentHealth, EngineCollector, ExternalCounters, Health, Metrics, Status,
 };
@@ -49,7 +50,7 @@ pub(super) fn register(
 
     let watching = Health::watch(Arc::downgrade(health));
     let stopping = stopping.clone();
-    tokio::spawn(async move {
+    spawn(async move {
         // Stop polling at shutdown, because the components are about to be closed.
         let _ = stopping.run_until_cancelled(watching).await;
     });

@@ -46,6 +46,7 @@ use crate::raft::{Budget, CommitterRuntime, Committers, DiskSpace, Replica, Sett
 use crate::router::{RemoteReadServer, Router};
 use crate::shard::Shard;
 use crate::storage::Environment;
+use crate::tasks::{spawn, spawn_blocking};
 use crate::telemetry::{ComponentHealth, ReplicaMetrics, Status};
 use crate::types::ShardId;
 use crate::util::fs::{FileSystem, RealFileSystem};
@@ -223,7 +224,7 @@ impl Cluster {
         let watch = secret_file::watch(path, cluster.secret.clone(), Arc::clone(&self.local));
         let stopping = self.stopping.clone();
 
-        Some(tokio::spawn(async move {
+        Some(spawn(async move {
             stopping.run_until_cancelled(watch).await;
         }))
     }
@@ -445,7 +446,7 @@ impl Cluster {
         let node = Arc::clone(node);
         let stopping = self.stopping.clone();
 
-        Some(tokio::spawn(async move {
+        Some(spawn(async move {
             let _ = stopping.run_until_cancelled(node.check_on_schedule(interval, delay)).await;
         }))
     }
@@ -459,7 +460,7 @@ impl Cluster {
         let log = Arc::clone(&self.log);
         let check = move || node::check_meta(&fs, &data, &environment, &log);
 
-        let checked = tokio::task::spawn_blocking(check).await;
+        let checked = spawn_blocking(check).await;
         let checked = checked.map_err(|error| Error::Storage(error.to_string()))?;
         if let Some(damage) = checked.map_err(|error| Error::Storage(error.to_string()))? {
             logging::error!(
@@ -482,7 +483,7 @@ impl Cluster {
         loop {
             ticks.tick().await;
             let log = Arc::clone(&self.log);
-            let synced = tokio::task::spawn_blocking(move || log.sync());
+            let synced = spawn_blocking(move || log.sync());
             if let Ok(Err(error)) = synced.await {
                 logging::error!(%error, "periodic sync of the write-ahead log failed");
             }

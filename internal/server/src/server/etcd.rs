@@ -22,6 +22,7 @@ use super::{Error, limits, ports};
 use crate::api::{Api, EtcdPort, TraceLayer};
 use crate::config::{Engine, NodeSettings};
 use crate::node::Node;
+use crate::tasks::spawn;
 use crate::telemetry::Health;
 use crate::util::fs::RealFileSystem;
 
@@ -138,7 +139,7 @@ impl EtcdServer {
 
         let task = match listeners {
             Some(listeners) => self.serve(listeners),
-            None => tokio::spawn(async move {
+            None => spawn(async move {
                 if let Err(error) = self.serve_once_inherited(opened).await {
                     // Sending fails only if the server has stopped.
                     let _ = failed.try_send(error);
@@ -187,7 +188,7 @@ impl EtcdServer {
         let Some(listener) = listeners.metrics else { return clients };
 
         let metrics = serve(listener, metrics_port, &Shared { tls: None, ..shared });
-        tokio::spawn(async move {
+        spawn(async move {
             // The panic hook has already reported any panic.
             let _ = tokio::join!(clients, metrics);
         })

@@ -19,6 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::net::tls::connect_secured;
 use crate::net::{Endpoint, connect};
+use crate::tasks::spawn;
 
 /// An HTTP/1.1 connection, which closes when it is dropped.
 pub(super) struct HttpConnection {
@@ -32,7 +33,7 @@ impl HttpConnection {
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> hyper::Result<Self> {
         let (sender, driver) = http1::handshake(TokioIo::new(stream)).await?;
-        Ok(Self { sender, _driver: AbortOnDropHandle::new(tokio::spawn(driver)) })
+        Ok(Self { sender, _driver: AbortOnDropHandle::new(spawn(driver)) })
     }
 
     /// Sends `request`, and returns once the response headers have arrived.

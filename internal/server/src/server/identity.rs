@@ -438,17 +438,19 @@ impl Identity {
         for (key, found, asked) in [
             ("kvstore.node.id", &self.node, &config.node.id),
             ("kvstore.storage.engine", &self.engine, &config.storage.engine.as_str().to_owned()),
-            (
-                "kvstore.hash-ring.shards",
-                &self.shards.to_string(),
-                &config.hash_ring.shards.to_string(),
-            ),
         ] {
             if found != asked {
                 return Err(Error::Foreign(format!(
                     "{directory} was written with {key}: {found}, but the configuration says {asked}; set {key}: {found} or another kvstore.storage.data-dir"
                 )));
             }
+        }
+
+        if self.shards != config.hash_ring.shards {
+            return Err(Error::Foreign(format!(
+                "{directory} was written with kvstore.hash-ring.shards: {0}, but the configuration says {1}; set kvstore.hash-ring.shards: {0} or another kvstore.storage.data-dir. To change the shard count, start the node and run `kvstore cluster split --shards {1}`",
+                self.shards, config.hash_ring.shards
+            )));
         }
 
         if self.is_secured && config.security.dir.is_none() {

@@ -26,6 +26,7 @@ use super::tls::{AcceptedStream, Stream, Tls};
 use super::workers::Workers;
 use crate::api::{ClientConnection, InFlight};
 use crate::budget::{Budget, Charge, ClientId, Share};
+use crate::tasks::spawn;
 use crate::telemetry::{Episode, EpisodeSummary, OpenResources};
 
 /// Delay after `accept` fails. The usual cause is running out of file descriptors, so an immediate
@@ -107,7 +108,7 @@ impl Listener {
         }
 
         let shared = shared.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             tokio::select! {
                 () = accept(&self.listener, &shared, &spare, &queues) => {}
                 () = shared.stopping.cancelled() => {}

@@ -42,6 +42,7 @@ use crate::peers::{
     leads_here,
 };
 use crate::prelude::*;
+use crate::tasks::{spawn, spawn_blocking};
 use crate::util::fs::FileSystem;
 
 /// How long a member waits for the cluster state before it contacts its seeds. Also the delay
@@ -182,8 +183,8 @@ impl Membership {
         let ends = stopping.clone();
 
         [
-            tokio::spawn(async move { this.follow(cluster, directory, &node, &stops).await }),
-            tokio::spawn(async move {
+            spawn(async move { this.follow(cluster, directory, &node, &stops).await }),
+            spawn(async move {
                 let _ = ends.run_until_cancelled(announcer.announce(&announced)).await;
             }),
         ]
@@ -240,7 +241,7 @@ impl Membership {
             let durable = is_newer.then(|| formed.clone());
             let fs = Arc::clone(&self.fs);
             let version = state.version;
-            let stored = tokio::task::spawn_blocking(move || {
+            let stored = spawn_blocking(move || {
                 let stored = if is_new_mode { directory.set_etcd_mode(&*fs) } else { Ok(()) };
                 let stored = stored.and_then(|()| directory.set_version(&*fs, version));
                 let stored = stored.and_then(|()| directory.set_layout(&*fs, layout));

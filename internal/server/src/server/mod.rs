@@ -64,7 +64,7 @@ use self::listen::{Listener, Shared};
 use self::monitor::Monitor;
 use self::peer_streams::PeerStreamAcceptor;
 pub use self::process::{FILES_BESIDE_TABLES, raise_open_files};
-pub use self::process::{NO_RESTART_HELPS, run_node};
+pub use self::process::{NO_RESTART_HELPS, ProcessOptions, StartupEvent, run_node, run_node_with};
 pub use self::recover::{RecoveryReport, SurvivingCluster, recover_cluster};
 pub use self::restore::restore_node;
 use self::storage::Storage;
@@ -79,6 +79,7 @@ pub use crate::compat::entry_points::{recover, restore, run};
 use crate::config::{Config, NodeSettings};
 use crate::peers::PeerService;
 use crate::proto::admin::ConfigValue;
+use crate::tasks::{spawn, spawn_blocking};
 use crate::telemetry::{Health, Metrics};
 use crate::types::RequestLimits;
 
@@ -187,7 +188,7 @@ impl Server {
         let stopping = CancellationToken::new();
         let opened = Arc::clone(settings);
         let stopped = stopping.clone();
-        let storage = tokio::task::spawn_blocking(move || Storage::open(&opened, &stopped))
+        let storage = spawn_blocking(move || Storage::open(&opened, &stopped))
             .await
             .unwrap_or_else(|error| Err(Error::Storage(error.to_string())))?;
         if let Some(tls) = &tls {
@@ -260,12 +261,12 @@ impl Server {
         ports.extend(grpc.map(|grpc| grpc.serve(routes, protocol(false), &shared)));
 
         let mut tasks = storage.start_tasks(settings, metrics, &stopping);
-        tasks.push(tokio::spawn(monitor.run(stopping.clone())));
-        tasks.push(tokio::spawn(api.clone().follow_node_health()));
-        tasks.extend(tls.map(|tls| tokio::spawn(tls.watch(stopping.clone()))));
+        tasks.push(spawn(monitor.run(stopping.clone())));
+        tasks.push(spawn(api.clone().follow_node_health()));
+        tasks.extend(tls.map(|tls| spawn(tls.watch(stopping.clone()))));
         tasks.extend(storage.cluster.watch_secret_file());
 
-        let joining = tokio::spawn(Arc::clone(&storage.cluster).join(grpc_port));
+        let joining = spawn(Arc::clone(&storage.cluster).join(grpc_port));
         let is_standalone = storage.cluster.is_standalone();
         let mut server = Self {
             http_address,
@@ -310,7 +311,7 @@ impl Server {
 
             let publishing = self.etcd.clone().keep_published(Arc::clone(node));
             let stopping = self.stopping.clone();
-            self.tasks.push(tokio::spawn(async move {
+            self.tasks.push(spawn(async move {
                 let _ = stopping.run_until_cancelled(publishing).await;
             }));
         }
@@ -319,7 +320,7 @@ impl Server {
         let cluster = Arc::clone(&self.storage.cluster);
         let workers = Arc::clone(&self.workers);
         let stopping = self.stopping.clone();
-        self.tasks.push(tokio::spawn(async move {
+        self.tasks.push(spawn(async move {
             let threads = Threads::new();
             let share = |has_peers: bool| {
                 let clustered = threads.serving_in_cluster();
@@ -331,7 +332,7 @@ impl Server {
         let cluster = Arc::clone(&self.storage.cluster);
         let api = self.api.clone();
         let stopping = self.stopping.clone();
-        self.tasks.push(tokio::spawn(async move {
+        self.tasks.push(spawn(async move {
             if let Some(why) = stopping.run_until_cancelled(cluster.gone()).await {
                 logging::warn!("{why}");
                 api.close();

@@ -44,6 +44,7 @@ use crate::net::tls::NodeSecurity;
 use crate::prelude::*;
 use crate::proto::raft::MetricsSample;
 use crate::storage::Environment;
+use crate::tasks::spawn_blocking;
 use crate::telemetry::alarms::{AlarmSignals, AlarmsExt as _, ScheduledBackups, Trend};
 use crate::telemetry::{
     Alarms, ComponentHealth, Counts, Handles, Health, Metrics, Observation, RecentRates, Status,
@@ -154,7 +155,7 @@ impl Monitor {
                 monitor.sample(Instant::now());
                 monitor
             };
-            monitor = match tokio::task::spawn_blocking(look).await {
+            monitor = match spawn_blocking(look).await {
                 Ok(monitor) => monitor,
                 // The panic hook has reported the panic, or the runtime is shutting down.
                 Err(_) => return,

@@ -4,6 +4,7 @@ mod signals;
 mod startup;
 mod watchdog;
 
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use tokio::time::timeout;
 use tracing::level_filters::LevelFilter;
 
 use self::watchdog::Watchdog;
-use super::shutdown::time_limit;
+use super::shutdown::{drain_timeout, time_limit};
 use super::workers::Threads;
 use super::{Error, Server};
 use crate::config::{LogFormat, LogLevel, Logging, NodeSettings, SyncMode};
@@ -47,6 +48,31 @@ const RESTART_HELPS: u8 = 5;
 /// Time allowed for a failed node to transfer leadership and stop.
 const GIVE_UP_WITHIN: Duration = Duration::from_secs(3);
 
+/// The options of [`run_node_with`].
+#[derive(Clone, Copy)]
+pub struct ProcessOptions<'a> {
+    /// Receives the steps of the startup.
+    pub observe: &'a dyn Fn(StartupEvent),
+    /// The time that running requests have to finish during a shutdown.
+    pub drain_timeout: Duration,
+}
+
+/// A step of a node's startup.
+#[derive(Debug, Clone, Copy)]
+pub enum StartupEvent {
+    /// From this point, a signal shuts the node down gracefully.
+    HandlesSignals,
+    /// The node serves requests.
+    Ready {
+        /// The address of the HTTP port.
+        http: SocketAddr,
+        /// The address of the gRPC port, if it is enabled.
+        grpc: Option<SocketAddr>,
+        /// The address of the etcd port, in etcd mode.
+        etcd: Option<SocketAddr>,
+    },
+}
+
 /// Runs a node in this process until SIGTERM, SIGINT or SIGQUIT, then shuts it down gracefully; see
 /// `signals`.
 ///
@@ -54,6 +80,14 @@ const GIVE_UP_WITHIN: Duration = Duration::from_secs(3);
 ///
 /// See [`enum@Error`].
 pub fn run_node(settings: &NodeSettings) -> Result<(), Error> {
+    run_node_with(
+        settings,
+        ProcessOptions { observe: &drop, drain_timeout: drain_timeout(&settings.base) },
+    )
+}
+
+/// Like [`run_node`], for a command that supervises the node.
+pub fn run_node_with(settings: &NodeSettings, options: ProcessOptions<'_>) -> Result<(), Error> {
     // Declared first, so that it stays armed while the runtime and the logger are dropped.
     let watchdog = Watchdog::start().map_err(Error::Thread)?;
     let log = logs::init(&log_options(&settings.base.logging)).map_err(Error::Log)?;
@@ -75,6 +109,7 @@ pub fn run_node(settings: &NodeSettings) -> Result<(), Error> {
         signals::handle(log.file().cloned(), watchdog.clone(), time_limit(&settings.base))
             .map_err(Error::Thread)?
     };
+    (options.observe)(StartupEvent::HandlesSignals);
 
     for note in &settings.notes {
         logging::info!("{note}");
@@ -104,7 +139,7 @@ pub fn run_node(settings: &NodeSettings) -> Result<(), Error> {
         );
     }
 
-    runtime.block_on(serve(settings, metrics, stop, &watchdog))
+    runtime.block_on(serve(settings, metrics, stop, &watchdog, options))
 }
 
 /// Raises the limit of open files to the system's maximum, and returns the limit.
@@ -131,6 +166,7 @@ async fn serve(
     metrics: Arc<Metrics>,
     mut stop: watch::Receiver<bool>,
     watchdog: &Watchdog,
+    options: ProcessOptions<'_>,
 ) -> Result<(), Error> {
     let mut server = Server::start_node(settings, metrics).await?;
     let startup = startup::complete(&server);
@@ -156,36 +192,37 @@ async fn serve(
         announce(&server, "waiting for the cluster");
     }
     tokio::select! {
-        biased;
-        () = wait_for_shutdown(&mut stop) => {}
-        error = &mut broken => return give_up(server, error, watchdog).await,
-        joined = try_join(server.joined(), startup.map(Ok)) => {
-            if let Err(error) = joined {
-                watchdog.arm(time_limit(&settings.base), error.exit_code());
-                // Ignore a shutdown error, because nothing has been stored yet.
-                let _ = server.stop().await;
-                return Err(error);
-            }
+            biased;
+            () = wait_for_shutdown(&mut stop) => {}
+            error = &mut broken => return give_up(server, error, watchdog).await,
+            joined = try_join(server.joined(), startup.map(Ok)) => {
+                if let Err(error) = joined {
+                    watchdog.arm(time_limit(&settings.base), error.exit_code());
+                    // Ignore a shutdown error, because nothing has been stored yet.
+                    let _ = server.stop().await;
+                    return Err(error);
+                }
 
-            // Only the log line waits for readiness without a time limit.
-            let announce_readiness = async {
-                startup::until_ready(&server).await;
-                announce(&server, "ready");
-                std::future::pending().await
-            };
-            let failure = tokio::select! {
-                biased;
-                failure = announce_readiness => failure,
-                () = wait_for_shutdown(&mut stop) => None,
-                error = &mut broken => Some(error),
-            };
-            if let Some(error) = failure {
-                return give_up(server, error, watchdog).await;
+                // Only the log line waits for readiness without a time limit.
+                let announce_readiness = async {
+                    startup::until_ready(&server).await;
+                    announce(&server, "ready");
+    (options.observe)(StartupEvent::Ready { http: server.http_address, grpc: server.grpc_address, etcd: server.etcd.address() });
+                    std::future::pending().await
+                };
+                let failure = tokio::select! {
+                    biased;
+                    failure = announce_readiness => failure,
+                    () = wait_for_shutdown(&mut stop) => None,
+                    error = &mut broken => Some(error),
+                };
+                if let Some(error) = failure {
+                    return give_up(server, error, watchdog).await;
+                }
             }
         }
-    }
 
-    server.stop().await?;
+    server.stop_with_drain_timeout(options.drain_timeout).await?;
     logging::info!("stopped");
     Ok(())
 }

@@ -11,6 +11,7 @@ use tokio::time::sleep;
 
 use crate::net::tls::SECRETS_MAX;
 use crate::peers::{LocalPeer, set_plaintext_secrets};
+use crate::tasks::spawn_blocking;
 use crate::util::fs::{RealFileSystem, read_file};
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
@@ -61,7 +62,7 @@ pub(super) async fn watch(path: PathBuf, initial: String, local: Arc<LocalPeer>)
 async fn read(path: &Path) -> Result<Vec<u8>, String> {
     let path = path.to_owned();
     let read = move || read_file(&RealFileSystem, &path, FILE_BYTES_MAX);
-    let bytes = tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string())?;
+    let bytes = spawn_blocking(read).await.map_err(|error| error.to_string())?;
     bytes.map_err(|error| error.to_string())
 }
 

@@ -18,13 +18,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::cluster::Cluster;
 use super::{Error, Server};
 use crate::config::Config;
 use crate::prelude::*;
+use crate::tasks::spawn_blocking;
 
 /// The minimum time limit of a shutdown, so that a timeout of zero still allows a flush.
 const TIME_LIMIT_MIN: Duration = Duration::from_secs(1);
@@ -40,6 +41,11 @@ pub(super) fn time_limit(config: &Config) -> Duration {
     config.shutdown.timeout.max(TIME_LIMIT_MIN)
 }
 
+/// Returns the time that running requests have to finish.
+pub(super) fn drain_timeout(config: &Config) -> Duration {
+    config.shutdown.timeout * 3 / 4
+}
+
 impl Server {
     /// Shuts the node down gracefully: transfers leadership, lets running requests finish, and
     /// flushes the engines. Returns within `kvstore.shutdown.timeout`, or within one second if the
@@ -49,9 +55,18 @@ impl Server {
     ///
     /// When the engines cannot be flushed, or not in time. Acknowledged writes are still safe.
     pub async fn stop(self) -> Result<(), Error> {
+        let drain_timeout = drain_timeout(&self.config);
+        self.stop_with_drain_timeout(drain_timeout).await
+    }
+
+    /// Like [`Self::stop`], but aborts the running requests after `drain_timeout`.
+    pub(super) async fn stop_with_drain_timeout(
+        self,
+        drain_timeout: Duration,
+    ) -> Result<(), Error> {
         let started = Instant::now();
         let limit = time_limit(&self.config);
-        let steps = Box::pin(self.stop_in_steps(started, limit));
+        let steps = Box::pin(self.stop_in_steps(started, limit, drain_timeout));
         timeout_at(started + limit, steps).await.unwrap_or_else(|_| {
             Err(Error::Storage(format!(
                 "the engines were not flushed within {limit:?} (kvstore.shutdown.timeout); the next start recovers from the log"
@@ -59,7 +74,12 @@ impl Server {
         })
     }
 
-    async fn stop_in_steps(mut self, started: Instant, limit: Duration) -> Result<(), Error> {
+    async fn stop_in_steps(
+        mut self,
+        started: Instant,
+        limit: Duration,
+        drain_timeout: Duration,
+    ) -> Result<(), Error> {
         self.health.set_accepting(false);
         if let Some(joining) = self.joining {
             joining.abort();
@@ -75,7 +95,7 @@ impl Server {
         }
 
         self.stopping.cancel();
-        drain(self.ports, &cluster, started + self.config.shutdown.timeout * 3 / 4).await;
+        drain(self.ports, &cluster, started + drain_timeout).await;
         self.api.close();
 
         let workers = self.workers;

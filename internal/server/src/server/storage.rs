@@ -26,6 +26,7 @@ use crate::storage::Environment;
 use crate::storage::lsm::{LsmEnvironment, LsmOptions, PickerOptions};
 use crate::storage::memory::MemoryEnvironment;
 use crate::storage::sled::{SledEnvironment, SledOptions};
+use crate::tasks::spawn;
 use crate::telemetry::Metrics;
 use crate::util::fs::{FileSystem, MemoryFileSystem, RealFileSystem};
 
@@ -117,20 +118,20 @@ impl Storage {
             has_change_log: !config.watch.history_time.is_zero(),
         };
         let mut tasks = vec![
-            tokio::spawn(archiver.run()),
-            tokio::spawn(advance_clocks(self.router.clone(), stopping.clone())),
-            tokio::spawn(history),
-            tokio::spawn(indexes),
-            tokio::spawn(maintain_leases(self.router.clone(), stopping.clone())),
-            tokio::spawn(resolve_orphaned_transactions(self.router.clone(), stopping.clone())),
-            tokio::spawn(scheduler.run(stopping.clone())),
+            spawn(archiver.run()),
+            spawn(advance_clocks(self.router.clone(), stopping.clone())),
+            spawn(history),
+            spawn(indexes),
+            spawn(maintain_leases(self.router.clone(), stopping.clone())),
+            spawn(resolve_orphaned_transactions(self.router.clone(), stopping.clone())),
+            spawn(scheduler.run(stopping.clone())),
         ];
 
         if config.storage.sync == SyncMode::Interval {
             let cluster = Arc::clone(&self.cluster);
             let every = config.storage.sync_interval;
             let stopping = stopping.clone();
-            tasks.push(tokio::spawn(async move {
+            tasks.push(spawn(async move {
                 let _ = stopping.run_until_cancelled(cluster.sync_at_intervals(every)).await;
             }));
         }

@@ -57,6 +57,7 @@ use crate::net::tls::{
     Revocable, SECRET, SecurityDirError, TrustWatch, channel_key, common_name, facts,
 };
 use crate::peers::TlsInfo;
+use crate::tasks::spawn_blocking;
 use crate::telemetry::Metrics;
 use crate::util::time::{Clock, SystemClock, Timestamp};
 
@@ -375,7 +376,7 @@ impl Tls {
             };
 
             let this = Arc::clone(self);
-            let looked = tokio::task::spawn_blocking(move || this.reload(SystemClock.now())).await;
+            let looked = spawn_blocking(move || this.reload(SystemClock.now())).await;
             wait = if looked.unwrap_or(true) { RELOAD_INTERVAL } else { RELOAD_RETRY_DELAY };
             if is_hangup {
                 hung_up.notify_one();

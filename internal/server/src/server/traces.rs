@@ -30,6 +30,7 @@ use crate::proto::otlp::{
     AnyValue, ExportRequest, KeyValue, Resource, ResourceSpans, Scope, ScopeSpans, Span, SpanKind,
     SpanStatus, StatusCode,
 };
+use crate::tasks::spawn;
 use crate::telemetry::traces::{self, AttributeValue};
 use crate::telemetry::{Episode, EpisodeSummary, Metrics, Tracer};
 
@@ -97,7 +98,7 @@ pub(super) fn start(
         away: Episode::new(Duration::ZERO),
         rejecting: Episode::new(Duration::from_mins(1)),
     };
-    let task = tokio::spawn(collector.feed(queue, stopping.clone()));
+    let task = spawn(collector.feed(queue, stopping.clone()));
     Ok((tracer, Some(Exporter { task, stopping })))
 }
 

@@ -7,6 +7,7 @@ use prost::Message;
 use super::Depth;
 use crate::cluster::NodeName;
 use crate::node::Node;
+use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::proto::raft::check_request::Action;
 use crate::proto::raft::check_response::Outcome;
 use crate::proto::raft::{self, CheckRequest, CheckResponse};
@@ -14,7 +15,13 @@ use crate::raft::ask::AskKind;
 use crate::raft::types::GroupId;
 use crate::state_machine::indexes::audit::IndexFault;
 
-/// First byte of requests and responses.
+const RPC: PeerRpc<CheckRequest, Reply> = PeerRpc::new(
+    AskKind::ConsistencyCheck,
+    Encoding::PROTOBUF,
+    Encoding { encode: Reply::encode, decode: Reply::decode },
+);
+
+/// The first byte of a response, as of a request.
 const KIND: u8 = AskKind::ConsistencyCheck as u8;
 
 /// Time to wait for a response, in election timeouts.
@@ -29,14 +36,16 @@ pub(super) struct Reply {
 }
 
 impl Reply {
-    fn encode(self) -> Bytes {
+    fn encode(&self) -> Vec<u8> {
         let message = |IndexFault { name, description }| raft::IndexFault { name, description };
-        let index_faults = self.index_faults.into_iter().map(message).collect();
-        encode(&CheckResponse { outcome: Some(self.outcome), index_faults })
+        let index_faults = self.index_faults.iter().cloned().map(message).collect();
+        let response = CheckResponse { outcome: Some(self.outcome.clone()), index_faults };
+        [vec![KIND], response.encode_to_vec()].concat()
     }
 
     fn decode(message: &[u8]) -> Option<Self> {
-        let CheckResponse { outcome, index_faults } = decode(message)?;
+        let CheckResponse { outcome, index_faults } =
+            Message::decode(message.strip_prefix(&[KIND])?).ok()?;
         let fault = |raft::IndexFault { name, description }| IndexFault { name, description };
         Some(Self {
             outcome: outcome?,
@@ -51,14 +60,6 @@ impl From<Outcome> for Reply {
     }
 }
 
-fn encode(message: &impl Message) -> Bytes {
-    [&[KIND], message.encode_to_vec().as_slice()].concat().into()
-}
-
-fn decode<M: Message + Default>(message: &[u8]) -> Option<M> {
-    M::decode(message.strip_prefix(&[KIND])?).ok()
-}
-
 impl Node {
     /// Sends `request` to `node`, which may be this node. An error says why there is no response.
     pub(super) async fn call_check(
@@ -70,16 +71,12 @@ impl Node {
             return Ok(self.handle_check(request));
         }
         let limit = self.settings.election_timeout * RESPONSE_TIMEOUTS;
-        let call = self.meta.route().ask(node, encode(&request), limit);
-        let response = call.map_err(|error| error.message().to_owned())?.await;
-        let response = response.map_err(|failure| failure.to_string())?;
-        Reply::decode(&response).ok_or_else(|| "malformed response".to_owned())
+        RPC.call(self, node, &request, limit).await
     }
 
     /// Responds to an encoded request from another node. Does no I/O.
-    pub(in crate::node) fn respond_to_check(&self, request: &[u8]) -> Bytes {
-        let request = decode(request).unwrap_or_default();
-        self.handle_check(request).encode()
+    pub(in crate::node) fn respond_to_check(&self, request: &[u8]) -> Option<Bytes> {
+        RPC.respond(request, |request| self.handle_check(request))
     }
 
     fn handle_check(&self, request: CheckRequest) -> Reply {
@@ -135,18 +132,18 @@ mod tests {
         #[test]
         fn arbitrary_bytes_never_panic_the_decoder(bytes: Vec<u8>) {
             let message = [&[KIND], bytes.as_slice()].concat();
-            let _ = (decode::<CheckRequest>(&message), Reply::decode(&message));
+            let _ = (RPC.decode_request(&message), Reply::decode(&message));
         }
 
         #[test]
         fn requests_round_trip(id: u64, group: u32, replica: u64, reason: String) {
             let action = Some(Action::Replace(reason));
             let request = CheckRequest { id, group, replica, action };
-            let message = encode(&request);
+            let message = RPC.encode_request(&request);
             prop_assert_eq!(AskKind::of(&message), Some(AskKind::ConsistencyCheck));
-            prop_assert_eq!(decode(&message), Some(request));
+            prop_assert_eq!(RPC.decode_request(&message), Some(request));
             let other_kind = [&[KIND - 1], &message[1..]].concat();
-            prop_assert_eq!(decode::<CheckRequest>(&other_kind), None);
+            prop_assert_eq!(RPC.decode_request(&other_kind), None);
         }
     }
 }

@@ -38,8 +38,7 @@ pub(crate) mod split_prediction;
 
 pub(super) use self::reconcile::reconcile_cluster;
 pub(super) use self::replica_moves::move_replicas;
-pub(super) use self::resharding::space::SPLIT_SPACE_REQUEST;
 pub(super) use self::resharding::split;
 pub use self::split_countdown::Countdown;
-pub(super) use self::split_countdown::{PublishedCountdown, SPLIT_COUNTDOWN_REQUEST};
+pub(super) use self::split_countdown::PublishedCountdown;
 pub use self::split_policy::SplitPolicy;

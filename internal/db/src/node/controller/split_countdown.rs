@@ -1,7 +1,7 @@
 //! Makes the countdown of the automatic split visible on every node, and times its postponement.
 //!
-//! Only the meta group's leader runs the countdown. It responds to [`SPLIT_COUNTDOWN_REQUEST`] with
-//! a [`Countdown`] in JSON, so that all nodes report the same value without comparing clocks.
+//! Only the meta group's leader runs the countdown. The other nodes request its [`Countdown`],
+//! so that all nodes report the same value without comparing clocks.
 
 use std::time::Duration;
 
@@ -12,11 +12,12 @@ use tokio::time::Instant;
 use crate::cluster::{Capability, ClusterState, ShardLayout, SplitPostponement, VersionGate as _};
 use crate::error::Result;
 use crate::node::Node;
+use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::prelude::*;
 use crate::raft::ask::AskKind;
 
-/// The entire content of the `Request::Ask`.
-pub(in crate::node) const SPLIT_COUNTDOWN_REQUEST: &[u8] = &[AskKind::SplitCountdown as u8];
+const RPC: PeerRpc<(), Option<Countdown>> =
+    PeerRpc::new(AskKind::SplitCountdown, Encoding::EMPTY, Encoding::JSON).on_control_lane();
 
 /// How often the leader stores the remainder of a postponement. A restart of all nodes extends the
 /// postponement by at most this much, plus the downtime.
@@ -104,8 +105,8 @@ impl Node {
     }
 
     /// Returns this node's encoded countdown, which is `null` unless it leads the meta group.
-    pub(in crate::node) fn respond_with_countdown(&self) -> Bytes {
-        serde_json::to_vec(&self.own_countdown()).expect("a countdown is serializable").into()
+    pub(in crate::node) fn respond_with_countdown(&self, payload: &[u8]) -> Option<Bytes> {
+        RPC.respond(payload, |()| self.own_countdown())
     }
 
     fn own_countdown(&self) -> Option<Countdown> {
@@ -137,10 +138,8 @@ impl Node {
         let countdown = if leader == *self.name() {
             self.own_countdown()
         } else if state.has_capability(Capability::SplitPostponement) {
-            let request = Bytes::from_static(SPLIT_COUNTDOWN_REQUEST);
             let limit = self.settings.election_timeout + self.round_trip_allowance(&leader);
-            let call = self.meta.route().ask_control(&leader, request, limit);
-            async { serde_json::from_slice(&call.ok()?.await.ok()?).ok()? }.await
+            RPC.call(self, &leader, &(), limit).await.ok().flatten()
         } else {
             return Countdown::Waiting(format!(
                 "the countdown may be running, but below cluster version {} only node {leader} knows it",

@@ -1,19 +1,21 @@
 //! The peer messages of fast failover, which need cluster version 5.
-//!
-//! A request is its [`AskKind`] byte and a JSON array of [`GroupTerm`]. The response is JSON too: a
-//! [`Stance`] for each term of a poll, or a [`WaiverResponse`].
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::node::Node;
 use crate::node::leader_placement::Fitness;
-use crate::prelude::*;
+use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::raft::ask::AskKind;
-use crate::raft::types::{GroupId, LeaderId, NodeName, ReplicaId};
+use crate::raft::types::{GroupId, LeaderId, ReplicaId};
+
+/// Returns a voter's stance on ending each term.
+pub(super) const POLL: PeerRpc<Vec<GroupTerm>, Vec<Stance>> =
+    PeerRpc::new(AskKind::FailoverPoll, Encoding::JSON, Encoding::JSON).on_control_lane();
+
+/// Requests that a leader waive its lease for each term.
+pub(super) const WAIVE: PeerRpc<Vec<GroupTerm>, WaiverResponse> =
+    PeerRpc::new(AskKind::LeaseWaiver, Encoding::JSON, Encoding::JSON).on_control_lane();
 
 /// One leader's term in one group. Within a group, terms are ordered like leader ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -78,35 +80,10 @@ pub(super) struct WaiverResponse {
     pub(super) uptime: Duration,
 }
 
-impl Node {
-    /// Sends a request to `peer`. Returns `None` if the call fails or the response is malformed.
-    pub(super) async fn ask_about_terms<R: DeserializeOwned>(
-        &self,
-        peer: &NodeName,
-        kind: AskKind,
-        terms: &[GroupTerm],
-        timeout: Duration,
-    ) -> Option<R> {
-        let mut request = vec![kind as u8];
-        serde_json::to_writer(&mut request, terms).expect("terms are valid JSON");
-
-        let call = self.meta.route().ask_control(peer, request.into(), timeout).ok()?;
-        serde_json::from_slice(&call.await.ok()?).ok()
-    }
-}
-
-/// Decodes a request, and encodes the response of `handle`. Returns `None` if the request is
-/// malformed.
-pub(super) fn respond<R: Serialize>(
-    request: &[u8],
-    handle: impl FnOnce(&[GroupTerm]) -> R,
-) -> Option<Bytes> {
-    let terms: Vec<GroupTerm> = serde_json::from_slice(request.get(1..)?).ok()?;
-    Some(serde_json::to_vec(&handle(&terms)).expect("a response is valid JSON").into())
-}
-
 #[cfg(test)]
 mod tests {
+    use serde::de::DeserializeOwned;
+
     use super::*;
 
     #[test]
@@ -130,10 +107,10 @@ mod tests {
 
     #[test]
     fn truncated_request_is_rejected() {
-        let request = br#"k[{"group":0,"term":3,"leader":1}]"#;
-        assert_eq!(respond(request, <[_]>::len), Some("1".into()));
+        let request = [&[29], &br#"[{"group":0,"term":3,"leader":1}]"#[..]].concat();
+        assert_eq!(POLL.decode_request(&request).map(|terms| terms.len()), Some(1));
         for end in 0..request.len() {
-            assert_eq!(respond(&request[..end], <[_]>::len), None);
+            assert_eq!(POLL.decode_request(&request[..end]), None);
         }
     }
 }

@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use self::candidate::{Campaign, choose_candidate};
-use self::messages::{GroupTerm, Rank, Stance, Supporter, respond};
+use self::messages::{GroupTerm, POLL, Rank, Stance, Supporter};
 use self::suspicions::{HINT_DURATION_MIN, Suspicions};
 use super::Node;
 use super::leader_placement::{Fitness, placement_position};
@@ -34,7 +34,6 @@ use crate::cluster::{Capability, VersionGate as _};
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
 use crate::raft::Replica;
-use crate::raft::ask::AskKind;
 use crate::raft::types::NodeName;
 
 /// The shortest pause between two polls. Later pauses are a tenth of the suspicion's age.
@@ -170,9 +169,7 @@ impl Node {
         requests.remove(suspect);
         requests.remove(self.name());
 
-        let calls = requests.iter().map(|(peer, terms)| {
-            self.ask_about_terms::<Vec<Stance>>(peer, AskKind::FailoverPoll, terms, timeout)
-        });
+        let calls = requests.iter().map(|(peer, terms)| POLL.call(self, peer, terms, timeout));
         let responses = join_all(calls).await;
 
         let mut stances: BTreeMap<_, _> =
@@ -187,7 +184,7 @@ impl Node {
 
     /// Responds to a poll, which changes no state.
     pub(super) fn respond_to_failover_poll(&self, payload: &[u8]) -> Option<Bytes> {
-        respond(payload, |terms| terms.iter().map(|term| self.stance(*term)).collect::<Vec<_>>())
+        POLL.respond(payload, |terms| terms.iter().map(|term| self.stance(*term)).collect())
     }
 
     fn stance(&self, term: GroupTerm) -> Stance {

@@ -8,10 +8,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::messages::{GroupTerm, WaiverResponse, respond};
+use super::messages::{GroupTerm, WAIVE, WaiverResponse};
 use crate::cluster::{Capability, ClusterState, VersionGate as _};
 use crate::node::Node;
-use crate::raft::ask::AskKind;
 use crate::raft::types::{NodeName, next_heartbeat};
 
 impl Node {
@@ -63,8 +62,8 @@ impl Node {
 
     async fn request_waivers(&self, peer: &NodeName, terms: &[GroupTerm]) {
         let timeout = self.settings.election_timeout;
-        let response = self.ask_about_terms(peer, AskKind::LeaseWaiver, terms, timeout).await;
-        let Some(WaiverResponse { waived, uptime }) = response else { return };
+        let response = WAIVE.call(self, peer, &terms.to_vec(), timeout).await;
+        let Ok(WaiverResponse { waived, uptime }) = response else { return };
 
         self.failover.suspicions.lock().record_uptime(peer, uptime);
         for (term, is_waived) in terms.iter().zip(waived) {
@@ -80,7 +79,7 @@ impl Node {
             self.failover.waives_leases()
                 && self.replica(term.group()).is_some_and(|it| it.waive_lease(term.leader()))
         };
-        respond(payload, |terms| WaiverResponse {
+        WAIVE.respond(payload, |terms| WaiverResponse {
             waived: terms.iter().map(waive).collect(),
             uptime: self.failover.started.elapsed(),
         })

@@ -143,8 +143,10 @@ pub(super) fn run(plan: &Plan, seed: u64) -> Report {
 
 /// Prints the log with virtual times if `KVSTORE_SIM_LOG` is set (as in `openraft=debug`).
 fn log_if_asked(start: Instant) {
+    use tracing_subscriber::filter::{LevelFilter, Targets};
     use tracing_subscriber::fmt::format::Writer;
     use tracing_subscriber::fmt::time::FormatTime;
+    use tracing_subscriber::prelude::*;
 
     struct Virtual(Instant);
     impl FormatTime for Virtual {
@@ -153,9 +155,11 @@ fn log_if_asked(start: Instant) {
         }
     }
     if let Ok(filter) = std::env::var("KVSTORE_SIM_LOG") {
-        let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false);
+        let filter: Targets = filter.parse().expect("KVSTORE_SIM_LOG lists TARGET=LEVEL");
+        let subscriber =
+            tracing_subscriber::fmt().with_max_level(LevelFilter::TRACE).with_ansi(false);
         // A second run in one process keeps the first subscriber.
-        let _ = subscriber.with_timer(Virtual(start)).try_init();
+        let _ = subscriber.with_timer(Virtual(start)).finish().with(filter).try_init();
     }
 }
 

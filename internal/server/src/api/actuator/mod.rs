@@ -49,6 +49,7 @@ use self::metrics::Query;
 use super::call;
 use super::rest::body;
 use crate::access::{Permission, allow};
+use crate::tasks::spawn_blocking;
 use crate::telemetry::{Health, Metrics, Status};
 use crate::util::time::{Clock, SystemClock};
 
@@ -251,7 +252,7 @@ impl Actuator {
             let _permit = permit;
             question(&metrics, &health)
         };
-        tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| {
+        spawn_blocking(work).await.unwrap_or_else(|error| {
             logging::error!(%error, "a health check or a metric failed");
             let message = "a health check or a metric failed; see the node's log for details";
             Answer::Refused(StatusCode::INTERNAL_SERVER_ERROR, message.to_owned())

@@ -25,6 +25,7 @@ use crate::proto::admin::{
     StartCheckRequest, StartCheckResponse, UpdateClusterSettingsRequest,
     UpdateClusterSettingsResponse, WhoAmIRequest, WhoAmIResponse,
 };
+use crate::tasks::spawn_blocking;
 use crate::types::ShardId;
 
 /// Handles one call, whose caller has yet to be authorized.
@@ -235,7 +236,7 @@ impl<'a> Handler<'a> {
         work: impl FnOnce(&AdminApi) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let admin = self.admin.clone();
-        let done = tokio::task::spawn_blocking(move || {
+        let done = spawn_blocking(move || {
             admin.api.check_running()?;
             work(&admin)
         });

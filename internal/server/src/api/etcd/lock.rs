@@ -27,6 +27,7 @@ use crate::prelude::*;
 use crate::proto::etcd::v3lockpb::lock_server::Lock;
 use crate::proto::etcd::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use crate::router::{EtcdFailure, Freshness, Router};
+use crate::tasks::spawn;
 use crate::telemetry::Subject;
 use crate::types::{Key, LeaseId, Value};
 
@@ -117,9 +118,8 @@ impl EtcdService {
             (key, lease, value),
             queue.clone(),
         );
-        let joined = tokio::spawn(join)
-            .await
-            .map_err(|_| etcd_status(Code::Unavailable, "server stopped"))?;
+        let joined =
+            spawn(join).await.map_err(|_| etcd_status(Code::Unavailable, "server stopped"))?;
         let (mut candidate, is_first, mut withdrawal) = joined?;
 
         let won_at = if is_first {

@@ -25,11 +25,11 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::budget::ClientId;
 use crate::error::{Error, Result};
+use crate::tasks::{spawn, spawn_blocking};
 
 const CONNECTION_PAUSE: Duration = Duration::from_millis(500);
 const ACCOUNT_PAUSE: Duration = Duration::from_millis(50);
@@ -122,7 +122,7 @@ impl PasswordChecker {
 
         // A task holds the turns, so that a client cannot skip the pauses by cancelling its call.
         let checker = Arc::clone(self);
-        let check = tokio::spawn(async move {
+        let check = spawn(async move {
             let result = checker.verify(client, password, hash, deadline).await;
             if matches!(result, Ok(false)) {
                 sleep(ACCOUNT_PAUSE).await;

@@ -13,7 +13,6 @@ use etcd_snapshot::{
 };
 use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Status};
@@ -32,6 +31,7 @@ use crate::proto::etcd::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use crate::proto::etcd::mvccpb;
 use crate::router::{EtcdExport, EtcdExportItem, EtcdFailure, Router};
 use crate::state_machine::etcd::PAGE_BYTES;
+use crate::tasks::{spawn, spawn_blocking};
 
 /// The memory for building a file: two sort buffers, a page of keys, and as much again for merging.
 const BUILD_BYTES: usize = 2 * SORT_BUFFER_BYTES + 2 * PAGE_BYTES;
@@ -78,7 +78,7 @@ impl EtcdService {
         // A task sends the file, because a stream is not polled while its client does not read.
         let (sender, mut receiver) = mpsc::channel(1);
         let service = self.clone();
-        let transfer = AbortOnDropHandle::new(tokio::spawn(async move {
+        let transfer = AbortOnDropHandle::new(spawn(async move {
             tokio::select! {
                 status = interruption => Err(status),
                 sent = service.send_snapshot(snapshot, call, sender) => sent,

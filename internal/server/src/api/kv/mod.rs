@@ -51,6 +51,7 @@ use crate::proto::v1::{
 use crate::router::{Atomicity, Batch, ClusterCounts, Freshness, Put, Query};
 use crate::shard::ReadDocument;
 use crate::storage::Direction;
+use crate::tasks::spawn_blocking;
 use crate::telemetry::slow::FinishedCall;
 use crate::telemetry::{Outcome, Stages, Subject, stages};
 use crate::types::{Key, LeaseId, RequestId, Value, Version};
@@ -466,7 +467,7 @@ impl Api {
         let peers_can_count = self.0.cluster.check_capability(Capability::ExactCounts).is_ok();
         let counts = router.counts(peers_can_count).await?;
         let api = self.clone();
-        let collected = tokio::task::spawn_blocking(move || api.collect_stats(counts)).await;
+        let collected = spawn_blocking(move || api.collect_stats(counts)).await;
         collected.map_err(|error| Error::new(Reason::Internal, error.to_string()))
     }
 

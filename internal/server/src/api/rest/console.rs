@@ -16,6 +16,8 @@ use flate2::write::GzEncoder;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use tokio::sync::Mutex;
 
+use crate::tasks::spawn_blocking;
+
 /// The console's content security policy.
 const POLICY: &str = "default-src 'self'; frame-ancestors 'none'; base-uri 'none'";
 
@@ -68,7 +70,7 @@ impl File {
             let compressed = compressed.expect("writing to a Vec cannot fail");
             cached.insert(compressed.into()).clone()
         };
-        tokio::task::spawn_blocking(compress).await.ok()
+        spawn_blocking(compress).await.ok()
     }
 }
 

@@ -9,8 +9,6 @@
 //! | saved key that exists | `02`, key | the version to overwrite (8); empty to leave the key alone |
 //! | key to delete | `03`, key | its version (8) |
 
-use tokio::task::spawn_blocking;
-
 use super::{ConflictPolicy, LiveRestore, Write};
 use crate::backup::BackupError;
 use crate::backup::restore::{RestoreReport, joined};
@@ -21,6 +19,7 @@ use crate::proto::v1::{DeleteRequest, Item, RangeRequest, item};
 use crate::raft::blocking::blocking;
 use crate::state_machine::record::{StoredDocument, document_row};
 use crate::storage::KeyRange;
+use crate::tasks::spawn_blocking;
 use crate::types::{Value, Version};
 use crate::util::coding::Cursor;
 

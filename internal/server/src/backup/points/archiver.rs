@@ -24,6 +24,7 @@ use crate::cluster::{ClusterState, ContinuousBackup};
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::{self, GetContinuousBackupResponse, RestorableWindow, RestoreGap};
 use crate::router::Router;
+use crate::tasks::spawn;
 use crate::util::time::{Clock as _, SystemClock};
 
 /// Interval between checks of the settings and the leadership.
@@ -425,7 +426,7 @@ impl Agent {
                 .insert(WindowListing { valid_until, windows: windows.collect(), gaps })
                 .clone())
         };
-        let listing = tokio::spawn(on_thread("restore-points", list)).await;
+        let listing = spawn(on_thread("restore-points", list)).await;
         listing.unwrap_or_else(|_| Err(Error::new(Reason::NotServing, "the node is stopping")))
     }
 }

@@ -86,7 +86,7 @@ fn directory_keeps_its_identity_and_refuses_other_settings() {
     assert_eq!(
         world.refusal(|config| config.hash_ring.shards = 8),
         format!(
-            " was written with kvstore.hash-ring.shards: 16, but the configuration says 8; set kvstore.hash-ring.shards: 16 {end}"
+            " was written with kvstore.hash-ring.shards: 16, but the configuration says 8; set kvstore.hash-ring.shards: 16 {end}. To change the shard count, start the node and run `kvstore cluster split --shards 8`"
         )
     );
     assert_eq!(

@@ -12,6 +12,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
 use super::watchdog::Watchdog;
+use crate::tasks::{spawn, spawn_blocking};
 use crate::telemetry::logs::LogFile;
 
 /// Signals that request a shutdown.
@@ -62,14 +63,14 @@ pub(super) fn handle(
         let _ = signal(SignalKind::from_raw(number));
     }
 
-    tokio::spawn(async move {
+    spawn(async move {
         while hangup.recv().await.is_some() {
             hung_up(log.clone()).await;
         }
     });
 
     let (stop, stopping) = watch::channel(false);
-    tokio::spawn(async move {
+    spawn(async move {
         let name = next(&mut stops).await;
         watchdog.arm(limit, 1);
         logging::info!(signal = name, "stopping");
@@ -97,7 +98,7 @@ async fn hung_up(log: Option<LogFile>) {
         return;
     };
 
-    let opened = tokio::task::spawn_blocking(move || log.reopen().map(|()| log)).await;
+    let opened = spawn_blocking(move || log.reopen().map(|()| log)).await;
     match opened.map_err(io::Error::other).flatten() {
         Ok(log) => {
             let file = log.path().display();

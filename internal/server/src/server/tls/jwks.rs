@@ -23,6 +23,7 @@ use crate::access::{Access, Issuer, IssuerKeys};
 use crate::net::Endpoint;
 use crate::net::tls::NodeSecurity;
 use crate::server::http_client::{self, HttpConnection};
+use crate::tasks::spawn_blocking;
 
 /// How often the keys are fetched. This bounds how long a key that the issuer removed stays valid.
 const REFRESH_INTERVAL: Duration = Duration::from_mins(5);
@@ -74,7 +75,7 @@ impl JwksUrl {
     async fn get(&self, security: &NodeSecurity) -> Result<Bytes, String> {
         let tls = if self.endpoint.is_secure() {
             let files = security.current();
-            let tls = tokio::task::spawn_blocking(move || files.issuer_client()).await;
+            let tls = spawn_blocking(move || files.issuer_client()).await;
             Some(tls.map_err(|error| error.to_string())??)
         } else {
             None

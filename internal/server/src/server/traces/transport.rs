@@ -32,6 +32,7 @@ use crate::net::{Endpoint, KeepAlive, open_over, root};
 use crate::proto::otlp::trace_service_client::TraceServiceClient;
 use crate::proto::otlp::{ExportRequest, ExportResponse};
 use crate::server::http_client::{self, HttpConnection};
+use crate::tasks::spawn_blocking;
 
 /// Keepalive settings for a gRPC connection.
 pub(super) const KEEP_ALIVE: KeepAlive = KeepAlive {
@@ -121,7 +122,7 @@ impl Transport {
     async fn connect(&self) -> Result<Connection, ExportError> {
         let tls = if self.endpoint.is_secure() {
             let settings = Arc::clone(&self.settings);
-            let tls = tokio::task::spawn_blocking(move || tls_config(&settings)).await;
+            let tls = spawn_blocking(move || tls_config(&settings)).await;
             let mut tls =
                 tls.map_err(|error| error.to_string()).flatten().map_err(ExportError::permanent)?;
             tls.alpn_protocols = vec![if self.uses_http() { "http/1.1" } else { "h2" }.into()];

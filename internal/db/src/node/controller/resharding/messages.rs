@@ -1,17 +1,17 @@
 //! The peer messages of resharding, which nodes send from cluster version 5.
 //!
-//! A request is the byte [`AskKind::Resharding`] and a [`Request`] in JSON. The response is a
-//! [`Response`] in JSON. Every request is idempotent, and may arrive late.
+//! Every request is idempotent, and may arrive late.
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::progress::ReshardingProgress;
+use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::raft::ask::AskKind;
 
-const KIND: u8 = AskKind::Resharding as u8;
+pub(super) const RPC: PeerRpc<Request, Response> =
+    PeerRpc::new(AskKind::Resharding, Encoding::JSON, Encoding::JSON).on_control_lane();
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Request {
@@ -141,41 +141,10 @@ impl CopyReport {
     }
 }
 
-impl Request {
-    pub(super) fn encode(&self) -> Bytes {
-        let mut payload = vec![KIND];
-        serde_json::to_writer(&mut payload, self).expect("a request is serializable");
-        payload.into()
-    }
-
-    pub(super) fn decode(payload: &[u8]) -> Option<Self> {
-        serde_json::from_slice(payload.strip_prefix(&[KIND])?).ok()
-    }
-}
-
-impl Response {
-    pub(super) fn encode(&self) -> Bytes {
-        serde_json::to_vec(self).expect("a response is serializable").into()
-    }
-
-    pub(super) fn decode(payload: &[u8]) -> Option<Self> {
-        serde_json::from_slice(payload).ok()
-    }
-}
-
 /// Asserts that `data` round-trips if it is a request or a response. Returns false if it is neither.
 #[cfg(any(test, feature = "testing"))]
 pub(crate) fn check_round_trip(data: &[u8]) -> bool {
-    if let Some(request) = Request::decode(data) {
-        assert_eq!(Request::decode(&request.encode()), Some(request));
-        return true;
-    }
-
-    let Some(response) = Response::decode(data) else {
-        return super::verification::messages::check_round_trip(data);
-    };
-    assert_eq!(Response::decode(&response.encode()), Some(response));
-    true
+    RPC.check_round_trip(data) || super::verification::messages::check_round_trip(data)
 }
 
 #[cfg(test)]

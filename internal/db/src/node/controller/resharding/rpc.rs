@@ -6,12 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
-use super::messages::{Request, Response};
+use super::messages::{RPC, Request, Response};
 use super::{job, survey};
 use crate::cluster::{Capability, NodeName, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
-use crate::prelude::*;
 
 /// Time to wait for a response, in election timeouts. A long poll takes one.
 const RESPONSE_TIMEOUTS: u32 = 2;
@@ -21,12 +20,12 @@ pub(super) const SILENCE_TIMEOUTS: u32 = 12;
 
 impl Node {
     /// Responds to an encoded request from another node.
-    pub(in crate::node) async fn respond_to_resharding(self: Arc<Self>, payload: Bytes) -> Bytes {
-        let response = match Request::decode(&payload) {
-            Some(request) => handle(&self, request).await,
-            None => failed(&Error::new(Reason::InvalidRequest, "malformed resharding request")),
-        };
-        response.encode()
+    pub(in crate::node) async fn respond_to_resharding(
+        self: Arc<Self>,
+        payload: Bytes,
+    ) -> Option<Bytes> {
+        let response = handle(&self, RPC.decode_request(&payload)?).await;
+        Some(RPC.encode_response(&response))
     }
 }
 
@@ -77,8 +76,7 @@ pub(super) async fn call(node: &Node, peer: &NodeName, request: Request) -> Opti
 
     let route = node.meta().route();
     let limit = node.settings.election_timeout * RESPONSE_TIMEOUTS + route.round_trip_allowance();
-    let response = route.ask_control(peer, request.encode(), limit).ok()?;
-    Response::decode(&response.await.ok()?)
+    RPC.call(node, peer, &request, limit).await.ok()
 }
 
 /// Repeats `request` until `peer` responds.

@@ -1,7 +1,6 @@
 //! Checks that every node has disk space for a resharding, during which the data is stored twice.
 //!
-//! Each node responds to [`SPLIT_SPACE_REQUEST`] with a [`SpaceReport`] in JSON. Below cluster
-//! version 4, peers do not know the request, so a node can check only its own disk.
+//! Below cluster version 4, peers do not know the request, so a node can check only its own disk.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::{Capability, ClusterState, NodeName, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
+use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::prelude::*;
 use crate::raft::DiskPressure;
 use crate::raft::ask::AskKind;
@@ -19,8 +19,8 @@ use crate::raft::blocking::blocking;
 use crate::storage::EngineStatus;
 use crate::types::ShardId;
 
-/// The entire content of the `Request::Ask`.
-pub(in crate::node) const SPLIT_SPACE_REQUEST: &[u8] = &[AskKind::SplitSpace as u8];
+const RPC: PeerRpc<(), SpaceReport> =
+    PeerRpc::new(AskKind::SplitSpace, Encoding::EMPTY, Encoding::JSON);
 
 /// Time to wait for a response, in election timeouts.
 const RESPONSE_TIMEOUTS: u32 = 2;
@@ -67,8 +67,8 @@ impl Node {
     }
 
     /// Returns this node's encoded report.
-    pub(in crate::node) fn respond_with_split_space(&self) -> Bytes {
-        serde_json::to_vec(&self.space_report()).expect("a report is serializable").into()
+    pub(in crate::node) fn respond_with_split_space(&self, payload: &[u8]) -> Option<Bytes> {
+        RPC.respond(payload, |()| self.space_report())
     }
 
     async fn space_reports(&self, state: &ClusterState) -> SpaceReports {
@@ -90,8 +90,7 @@ impl Node {
         }
 
         let limit = self.settings.election_timeout * RESPONSE_TIMEOUTS;
-        let call = self.meta.route().ask(node, Bytes::from_static(SPLIT_SPACE_REQUEST), limit);
-        serde_json::from_slice(&call.ok()?.await.ok()?).ok()
+        RPC.call(self, node, &(), limit).await.ok()
     }
 
     fn space_report(&self) -> SpaceReport {

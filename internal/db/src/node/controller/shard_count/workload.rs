@@ -1,8 +1,7 @@
 //! Measures a node's load, requests and shard sizes, and collects these reports from all nodes.
 //!
-//! The request is [`AskKind::Workload`] followed by a [`Poll`] in JSON, and the response is a
-//! [`WorkloadReport`] in JSON. Both need cluster version 5. The measurements are only in memory, so
-//! a restarted node counts as having been idle.
+//! The request needs cluster version 5. The measurements are only in memory, so a restarted node
+//! counts as having been idle.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -19,10 +18,14 @@ use super::{SAMPLES_PER_WINDOW, SplitProposal};
 use crate::cluster::NodeName;
 use crate::node::Node;
 use crate::node::controller::resharding::space::copy_bytes;
+use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::node::request_mix::{RequestMix, RequestSampler};
 use crate::prelude::*;
 use crate::raft::ask::AskKind;
 use crate::raft::blocking::blocking;
+
+const RPC: PeerRpc<Poll, WorkloadReport> =
+    PeerRpc::new(AskKind::Workload, Encoding::JSON, Encoding::JSON).on_control_lane();
 use crate::raft::replica::Replica;
 use crate::raft::types::GroupId;
 
@@ -104,9 +107,7 @@ impl Node {
 
     /// Returns this node's encoded report, or `None` if the request is malformed.
     pub(in crate::node) fn respond_with_workload(&self, payload: &[u8]) -> Option<Bytes> {
-        let poll = serde_json::from_slice(payload.get(1..)?).ok()?;
-        let report = self.handle_poll(&poll);
-        Some(serde_json::to_vec(&report).expect("a report is serializable").into())
+        RPC.respond(payload, |poll| self.handle_poll(&poll))
     }
 
     /// Returns the reports of those `nodes` that respond within an election timeout.
@@ -120,11 +121,8 @@ impl Node {
             return Some(self.handle_poll(poll));
         }
 
-        let mut payload = vec![AskKind::Workload as u8];
-        serde_json::to_writer(&mut payload, poll).expect("a poll is serializable");
         let limit = self.settings.election_timeout + self.round_trip_allowance(node);
-        let call = self.meta.route().ask_control(node, payload.into(), limit);
-        serde_json::from_slice(&call.ok()?.await.ok()?).ok()
+        RPC.call(self, node, poll, limit).await.ok()
     }
 
     fn handle_poll(&self, poll: &Poll) -> WorkloadReport {

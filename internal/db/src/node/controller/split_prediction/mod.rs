@@ -1,8 +1,6 @@
 //! Predicts the size of each shard after a resharding, from one replica of each current shard.
 //!
-//! The sources are divided among the nodes that hold them. Each node receives
-//! [`AskKind::SplitPrediction`] and a [`SurveyRequest`] in JSON. The response is a
-//! [`SplitPrediction`] or an error message, also in JSON.
+//! The sources are divided among the nodes that hold them.
 
 mod survey;
 
@@ -21,12 +19,16 @@ use crate::cluster::{
 };
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
+use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::prelude::*;
 use crate::raft::ask::AskKind;
 use crate::raft::blocking::offload;
 use crate::raft::types::GroupId;
 use crate::storage::{Direction, KeyRange};
 use crate::types::SHARDS_MAX;
+
+const RPC: PeerRpc<SurveyRequest, Result<SplitPrediction, String>> =
+    PeerRpc::new(AskKind::SplitPrediction, Encoding::JSON, Encoding::JSON);
 
 /// The limit of each of the survey's two phases, for all sources of a node together.
 const PHASE_LIMIT: WorkLimit = WorkLimit { bytes: 1 << 30, time: Duration::from_secs(5) };
@@ -116,14 +118,12 @@ impl SplitPrediction {
 
 impl Node {
     /// Returns the encoded response to another node's request.
-    pub(in crate::node) async fn respond_with_prediction(self: Arc<Self>, payload: Bytes) -> Bytes {
-        let prediction = match serde_json::from_slice(&payload[1..]) {
-            Ok(request) => {
-                self.predict_locally(request).await.map_err(|it| it.message().to_owned())
-            }
-            Err(error) => Err(error.to_string()),
-        };
-        serde_json::to_vec(&prediction).expect("a prediction is serializable").into()
+    pub(in crate::node) async fn respond_with_prediction(
+        self: Arc<Self>,
+        payload: Bytes,
+    ) -> Option<Bytes> {
+        let prediction = self.predict_locally(RPC.decode_request(&payload)?).await;
+        Some(RPC.encode_response(&prediction.map_err(|error| error.message().to_owned())))
     }
 
     /// Assigns each source to the usable replica whose node has the least to read, preferably this node.
@@ -160,13 +160,7 @@ impl Node {
             return Err(Error::new(Reason::FailedPrecondition, message));
         }
 
-        let mut payload = vec![AskKind::SplitPrediction as u8];
-        serde_json::to_writer(&mut payload, &request).expect("a request is serializable");
-        let response = self.meta.route().ask(&holder, payload.into(), RESPONSE_TIMEOUT)?.await;
-        let prediction: Result<SplitPrediction, String> = match response {
-            Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_else(|it| Err(it.to_string())),
-            Err(failure) => Err(failure.to_string()),
-        };
+        let prediction = RPC.call(self, &holder, &request, RESPONSE_TIMEOUT).await.flatten();
         prediction.map_err(|why| {
             let message = format!("node {holder} did not predict the shard sizes: {why}");
             Error::new(Reason::NotServing, message)

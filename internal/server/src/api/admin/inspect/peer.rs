@@ -20,6 +20,7 @@ use crate::proto::raft::inspect_request::Query;
 use crate::proto::raft::inspect_response::Outcome;
 use crate::proto::raft::{InspectRequest, InspectResponse};
 use crate::raft::ask::AskKind;
+use crate::tasks::spawn_blocking;
 use crate::telemetry::resident_memory_bytes;
 use crate::util::time::{Clock as _, SystemClock};
 
@@ -109,7 +110,7 @@ impl AdminApi {
 pub(in crate::api::admin) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    let result = tokio::task::spawn_blocking(work).await;
+    let result = spawn_blocking(work).await;
     result.map_err(|error| Error::new(Reason::Internal, error.to_string()))?
 }
 

@@ -6,14 +6,17 @@
 //!
 //! The text is read in one pass without building a tree, so a request with many elements allocates
 //! only its protobuf form. The gRPC service counts those elements before it decodes them.
+//!
+//! The REST decoder shares the reader and the writer, but not the schema types, because both sets of
+//! types are released.
 
 use std::fmt::Display;
 
 use kvstore_internal_net::proto::etcd_schema::{Field, Kind, MessageType};
-use prost::encoding::{WireType, encode_key, encode_varint};
+use prost::encoding::uint64;
 
 use crate::api::json_syntax;
-use crate::api::rest::decode::{Reader, decode_base64};
+use crate::api::rest::decode::{Reader, decode_base64, write_bytes};
 use crate::api::rest::fields::{Text, parse_integer};
 use crate::error::{Error, Reason, Result};
 
@@ -110,7 +113,7 @@ fn read_value(
     {
         let mut content = Vec::new();
         read_message(inner, depth + 1, reader, &mut content)?;
-        write_bytes(field, &content, wire);
+        write_bytes(field.number, &content, wire);
         return Ok(());
     }
 
@@ -129,12 +132,12 @@ fn read_value(
 /// Writes the contents of a JSON string. Returns `None` if `field` cannot have that value.
 fn write_quoted(field: &Field, text: &str, wire: &mut Vec<u8>) -> Option<()> {
     match field.kind {
-        Kind::String => write_bytes(field, text.as_bytes(), wire),
-        Kind::Bytes => write_bytes(field, &decode_base64(text)?, wire),
+        Kind::String => write_bytes(field.number, text.as_bytes(), wire),
+        Kind::Bytes => write_bytes(field.number, &decode_base64(text)?, wire),
         Kind::Int64 | Kind::Uint64 => write_literal(field, text, wire)?,
         Kind::Enum(names) => {
             if let Some(number) = names.iter().position(|name| *name == text) {
-                write_varint(field, number as u64, wire);
+                uint64::encode(field.number, &(number as u64), wire);
             }
         }
         Kind::Bool | Kind::Message(_) => return None,
@@ -152,19 +155,8 @@ fn write_literal(field: &Field, text: &str, wire: &mut Vec<u8>) -> Option<()> {
         Kind::Enum(_) => i64::from(parse_integer::<i32>(text)?).cast_unsigned(),
         Kind::String | Kind::Bytes | Kind::Message(_) => return None,
     };
-    write_varint(field, value, wire);
+    uint64::encode(field.number, &value, wire);
     Some(())
-}
-
-fn write_varint(field: &Field, value: u64, wire: &mut Vec<u8>) {
-    encode_key(field.number, WireType::Varint, wire);
-    encode_varint(value, wire);
-}
-
-fn write_bytes(field: &Field, value: &[u8], wire: &mut Vec<u8>) {
-    encode_key(field.number, WireType::LengthDelimited, wire);
-    encode_varint(value.len() as u64, wire);
-    wire.extend_from_slice(value);
 }
 
 const fn expectation(kind: Kind) -> &'static str {

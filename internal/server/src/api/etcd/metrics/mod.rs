@@ -21,6 +21,7 @@ use super::{EtcdService, member_id};
 use crate::node::Node;
 use crate::prelude::*;
 use crate::proto::etcd::etcdserverpb::StatusResponse;
+use crate::tasks::spawn_blocking;
 use crate::telemetry::TimingsExt as _;
 
 const ID: Definition = ("etcd_server_id", "The id of this member; always 1");
@@ -58,7 +59,7 @@ impl Exporter {
     pub(super) async fn scrape(self: Arc<Self>) -> Response<Body> {
         let status = self.service.member_status(self.service.deadline()).await;
         let turn = Arc::clone(&self.rendering).lock_owned().await;
-        let rendered = tokio::task::spawn_blocking(move || {
+        let rendered = spawn_blocking(move || {
             let _turn = turn;
             self.render(&status)
         });

@@ -21,7 +21,7 @@ use smallvec::SmallVec;
 use self::errors::Location;
 pub(in crate::api) use self::reader::Reader;
 pub(super) use self::wire::Wire;
-pub(in crate::api) use self::wire::decode_base64;
+pub(in crate::api) use self::wire::{decode_base64, write_bytes};
 use super::embedded::{self, ValueForm};
 use super::fields::{self, Members, Text};
 use super::paths;

@@ -26,6 +26,13 @@ pub(in crate::api) fn decode_base64(text: &str) -> Option<Vec<u8>> {
     BASE64.iter().find_map(|alphabet| alphabet.decode(text).ok())
 }
 
+/// Appends a length-delimited field to `wire`.
+pub(in crate::api) fn write_bytes(number: u32, value: &[u8], wire: &mut Vec<u8>) {
+    encoding::encode_key(number, WireType::LengthDelimited, wire);
+    encoding::encode_varint(value.len() as u64, wire);
+    wire.extend_from_slice(value);
+}
+
 /// An encoded protobuf message.
 #[derive(Default)]
 pub(in crate::api::rest) struct Wire(Vec<u8>);
@@ -102,8 +109,6 @@ impl Wire {
         if self.0.capacity() - self.0.len() < value.len() {
             self.0.reserve(value.len() + SPARE_BYTES);
         }
-        encoding::encode_key(number, WireType::LengthDelimited, &mut self.0);
-        encoding::encode_varint(value.len() as u64, &mut self.0);
-        self.0.extend_from_slice(value);
+        write_bytes(number, value, &mut self.0);
     }
 }

@@ -1,17 +1,18 @@
 //! The peer messages with which a copier compares its rows, from cluster version 6.
 //!
-//! A request is the byte [`AskKind::RowComparison`] and a [`CompareRequest`] in protobuf. The response
-//! is a [`CompareResponse`]. Any change to the hashes needs a new cluster version.
+//! Any change to the hashes needs a new cluster version.
 
 use bytes::Bytes;
 use prost::Message;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::raft::ask::AskKind;
 use crate::storage::KeyRange;
 use crate::util::time::Timestamp;
 
-const KIND: u8 = AskKind::RowComparison as u8;
+pub(super) const RPC: PeerRpc<CompareRequest, CompareResponse> =
+    PeerRpc::new(AskKind::RowComparison, Encoding::PROTOBUF, Encoding::PROTOBUF);
 
 /// The rows from `start` to `end` that a resharding copies.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -101,25 +102,8 @@ impl RowDigest {
     }
 }
 
-impl CompareRequest {
-    pub(super) fn to_payload(&self) -> Bytes {
-        [&[KIND], self.encode_to_vec().as_slice()].concat().into()
-    }
-
-    pub(super) fn from_payload(payload: &[u8]) -> Option<Self> {
-        Self::decode(payload.strip_prefix(&[KIND])?).ok()
-    }
-}
-
 /// Asserts that `data` round-trips if it is a request or a response. Returns false if it is neither.
 #[cfg(any(test, feature = "testing"))]
 pub(in super::super) fn check_round_trip(data: &[u8]) -> bool {
-    if let Some(request) = CompareRequest::from_payload(data) {
-        assert_eq!(CompareRequest::from_payload(&request.to_payload()), Some(request));
-        return true;
-    }
-
-    let Ok(response) = CompareResponse::decode(data) else { return false };
-    assert_eq!(CompareResponse::decode(&*response.encode_to_vec()), Ok(response));
-    true
+    RPC.check_round_trip(data)
 }

@@ -29,7 +29,7 @@ use futures::stream::FuturesUnordered;
 use prost::Message as _;
 use tokio::time::{Instant, sleep};
 
-use self::messages::{CompareRequest, CompareResponse, RowDigest, Selection};
+use self::messages::{CompareRequest, CompareResponse, RPC, RowDigest, Selection};
 use super::rpc::SILENCE_TIMEOUTS;
 use crate::cluster::{CheckOutcome, NodeName};
 use crate::error::{Error, Reason, Result};
@@ -211,14 +211,10 @@ impl Verifier<'_> {
         peer: &NodeName,
         request: &CompareRequest,
     ) -> Result<CompareResponse, String> {
-        let payload = request.to_payload();
-        let bytes = payload.len() + self.reads.rows.len() * RowDigest::ENCODED_BYTES_MAX;
+        let bytes = request.encoded_len() + self.reads.rows.len() * RowDigest::ENCODED_BYTES_MAX;
         let limit = self.node.settings.patience() + ShardRoute::transfer_time(bytes);
 
-        let call = self.node.meta().route().ask(peer, payload, limit);
-        let response = call.map_err(|error| error.message().to_owned())?.await;
-        let response = response.map_err(|failure| failure.to_string())?;
-        let page = CompareResponse::decode(response).map_err(|error| error.to_string())?;
+        let page = RPC.call(self.node, peer, request, limit).await?;
         if let Some(error) = page.error {
             return Err(error);
         }

@@ -42,7 +42,10 @@ fn compare_all(own: &Rows, witnessed: &Rows, by_key: bool) -> (BTreeSet<u64>, us
     loop {
         request.sum = RowDigest::sum(reads.rows_from(&request.selection.start).map(|it| it.1));
         let page = compare(&*engine, &request).expect("reads");
-        assert!(check_round_trip(&request.to_payload()) && check_round_trip(&page.encode_to_vec()));
+        assert!(
+            check_round_trip(&RPC.encode_request(&request))
+                && check_round_trip(&page.encode_to_vec())
+        );
 
         pages += 1;
         differences.extend(reads.differences(&request.selection.start, &page));

@@ -4,12 +4,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use prost::Message as _;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::super::copier::read;
-use super::messages::{CompareRequest, CompareResponse, RowDigest, Selection};
+use super::messages::{CompareRequest, CompareResponse, RPC, RowDigest, Selection};
 use super::wait_for_index;
 use crate::error::Result;
 use crate::node::Node;
@@ -38,13 +37,13 @@ impl Default for WitnessPermits {
 }
 
 /// Responds to an encoded [`CompareRequest`].
-pub(in crate::node) async fn respond(node: Arc<Node>, payload: Bytes) -> Bytes {
+pub(in crate::node) async fn respond(node: Arc<Node>, payload: Bytes) -> Option<Bytes> {
+    let request = RPC.decode_request(&payload)?;
     let failed = |error| CompareResponse { error: Some(error), ..CompareResponse::default() };
-    handle(&node, &payload).await.unwrap_or_else(failed).encode_to_vec().into()
+    Some(RPC.encode_response(&handle(&node, request).await.unwrap_or_else(failed)))
 }
 
-async fn handle(node: &Node, payload: &[u8]) -> Result<CompareResponse, String> {
-    let request = CompareRequest::from_payload(payload).ok_or("the request is malformed")?;
+async fn handle(node: &Node, request: CompareRequest) -> Result<CompareResponse, String> {
     let replica = node.replica_with_id(GroupId(request.group), request.replica)?;
     wait_for_index(node, &replica, request.index).await?;
 
