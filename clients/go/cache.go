@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -52,10 +53,13 @@ type Cache struct {
 	cancel            context.CancelFunc // ends the watch
 	ready             chan struct{}      // closed when the initial state is complete
 	done              chan struct{}      // closed when the watch has ended
+	onChange          func(*Cache, CacheChange) error
+	inCallback        atomic.Bool
 
 	mutex        sync.RWMutex
 	visible      map[string]*Entry
 	latest       map[string]*Entry // receives the changes; the same map as visible, except while a state is loading
+	isLoaded     bool              // latest is the same map as visible
 	latestBytes  int
 	progressTime time.Time
 	failure      error
@@ -64,8 +68,8 @@ type Cache struct {
 // Cache loads the keys under prefix, and keeps them current with a watch until [Cache.Close]. The deadline and
 // cancellation of ctx apply only to loading.
 //
-// Options: [WithFilter], [WithMaxKeys], [WithMaxBytes]. A cache never evicts: if it would exceed a bound, it fails
-// with the reason CACHE_TOO_LARGE.
+// Options: [WithFilter], [WithMaxKeys], [WithMaxBytes], [WithOnChange]. A cache never evicts: if it would exceed a
+// bound, it fails with the reason CACHE_TOO_LARGE.
 func (c *Client) Cache(ctx context.Context, prefix string, given ...Option) (*Cache, error) {
 	o, err := collect(callCache, given)
 	if err != nil {
@@ -89,7 +93,7 @@ func (c *Client) Cache(ctx context.Context, prefix string, given ...Option) (*Ca
 	background, stop := context.WithCancelCause(context.WithoutCancel(ctx))
 	cache := &Cache{
 		client: c, prefix: prefix, maxKeys: o.maxKeys, maxBytes: o.maxBytes, cancel: func() { stop(nil) },
-		ready: make(chan struct{}), done: make(chan struct{}), latest: make(map[string]*Entry),
+		ready: make(chan struct{}), done: make(chan struct{}), latest: make(map[string]*Entry), onChange: o.onChange,
 	}
 	go cache.follow(c.changes(background, c.timeoutOf(ctx), watch))
 
@@ -141,13 +145,17 @@ func (c *Cache) Age() time.Duration {
 	return time.Since(c.progressTime)
 }
 
-// Close ends the watch and drops the entries. It may be called more than once, and always returns nil.
+// Close ends the watch and drops the entries. It may be called more than once, and always returns nil. It does not
+// wait for a running change callback, because that callback may be the caller.
 func (c *Cache) Close() error {
 	c.mutex.Lock()
 	c.failure = closed("the cache")
 	c.mutex.Unlock()
 	c.cancel()
-	<-c.done
+
+	if !c.inCallback.Load() {
+		<-c.done
+	}
 	return nil
 }
 
@@ -169,7 +177,7 @@ func (c *Cache) follow(changes iter.Seq2[*Change, error]) {
 	defer c.cancel()
 	for change, err := range changes {
 		if err == nil {
-			err = c.apply(change)
+			err = c.applyAndNotify(change)
 		}
 		if err != nil {
 			c.fail(err)
@@ -187,30 +195,53 @@ func (c *Cache) fail(err error) {
 	c.visible, c.latest = nil, nil
 }
 
-func (c *Cache) apply(change *Change) error {
+func (c *Cache) applyAndNotify(change *Change) error {
+	applied, err := c.apply(change)
+	if err != nil {
+		return err
+	}
+
+	for _, each := range applied {
+		c.notify(each)
+	}
+	// The callback may have failed, or closed the cache.
+	return c.read(func() {})
+}
+
+// apply updates the cache, and returns the changes that the callback must receive.
+func (c *Cache) apply(change *Change) (applied []CacheChange, err error) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	switch change.Kind {
 	case ChangeReset:
 		c.latest, c.latestBytes = make(map[string]*Entry), 0
+		c.isLoaded = false
 	case ChangeProgress:
 		c.progressTime = time.Now()
 		if c.visible == nil {
 			close(c.ready)
+		} else if !c.isLoaded && c.onChange != nil {
+			applied = changesBetween(c.visible, c.latest)
 		}
 		c.visible = c.latest
+		c.isLoaded = true
 	default:
 		previous := c.latest[change.Key]
 		c.latestBytes += entrySize(change.Entry) - entrySize(previous)
 		if c.latestBytes > c.maxBytes {
-			return c.tooLarge("WithMaxBytes", c.latestBytes, c.maxBytes)
+			return nil, c.tooLarge("WithMaxBytes", c.latestBytes, c.maxBytes)
 		}
 		if previous == nil && change.Entry != nil && len(c.latest) == c.maxKeys {
-			return c.tooLarge("WithMaxKeys", len(c.latest)+1, c.maxKeys)
+			return nil, c.tooLarge("WithMaxKeys", len(c.latest)+1, c.maxKeys)
 		}
 		change.ApplyTo(c.latest)
+
+		effect := CacheChange{change.Key, previous, change.Entry}
+		if c.isLoaded && c.onChange != nil && effect.differs() {
+			applied = append(applied, effect)
+		}
 	}
-	return nil
+	return applied, nil
 }
 
 func (c *Cache) tooLarge(option string, size, allowed int) error {

@@ -3,6 +3,8 @@ package kvstore
 import (
 	"context"
 	"errors"
+	"fmt"
+	"runtime"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -150,5 +152,44 @@ func TestCacheReadsFailAfterClose(t *testing.T) {
 		mustBe(t, errorOf(cache.Get("a")), ErrClosed)
 		feed.awaitEnd(t)
 		_ = cache.Close()
+	}
+}
+
+func TestCacheCallbackReceivesAppliedChangesUntilItCloses(t *testing.T) {
+	var calls []string
+	feed := newWatchFeed(t, message("a=1 b=1 c=1", "t1"))
+	cache := feed.cache(t, "", WithOnChange(func(cache *Cache, change CacheChange) error {
+		calls = append(calls, fmt.Sprintf("%s %d>%d %s", change.Key, versionOf(change.Previous), versionOf(change.Current), cachedKeys(cache)))
+		if change.Key == "d" {
+			return cache.Close()
+		}
+		return nil
+	}))
+
+	feed.steps <- message("a=2 z-2 b-2", "t2")
+	feed.steps <- reset(message("a=2 d=3 e=3", "t3"))
+	feed.awaitEnd(t)
+	<-cache.done
+
+	if got := strings.Join(calls, ", "); got != "a 1>2 [a b c], b 1>0 [a c], c 1>0 [a d e], d 0>3 [a d e]" {
+		t.Error(got)
+	}
+	mustBe(t, errorOf(cache.Len()), ErrClosed)
+}
+
+func TestFailingCallbackFailsTheCache(t *testing.T) {
+	for want, callback := range map[string]func(*Cache, CacheChange) error{
+		"no space":   func(*Cache, CacheChange) error { return errors.New("no space") },
+		"on purpose": func(*Cache, CacheChange) error { panic("on purpose") },
+		"goroutine":  func(*Cache, CacheChange) error { runtime.Goexit(); return nil },
+	} {
+		feed := newWatchFeed(t, message("a=1", "t1"))
+		cache := feed.cache(t, "", WithOnChange(callback))
+		feed.steps <- message("a=2 b=2", "t2")
+		feed.awaitEnd(t)
+
+		if failure := mustBe(t, errorOf(cache.Len()), nil); failure.Reason != "CALLBACK_FAILED" || !strings.Contains(failure.Message, want) {
+			t.Error(failure)
+		}
 	}
 }

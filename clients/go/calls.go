@@ -6,8 +6,8 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// Put stores value, which can be anything that encoding/json can marshal, and returns the key's new version.
-// Options: [WithTTL], [WithKeepTTL], [WithLease], [WithIfVersion], [WithRequestID].
+// Put stores value, which can be anything that encoding/json can marshal without loss, and returns the key's new version.
+// Options: [WithTTL], [WithKeepTTL], [WithLease], [WithIfUnchanged], [WithIfVersion], [WithRequestID].
 func (c *Client) Put(ctx context.Context, key string, value any, options ...Option) (uint64, error) {
 	request, err := putJSON(key, value, options)
 	return putMethod.call(ctx, c, request, err)
@@ -31,7 +31,7 @@ func (c *Client) Get(ctx context.Context, key string, options ...Option) (*Entry
 	return getMethod.call(ctx, c, request, err)
 }
 
-// Delete deletes one key and reports whether it existed. Options: [WithIfVersion], [WithRequestID].
+// Delete deletes one key and reports whether it existed. Options: [WithIfUnchanged], [WithIfVersion], [WithRequestID].
 func (c *Client) Delete(ctx context.Context, key string, options ...Option) (bool, error) {
 	request, err := remove(key, options)
 	return deleteMethod.call(ctx, c, request, err)

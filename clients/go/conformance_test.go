@@ -34,25 +34,17 @@ type testCase struct {
 	Steps   []map[string]any
 }
 
-// serve returns a client for the server under test.
-func serve(t *testing.T) *kvstore.Client {
+// conformanceConfig selects the cluster in KVSTORE_ENDPOINTS, or else the shared server.
+func conformanceConfig(t *testing.T) kvstore.Config {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("needs a server: run without -short")
+	if os.Getenv("KVSTORE_ENDPOINTS") != "" && !testing.Short() {
+		return kvstore.Config{}
 	}
-	if os.Getenv("KVSTORE_ENDPOINTS") == "" {
-		t.Fatal("KVSTORE_ENDPOINTS is not set: name a running server, such as KVSTORE_ENDPOINTS=http://127.0.0.1:9090, or give -short to leave this test out")
-	}
-	client, err := kvstore.New(kvstore.Config{Timeout: 30 * time.Second})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = client.Close() })
-	return client
+	return sharedServer(t).Config()
 }
 
 func TestConformance(t *testing.T) {
-	client := serve(t)
+	client := newClient(t, conformanceConfig(t))
 	files, err := filepath.Glob("../conformance/*.json")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no cases in ../conformance: %v", err)
@@ -243,6 +235,14 @@ func (r *caseRun) do(step map[string]any) (map[string]any, error) {
 		return r.txn(step, options)
 	case "transact":
 		return nil, r.raiseTogether(key, step)
+	case "increment_if_unchanged":
+		return nil, r.incrementIfUnchanged(ctx, key, r.unsigned(step["callers"]), r.unsigned(step["times"]))
+	case "misuse_transaction":
+		return rejected(r.misuse(ctx, step["mistake"], key, step["other_key"].(string)))
+	case "put_lossy":
+		return rejected(r.putLossy(ctx, key, step["content"]))
+	case "read_typed":
+		return shapeOfPerson(r.readTyped(ctx, key, step["through"]))
 	case "stats":
 		stats, err := r.client.Stats(ctx)
 		if err != nil {
@@ -521,7 +521,7 @@ func (r *caseRun) options(step map[string]any) (options []kvstore.Option) {
 	for name, value := range step {
 		switch name {
 		case "op", "key", "value", "raw_base64", "entries", "keys", "expect", "error", "why", "when", "do", "otherwise", "callers", "times":
-		case "by", "merge", "json_patch", "delimiter", "id", "ids":
+		case "by", "merge", "json_patch", "delimiter", "id", "ids", "mistake", "other_key", "content", "through":
 		case "ttl":
 			if step["op"] != "touch" && step["op"] != "grant_lease" {
 				options = append(options, kvstore.WithTTL(r.seconds(value)))

@@ -135,3 +135,24 @@ func TestRevocationIsSignalledBeforeTheNextRenewal(t *testing.T) {
 		t.Fatal("the loss was not signalled")
 	}
 }
+
+func TestTransactionCommitsTheWritesOfAwaitedGoroutines(t *testing.T) {
+	client := serve(t)
+	keys := []string{randomHex(), randomHex(), randomHex()}
+
+	err := client.Transact(context.Background(), func(txn *kvstore.Transaction) error {
+		outcomes := make(chan error, len(keys))
+		for _, key := range keys {
+			go func() {
+				count, err := kvstore.As[int](txn.Get(key))
+				txn.Put(key, count.Value+1)
+				outcomes <- err
+			}()
+		}
+		return errors.Join(<-outcomes, <-outcomes, <-outcomes)
+	})
+
+	if stored := succeeds(client.BatchGet(context.Background(), keys))(t); err != nil || len(stored) != len(keys) {
+		t.Fatal(stored, err)
+	}
+}

@@ -28,7 +28,7 @@ type Entry struct {
 	Lease LeaseID
 }
 
-// JSON decodes the stored JSON into target, like json.Unmarshal.
+// JSON decodes the stored JSON into target, like json.Unmarshal. [As] does the same, and its errors name the key.
 func (e *Entry) JSON(target any) error {
 	if e.Text == "" {
 		return fmt.Errorf("kvstore: %q has no JSON text: it was stored as raw bytes or read with WithKeysOnly", e.Key)
@@ -72,7 +72,9 @@ func encode(value any) (string, error) {
 	if err := encoder.Encode(value); err != nil {
 		return "", invalid(reasonInvalidJSON, "the value cannot be written as JSON: %v", err)
 	}
-	return string(bytes.TrimSuffix(text.Bytes(), []byte("\n"))), nil
+
+	encoded := string(bytes.TrimSuffix(text.Bytes(), []byte("\n")))
+	return encoded, checkLossless(value, encoded)
 }
 
 // checkText rejects invalid UTF-8 up front, because grpc would fail with an error that looks like a broken

@@ -17,7 +17,7 @@ import (
 var (
 	// ErrInvalidArgument means that the request is invalid. Retrying it cannot succeed.
 	ErrInvalidArgument = errors.New("kvstore: invalid argument")
-	// ErrVersionMismatch means that the [WithIfVersion] condition failed, or that [Client.Transact] kept
+	// ErrVersionMismatch means that [WithIfUnchanged] or [WithIfVersion] failed, or that [Client.Transact] kept
 	// conflicting with other writers until its deadline. Nothing was written.
 	ErrVersionMismatch = errors.New("kvstore: version mismatch")
 	// ErrKeyNotFound means that the key of a touch or a patch does not exist.
@@ -43,6 +43,8 @@ var (
 	ErrPermissionDenied = errors.New("kvstore: permission denied")
 	// ErrCorruption means that stored data is corrupt.
 	ErrCorruption = errors.New("kvstore: corruption")
+	// ErrDecode means that a stored value does not fit the type given to [As]. Metadata["key"] names the key.
+	ErrDecode = errors.New("kvstore: cannot decode")
 	// ErrClosed means that the client, the session, the cache or the lease handle was closed.
 	ErrClosed = errors.New("kvstore: closed")
 )
@@ -50,6 +52,7 @@ var (
 const (
 	errorDomain              = "kvstore"
 	reasonCacheTooLarge      = "CACHE_TOO_LARGE"
+	reasonCallbackFailed     = "CALLBACK_FAILED"
 	reasonFailedPrecondition = "FAILED_PRECONDITION"
 	reasonFieldNotFound      = "FIELD_NOT_FOUND"
 	reasonInvalidEndpoint    = "INVALID_ENDPOINT"
@@ -65,6 +68,7 @@ const (
 	reasonInvalidSecurity    = "INVALID_SECURITY"
 	reasonInvalidTTL         = "INVALID_TTL"
 	reasonInvalidToken       = "INVALID_TOKEN"
+	reasonInvalidValue       = "INVALID_VALUE"
 	reasonKeyNotFound        = "KEY_NOT_FOUND"
 	reasonLeaseNotFound      = "LEASE_NOT_FOUND"
 	reasonOutcomeUnknown     = "OUTCOME_UNKNOWN"
@@ -89,8 +93,9 @@ type Error struct {
 	unknown     bool          // the write may have been applied
 	unsent      bool          // there was no connection, so nothing was sent
 	unsupported bool          // the cluster version is too low
+	undecodable bool          // the stored value does not fit the requested type
 	retryAfter  time.Duration // the minimum retry delay that the server requested
-	cause       error         // why the client gave up: the context's error or ErrClosed
+	cause       error         // why the client gave up; see Unwrap
 }
 
 // Error formats the code, reason and message.
@@ -117,7 +122,9 @@ func (e *Error) Is(target error) bool {
 	case ErrOutcomeUnknown:
 		return e.unknown
 	case ErrInvalidArgument:
-		return e.Code == codes.InvalidArgument && !e.unknown
+		return e.Code == codes.InvalidArgument && !e.unknown && !e.undecodable
+	case ErrDecode:
+		return e.undecodable
 	case ErrVersionMismatch:
 		return e.Reason == reasonVersionMismatch && !e.unknown
 	case ErrKeyNotFound:
@@ -146,7 +153,8 @@ func (e *Error) Is(target error) bool {
 	return false
 }
 
-// Unwrap returns the context's error or [ErrClosed], if one of them ended the call.
+// Unwrap returns the context's error or [ErrClosed], if one of them ended the call, or the error of a decoder or a
+// cache callback.
 func (e *Error) Unwrap() error { return e.cause }
 
 // GRPCStatus supports status.FromError and status.Code.

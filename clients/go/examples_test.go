@@ -17,6 +17,7 @@ import (
 // The examples run as a reader would run them.
 func TestExamplesRun(t *testing.T) {
 	client := serve(t)
+	endpoint := sharedServer(t).Endpoint
 	built := t.TempDir()
 	build := exec.Command("go", "build", "-buildvcs=false", "-o", built, "./examples/...")
 	if output, err := build.CombinedOutput(); err != nil {
@@ -34,7 +35,9 @@ func TestExamplesRun(t *testing.T) {
 		"transfer":   "refused: there is not enough money\nexample/account/ada 40\nexample/account/bob 60\n",
 	} {
 		t.Run(name, func(t *testing.T) {
-			output, err := exec.Command(filepath.Join(built, name)).CombinedOutput()
+			example := exec.Command(filepath.Join(built, name))
+			example.Env = environmentFor(endpoint)
+			output, err := example.CombinedOutput()
 			if err != nil || !strings.HasSuffix(string(output), want) {
 				t.Fatalf("%v; printed:\n%s\nwant at the end:\n%s", err, output, want)
 			}
@@ -46,8 +49,7 @@ func TestExamplesRun(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer silent.Close()
-		t.Setenv("KVSTORE_ENDPOINTS", "http://"+silent.Addr().String())
-		alone := compete(t, filepath.Join(built, "election"), "n1", []string{"1"})
+		alone := compete(t, silent.Addr().String(), filepath.Join(built, "election"), "n1", []string{"1"})
 		if !alone.read() || len(alone.terms) > 0 {
 			t.Fatal("the candidate has ended, or claims to lead")
 		}
@@ -60,9 +62,9 @@ func TestExamplesRun(t *testing.T) {
 		t.Run(name+"_killed_another_follows_without_overlap", func(t *testing.T) {
 			t.Parallel()
 			program := filepath.Join(built, name)
-			first := compete(t, program, "n1", c.ttl)
+			first := compete(t, endpoint, program, "n1", c.ttl)
 			first.winsAfter(t, 0)
-			second := compete(t, program, "n2", c.ttl)
+			second := compete(t, endpoint, program, "n2", c.ttl)
 			if !second.read() {
 				t.Fatal("n2 has ended")
 			}
@@ -83,6 +85,10 @@ func TestExamplesRun(t *testing.T) {
 	}
 }
 
+func environmentFor(endpoint string) []string {
+	return append(os.Environ(), "KVSTORE_ENDPOINTS="+endpoint, "KVSTORE_SECURITY_DIR=")
+}
+
 // term is an interval, in milliseconds, during which a candidate claimed exclusive ownership.
 type term struct{ from, until int64 }
 
@@ -93,11 +99,12 @@ type candidate struct {
 	terms   []term
 }
 
-func compete(t *testing.T, program, name string, ttl []string) *candidate {
+func compete(t *testing.T, endpoint, program, name string, ttl []string) *candidate {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	t.Cleanup(cancel)
 	process := exec.CommandContext(ctx, program, append([]string{name}, ttl...)...)
+	process.Env = environmentFor(endpoint)
 	process.Stderr = os.Stderr
 	output, err := process.StdoutPipe()
 	if err == nil {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"iter"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -25,7 +24,7 @@ type frozenCase struct {
 
 func newFrozenCase(t *testing.T) frozenCase {
 	direct := serve(t)
-	node, _, _ := strings.Cut(os.Getenv("KVSTORE_ENDPOINTS"), ",")
+	node := sharedServer(t).Endpoint
 	relay := relayTo(t, strings.TrimPrefix(node, "http://"))
 	endpoints := []string{relay.listener.Addr().String(), node}
 	client := succeeds(kvstore.New(kvstore.Config{Endpoints: endpoints, Timeout: 10 * time.Second, WithoutRouting: true}))(t)

@@ -14,7 +14,6 @@ import (
 // Runs the README's first example in an empty project that installs the module in each way that the README describes.
 // The archive and the git URL contain only committed files.
 func TestTheFirstExampleRunsInAnEmptyProject(t *testing.T) {
-	serve(t)
 	readme, err := os.ReadFile("README.md")
 	if err != nil {
 		t.Fatal(err)
@@ -23,7 +22,7 @@ func TestTheFirstExampleRunsInAnEmptyProject(t *testing.T) {
 	if example == nil {
 		t.Fatal("the README has no example")
 	}
-	endpoint, _, _ := strings.Cut(os.Getenv("KVSTORE_ENDPOINTS"), ",")
+	endpoint := sharedServer(t).Endpoint
 	program := strings.Replace(string(example[1]), "http://127.0.0.1:9090", endpoint, 1)
 	module, err := filepath.Abs(".")
 	if err != nil {

@@ -56,6 +56,8 @@ const (
 	queries = callQuery | callQueryPage | callExplain
 	counts  = callCount | callQueryCount
 	bounds  = ranges | callWatch | callDeleteRange | counts
+
+	conditionalWrites = callPut | callDelete | callTouch | callPatch
 )
 
 var callNames = map[calls]string{
@@ -71,6 +73,7 @@ var callNames = map[calls]string{
 type options struct {
 	ttl         *uint32
 	ifVersion   *uint64
+	unchanged   *Entry
 	requestID   *string
 	consistency Consistency
 	prefix      *string
@@ -104,6 +107,7 @@ type options struct {
 	holder       any
 	maxKeys      int
 	maxBytes     int
+	onChange     func(*Cache, CacheChange) error
 
 	membership []*pb.MembershipTest
 	orderBy    *string
@@ -140,7 +144,7 @@ func WithKeepTTL() Option {
 // WithIfVersion writes only if the key has this version; 0 means only if the key does not exist. Otherwise
 // the call fails with [ErrVersionMismatch]. For Put, PutText, PutRaw, Delete, Touch, Persist and Patch.
 func WithIfVersion(version uint64) Option {
-	return option("WithIfVersion", callPut|callDelete|callTouch|callPatch, func(o *options) { o.ifVersion = &version })
+	return option("WithIfVersion", conditionalWrites, func(o *options) { o.ifVersion = &version })
 }
 
 // WithRequestID sets the write's idempotency key, 1 to 64 bytes. Retries with the same id within 10 minutes

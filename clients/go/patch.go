@@ -52,7 +52,7 @@ func WithCreate() Option {
 
 // Patch changes part of a document atomically, and returns the key's new version. All other bytes are preserved, and
 // the key keeps its TTL or lease. A missing key is [ErrKeyNotFound], and a patch that does not apply is
-// [ErrPatchFailed]. Options: [WithCreate], [WithIfVersion], [WithRequestID].
+// [ErrPatchFailed]. Options: [WithCreate], [WithIfUnchanged], [WithIfVersion], [WithRequestID].
 func (c *Client) Patch(ctx context.Context, key string, patch Patch, options ...Option) (uint64, error) {
 	request, err := patch.request(key, options)
 	return patchMethod.call(ctx, c, request, err)

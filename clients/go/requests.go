@@ -1,6 +1,7 @@
 package kvstore
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/hex"
 
@@ -91,7 +92,9 @@ func single(call calls, key string, given []Option) (options, error) {
 	if err := checkText(reasonInvalidKey, "the key", key); err != nil {
 		return options{}, err
 	}
-	return checked(call, given)
+
+	o, err := checked(call, given)
+	return o, cmp.Or(err, checkReadOf(key, o.unchanged))
 }
 
 // checked validates an operation's options and ensures that a write has a request id.

@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"os"
-	"os/exec"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -14,26 +12,20 @@ import (
 	"google.golang.org/grpc"
 )
 
+// StartTestNode starts a node with one setting. TestMain provides it, because importing kvstoretest here would be a cycle.
+var StartTestNode func(t *testing.T, setting string, value any) Config
+
 // clientOfLimitedNode starts a node that allows limit streams per connection, and returns a client for it.
 func clientOfLimitedNode(t *testing.T, limit int, options ...grpc.DialOption) *Client {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("needs a server: run without -short")
 	}
-	setting := fmt.Sprint("kvstore.http2.max-concurrent-streams=", limit)
-	node := exec.Command("../../scripts/with-node", "--set", setting, "sh", "-c", "echo $KVSTORE_ENDPOINTS; cat")
-	node.Stderr = os.Stderr
-	input, _ := node.StdinPipe() // These fail only without free file descriptors, and then Start fails too.
-	output, _ := node.StdoutPipe()
-	if err := node.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = input.Close(); _ = node.Wait() })
-	var endpoint string
-	if _, err := fmt.Fscanln(output, &endpoint); err != nil {
-		t.Fatal("the node did not start: ", err)
-	}
-	client, err := New(Config{Endpoints: []string{endpoint}, DialOptions: options, WithoutRouting: true})
+
+	config := StartTestNode(t, "kvstore.http2.max-concurrent-streams", limit)
+	config.DialOptions = options
+	config.WithoutRouting = true
+	client, err := New(config)
 	if err != nil {
 		t.Fatal(err)
 	}

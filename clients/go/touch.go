@@ -10,7 +10,7 @@ import (
 
 // Touch makes a key expire after ttl, which must be positive and is rounded up to whole seconds. It detaches the key
 // from its lease, and returns the unchanged version. Watchers receive no event. A missing key is [ErrKeyNotFound].
-// Options: [WithIfVersion], [WithRequestID].
+// Options: [WithIfUnchanged], [WithIfVersion], [WithRequestID].
 func (c *Client) Touch(ctx context.Context, key string, ttl time.Duration, options ...Option) (uint64, error) {
 	request, err := touch(key, ttl, options)
 	return touchMethod.call(ctx, c, request, err)

@@ -3,6 +3,7 @@ package kvstore
 import (
 	"context"
 	"errors"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -198,5 +199,49 @@ func TestSingleReadNeedsNoTransaction(t *testing.T) {
 	})
 	if err != nil || len(script.requests) != 0 {
 		t.Fatalf("%v after %d transactions", err, len(script.requests))
+	}
+}
+
+func TestWriteToAnEarlierRunPanics(t *testing.T) {
+	client, _, _, _ := transactor(t, notHeld, held)
+	defer func() {
+		err, _ := recover().(error)
+		mustBe(t, err, ErrInvalidArgument)
+	}()
+
+	var first *Transaction
+	_ = client.Transact(context.Background(), func(current *Transaction) error {
+		if first == nil {
+			first = current
+		}
+		first.Put("a", 1)
+		return nil
+	})
+}
+
+func TestGoroutineThatHasNotStartedPreventsTheCommit(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	server := &fake{onGet: func(ctx context.Context, _ *pb.GetRequest) (*pb.GetResponse, error) {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}}
+	client, _ := connect(t, Config{}, server.start(t))
+
+	// The scheduler guarantees no order, so a few runs may miss the goroutine.
+	rejected := 0
+	for range 40 {
+		finished := make(chan error)
+		err := client.Transact(context.Background(), func(txn *Transaction) error {
+			go func() { finished <- errorOf(txn.Get("a")) }()
+			return nil
+		})
+
+		mustBe(t, <-finished, ErrInvalidArgument)
+		if errors.Is(err, ErrInvalidArgument) {
+			rejected++
+		}
+	}
+	if rejected < 10 {
+		t.Errorf("%d of 40 runs were rejected", rejected)
 	}
 }

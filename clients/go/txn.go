@@ -6,7 +6,7 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// Condition is a transaction condition. See [Absent], [Exists], [HasVersion], [HasValue], [HasText],
+// Condition is a transaction condition. See [Absent], [Exists], [Unchanged], [HasVersion], [HasValue], [HasText],
 // [HasRaw], [HasLease] and [Matches].
 type Condition struct {
 	message *pb.Condition

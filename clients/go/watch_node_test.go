@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"iter"
 	"net"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -82,7 +81,7 @@ func (r *relay) cut() {
 
 func TestWatchOnANodeSurvivesACut(t *testing.T) {
 	writer := serve(t)
-	endpoint, _, _ := strings.Cut(os.Getenv("KVSTORE_ENDPOINTS"), ",")
+	endpoint := sharedServer(t).Endpoint
 	relay := relayTo(t, strings.TrimPrefix(endpoint, "http://"))
 	watcher, err := kvstore.New(kvstore.Config{Endpoints: []string{relay.listener.Addr().String()}})
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"iter"
 	"log"
+	"strings"
 	"time"
 
 	kvstore "github.com/kvstore/kvstore/clients/go"
@@ -27,6 +28,8 @@ func findByEmail(ctx context.Context, client *kvstore.Client, email string) (*kv
 
 // setEmail creates a user or changes the user's email, unless another user has the address.
 func setEmail(ctx context.Context, client *kvstore.Client, id, email string) error {
+	email = strings.ToLower(email)
+
 	return client.Transact(ctx, func(t *kvstore.Transaction) error {
 		owner, user := id, map[string]any{}
 		if err := errors.Join(load(t, emails+email, &owner), load(t, users+id, &user)); err != nil {

@@ -29,25 +29,21 @@ func main() {
 }
 
 func run(ctx context.Context, client *kvstore.Client) error {
-	version, err := client.Put(ctx, "example/ada", user{Name: "Ada", Age: 36}, kvstore.WithTTL(time.Hour))
+	_, err := client.Put(ctx, "example/ada", user{Name: "Ada", Age: 36}, kvstore.WithTTL(time.Hour))
 	if err != nil {
 		return err
 	}
 
-	entry, err := client.Get(ctx, "example/ada")
+	ada, err := kvstore.As[user](client.Get(ctx, "example/ada"))
 	if err != nil {
 		return err
 	}
-	var ada user
-	if err := entry.JSON(&ada); err != nil {
-		return err
-	}
-	fmt.Printf("%s is %d; stored as %s, expires in %v\n", ada.Name, ada.Age, entry.Text, entry.TTL)
+	fmt.Printf("%s is %d; stored as %s, expires in %v\n", ada.Value.Name, ada.Value.Age, ada.Text, ada.TTL)
 
-	// Only the first of these writes matches the expected version.
+	// Only the first of these writes finds the key unchanged.
 	for range 2 {
-		ada.Age++
-		_, err = client.Put(ctx, "example/ada", ada, kvstore.WithIfVersion(version))
+		ada.Value.Age++
+		_, err = client.Put(ctx, "example/ada", ada.Value, kvstore.WithIfUnchanged(ada.Entry))
 		if errors.Is(err, kvstore.ErrVersionMismatch) {
 			fmt.Println("somebody was faster: read again, then decide")
 		} else if err != nil {

@@ -17,27 +17,18 @@ var errPoor = errors.New("there is not enough money")
 func transfer(ctx context.Context, client *kvstore.Client, source, target string, amount int) error {
 	// The function is retried if an account that it read has changed, so it must only read and write keys.
 	return client.Transact(ctx, func(t *kvstore.Transaction) error {
-		from, err := balance(t, source)
+		from, err := kvstore.As[int](t.Get(source))
 		if err != nil {
 			return err
 		}
-		if from < amount {
+		if from.Value < amount {
 			return errPoor
 		}
-		t.Put(source, from-amount)
-		to, err := balance(t, target)
-		t.Put(target, to+amount)
+		t.Put(source, from.Value-amount)
+		to, err := kvstore.As[int](t.Get(target))
+		t.Put(target, to.Value+amount)
 		return err
 	})
-}
-
-func balance(t *kvstore.Transaction, account string) (money int, err error) {
-	entry, err := t.Get(account)
-	if err != nil || entry == nil {
-		return 0, err
-	}
-	err = entry.JSON(&money)
-	return money, err
 }
 
 func main() {
