@@ -17,6 +17,7 @@
   <properties>
     <grpc.version>1.85.1</grpc.version>
     <jackson.version>2.21.9</jackson.version>
+    <junit.version>5.14.5</junit.version>
     <!-- Generated code needs a runtime at least as new as protoc. Code from 3.25 also runs on 4.x,
          so an application's BOM may choose either. -->
     <protoc.version>3.25.8</protoc.version>
@@ -59,10 +60,17 @@
       <version>3.1.8</version>
       <optional>true</optional>
     </dependency>
+    <!-- Only @KvTest needs JUnit. Applications do not inherit optional dependencies. -->
+    <dependency>
+      <groupId>org.junit.jupiter</groupId>
+      <artifactId>junit-jupiter-api</artifactId>
+      <version>${junit.version}</version>
+      <optional>true</optional>
+    </dependency>
     <dependency>
       <groupId>org.junit.jupiter</groupId>
       <artifactId>junit-jupiter</artifactId>
-      <version>5.14.5</version>
+      <version>${junit.version}</version>
       <scope>test</scope>
     </dependency>
     <dependency>

@@ -90,7 +90,7 @@ final class Calls {
       request.setLease(options.lease);
     }
     if (options.ifVersion != null) {
-      request.setIfVersion(options.ifVersion);
+      request.setIfVersion(options.ifVersion.forKey(key));
     }
     return Call.of(KvServiceGrpc.getPutMethod(), request.build(), PutResponse::getVersion);
   }
@@ -101,7 +101,7 @@ final class Calls {
             .setKey(Checks.key(key))
             .setRequestId(Checks.requestId(options.requestId));
     if (options.ifVersion != null) {
-      request.setIfVersion(options.ifVersion);
+      request.setIfVersion(options.ifVersion.forKey(key));
     }
     return Call.of(KvServiceGrpc.getDeleteMethod(), request.build(), DeleteResponse::getDeleted);
   }
@@ -118,7 +118,7 @@ final class Calls {
       String key, TouchRequest.Builder request, WriteOptions options) {
     request.setKey(Checks.key(key)).setRequestId(Checks.requestId(options.requestId));
     if (options.ifVersion != null) {
-      request.setIfVersion(options.ifVersion);
+      request.setIfVersion(options.ifVersion.forKey(key));
     }
     return Call.of(KvServiceGrpc.getTouchMethod(), request.build(), TouchResponse::getVersion);
   }
@@ -138,7 +138,7 @@ final class Calls {
         .setCreate(options.create)
         .setRequestId(Checks.requestId(options.requestId));
     if (options.ifVersion != null) {
-      request.setIfVersion(options.ifVersion);
+      request.setIfVersion(options.ifVersion.forKey(key));
     }
     return Call.of(KvServiceGrpc.getPatchMethod(), request.build(), PatchResponse::getVersion);
   }

@@ -1,6 +1,7 @@
 package io.github.kvstore.client;
 
 import com.google.protobuf.ByteString;
+import java.util.Optional;
 import java.util.function.BiConsumer;
 
 /** A condition on one key in a {@link Txn}. */
@@ -27,6 +28,11 @@ public final class Condition {
   public static Condition version(String key, long version) {
     Checks.version(version);
     return new Condition(key, (condition, json) -> condition.setVersion(version));
+  }
+
+  /** The key is as a get returned it: with the entry's version, or still missing. */
+  public static Condition unchanged(String key, Optional<Entry> entry) {
+    return version(key, ExpectedVersion.of(entry).forKey(key));
   }
 
   /** The key holds this JSON text, byte for byte. */

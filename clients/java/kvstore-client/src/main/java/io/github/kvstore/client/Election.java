@@ -25,6 +25,7 @@ public final class Election {
 
   /** Like {@link #campaign(Object)}, with a TTL or a timeout. */
   public Leadership campaign(Object value, LockOptions options) {
+    Threads.checkMayBlock();
     return async.startCampaign(value, options).await();
   }
 
@@ -43,12 +44,14 @@ public final class Election {
    * twice in a row.
    */
   public Watch<Optional<Entry>> observe() {
+    Threads.checkMayBlock();
     return Watch.open(client.async(), KeyObserver.options(name), new KeyObserver(false)::states)
         .await();
   }
 
   /** Like {@link #observe()}, with a listener. */
   public Subscription observe(Consumer<? super Optional<Entry>> listener) {
+    Threads.checkMayBlock();
     return async.subscribe(listener).await();
   }
 }

@@ -103,6 +103,13 @@ public final class Entry {
     return "Entry[key=" + key() + ", version=" + version() + "]";
   }
 
+  /** Like {@link #equals}, but ignores the remaining TTL, which differs from read to read. */
+  boolean isSameWrite(Entry other) {
+    return version() == other.version()
+        && item.getValue().equals(other.item.getValue())
+        && item.getRaw().equals(other.item.getRaw());
+  }
+
   /** Returns the stored size of the key and the value. */
   long sizeInBytes() {
     return (long) item.getKey().getBytes(UTF_8).length

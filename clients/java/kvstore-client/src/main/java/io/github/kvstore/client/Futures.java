@@ -11,6 +11,10 @@ final class Futures {
 
   /** Waits for a future and rethrows its error. An interrupt cancels the future. */
   static <T> T await(CompletableFuture<T> future) {
+    if (!future.isDone()) {
+      Threads.checkMayBlock();
+    }
+
     try {
       return future.get();
     } catch (InterruptedException e) {
@@ -26,6 +30,11 @@ final class Futures {
 
   /** Waits for a cleanup that has its own timeout, and must also run on an interrupted thread. */
   static void awaitUninterruptibly(CompletableFuture<?> future) {
+    // The cleanup continues even if the wait is rejected, so that a lock is still released.
+    if (!future.isDone()) {
+      Threads.checkMayBlock();
+    }
+
     try {
       future.join();
     } catch (CompletionException e) {

@@ -1,5 +1,6 @@
 package io.github.kvstore.client;
 
+import com.fasterxml.jackson.core.JsonGenerator;
 import com.fasterxml.jackson.core.json.JsonWriteFeature;
 import com.fasterxml.jackson.databind.DeserializationFeature;
 import com.fasterxml.jackson.databind.ObjectMapper;
@@ -8,6 +9,7 @@ import com.fasterxml.jackson.databind.json.JsonMapper;
 import com.fasterxml.jackson.datatype.jdk8.Jdk8Module;
 import com.fasterxml.jackson.datatype.jsr310.JavaTimeModule;
 import java.io.IOException;
+import java.io.StringWriter;
 import java.lang.reflect.Type;
 import java.util.Objects;
 
@@ -39,7 +41,12 @@ public final class Jackson2Codec implements JsonCodec {
 
   @Override
   public String encode(Object value) throws IOException {
-    return mapper.writeValueAsString(value);
+    var text = new StringWriter();
+    try (JsonGenerator output = mapper.createGenerator(text)) {
+      mapper.writeValue(new Jackson2LossCheck(output, mapper), value);
+    }
+
+    return text.toString();
   }
 
   @Override

@@ -1,8 +1,11 @@
 package io.github.kvstore.client;
 
+import java.io.StringWriter;
 import java.lang.reflect.Type;
 import java.util.Objects;
+import tools.jackson.core.JsonGenerator;
 import tools.jackson.databind.ObjectMapper;
+import tools.jackson.databind.ser.SerializationContextExt;
 
 /** A codec for Jackson 3. The application supplies {@code tools.jackson.core:jackson-databind}. */
 public final class Jackson3Codec implements JsonCodec {
@@ -15,7 +18,20 @@ public final class Jackson3Codec implements JsonCodec {
 
   @Override
   public String encode(Object value) {
-    return mapper.writeValueAsString(value);
+    var text = new StringWriter();
+    try (JsonGenerator output = mapper.createGenerator(text)) {
+      var context = (SerializationContextExt) output.objectWriteContext();
+      var checked = new Jackson3LossCheck(output, context);
+
+      if (value instanceof AutoCloseable) {
+        mapper.writeValue(checked, value); // Only the mapper applies CLOSE_CLOSEABLE.
+      } else {
+        // Custom serializers write through the generator's context, which must know the object ids.
+        context.serializeValue(checked, value);
+      }
+    }
+
+    return text.toString();
   }
 
   @Override

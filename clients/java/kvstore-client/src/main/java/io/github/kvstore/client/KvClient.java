@@ -306,6 +306,7 @@ public final class KvClient implements AutoCloseable {
    * different definition with the same name is. Needs the admin permission.
    */
   public IndexInfo createIndex(String name, IndexOptions options) {
+    Threads.checkMayBlock();
     return new IndexCreation(async, name).run(options);
   }
 
@@ -361,6 +362,8 @@ public final class KvClient implements AutoCloseable {
    * runs.
    *
    * @throws VersionMismatchException if conflicts persist until the timeout
+   * @throws IllegalStateException if the function returns while another thread is in a call of the
+   *     transaction, or leaves all its work to an unfinished future; nothing is written
    */
   public <T> T transact(Function<Transaction, T> function) {
     return Transaction.run(transport, timeout, function, () -> false);
@@ -402,6 +405,7 @@ public final class KvClient implements AutoCloseable {
    * #withTimeout} limits that wait, and an established watch has no deadline.
    */
   public Watch<Change> watch(WatchOptions options) {
+    Threads.checkMayBlock();
     return Watch.open(async, options, changes -> changes).await();
   }
 
@@ -410,6 +414,7 @@ public final class KvClient implements AutoCloseable {
    * missed. Only {@link #withTimeout} limits that wait, and an established watch has no deadline.
    */
   public Subscription watch(WatchOptions options, Consumer<? super Change> listener) {
+    Threads.checkMayBlock();
     return Subscription.open(async, options, listener).await();
   }
 
@@ -423,6 +428,7 @@ public final class KvClient implements AutoCloseable {
 
   /** Like {@link #cache(String)}, with options. */
   public PrefixCache<Entry> cache(String prefix, CacheOptions options) {
+    Threads.checkMayBlock();
     return PrefixCache.open(transport, timeout, prefix, options, entry -> entry).await();
   }
 
@@ -433,6 +439,7 @@ public final class KvClient implements AutoCloseable {
 
   /** Like {@link #cache(String, Class)}, with options. */
   public <T> PrefixCache<T> cache(String prefix, Class<T> type, CacheOptions options) {
+    Threads.checkMayBlock();
     return PrefixCache.open(transport, timeout, prefix, options, entry -> entry.value(type))
         .await();
   }
@@ -442,6 +449,7 @@ public final class KvClient implements AutoCloseable {
    * seconds.
    */
   public Lease lease(Duration ttl) {
+    Threads.checkMayBlock();
     return Lease.open(transport, timeout, ttl).await();
   }
 
@@ -498,6 +506,7 @@ public final class KvClient implements AutoCloseable {
 
   /** Like {@link #lock(String)}, with options. */
   public KvLock lock(String name, LockOptions options) {
+    Threads.checkMayBlock();
     return LockAcquisition.lock(transport, timeout, name, options).await();
   }
 
@@ -511,6 +520,7 @@ public final class KvClient implements AutoCloseable {
    * holder.
    */
   public Optional<KvLock> tryLock(String name, LockOptions options) {
+    Threads.checkMayBlock();
     return LockAcquisition.tryLock(transport, timeout, name, options).await();
   }
 
@@ -526,6 +536,7 @@ public final class KvClient implements AutoCloseable {
 
   /** Like {@link #session()}, with at most {@code window} operations in flight. */
   public KvSession session(int window) {
+    Threads.checkMayBlock();
     return KvSession.open(transport, timeout, window).await();
   }
 

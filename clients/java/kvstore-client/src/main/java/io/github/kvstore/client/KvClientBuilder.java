@@ -79,7 +79,8 @@ public final class KvClientBuilder {
    * Sets the executor that completes futures and runs callbacks. The default is a shared pool of
    * daemon threads that grows on demand, and that also runs any task that this executor rejects. An
    * executor that runs tasks in the submitting thread exposes network threads to the callbacks,
-   * which then must not block.
+   * which then must not block: the client's blocking calls throw {@link IllegalStateException}
+   * there.
    */
   public KvClientBuilder executor(Executor executor) {
     this.executor = Objects.requireNonNull(executor, "executor");
@@ -93,6 +94,12 @@ public final class KvClientBuilder {
   public KvClientBuilder interceptor(ClientInterceptor interceptor) {
     interceptors.add(Objects.requireNonNull(interceptor, "interceptor"));
     return this;
+  }
+
+  /** Replaces the endpoints and drops the credentials, including those of the environment. */
+  KvClientBuilder redirectTo(String endpoint) {
+    securityDirectory = null;
+    return environment(Map.of()).endpoints(endpoint);
   }
 
   /** Replaces the environment variables, for tests. */

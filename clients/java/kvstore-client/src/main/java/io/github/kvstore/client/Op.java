@@ -162,12 +162,12 @@ public final class Op {
     return PatchOperation.newBuilder().setKey(Checks.key(key)).setCreate(options.create).build();
   }
 
-  private static void rejectCallOptions(Long ifVersion, String requestId) {
+  private static void rejectCallOptions(ExpectedVersion ifVersion, String requestId) {
     if (ifVersion != null || requestId != null) {
       throw Errors.invalid(
           "INVALID_OPTION",
           "an operation in a transaction takes no version or request id;"
-              + " use Condition.version or Txn.withRequestId");
+              + " use Condition.unchanged, Condition.version or Txn.withRequestId");
     }
   }
 }

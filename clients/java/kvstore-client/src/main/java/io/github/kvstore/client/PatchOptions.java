@@ -1,14 +1,16 @@
 package io.github.kvstore.client;
 
+import java.util.Optional;
+
 /** Immutable options for a patch. */
 public final class PatchOptions {
   private static final PatchOptions DEFAULTS = new PatchOptions(false, null, null);
 
   final boolean create;
-  final Long ifVersion; // null if unset
+  final ExpectedVersion ifVersion; // null if unset
   final String requestId; // null if unset
 
-  private PatchOptions(boolean create, Long ifVersion, String requestId) {
+  private PatchOptions(boolean create, ExpectedVersion ifVersion, String requestId) {
     this.create = create;
     this.ifVersion = ifVersion;
     this.requestId = requestId;
@@ -17,6 +19,11 @@ public final class PatchOptions {
   /** Returns the default options. */
   public static PatchOptions defaults() {
     return DEFAULTS;
+  }
+
+  /** Returns the defaults with {@link #withIfUnchanged} applied. */
+  public static PatchOptions ifUnchanged(Optional<Entry> entry) {
+    return DEFAULTS.withIfUnchanged(entry);
   }
 
   /** Returns the defaults with {@link #withIfVersion} applied. */
@@ -34,7 +41,15 @@ public final class PatchOptions {
    * the call fails with {@link VersionMismatchException}.
    */
   public PatchOptions withIfVersion(long version) {
-    return new PatchOptions(create, Checks.version(version), requestId);
+    return new PatchOptions(create, ExpectedVersion.of(version), requestId);
+  }
+
+  /**
+   * Like {@link #withIfVersion}, but writes only if the key is as a get returned it: with the
+   * entry's version, or still missing.
+   */
+  public PatchOptions withIfUnchanged(Optional<Entry> entry) {
+    return new PatchOptions(create, ExpectedVersion.of(entry), requestId);
   }
 
   /** Sets the idempotency key, of 1 to 64 bytes. By default, each call generates a random id. */

@@ -204,6 +204,7 @@ final class PooledStream<Q, R> extends ClientCall<Q, R> {
 
     @Override
     public void onHeaders(Metadata received) {
+      Threads.markResponseThread();
       ifCurrent(() -> listener.onHeaders(received));
     }
 

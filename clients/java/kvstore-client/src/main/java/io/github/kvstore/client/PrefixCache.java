@@ -7,6 +7,7 @@ import io.grpc.SynchronizationContext;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.Collections;
+import java.util.Iterator;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -14,6 +15,7 @@ import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Future;
+import java.util.function.Consumer;
 import java.util.function.Function;
 
 /**
@@ -30,6 +32,8 @@ import java.util.function.Function;
  * @param <T> the type of the documents, or {@link Entry}
  */
 public final class PrefixCache<T> implements AutoCloseable {
+  private static final System.Logger LOG = System.getLogger(PrefixCache.class.getName());
+
   private static final class Contents {
     final Map<String, Entry> entries = new ConcurrentHashMap<>();
     long bytes;
@@ -145,24 +149,44 @@ public final class PrefixCache<T> implements AutoCloseable {
     return contents.entries;
   }
 
-  /** Bypasses the client's executor, so that blocked callbacks cannot make the cache stale. */
+  /** Bypasses the client's executor, so that only its own listener can make the cache stale. */
   private void follow() {
-    source
-        .next()
-        .whenComplete(
-            (changes, error) ->
-                serial.execute(
-                    () -> {
-                      if (error != null) {
-                        fail(error);
-                      } else if (failure == null) {
-                        changes.forEach(this::apply);
-                        follow();
-                      }
-                    }));
+    continueAfter(source.next(), changes -> applyAll(changes.iterator()));
   }
 
-  private void apply(Change change) {
+  private <R> void continueAfter(CompletableFuture<R> future, Consumer<R> action) {
+    future.whenComplete(
+        (result, error) ->
+            serial.execute(
+                () -> {
+                  if (error != null) {
+                    fail(Futures.unwrap(error));
+                  } else if (failure == null) {
+                    action.accept(result);
+                  }
+                }));
+  }
+
+  /** Pauses for each listener call, so that the listener reads the state after its change. */
+  private void applyAll(Iterator<Change> changes) {
+    while (changes.hasNext()) {
+      Runnable notification = apply(changes.next());
+      if (notification != null) {
+        continueAfter(
+            CompletableFuture.runAsync(notification, transport.executor()),
+            unused -> applyAll(changes));
+        return;
+      }
+    }
+
+    follow();
+  }
+
+  /** Applies a change, and returns the task that notifies the listener, or null if none is due. */
+  private Runnable apply(Change change) {
+    Contents before = visible;
+    Entry previous = latest.entries.get(change.key());
+
     switch (change.kind()) {
       case PUT -> store(change.entry().orElseThrow());
       case DELETED, EXPIRED, UNMATCHED ->
@@ -173,6 +197,58 @@ public final class PrefixCache<T> implements AutoCloseable {
         progressNanos = System.nanoTime();
         ready.complete(this);
       }
+    }
+
+    Contents after = visible;
+    boolean loading = before == null || after != latest;
+    if (options.listener == null || loading) {
+      return null;
+    }
+    if (after != before) {
+      return () -> notifyOfReset(before.entries, after.entries);
+    }
+
+    Entry current = after.entries.get(change.key());
+    return differ(previous, current) ? () -> notifyOf(change.key(), previous, current) : null;
+  }
+
+  private static boolean differ(Entry previous, Entry current) {
+    return previous == null ? current != null : (current == null || !previous.isSameWrite(current));
+  }
+
+  private void notifyOfReset(Map<String, Entry> before, Map<String, Entry> after) {
+    for (Entry previous : before.values()) {
+      if (!after.containsKey(previous.key())) {
+        notifyOf(previous.key(), previous, null);
+      }
+    }
+
+    for (Entry current : after.values()) {
+      Entry previous = before.get(current.key());
+      if (differ(previous, current)) {
+        notifyOf(current.key(), previous, current);
+      }
+    }
+  }
+
+  private void notifyOf(String key, Entry previous, Entry current) {
+    if (closed || transport.isClosed()) {
+      return;
+    }
+
+    try {
+      options.listener.onChange(key, Optional.ofNullable(previous), Optional.ofNullable(current));
+    } catch (Throwable e) {
+      String message =
+          "the cache of \"%s\" stopped, because its listener failed on \"%s\"; open a new cache"
+              .formatted(prefix, key);
+      if (!closed && !transport.isClosed()) {
+        LOG.log(System.Logger.Level.WARNING, message, e);
+      }
+
+      var error = new KvException(Code.UNKNOWN, "CALLBACK_FAILED", message, Map.of("key", key));
+      error.initCause(e);
+      throw error;
     }
   }
 

@@ -1,6 +1,7 @@
 package io.github.kvstore.client;
 
 import java.time.Duration;
+import java.util.Optional;
 
 /** Immutable options for a put. */
 public final class PutOptions {
@@ -9,10 +10,11 @@ public final class PutOptions {
   final int ttl; // 0 if unset
   final boolean keepTtl;
   final Long lease; // null if unset
-  final Long ifVersion; // null if unset
+  final ExpectedVersion ifVersion; // null if unset
   final String requestId; // null if unset
 
-  private PutOptions(int ttl, boolean keepTtl, Long lease, Long ifVersion, String requestId) {
+  private PutOptions(
+      int ttl, boolean keepTtl, Long lease, ExpectedVersion ifVersion, String requestId) {
     this.ttl = ttl;
     this.keepTtl = keepTtl;
     this.lease = lease;
@@ -33,6 +35,11 @@ public final class PutOptions {
   /** Returns the defaults with {@link #withLease} applied. */
   public static PutOptions lease(long lease) {
     return DEFAULTS.withLease(lease);
+  }
+
+  /** Returns the defaults with {@link #withIfUnchanged} applied. */
+  public static PutOptions ifUnchanged(Optional<Entry> entry) {
+    return DEFAULTS.withIfUnchanged(entry);
   }
 
   /** Returns the defaults with {@link #withIfVersion} applied. */
@@ -60,7 +67,15 @@ public final class PutOptions {
    * the call fails with {@link VersionMismatchException}.
    */
   public PutOptions withIfVersion(long version) {
-    return new PutOptions(ttl, keepTtl, lease, Checks.version(version), requestId);
+    return new PutOptions(ttl, keepTtl, lease, ExpectedVersion.of(version), requestId);
+  }
+
+  /**
+   * Like {@link #withIfVersion}, but writes only if the key is as a get returned it: with the
+   * entry's version, or still missing.
+   */
+  public PutOptions withIfUnchanged(Optional<Entry> entry) {
+    return new PutOptions(ttl, keepTtl, lease, ExpectedVersion.of(entry), requestId);
   }
 
   /** Sets the idempotency key, of 1 to 64 bytes. By default, each call generates a random id. */

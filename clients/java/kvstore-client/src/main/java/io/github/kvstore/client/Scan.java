@@ -148,6 +148,7 @@ final class Scan implements AutoCloseable {
     while (true) {
       Attempt current = attempt;
       if (current == null) {
+        Threads.checkMayBlock();
         Futures.await(transport.checkVersion(request, timeLeft(until)));
         current = connect();
       }

@@ -12,6 +12,9 @@ import java.util.LinkedHashMap;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CancellationException;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionStage;
+import java.util.concurrent.Future;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
@@ -20,17 +23,26 @@ import java.util.function.Supplier;
 
 /**
  * One run of an optimistic transaction; see {@link KvClient#transact}. Reads record their versions,
- * and writes are buffered until the commit. Not thread-safe.
+ * and writes are buffered until the commit. Several threads may use a transaction, but the function
+ * must wait for them, because the transaction ends when the function returns.
  */
 public final class Transaction {
+  private static final System.Logger LOG = System.getLogger(Transaction.class.getName());
   private static final long FIRST_BACKOFF = TimeUnit.MILLISECONDS.toNanos(5);
   private static final long MAX_BACKOFF = TimeUnit.MILLISECONDS.toNanos(500);
 
   private final Transport transport;
   private final long deadline;
+  private final Thread functionThread = Thread.currentThread();
+
+  // Guards the fields below. After the end, only the function's thread uses the reads and writes.
+  private final Object lock = new Object();
   private final Map<String, Optional<Entry>> reads = new LinkedHashMap<>();
   private final Map<String, Operation> writes = new LinkedHashMap<>();
   private KvException failure; // Fails the transaction even if the function catches it.
+  private int pendingCalls;
+  private boolean usedByFunctionThread;
+  private boolean lateUseLogged;
   private boolean ended;
 
   private Transaction(Transport transport, long deadline) {
@@ -40,22 +52,12 @@ public final class Transaction {
 
   /** Reads a key. A value that this transaction wrote has version 0. */
   public Optional<Entry> get(String key) {
-    checkOpen();
-    Operation written = writes.get(key);
-    if (written != null) {
-      return written.hasPut() ? Optional.of(entryOf(written.getPut())) : Optional.empty();
-    }
-    try {
-      return reads.computeIfAbsent(
-          key, k -> execute(transport.calls().get(k, GetOptions.defaults(), entry -> entry)));
-    } catch (KvException e) {
-      failure = e;
-      throw e;
-    }
+    return track(() -> read(key));
   }
 
   /** Reads and decodes a document. */
   public <T> Optional<T> get(String key, Class<T> type) {
+    // A DecodingException does not fail the transaction, because the read itself succeeded.
     return get(key).map(entry -> entry.value(type));
   }
 
@@ -104,18 +106,27 @@ public final class Transaction {
       var transaction = new Transaction(transport, deadline);
       T result = null;
       RuntimeException thrown = null;
+      boolean unfinished;
       try {
         result = function.apply(transaction);
       } catch (RuntimeException e) {
         // Inconsistent reads may have caused the exception, so the reads are still validated.
         thrown = e;
-        transaction.writes.clear();
       } finally {
-        transaction.ended = true;
+        unfinished = transaction.end(result);
       }
+
       if (transaction.failure != null) {
         throw thrown != null ? thrown : transaction.failure;
       }
+      if (thrown != null) {
+        transaction.writes.clear();
+      } else if (unfinished) {
+        throw new IllegalStateException(
+            "the transaction function returned before its work had finished, so nothing was written;"
+                + " join its futures and threads inside the function");
+      }
+
       if (cancelled.getAsBoolean()) {
         throw new CancellationException();
       }
@@ -127,6 +138,25 @@ public final class Transaction {
       }
       backOff(window, deadline);
     }
+  }
+
+  /** Rejects further calls, and returns whether a commit could miss some of the writes. */
+  private boolean end(Object result) {
+    synchronized (lock) {
+      ended = true;
+
+      // A function that did its own work may return an unrelated future as its result.
+      return pendingCalls > 0 || (!usedByFunctionThread && isUnfinished(result));
+    }
+  }
+
+  private static boolean isUnfinished(Object result) {
+    if (result instanceof CompletionStage<?> stage) {
+      CompletableFuture<?> future = stage.toCompletableFuture();
+      return !future.isDone() || future.isCompletedExceptionally();
+    }
+
+    return result instanceof Future<?> future && !future.isDone();
   }
 
   private static void backOff(long window, long deadline) {
@@ -164,13 +194,61 @@ public final class Transaction {
         Call.of(KvServiceGrpc.getTxnMethod(), request.build(), TxnResponse::getSucceeded));
   }
 
+  private Optional<Entry> read(String key) {
+    synchronized (lock) {
+      checkOpen();
+      Operation written = writes.get(key);
+      if (written != null) {
+        return written.hasPut() ? Optional.of(entryOf(written.getPut())) : Optional.empty();
+      }
+      if (reads.containsKey(key)) {
+        return reads.get(key);
+      }
+    }
+
+    Optional<Entry> fetched =
+        execute(transport.calls().get(key, GetOptions.defaults(), entry -> entry));
+
+    synchronized (lock) {
+      checkOpen();
+      // Concurrent readers of a key must all see the version that the commit validates.
+      return reads.computeIfAbsent(key, unused -> fetched);
+    }
+  }
+
   private void write(String key, Supplier<Op> op) {
-    checkOpen();
+    track(
+        () -> {
+          Operation encoded = op.get().toProto(transport.json());
+
+          synchronized (lock) {
+            checkOpen();
+            return writes.merge(key, encoded, Transaction::overwrite);
+          }
+        });
+  }
+
+  /** Counts a call as pending while it runs, and records its failure. */
+  private <T> T track(Supplier<T> call) {
+    synchronized (lock) {
+      checkOpen();
+      pendingCalls++;
+      usedByFunctionThread |= Thread.currentThread().equals(functionThread);
+    }
+
     try {
-      writes.merge(key, op.get().toProto(transport.json()), Transaction::overwrite);
+      return call.get();
     } catch (KvException e) {
-      failure = e;
+      synchronized (lock) {
+        if (!ended) {
+          failure = e;
+        }
+      }
       throw e;
+    } finally {
+      synchronized (lock) {
+        pendingCalls--;
+      }
     }
   }
 
@@ -207,8 +285,20 @@ public final class Transaction {
   }
 
   private void checkOpen() {
-    if (ended) {
-      throw new IllegalStateException("a transaction cannot be used after its function returns");
+    assert Thread.holdsLock(lock);
+    if (!ended) {
+      return;
     }
+
+    var error =
+        new IllegalStateException(
+            "a transaction cannot be used after its function returns;"
+                + " join its futures and threads, and consume its streams, inside the function");
+    if (!lateUseLogged) {
+      // A future that nothing waits for would swallow the exception.
+      lateUseLogged = true;
+      LOG.log(System.Logger.Level.WARNING, "a call on an ended transaction was rejected", error);
+    }
+    throw error;
   }
 }

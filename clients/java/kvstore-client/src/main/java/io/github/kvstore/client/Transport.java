@@ -108,6 +108,7 @@ final class Transport {
 
   /** Makes a blocking call. */
   <R, T> T execute(Call<?, R, T> call, Duration timeout) {
+    Threads.checkMayBlock();
     if (Thread.currentThread().isInterrupted()) {
       throw Errors.interrupted();
     }

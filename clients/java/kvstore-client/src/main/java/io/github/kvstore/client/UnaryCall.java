@@ -207,6 +207,7 @@ final class UnaryCall<Q, R> {
 
     @Override
     public void onClose(Status status, Metadata trailers) {
+      Threads.markResponseThread();
       if (status.isOk() && response != null) {
         result.complete(response);
       } else if (!result.isDone()) {

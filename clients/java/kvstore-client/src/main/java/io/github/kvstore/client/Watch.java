@@ -124,6 +124,9 @@ public final class Watch<T> implements Iterable<T>, AutoCloseable {
     }
     long start = System.nanoTime();
     while (buffer.isEmpty()) {
+      if (nanos > 0) {
+        Threads.checkMayBlock();
+      }
       if (requested == null) {
         requested = source.next();
       }

@@ -1,13 +1,15 @@
 package io.github.kvstore.client;
 
+import java.util.Optional;
+
 /** Immutable options for a delete or a TTL change. */
 public final class WriteOptions {
   private static final WriteOptions DEFAULTS = new WriteOptions(null, null);
 
-  final Long ifVersion; // null if unset
+  final ExpectedVersion ifVersion; // null if unset
   final String requestId; // null if unset
 
-  private WriteOptions(Long ifVersion, String requestId) {
+  private WriteOptions(ExpectedVersion ifVersion, String requestId) {
     this.ifVersion = ifVersion;
     this.requestId = requestId;
   }
@@ -15,6 +17,11 @@ public final class WriteOptions {
   /** Returns the default options. */
   public static WriteOptions defaults() {
     return DEFAULTS;
+  }
+
+  /** Returns the defaults with {@link #withIfUnchanged} applied. */
+  public static WriteOptions ifUnchanged(Optional<Entry> entry) {
+    return DEFAULTS.withIfUnchanged(entry);
   }
 
   /** Returns the defaults with {@link #withIfVersion} applied. */
@@ -27,7 +34,15 @@ public final class WriteOptions {
    * the call fails with {@link VersionMismatchException}.
    */
   public WriteOptions withIfVersion(long version) {
-    return new WriteOptions(Checks.version(version), requestId);
+    return new WriteOptions(ExpectedVersion.of(version), requestId);
+  }
+
+  /**
+   * Like {@link #withIfVersion}, but writes only if the key is as a get returned it: with the
+   * entry's version, or still missing.
+   */
+  public WriteOptions withIfUnchanged(Optional<Entry> entry) {
+    return new WriteOptions(ExpectedVersion.of(entry), requestId);
   }
 
   /** Sets the idempotency key, of 1 to 64 bytes. By default, each call generates a random id. */

@@ -2,7 +2,6 @@ package io.github.kvstore.client;
 
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
-import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
 import java.io.IOException;
 import java.nio.file.Files;
@@ -13,16 +12,32 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
 import org.junit.jupiter.api.io.TempDir;
 
-/** Runs under {@code scripts/with-node --secured}, which issues an administrator's certificate. */
-@EnabledIfEnvironmentVariable(named = "KVSTORE_ENDPOINTS", matches = "https://.+")
-@EnabledIfEnvironmentVariable(named = "KVSTORE_SECURITY_DIR", matches = ".+")
+@EnabledIfEnvironmentVariable(named = "KVSTORE", matches = ".+")
 class CertificateTest {
   @Test
-  void newCertificatesApplyWithoutANewClient(@TempDir Path directory) throws IOException {
-    Path issued = Path.of(System.getenv("KVSTORE_SECURITY_DIR")).resolveSibling("security");
-    assumeTrue(Files.exists(issued.resolve("n1/tls.key")));
+  void newCertificatesApplyWithoutANewClient(@TempDir Path home, @TempDir Path directory)
+      throws Exception {
+    Path issued = home.resolve("security");
+    Process create =
+        new ProcessBuilder(
+                System.getenv("KVSTORE"),
+                "cert",
+                "create",
+                "--out",
+                issued.toString(),
+                "n1=127.0.0.1")
+            .start();
+    assertThat(create.waitFor()).isZero();
+
+    try (var server = KvTestServer.start("kvstore.security.dir=" + issued.resolve("n1"))) {
+      installCertificates(server, issued, directory);
+    }
+  }
+
+  private static void installCertificates(KvTestServer server, Path issued, Path directory)
+      throws IOException {
     KvClientBuilder builder =
-        KvClient.builder().securityDirectory(directory).timeout(Duration.ofSeconds(60));
+        server.clientBuilder().securityDirectory(directory).timeout(Duration.ofSeconds(60));
     try (KvClient client = builder.build()) {
       assertThatThrownBy(client::stats)
           .isInstanceOf(UnavailableException.class)

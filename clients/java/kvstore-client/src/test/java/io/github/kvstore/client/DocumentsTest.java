@@ -30,6 +30,10 @@ class DocumentsTest extends FakeNodeFixture {
       assertThatThrownBy(() -> client.get("user/1", Integer.class))
           .isInstanceOf(DecodingException.class)
           .hasMessageContaining("user/1");
+
+      service.value = "{\"joined\":true}";
+      assertThatThrownBy(() -> client.get("user/1", User.class))
+          .hasMessageContainingAll("user/1", "[\"joined\"]");
     }
   }
 

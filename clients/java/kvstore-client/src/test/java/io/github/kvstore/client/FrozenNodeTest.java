@@ -37,7 +37,8 @@ import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
  * Runs every streaming call with a frozen first endpoint, which is a relay to a real node. The
  * cases run concurrently, because they mostly wait for timeouts.
  */
-@EnabledIfEnvironmentVariable(named = "KVSTORE_ENDPOINTS", matches = ".+")
+@KvTest
+@EnabledIfEnvironmentVariable(named = "KVSTORE", matches = ".+")
 class FrozenNodeTest {
   /** Below a watch's silence limit of 10 s, but long enough for a busy machine. */
   private static final Duration TIMEOUT = Duration.ofSeconds(9);
@@ -112,10 +113,15 @@ class FrozenNodeTest {
           "campaign", (client, key) -> client.election(key).campaign(1, LOCK),
           "async campaign", (client, key) -> client.async().election(key).campaign(1, LOCK).get());
 
-  private final String node = System.getenv("KVSTORE_ENDPOINTS").split(",", -1)[0];
-  private final KvClient direct = FakeNodeFixture.builder(node).build();
+  private final String node;
+  private final KvClient direct;
   private final List<DynamicTest> cases = new ArrayList<>();
   private final List<Fixture> fixtures = new ArrayList<>();
+
+  FrozenNodeTest(KvTestServer server) {
+    node = server.endpoint();
+    direct = FakeNodeFixture.builder(node).build();
+  }
 
   @TestFactory
   @Timeout(180)

@@ -5,6 +5,10 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.github.kvstore.v1.EventKind;
 import java.util.Map;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.function.Function;
 import org.junit.jupiter.api.Test;
 
 class PrefixCacheTest extends ScriptedCluster {
@@ -73,5 +77,65 @@ class PrefixCacheTest extends ScriptedCluster {
   @Test
   void loadHasADeadline() {
     assertFails(client.async().withTimeout(SHORT).cache(""), DeadlineExceededException.class);
+  }
+
+  @Test
+  void listenerSeesEachAppliedChangeAndTheDifferencesOfAReset() throws Exception {
+    var opened = new CompletableFuture<PrefixCache<Integer>>();
+    var seen = new LinkedBlockingQueue<String>();
+    Function<Optional<Entry>, Integer> number =
+        entry -> entry.map(found -> found.value(Integer.class)).orElse(0);
+    PrefixCacheListener listener =
+        (key, previous, current) ->
+            seen.add(
+                "%s %s>%s %s"
+                    .formatted(
+                        key,
+                        number.apply(previous),
+                        number.apply(current),
+                        opened.join().snapshot()));
+
+    var opening =
+        client.async().cache("", Integer.class, CacheOptions.defaults().withOnChange(listener));
+    var stream = first.watches.take().send(message("t", put("a", 1), put("b", 2)));
+    opened.complete(opening.get());
+
+    stream.send(
+        message("t", event(EventKind.EVENT_KIND_UNMATCHED, "x", 3), put("a", 3), put("c", 4)));
+    assertThat(seen.take()).isEqualTo("a 1>3 {a=3, b=2}");
+    assertThat(seen.take()).isEqualTo("c 0>4 {a=3, b=2, c=4}");
+
+    stream.send(reset("t", put("a", 3), put("c", 5)));
+    assertThat(seen.take()).isEqualTo("b 2>0 {a=3, c=5}");
+    assertThat(seen.take()).isEqualTo("c 4>5 {a=3, c=5}");
+
+    stream.send(message("t", event(EventKind.EVENT_KIND_DELETED, "a", 6)));
+    assertThat(seen.take()).isEqualTo("a 3>0 {c=5}");
+  }
+
+  @Test
+  void failingListenerFailsTheCache() throws Exception {
+    PrefixCacheListener listener =
+        (key, previous, current) -> current.orElseThrow().value(Map.class);
+    var opening = client.async().cache("", CacheOptions.defaults().withOnChange(listener));
+    var stream = first.watches.take().send(message("t"));
+    var cache = opening.get();
+
+    stream.send(message("t", put("a", 1))).cancelled().get();
+    assertThatThrownBy(cache::size)
+        .hasMessageContaining("listener failed on \"a\"")
+        .hasCauseInstanceOf(DecodingException.class);
+  }
+
+  @Test
+  void listenerMayCloseTheCache() throws Exception {
+    var opened = new CompletableFuture<PrefixCache<Entry>>();
+    PrefixCacheListener listener = (key, previous, current) -> opened.join().close();
+    var opening = client.async().cache("", CacheOptions.defaults().withOnChange(listener));
+    var stream = first.watches.take().send(message("t"));
+    opened.complete(opening.get());
+
+    stream.send(message("t", put("a", 1))).cancelled().get();
+    assertThatThrownBy(opened.get()::size).isInstanceOf(ClientClosedException.class);
   }
 }

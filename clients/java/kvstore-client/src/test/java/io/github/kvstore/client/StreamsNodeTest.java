@@ -22,13 +22,20 @@ import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
 
 /** Tests streams, leases and locks against a real node. */
 @Timeout(60)
-@EnabledIfEnvironmentVariable(named = "KVSTORE_ENDPOINTS", matches = ".+")
+@KvTest
+@EnabledIfEnvironmentVariable(named = "KVSTORE", matches = ".+")
 class StreamsNodeTest {
   record User(String name, int age) {}
 
-  private final KvClient client = KvClient.builder().timeout(Duration.ofSeconds(30)).build();
+  private final KvTestServer server;
+  private final KvClient client;
   private final String prefix = "java-" + UUID.randomUUID() + "/";
   private final String key = prefix + "a";
+
+  StreamsNodeTest(KvTestServer server) {
+    this.server = server;
+    client = server.clientBuilder().timeout(Duration.ofSeconds(30)).build();
+  }
 
   @AfterEach
   void close() {
@@ -64,7 +71,7 @@ class StreamsNodeTest {
   @Test
   void listenersShareOneThreadAndMayMakeBlockingCalls() throws Exception {
     ExecutorService executor = Executors.newSingleThreadExecutor();
-    try (var shared = KvClient.builder().executor(executor).build()) {
+    try (var shared = server.clientBuilder().executor(executor).build()) {
       var delivered = new CountDownLatch(120); // More streams than one connection carries.
       var subscriptions =
           Stream.generate(

@@ -21,7 +21,10 @@ import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Executor;
+import java.util.concurrent.Executors;
 import java.util.concurrent.RejectedExecutionException;
+import java.util.function.Consumer;
 import org.junit.jupiter.api.Test;
 
 class ThreadingTest extends FakeNodeFixture {
@@ -131,5 +134,54 @@ class ThreadingTest extends FakeNodeFixture {
     context.cancel(null);
     context.run(() -> client.get("a"));
     assertThat(seen).containsExactly("t", "t");
+  }
+
+  @Test
+  void blockingCallsOnANetworkThreadFailBeforeSending() throws Exception {
+    List<Consumer<KvClient>> calls =
+        List.of(
+            client -> client.put("a", 1),
+            client -> client.lock("a"),
+            client -> client.cache("a"),
+            client -> client.watch(WatchOptions.all()),
+            client -> client.scan(KeyRange.all()).forEach(entry -> {}),
+            KvClient::session);
+
+    for (Consumer<KvClient> call : calls) {
+      assertThatThrownBy(() -> runInCallback(Runnable::run, call))
+          .hasMessageContaining("would deadlock");
+    }
+    assertThat(service.puts).isEmpty();
+  }
+
+  @Test
+  void blockingCallsWorkOnTheOnlyThreadOfAnExecutor() throws Exception {
+    var executor = Executors.newSingleThreadExecutor();
+    own(executor::shutdownNow);
+
+    runInCallback(executor, client -> client.put("a", 1));
+    assertThat(service.puts).hasSize(1);
+  }
+
+  private void runInCallback(Executor executor, Consumer<KvClient> action) throws Exception {
+    var attached = new CompletableFuture<Void>();
+    var delayed =
+        new ScriptedService() {
+          @Override
+          public void get(GetRequest request, StreamObserver<GetResponse> out) {
+            attached.join();
+            super.get(request, out);
+          }
+
+          @Override
+          public void put(PutRequest request, StreamObserver<PutResponse> out) {
+            service.put(request, out);
+          }
+        };
+    KvClient client = own(builder(serve(delayed)).executor(executor).build());
+
+    var callback = client.async().get("a").thenRun(() -> action.accept(client));
+    attached.complete(null);
+    callback.get();
   }
 }

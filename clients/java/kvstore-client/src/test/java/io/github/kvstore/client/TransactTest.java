@@ -9,10 +9,14 @@ import io.github.kvstore.v1.TxnResponse;
 import io.grpc.Status.Code;
 import io.grpc.stub.StreamObserver;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.List;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Consumer;
+import java.util.function.Function;
+import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 
 class TransactTest extends FakeNodeFixture {
@@ -90,5 +94,54 @@ class TransactTest extends FakeNodeFixture {
   void singleReadSendsNoCommit() {
     client.transact(tx -> tx.get("a"));
     assertThat(commits).isEmpty();
+  }
+
+  @Test
+  void deferredWorkCommitsOnlyIfTheFunctionJoinsIt() {
+    Function<Transaction, CompletableFuture<Void>> write =
+        tx -> CompletableFuture.runAsync(() -> tx.put("a", 1), Threads.POOL);
+    Function<Transaction, CompletableFuture<Void>> halfDone =
+        tx -> {
+          write.apply(tx).join();
+          return new CompletableFuture<>();
+        };
+
+    assertThatThrownBy(() -> client.transact(halfDone)).hasMessageContaining("join its futures");
+    assertThat(commits).isEmpty();
+
+    client.transact(tx -> write.apply(tx).join());
+    assertThat(commits).extracting(TxnRequest::getOperationsCount).containsExactly(1);
+  }
+
+  @Test
+  void functionMayReturnAnUnrelatedFuture() {
+    client.transact(
+        tx -> {
+          tx.put("a", 1);
+          return new CompletableFuture<>();
+        });
+    assertThat(commits).hasSize(1);
+  }
+
+  @Test
+  void concurrentWritesAreAllCommitted() {
+    client.transactWithoutResult(
+        tx -> IntStream.range(0, 20_000).parallel().forEach(i -> tx.delete("k" + i)));
+    assertThat(commits.get(0).getOperationsCount()).isEqualTo(20_000);
+  }
+
+  @Test
+  void transactionOfAnEarlierRunIsRejected() {
+    conflicts.set(1);
+    List<Transaction> runs = new ArrayList<>();
+    Consumer<Transaction> function =
+        tx -> {
+          runs.add(tx);
+          runs.get(0).put("a", 1);
+        };
+
+    assertThatThrownBy(() -> client.transactWithoutResult(function))
+        .hasMessageContaining("after its function returns");
+    assertThat(commits).hasSize(1);
   }
 }

@@ -5,6 +5,9 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import io.github.kvstore.client.KvClient;
+import io.github.kvstore.client.KvClientBuilder;
+import io.github.kvstore.client.KvTest;
+import io.github.kvstore.client.KvTestServer;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -13,6 +16,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.AutoClose;
+import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.DynamicTest;
 import org.junit.jupiter.api.TestFactory;
 import org.junit.jupiter.api.TestInstance;
@@ -24,20 +28,35 @@ import org.junit.jupiter.params.provider.CsvSource;
  * Runs the cases in clients/conformance in each form of the API. This package is separate from the
  * client's, so that it can use only the public API.
  */
-@EnabledIfEnvironmentVariable(named = "KVSTORE_ENDPOINTS", matches = ".+")
+@KvTest
+@EnabledIfEnvironmentVariable(named = "KVSTORE", matches = ".+")
 @TestInstance(TestInstance.Lifecycle.PER_CLASS)
 final class ConformanceTest {
   private static final Path SUITE = Path.of("../../conformance");
 
-  @AutoClose
-  private final KvClient client = KvClient.builder().timeout(Duration.ofSeconds(30)).build();
+  @AutoClose private KvClient client;
 
-  /** Runs the suite without Maven. An argument selects the cases whose names contain it. */
+  @BeforeAll
+  void connectToTestServer(KvTestServer server) {
+    connect(server.clientBuilder());
+  }
+
+  private KvClient connect(KvClientBuilder builder) {
+    client =
+        builder.timeout(Duration.ofSeconds(30)).listener(TransactionMistakes::pauseCall).build();
+    return client;
+  }
+
+  /**
+   * Runs the suite against KVSTORE_ENDPOINTS, without Maven. An argument selects the cases whose
+   * names contain it.
+   */
   public static void main(String[] args) throws IOException {
     var suite = new ConformanceTest();
     int passed = 0;
     int failed = 0;
-    try (suite.client) {
+    KvClient external = suite.connect(KvClient.builder());
+    try (external) {
       for (DynamicTest test : suite.cases()) {
         if (args.length > 0 && !test.getDisplayName().contains(args[0])) {
           continue;

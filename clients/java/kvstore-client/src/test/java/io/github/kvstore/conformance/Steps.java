@@ -1,21 +1,28 @@
 package io.github.kvstore.conformance;
 
+import com.fasterxml.jackson.annotation.JsonIgnoreProperties;
 import com.fasterxml.jackson.databind.JsonNode;
 import io.github.kvstore.client.AsyncKvClient;
 import io.github.kvstore.client.AsyncKvCommands;
+import io.github.kvstore.client.Change;
+import io.github.kvstore.client.DecodingException;
 import io.github.kvstore.client.Entry;
 import io.github.kvstore.client.IndexInfo;
 import io.github.kvstore.client.IndexStats;
+import io.github.kvstore.client.InvalidArgumentException;
 import io.github.kvstore.client.KeyRange;
 import io.github.kvstore.client.KvClient;
-import io.github.kvstore.client.KvException;
 import io.github.kvstore.client.KvSession;
 import io.github.kvstore.client.LeaseInfo;
 import io.github.kvstore.client.Page;
+import io.github.kvstore.client.PutOptions;
+import io.github.kvstore.client.QueryOptions;
 import io.github.kvstore.client.QueryProfile;
 import io.github.kvstore.client.Transaction;
 import io.github.kvstore.client.Txn;
 import io.github.kvstore.client.TxnResult;
+import io.github.kvstore.client.VersionMismatchException;
+import io.github.kvstore.client.WatchOptions;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.LinkedHashMap;
@@ -36,6 +43,18 @@ final class Steps implements AutoCloseable {
     ASYNC,
     /** Uses the async client for the operations that sessions lack. */
     SESSION
+  }
+
+  record Person(String name, int age) {}
+
+  /** Any class annotation disables Jackson's own check for classes without properties. */
+  @JsonIgnoreProperties(ignoreUnknown = true)
+  static final class Opaque {
+    final int state;
+
+    Opaque(int state) {
+      this.state = state;
+    }
   }
 
   private final boolean blocking;
@@ -64,7 +83,8 @@ final class Steps implements AutoCloseable {
       case "range" -> range(step);
       case "scan" -> Results.entries(scan(step));
       case "count" -> Map.of("count", count(step));
-      case "query" -> Results.entries(query(step));
+      case "query" ->
+          Results.entries(query(Arguments.keyRange(step), Arguments.queryOptions(step)));
       case "query_count" -> Map.of("count", queryCount(step));
       case "explain" -> Results.plan(explain(step));
       case "create_index" -> Results.index(createIndex(step));
@@ -78,6 +98,12 @@ final class Steps implements AutoCloseable {
       case "stats" -> Results.stats(blocking ? client.stats() : await(async.stats()));
       case "txn" -> Results.txn(txn(Arguments.txn(step)));
       case "transact" -> transact(step);
+      case "increment_if_unchanged" -> incrementIfUnchanged(step);
+      case "misuse_transaction" ->
+          Map.of("rejected", TransactionMistakes.isRejected(step, this::runTransaction));
+      case "put_lossy" ->
+          Map.of("rejected", isLossyPutRejected(step.text("key"), step.text("content")));
+      case "read_typed" -> readTyped(step.text("key"), step.text("through"));
       default -> throw new AssertionError("unknown step " + op);
     };
   }
@@ -194,9 +220,7 @@ final class Steps implements AutoCloseable {
     return blocking ? client.count(range, options) : await(async.count(range, options));
   }
 
-  private List<Entry> query(Fields step) {
-    KeyRange range = Arguments.keyRange(step);
-    var options = Arguments.queryOptions(step);
+  private List<Entry> query(KeyRange range, QueryOptions options) {
     return blocking ? drain(client.query(range, options)) : pages(async.query(range, options));
   }
 
@@ -278,7 +302,7 @@ final class Steps implements AutoCloseable {
             increment(key);
           }
         };
-    Stream.generate(() -> CompletableFuture.runAsync(caller, task -> new Thread(task).start()))
+    Stream.generate(() -> inNewThread(caller))
         .limit(step.number("callers"))
         .toList()
         .forEach(Steps::await);
@@ -292,7 +316,96 @@ final class Steps implements AutoCloseable {
           transaction.put(key, next);
           return next;
         };
+    return runTransaction(function);
+  }
+
+  private <T> T runTransaction(Function<Transaction, T> function) {
     return blocking ? client.transact(function) : await(async.transact(function));
+  }
+
+  private Map<String, ?> incrementIfUnchanged(Fields step) {
+    String key = step.text("key");
+    long times = step.number("times");
+    long callers = step.number("callers");
+
+    List<Optional<Entry>> firstReads = Stream.generate(() -> read(key)).limit(callers).toList();
+    firstReads.stream()
+        .map(first -> inNewThread(() -> incrementFrom(first, key, times, callers * times)))
+        .toList()
+        .forEach(Steps::await);
+    return Map.of();
+  }
+
+  private void incrementFrom(Optional<Entry> first, String key, long times, long maxConflicts) {
+    long done = 0;
+    long conflicts = 0;
+    for (Optional<Entry> entry = first; done < times; entry = read(key)) {
+      long next = entry.map(found -> found.value(Long.class)).orElse(0L) + 1;
+      try {
+        write(key, next, PutOptions.ifUnchanged(entry));
+        done++;
+      } catch (VersionMismatchException e) {
+        if (++conflicts > maxConflicts) {
+          throw e;
+        }
+      }
+    }
+  }
+
+  private Optional<Entry> read(String key) {
+    return blocking ? client.get(key) : await(commands.get(key));
+  }
+
+  private long write(String key, Object value, PutOptions options) {
+    return blocking ? client.put(key, value, options) : await(commands.put(key, value, options));
+  }
+
+  private boolean isLossyPutRejected(String key, String content) {
+    Object nested = Map.of("nan", Double.NaN, "opaque", new Opaque(1)).get(content);
+    try {
+      write(key, Map.of("content", List.of(nested)), PutOptions.defaults());
+      return false;
+    } catch (InvalidArgumentException e) {
+      return e.reason().equals("INVALID_JSON");
+    }
+  }
+
+  private Map<String, ?> readTyped(String key, String through) {
+    try {
+      Person person = readPerson(key, through).orElseThrow();
+      return Map.of("name", person.name(), "age", person.age());
+    } catch (DecodingException e) {
+      return Map.of("mismatch", e.metadata().get("key"));
+    }
+  }
+
+  private Optional<Person> readPerson(String key, String through) {
+    return switch (through) {
+      case "get" ->
+          blocking ? client.get(key, Person.class) : await(commands.get(key, Person.class));
+      case "query" ->
+          query(KeyRange.prefix(key), QueryOptions.defaults()).stream()
+              .map(entry -> entry.value(Person.class))
+              .findFirst();
+      case "watch" -> firstPut(WatchOptions.prefix(key).withState()).value(Person.class);
+      case "transaction" -> runTransaction(tx -> tx.get(key, Person.class));
+      default -> throw new AssertionError("unknown read " + through);
+    };
+  }
+
+  private Change firstPut(WatchOptions options) {
+    var first = new CompletableFuture<Change>();
+    Consumer<Change> listener = change -> change.entry().ifPresent(entry -> first.complete(change));
+
+    var subscription =
+        blocking ? client.watch(options, listener) : await(async.watch(options, listener));
+    try (subscription) {
+      return await(first);
+    }
+  }
+
+  static CompletableFuture<Void> inNewThread(Runnable action) {
+    return CompletableFuture.runAsync(action, task -> new Thread(task).start());
   }
 
   private static <T> List<T> drain(Stream<T> stream) {
@@ -321,7 +434,7 @@ final class Steps implements AutoCloseable {
     try {
       return future.orTimeout(2, TimeUnit.MINUTES).join();
     } catch (CompletionException e) {
-      throw e.getCause() instanceof KvException cause ? cause : e;
+      throw e.getCause() instanceof RuntimeException cause ? cause : e;
     }
   }
 }

@@ -5,6 +5,8 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.awaitility.Awaitility.await;
 
 import io.github.kvstore.client.KvClient;
+import io.github.kvstore.client.KvTest;
+import io.github.kvstore.client.KvTestServer;
 import io.micrometer.core.instrument.MeterRegistry;
 import io.micrometer.core.instrument.binder.MeterBinder;
 import io.micrometer.core.instrument.simple.SimpleMeterRegistry;
@@ -45,8 +47,8 @@ import org.springframework.data.domain.Sort;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionSynchronizationUtils;
 
-/** Needs a node, for example from scripts/with-node. */
-@EnabledIfEnvironmentVariable(named = "KVSTORE_HTTP", matches = ".+")
+@KvTest
+@EnabledIfEnvironmentVariable(named = "KVSTORE", matches = ".+")
 @ExtendWith(OutputCaptureExtension.class)
 class CacheTest {
   record User(long id) {}
@@ -78,9 +80,14 @@ class CacheTest {
   private final String prefix = "test/" + UUID.randomUUID() + "/";
   private final AtomicInteger calls = new AtomicInteger();
   private final MeterRegistry meters = new SimpleMeterRegistry();
+  private final KvTestServer server;
   private KvClient client;
   private CacheManager caches;
   private Users users;
+
+  CacheTest(KvTestServer server) {
+    this.server = server;
+  }
 
   private void run(ThrowingCallable test) {
     run(new ApplicationContextRunner(), test);
@@ -90,6 +97,7 @@ class CacheTest {
     runner
         .withConfiguration(AutoConfigurationTest.ALL)
         .withUserConfiguration(AutoConfigurationTest.Caching.class, Users.class)
+        .withBean("redirect", KvClientCustomizer.class, () -> server::redirect)
         .withPropertyValues(
             "kvstore.timeout=30s",
             "kvstore.cache.key-prefix=" + prefix,

@@ -8,6 +8,8 @@ import io.github.kvstore.client.Entry;
 import io.github.kvstore.client.FieldTest;
 import io.github.kvstore.client.KeyRange;
 import io.github.kvstore.client.KvClient;
+import io.github.kvstore.client.KvTest;
+import io.github.kvstore.client.KvTestServer;
 import io.github.kvstore.client.QueryOptions;
 import io.github.kvstore.client.QueryProfile;
 import java.nio.charset.StandardCharsets;
@@ -25,13 +27,19 @@ import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
 import org.springframework.security.authentication.UsernamePasswordAuthenticationToken;
 import org.springframework.security.core.context.SecurityContextImpl;
 
-/** Needs a node, for example from scripts/with-node. */
-@EnabledIfEnvironmentVariable(named = "KVSTORE_HTTP", matches = ".+")
+@KvTest
+@EnabledIfEnvironmentVariable(named = "KVSTORE", matches = ".+")
 class SessionRepositoryTest {
   private final String prefix = "test/" + UUID.randomUUID() + "/";
-  private final KvClient client = KvClient.builder().timeout(Duration.ofSeconds(30)).build();
-  private final KvSessionRepository sessions =
-      new KvSessionRepository(client, prefix, List.of(), getClass().getClassLoader());
+  private final KvTestServer server;
+  private final KvClient client;
+  private final KvSessionRepository sessions;
+
+  SessionRepositoryTest(KvTestServer server) {
+    this.server = server;
+    client = server.clientBuilder().timeout(Duration.ofSeconds(30)).build();
+    sessions = new KvSessionRepository(client, prefix, List.of(), getClass().getClassLoader());
+  }
 
   @AfterEach
   void close() {
@@ -239,10 +247,13 @@ class SessionRepositoryTest {
     int start = manual.indexOf("kvstore index create");
     String command = manual.substring(start, manual.indexOf("```", start));
 
-    Process shell =
-        new ProcessBuilder("sh", "-c", command.replace("spring/session/", prefix))
-            .redirectErrorStream(true)
-            .start();
+    String script =
+        command.replace("kvstore index", "\"$KVSTORE\" index").replace("spring/session/", prefix);
+    var builder = new ProcessBuilder("sh", "-c", script).redirectErrorStream(true);
+    builder.environment().put("KVSTORE_ENDPOINTS", server.endpoint());
+    builder.environment().remove("KVSTORE_SECURITY_DIR");
+
+    Process shell = builder.start();
     String output = new String(shell.getInputStream().readAllBytes(), StandardCharsets.UTF_8);
     assertThat(shell.waitFor()).as(output).isZero();
   }
