@@ -15,10 +15,12 @@ PACKAGE = Path(__file__).resolve().parent / "src" / "kvstore"
 MODULE_RULES = {
     "_client.py": {
         r"The client for asyncio": "The blocking client",
-        r"The asyncio version of `Client`, for use on one event loop": (
+        r"The asyncio version of `Client`, for use on one event loop at a time": (
             "A thread-safe kvstore client that connects on first use"
         ),
         r"`grpc\.aio`": "`grpc`",
+        # Only the asyncio client is bound to an event loop.
+        r".*(LoopBinding|self\._binding).*\n": "",
         r"\bLoop(?=[A-Z])": "Thread",
         r"\bLOOP_": "THREAD_",
         r"\bKvServiceAsyncStub\b": "KvServiceStub",

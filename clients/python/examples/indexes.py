@@ -7,11 +7,12 @@ USERS, EMAILS, PLAYERS, POSTS = "examples/users/", "examples/email/", "examples/
 
 def find_by_email(kv: Client, email: str) -> Entry | None:
     """Returns the user with this email. The filter uses the index of /email."""
-    return next(kv.range(prefix=USERS, filter=[field("/email", "==", email)], limit=1), None)
+    return next(kv.range(prefix=USERS, filter=[field("/email", "==", email.lower())], limit=1), None)
 
 
 def set_email(kv: Client, id: str, email: str) -> None:
     """Creates a user or changes the user's email, unless another user has the address."""
+    email = email.lower()
 
     def claim(t: Transaction) -> None:
         owner = t.get(EMAILS + email)
@@ -43,7 +44,7 @@ def show_users(kv: Client) -> None:
 
     set_email(kv, "1", "ada@example.com")
     try:
-        set_email(kv, "2", "ada@example.com")
+        set_email(kv, "2", "Ada@Example.com")
     except ValueError as error:
         print("rejected:", error)
 

@@ -37,7 +37,7 @@ def count_visit(kv: Client, key: str) -> None:
         user = found.json() if found else {"visits": 0}
         user["visits"] += 1
         try:
-            kv.put(key, user, if_version=found.version if found else 0)
+            kv.put(key, user, if_unchanged=found)
         except VersionMismatch:
             continue
         return

@@ -11,7 +11,7 @@ def with_threads() -> None:
         print("stored:", sum(1 for future in stored if future.result() > 0))
 
         # An operation's error is reported through its future and does not affect the others.
-        refused = session.put("examples/session/0000", "new", if_version=0)
+        refused = session.put("examples/session/0000", "new", if_unchanged=None)
         print("refused:", isinstance(refused.exception(), VersionMismatch))
 
         found = session.get("examples/session/0999").result()

@@ -19,7 +19,7 @@ def transfer(kv: Client, source: str, target: str, amount: int) -> None:
 
 def balance(t: Transaction, account: str) -> int:
     found = t.get(account)
-    return int(found.json()) if found else 0
+    return found.decode(int) if found else 0
 
 
 def main() -> None:

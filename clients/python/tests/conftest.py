@@ -1,6 +1,6 @@
-"""The fixtures: a fake server, a client of either kind, and the server of the conformance cases."""
+"""The fixtures: a fake server, a client of either kind, and a real server."""
 
-import os
+import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from typing import Any
@@ -8,14 +8,20 @@ from typing import Any
 import pytest
 from fake import CLIENTS, Act, Fake
 
+from kvstore.testing import Server
+
 
 @pytest.fixture(scope="session")
-def endpoints() -> str:
-    """Returns KVSTORE_ENDPOINTS. Fails if it is unset, because a skipped suite proves nothing."""
-    value = os.environ.get("KVSTORE_ENDPOINTS")
-    if not value:
-        pytest.fail("set KVSTORE_ENDPOINTS to a running server, as in http://127.0.0.1:9090")
-    return value
+def endpoints() -> Iterator[str]:
+    """The endpoint of a server that all tests share."""
+    with Server() as server:
+        yield server.endpoint
+
+
+@pytest.fixture
+def key() -> str:
+    """A key or prefix that no other test uses."""
+    return str(uuid.uuid4())
 
 
 @pytest.fixture(params=CLIENTS)

@@ -24,7 +24,7 @@ Serve = Callable[..., Fake]
     [
         ("put", [b"k", 1], {}, "key must be str, not bytes"),
         ("put", [None, 1], {}, "key must be str, not NoneType"),
-        ("put", ["k", {1, 2}], {}, "value cannot be written as JSON: .* set"),
+        ("put", ["k", 1j], {}, "value cannot be written as JSON: .* complex"),
         ("put", ["k", b"raw"], {}, "value cannot be written as JSON: .*; put_raw stores bytes"),
         ("put", ["k", 1], {"ttl": "60"}, "ttl must be a number of seconds or a timedelta, not str"),
         ("put", ["k", 1], {"ttl": True}, "ttl must be a number of seconds or a timedelta, not bool"),

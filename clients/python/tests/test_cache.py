@@ -184,3 +184,53 @@ def test_cancelled_load_ends_the_watch(run: Driver, serve: Serve) -> None:
     until(lambda: server.requests)
     loading.cancel()
     until(feed.ended.is_set)
+
+
+def test_callback_follows_each_applied_change(run, endpoints, key):
+    kv = run.client(endpoints)
+    calls = queue.Queue()
+
+    def on_change(key, previous, current):
+        assert cache.get(key) == current
+        calls.put([entry and entry.decode(int) for entry in (previous, current)])
+
+    run(kv.put(key, 1))
+    cache = run(kv.cache(key, filter=[field("", ">", 0)], on_change=on_change))
+    for value in (2, 0, -1, 3):
+        run(kv.put(key, value))
+    run(kv.delete(key))
+
+    assert [calls.get(timeout=TIMEOUT_SECONDS) for _ in range(4)] == [[1, 2], [2, None], [None, 3], [3, None]]
+
+
+def test_reset_reports_differences_until_the_callback_closes_the_cache(run, serve):
+    feed = Feed("ab", "t1")
+    calls = []
+
+    def on_change(key, previous, current):
+        calls.append((key, bool(previous), bool(current), keys(cache)))
+        return cache.close() if key == "c" else None
+
+    cache = run(run.client(serve(feed).endpoint).cache("", on_change=on_change))
+    feed.send("bcd", "t2", reset=True)
+
+    until(lambda: feed.ended.is_set() and not following(run))
+    assert calls == [("a", True, False, "bcd"), ("c", False, True, "bcd")]
+
+
+@pytest.mark.parametrize("on_change", [lambda *_: 1 / 0, lambda *update: (each for each in update)])
+def test_failing_callback_is_final_and_logged(run, serve, caplog, on_change):
+    feed = Feed("a", "t1")
+    cache = run(run.client(serve(feed).endpoint).cache("", on_change=on_change))
+    feed.send("b", "t2")
+
+    with pytest.raises(RuntimeError, match="on_change failed for key 'b'"):
+        until(lambda: len(cache) == 0)
+    assert "has stopped" in caplog.text
+
+
+def test_callback_that_cannot_run_is_rejected(endpoints):
+    with Client(endpoints) as kv:
+        for on_change in (asyncio.sleep, lambda *_: (yield), 1):
+            with pytest.raises(TypeError, match=r"^on_change"):
+                kv.cache("", on_change=on_change)

@@ -2,17 +2,18 @@
 
 import asyncio
 import base64
-import inspect
 import json
+import os
 import re
 import secrets
-from concurrent.futures import Future
 from contextlib import AsyncExitStack
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
+import client_steps
 import pytest
+from client_steps import settled
 
 import kvstore
 from kvstore import AsyncClient, Client, Entry, KvError, OperationResult
@@ -35,10 +36,16 @@ CASES = {
 }
 
 
+@pytest.fixture
+def cluster(request: pytest.FixtureRequest) -> str:
+    """The cluster in KVSTORE_ENDPOINTS, which clients/cluster sets, or else a test server."""
+    return os.environ.get("KVSTORE_ENDPOINTS") or request.getfixturevalue("endpoints")
+
+
 @pytest.mark.parametrize("way", ["Client", "AsyncClient", "Client.session", "AsyncClient.session"])
 @pytest.mark.parametrize("case", CASES.values(), ids=CASES.keys())
-def test_case(case: dict[str, Any], way: str, endpoints: str) -> None:
-    asyncio.run(run(case, way, endpoints))
+def test_case(case: dict[str, Any], way: str, cluster: str) -> None:
+    asyncio.run(run(case, way, cluster))
 
 
 async def run(case: dict[str, Any], way: str, endpoints: str) -> None:
@@ -136,6 +143,12 @@ async def perform(client: Any, keys: Any, arguments: dict[str, Any]) -> dict[str
         case "transact":
             await raise_together(client, **arguments)
             return {}
+        case "misuse_transaction":
+            return await client_steps.misuse_transaction(client, **arguments)
+        case "put_lossy" | "increment_if_unchanged":
+            return await getattr(client_steps, op)(keys, **arguments)
+        case "read_typed":
+            return await client_steps.read_typed(client, keys, **arguments)
         case "stats":
             stats = await settled(client.stats())
             return {name: getattr(stats, name) for name in ("keys", "bytes", "uptime_seconds")}
@@ -223,12 +236,6 @@ async def raise_together(client: Any, key: str, callers: int, times: int) -> Non
                 await asyncio.to_thread(client.transact, count, timeout=30)
 
     await asyncio.gather(*(call() for _ in range(callers)))
-
-
-async def settled(result: Any) -> Any:
-    if isinstance(result, Future):
-        return result.result(timeout=10)
-    return await result if inspect.isawaitable(result) else result
 
 
 def fields(entry: Entry) -> dict[str, Any]:

@@ -293,3 +293,20 @@ def test_a_cache_stays_current_in_parent_and_child(run) -> None:  # type: ignore
                 follows(3)
     """)
     assert printed == ["0 0"], errors
+
+
+def test_cache_callback_in_a_child_receives_the_changes_since_the_fork(run):
+    printed, _ = run("""
+        changed = threading.Event()
+        client = Client(endpoints)
+        cache = client.cache(key, on_change=lambda *_: changed.set())
+
+        def work():
+            client.put(key, 1)
+            assert key in cache
+            changed.wait()
+
+        print(forked(work))
+        client.close()
+    """)
+    assert printed == ["0"]

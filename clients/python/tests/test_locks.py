@@ -348,8 +348,8 @@ def test_waiter_warns_once_about_a_permanent_key(
 
 def test_watching_holder_can_fork_and_exit(endpoints: str) -> None:
     program = """
-import os, secrets, kvstore
-kv = kvstore.Client(timeout=30)
+import os, secrets, sys, kvstore
+kv = kvstore.Client(sys.argv[1], timeout=30)
 revoked, kept = (kv.lock(secrets.token_hex(8), ttl=600) for _ in range(2))
 assert not kept.lease.wait_lost(0.3)
 if os.fork() == 0:
@@ -357,7 +357,7 @@ if os.fork() == 0:
 assert os.wait()[1] == 0
 assert revoked.lease.wait_lost() and not kept.lease.lost
 """
-    subprocess.run([sys.executable, "-c", program], check=True, timeout=PATIENCE_SECONDS)
+    subprocess.run([sys.executable, "-c", program, endpoints], check=True, timeout=PATIENCE_SECONDS)
 
 
 def test_exit_does_not_wait_for_a_stream_that_a_daemon_thread_has_locked(endpoints: str) -> None:

@@ -176,9 +176,9 @@ def test_values_become_compact_json() -> None:
     assert json_text("value", {"a": [1, None, "ü"]}) == '{"a":[1,null,"ü"]}'
 
 
-@pytest.mark.parametrize("value", [float("nan"), float("inf"), {1, 2}, b"bytes", object()])
-def test_what_json_cannot_express_is_refused_before_it_is_sent(value: object) -> None:
-    with pytest.raises((ValueError, TypeError)), Client("127.0.0.1:1") as client:
+@pytest.mark.parametrize("value", [float("nan"), float("inf"), 1j, b"bytes", object()])
+def test_what_json_cannot_express_is_refused_before_it_is_sent(value, endpoints) -> None:
+    with pytest.raises((ValueError, TypeError)), Client(endpoints) as client:
         client.put("a", value)
 
 

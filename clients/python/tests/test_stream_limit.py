@@ -8,7 +8,6 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, ExitStack, closing
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
 
@@ -16,10 +15,10 @@ import grpc
 import pytest
 
 from kvstore import AsyncClient, Client
+from kvstore.testing import Server
 
 Open = Callable[..., Any]
 
-WITH_NODE = Path(__file__).parents[3] / "scripts" / "with-node"
 #: True if grpcio follows a stream limit below 100.
 SCALES_CONNECTIONS = tuple(map(int, grpc.__version__.split(".")[:2])) >= (1, 85)  # type: ignore[attr-defined,unused-ignore]
 LOW_LIMIT = pytest.param(2, marks=pytest.mark.skipif(not SCALES_CONNECTIONS, reason="needs a newer grpcio"))
@@ -42,13 +41,9 @@ class Node:
 
 @pytest.fixture
 def node(request: pytest.FixtureRequest) -> Iterator[Node]:
-    """Starts a node with the stream limit in the test's parameter. It stops when its input is closed."""
-    setting = f"kvstore.http2.max-concurrent-streams={request.param}"
-    command = [str(WITH_NODE), "--set", setting, "sh", "-c", "echo $KVSTORE_ENDPOINTS $KVSTORE_HTTP; cat"]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
-        assert process.stdout is not None
-        endpoint, http = process.stdout.readline().split()
-        yield Node(endpoint, http, request.param)
+    """Starts a node with the stream limit in the test's parameter."""
+    with Server({"kvstore.http2.max-concurrent-streams": request.param}) as server:
+        yield Node(server.endpoint, server.http, request.param)
 
 
 @pytest.mark.parametrize("node", [1024, 100, LOW_LIMIT], indirect=True)
@@ -112,9 +107,9 @@ def test_stream_connections_are_reused_and_close_when_idle(
 
 def test_an_interrupted_watch_does_not_crash_the_process(endpoints: str) -> None:
     program = """
-import signal, kvstore
+import signal, sys, kvstore
 signal.signal(signal.SIGALRM, signal.default_int_handler)
-with kvstore.Client() as client:
+with kvstore.Client(sys.argv[1]) as client:
     try:
         for _ in client.watch(keys=["never-written"], progress=True):
             signal.setitimer(signal.ITIMER_REAL, 0.05)
@@ -124,5 +119,5 @@ with kvstore.Client() as client:
     open_at_exit = client.watch(progress=True)
     next(open_at_exit)
 """
-    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=30)
+    ended = subprocess.run([sys.executable, "-c", program, endpoints], capture_output=True, text=True, timeout=30)
     assert (ended.returncode, ended.stderr) == (0, "")

@@ -53,11 +53,13 @@ from kvstore._txn import (
     put_raw,
     put_text,
     touch,
+    unchanged,
 )
 from kvstore._watch import Change, ChangeKind
 from kvstore.errors import (
     Corruption,
     DeadlineExceeded,
+    DecodeError,
     FieldNotFound,
     InvalidArgument,
     KeyNotFound,
@@ -92,6 +94,7 @@ __all__ = [
     "Consistency",
     "Corruption",
     "DeadlineExceeded",
+    "DecodeError",
     "Election",
     "Entry",
     "FieldNotFound",
@@ -150,4 +153,5 @@ __all__ = [
     "put_raw",
     "put_text",
     "touch",
+    "unchanged",
 ]

@@ -23,8 +23,9 @@ from kvstore._channels import LOOP_INTERCEPTORS, LoopConnector, certificates
 from kvstore._keep_alive import AsyncLease, BaseLease
 from kvstore._leases import LeaseInfo
 from kvstore._locking import Acquisition
-from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions
-from kvstore._operations import Consistency, CountPages, Entry, FolderPages, Operation, Stats, Walk
+from kvstore._loops import LoopBinding
+from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions, OnChange
+from kvstore._operations import UNSET, Consistency, CountPages, Entry, FolderPages, Operation, Stats, Unset, Walk
 from kvstore._queries import BuildWait, IndexInfo, QueryCountPages, QueryPage, QueryPages, QueryPlan
 from kvstore._routing import LoopRouter
 from kvstore._security import security_of
@@ -44,7 +45,7 @@ T = TypeVar("T")
 
 
 class AsyncClient:
-    """The asyncio version of `Client`, for use on one event loop. Call `close`, or use `async with`.
+    """The asyncio version of `Client`, for use on one event loop at a time. Call `close`, or use `async with`.
 
     Every call has a deadline that covers its retries: the `timeout` of the call or the client, in seconds. Every
     write carries a `request_id`, so a retried write is applied only once. A failed call raises `KvError`, and an
@@ -89,6 +90,7 @@ class AsyncClient:
             security=directory,
         )
         self._streams = StreamPool(connect.for_streams, transport.new_stub)
+        self._binding = LoopBinding(self._endpoints, self._streams)
         self._version_checked = False
         #: The leases that are being renewed.
         self._leases: set[BaseLease] = set()
@@ -106,6 +108,7 @@ class AsyncClient:
     async def close(self) -> None:
         """Closes all connections. Calls in flight fail, watches end without an error, and leases are left to expire."""
         channels = self._endpoints.close() + self._streams.close()
+        self._binding.close()
         for lease in self._leases.copy():
             lease._stop()
         for channel in channels:
@@ -120,10 +123,11 @@ class AsyncClient:
         keep_ttl: bool = False,
         lease: int | None = None,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
-        """Stores any JSON-serializable value and returns the key's new version.
+        """Stores a value as JSON, including the types of `Entry.decode`, and returns the key's new version.
 
         ttl: seconds until the key expires, or a `timedelta`, rounded up to whole seconds. Without it, the key does not
         expire, and any previous TTL is removed.
@@ -131,10 +135,13 @@ class AsyncClient:
         lease: attach the key to the lease with this id instead. Raises `LeaseNotFound` if the lease has ended.
         if_version: write only if the key has this version; 0 means only if the key does not exist. Otherwise raises
         `VersionMismatch`.
+        if_unchanged: like `if_version`, but takes the result of a `get` of this key: its entry, or `None` if the key
+        must still be missing.
         request_id: an idempotency key. Retries with the same id are applied only once. Reusing the id of a different
         write raises `InvalidArgument` with reason INVALID_REQUEST_ID.
         timeout: the time limit in seconds for this call, including its retries.
         """
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         operation = operations.put(
             key, value, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
@@ -149,10 +156,12 @@ class AsyncClient:
         keep_ttl: bool = False,
         lease: int | None = None,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Like `put`, but stores already encoded JSON text byte for byte."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         operation = operations.put_text(
             key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
@@ -167,10 +176,12 @@ class AsyncClient:
         keep_ttl: bool = False,
         lease: int | None = None,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Like `put`, but stores arbitrary bytes."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         operation = operations.put_raw(
             key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
@@ -198,6 +209,7 @@ class AsyncClient:
         ttl: Ttl | None,
         *,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
@@ -205,6 +217,7 @@ class AsyncClient:
 
         It detaches the key from its lease, and watchers receive no event. A missing key raises `KeyNotFound`.
         """
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return await self._run(operations.touch(key, ttl, if_version, request_id), timeout)
 
     async def merge_patch(
@@ -214,6 +227,7 @@ class AsyncClient:
         *,
         create: bool = False,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
@@ -223,6 +237,7 @@ class AsyncClient:
 
         create: treat a missing key as `{}` instead of raising `KeyNotFound`.
         """
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
         return await self._run(operations.patch(key, "merge", text, create, if_version, request_id), timeout)
 
@@ -233,10 +248,12 @@ class AsyncClient:
         *,
         create: bool = False,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Applies an already encoded JSON Merge Patch (RFC 7396). See `merge_patch`."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return await self._run(operations.patch(key, "merge", text, create, if_version, request_id), timeout)
 
     async def json_patch(
@@ -246,6 +263,7 @@ class AsyncClient:
         *,
         create: bool = False,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
@@ -255,6 +273,7 @@ class AsyncClient:
 
         create: treat a missing key as `{}` instead of raising `KeyNotFound`.
         """
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
         return await self._run(operations.patch(key, "json_patch", text, create, if_version, request_id), timeout)
 
@@ -265,16 +284,25 @@ class AsyncClient:
         *,
         create: bool = False,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Applies an already encoded JSON Patch (RFC 6902). See `json_patch`."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return await self._run(operations.patch(key, "json_patch", text, create, if_version, request_id), timeout)
 
     async def delete(
-        self, key: str, *, if_version: int | None = None, request_id: str | None = None, timeout: float | None = None
+        self,
+        key: str,
+        *,
+        if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
+        request_id: str | None = None,
+        timeout: float | None = None,
     ) -> bool:
-        """Deletes one key and returns whether it existed. With `if_version`, the key must have that version."""
+        """Deletes one key and returns whether it existed. See `put` for the conditions."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return await self._run(operations.delete(key, if_version=if_version, request_id=request_id), timeout)
 
     async def delete_range(
@@ -356,7 +384,8 @@ class AsyncClient:
 
         **The function may run several times**: it is rerun whenever another client has changed a key that it read, so
         it must have no other side effects. It sees its own writes. They are committed when it returns, and discarded
-        if it raises.
+        if it raises. Returning while other code still waits for one of its reads raises `RuntimeError`, as does any
+        later use of the transaction.
 
         timeout: the time limit in seconds for all runs. If conflicts persist until then, raises `VersionMismatch`.
         """
@@ -364,7 +393,7 @@ class AsyncClient:
         while True:
             transaction = AsyncTransaction(lambda key: self.get(key, timeout=runs.time_left()))
             try:
-                result = await function(transaction)
+                result = await transaction._run(function)
             except Exception:
                 # The exception may result from inconsistent reads, so raise it only if the reads validate.
                 if transaction.failure or await self._counts(transaction.ended(well=False), runs):
@@ -713,6 +742,7 @@ class AsyncClient:
         filter: Iterable[FieldTest] = (),
         max_keys: int = MAX_KEYS,
         max_bytes: int = MAX_BYTES,
+        on_change: OnChange | None = None,
         timeout: float | None = None,
     ) -> AsyncCache:
         """Loads the keys under `prefix` into memory, and keeps them current with a watch until the cache is closed.
@@ -720,9 +750,11 @@ class AsyncClient:
         filter: cache only the documents that pass all of these tests.
         max_keys, max_bytes: bounds on the entries, and on the size of their keys and values. A cache never evicts: if
         it would exceed a bound, it fails with the reason CACHE_TOO_LARGE.
+        on_change: called with the key, its previous entry and its current entry after each change, but not for the
+        initial state. A slow callback delays the cache, and an exception ends it.
         timeout: the time limit in seconds for loading the initial state.
         """
-        options = CacheOptions(prefix, filter, max_keys, max_bytes, self._call_timeout(timeout))
+        options = CacheOptions(prefix, filter, max_keys, max_bytes, self._call_timeout(timeout), on_change)
         return await AsyncCache(self, options)._load()
 
     async def grant_lease(self, ttl: Ttl, *, request_id: str | None = None, timeout: float | None = None) -> int:
@@ -800,6 +832,7 @@ class AsyncClient:
 
     def _stream_slot(self) -> tuple[int, Slot[KvServiceAsyncStub]]:
         """Reserves a stream at the preferred endpoint. Returns the endpoint's index and the slot."""
+        self._binding.enter()
         number, address = self._endpoints.current_address()
         return number, self._streams.acquire(address)
 
@@ -817,6 +850,7 @@ class AsyncClient:
         return check.time_left()
 
     async def _run(self, operation: Operation[T], timeout: float | None) -> T:
+        self._binding.enter()
         if operation.needs_v3:
             timeout = await self._check_version(timeout)
         with self._endpoints.spreading(operation) as spread:

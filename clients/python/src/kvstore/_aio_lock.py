@@ -8,9 +8,10 @@ from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING
 
 from kvstore import _arguments as arguments
+from kvstore import _green as green
 from kvstore._arguments import Ttl
 from kvstore._keep_alive import AsyncLease
-from kvstore._locking import CLEANUP_SECONDS, Acquisition, HolderTracker
+from kvstore._locking import CLEANUP_SECONDS, POLL_SECONDS, Acquisition, HolderTracker
 from kvstore._operations import Entry
 from kvstore._revocation import watch_in_task
 from kvstore._txn import has_version
@@ -118,7 +119,9 @@ async def _compete(client: AsyncClient, acquisition: Acquisition, lease: AsyncLe
         except VersionMismatch:
             if not acquisition.waits:
                 raise
-        async with aclosing(_holders(client, acquisition.tracker())) as holders:
+
+        holders = _poll(client, acquisition) if green.streams_block() else _holders(client, acquisition.tracker())
+        async with aclosing(holders):
             async for holder in holders:
                 if holder is None:
                     break
@@ -134,6 +137,13 @@ async def _holders(client: AsyncClient, tracker: HolderTracker) -> AsyncGenerato
         async for change in changes:
             if tracker.update(change):
                 yield tracker.holder
+
+
+async def _poll(client: AsyncClient, acquisition: Acquisition) -> AsyncGenerator[Entry | None, None]:
+    """Replaces `_holders` where a watch would block the greenlets that hold the lock and renew the leases."""
+    while True:
+        yield await client.get(acquisition.name, timeout=acquisition.call_timeout())
+        await asyncio.sleep(POLL_SECONDS)
 
 
 async def _discard(lease: AsyncLease) -> None:

@@ -12,6 +12,7 @@ import grpc
 from kvstore._aio_session_operations import AsyncSessionOperations
 from kvstore._endpoints import Headers
 from kvstore._liveness import PROBE_MAX_SECONDS, Liveness
+from kvstore._loops import check_loop
 from kvstore._operations import Operation
 from kvstore._session import broken, refusal, request, result, unchecked
 from kvstore.errors import KvError
@@ -77,6 +78,8 @@ class AsyncSession(AsyncSessionOperations):
 
     async def close(self) -> None:
         """Waits for all responses and closes the stream. Raises the stream's error, if any."""
+        if not self._reader.done():
+            check_loop(self._reader.get_loop(), "session")
         async with self._order:
             self._half_close()
         await self._reader
@@ -84,6 +87,7 @@ class AsyncSession(AsyncSessionOperations):
             raise self._broken
 
     async def _run(self, operation: Operation[T]) -> T:
+        check_loop(self._reader.get_loop(), "session")
         await self._admit(operation)
         async with self._window_order:
             await self._window.acquire()  # Released when the response arrives, even if the caller has stopped waiting.

@@ -11,7 +11,7 @@ from kvstore import _leases as leases
 from kvstore import _operations as operations
 from kvstore._arguments import Ttl
 from kvstore._leases import LeaseInfo
-from kvstore._operations import Consistency, Entry, Operation
+from kvstore._operations import UNSET, Consistency, Entry, Operation, Unset
 
 T = TypeVar("T")
 
@@ -31,9 +31,11 @@ class AsyncSessionOperations(ABC):
         keep_ttl: bool = False,
         lease: int | None = None,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
     ) -> int:
         """Stores a JSON-serializable value, like `AsyncClient.put`. Returns the key's new version."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return await self._run(
             operations.put(
                 key, value, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
@@ -49,9 +51,11 @@ class AsyncSessionOperations(ABC):
         keep_ttl: bool = False,
         lease: int | None = None,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
     ) -> int:
         """Stores encoded JSON text, like `AsyncClient.put_text`. Returns the key's new version."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return await self._run(
             operations.put_text(
                 key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
@@ -67,9 +71,11 @@ class AsyncSessionOperations(ABC):
         keep_ttl: bool = False,
         lease: int | None = None,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
     ) -> int:
         """Stores arbitrary bytes, like `AsyncClient.put_raw`. Returns the key's new version."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return await self._run(
             operations.put_raw(
                 key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
@@ -83,9 +89,16 @@ class AsyncSessionOperations(ABC):
         return await self._run(operations.get(key, consistency, pointer))
 
     async def touch(
-        self, key: str, ttl: Ttl | None, *, if_version: int | None = None, request_id: str | None = None
+        self,
+        key: str,
+        ttl: Ttl | None,
+        *,
+        if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
+        request_id: str | None = None,
     ) -> int:
         """Sets a key's TTL, or removes it with `None`, like `AsyncClient.touch`."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return await self._run(operations.touch(key, ttl, if_version, request_id))
 
     async def merge_patch(
@@ -95,16 +108,26 @@ class AsyncSessionOperations(ABC):
         *,
         create: bool = False,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
     ) -> int:
         """Atomically applies a JSON Merge Patch (RFC 7396), like `AsyncClient.merge_patch`."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
         return await self._run(operations.patch(key, "merge", text, create, if_version, request_id))
 
     async def merge_patch_text(
-        self, key: str, text: str, *, create: bool = False, if_version: int | None = None, request_id: str | None = None
+        self,
+        key: str,
+        text: str,
+        *,
+        create: bool = False,
+        if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
+        request_id: str | None = None,
     ) -> int:
         """Applies an already encoded JSON Merge Patch (RFC 7396), like `AsyncClient.merge_patch_text`."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return await self._run(operations.patch(key, "merge", text, create, if_version, request_id))
 
     async def json_patch(
@@ -114,20 +137,38 @@ class AsyncSessionOperations(ABC):
         *,
         create: bool = False,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
     ) -> int:
         """Atomically applies a JSON Patch (RFC 6902), like `AsyncClient.json_patch`."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
         return await self._run(operations.patch(key, "json_patch", text, create, if_version, request_id))
 
     async def json_patch_text(
-        self, key: str, text: str, *, create: bool = False, if_version: int | None = None, request_id: str | None = None
+        self,
+        key: str,
+        text: str,
+        *,
+        create: bool = False,
+        if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
+        request_id: str | None = None,
     ) -> int:
         """Applies an already encoded JSON Patch (RFC 6902), like `AsyncClient.json_patch_text`."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return await self._run(operations.patch(key, "json_patch", text, create, if_version, request_id))
 
-    async def delete(self, key: str, *, if_version: int | None = None, request_id: str | None = None) -> bool:
+    async def delete(
+        self,
+        key: str,
+        *,
+        if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
+        request_id: str | None = None,
+    ) -> bool:
         """Deletes one key, like `AsyncClient.delete`. Returns whether it existed."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return await self._run(operations.delete(key, if_version=if_version, request_id=request_id))
 
     async def batch_put(

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import json
 import math
 import operator
 from collections.abc import Iterable
 from datetime import timedelta
 from numbers import Real
 from typing import Any, TypeVar
+
+from kvstore._encoding import encode
 
 M = TypeVar("M")
 
@@ -154,7 +155,7 @@ def mapping(name: str, values: object) -> list[tuple[str, Any]]:
 def json_text(name: str, value: object) -> str:
     """Encodes `value` as JSON text, or raises if it is not serializable."""
     try:
-        return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+        return encode(value)
     except TypeError as error:
         hint = "; put_raw stores bytes" if isinstance(value, (bytes, bytearray, memoryview)) else ""
         raise TypeError(f"{name} cannot be written as JSON: {error}{hint}") from error

@@ -13,6 +13,7 @@ import grpc
 import grpc.aio
 
 from kvstore import _arguments as arguments
+from kvstore import _green as green
 from kvstore._drain import DrainingInterceptor
 from kvstore._fork import FORKS, GRPC_FORK_SUPPORT
 from kvstore._security import Security
@@ -90,6 +91,12 @@ class ThreadConnector(Connector):
 
     def for_streams(self, address: str, secure: bool) -> grpc.Channel:
         """Returns a channel to `address` for watches, scans and sessions."""
+        if green.is_cooperative():
+            # Without SCAN_IN_ONE_THREAD, all streams of the channel share one thread of gevent's pool.
+            channel = self._open(address, secure, _stream_options(), self.interceptors)
+            green.reserve_thread(channel)
+            return channel
+
         if GRPC_FORK_SUPPORT:
             return self._open(address, secure, _stream_options(), self.interceptors)
         options = [*_stream_options(), SCAN_IN_ONE_THREAD]

@@ -21,8 +21,8 @@ from kvstore._keep_alive import BaseLease, Lease
 from kvstore._leases import LeaseInfo
 from kvstore._lock import Election, Lock, acquire
 from kvstore._locking import Acquisition
-from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions
-from kvstore._operations import Consistency, CountPages, Entry, FolderPages, Operation, Stats, Walk
+from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions, OnChange
+from kvstore._operations import UNSET, Consistency, CountPages, Entry, FolderPages, Operation, Stats, Unset, Walk
 from kvstore._queries import BuildWait, IndexInfo, QueryCountPages, QueryPage, QueryPages, QueryPlan
 from kvstore._routing import ThreadRouter
 from kvstore._security import security_of
@@ -120,10 +120,11 @@ class Client:
         keep_ttl: bool = False,
         lease: int | None = None,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
-        """Stores any JSON-serializable value and returns the key's new version.
+        """Stores a value as JSON, including the types of `Entry.decode`, and returns the key's new version.
 
         ttl: seconds until the key expires, or a `timedelta`, rounded up to whole seconds. Without it, the key does not
         expire, and any previous TTL is removed.
@@ -131,10 +132,13 @@ class Client:
         lease: attach the key to the lease with this id instead. Raises `LeaseNotFound` if the lease has ended.
         if_version: write only if the key has this version; 0 means only if the key does not exist. Otherwise raises
         `VersionMismatch`.
+        if_unchanged: like `if_version`, but takes the result of a `get` of this key: its entry, or `None` if the key
+        must still be missing.
         request_id: an idempotency key. Retries with the same id are applied only once. Reusing the id of a different
         write raises `InvalidArgument` with reason INVALID_REQUEST_ID.
         timeout: the time limit in seconds for this call, including its retries.
         """
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         operation = operations.put(
             key, value, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
@@ -149,10 +153,12 @@ class Client:
         keep_ttl: bool = False,
         lease: int | None = None,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Like `put`, but stores already encoded JSON text byte for byte."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         operation = operations.put_text(
             key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
@@ -167,10 +173,12 @@ class Client:
         keep_ttl: bool = False,
         lease: int | None = None,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Like `put`, but stores arbitrary bytes."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         operation = operations.put_raw(
             key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
@@ -198,6 +206,7 @@ class Client:
         ttl: Ttl | None,
         *,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
@@ -205,6 +214,7 @@ class Client:
 
         It detaches the key from its lease, and watchers receive no event. A missing key raises `KeyNotFound`.
         """
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return self._run(operations.touch(key, ttl, if_version, request_id), timeout)
 
     def merge_patch(
@@ -214,6 +224,7 @@ class Client:
         *,
         create: bool = False,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
@@ -223,6 +234,7 @@ class Client:
 
         create: treat a missing key as `{}` instead of raising `KeyNotFound`.
         """
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
         return self._run(operations.patch(key, "merge", text, create, if_version, request_id), timeout)
 
@@ -233,10 +245,12 @@ class Client:
         *,
         create: bool = False,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Applies an already encoded JSON Merge Patch (RFC 7396). See `merge_patch`."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return self._run(operations.patch(key, "merge", text, create, if_version, request_id), timeout)
 
     def json_patch(
@@ -246,6 +260,7 @@ class Client:
         *,
         create: bool = False,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
@@ -255,6 +270,7 @@ class Client:
 
         create: treat a missing key as `{}` instead of raising `KeyNotFound`.
         """
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
         return self._run(operations.patch(key, "json_patch", text, create, if_version, request_id), timeout)
 
@@ -265,16 +281,25 @@ class Client:
         *,
         create: bool = False,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Applies an already encoded JSON Patch (RFC 6902). See `json_patch`."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return self._run(operations.patch(key, "json_patch", text, create, if_version, request_id), timeout)
 
     def delete(
-        self, key: str, *, if_version: int | None = None, request_id: str | None = None, timeout: float | None = None
+        self,
+        key: str,
+        *,
+        if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
+        request_id: str | None = None,
+        timeout: float | None = None,
     ) -> bool:
-        """Deletes one key and returns whether it existed. With `if_version`, the key must have that version."""
+        """Deletes one key and returns whether it existed. See `put` for the conditions."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return self._run(operations.delete(key, if_version=if_version, request_id=request_id), timeout)
 
     def delete_range(
@@ -350,7 +375,8 @@ class Client:
 
         **The function may run several times**: it is rerun whenever another client has changed a key that it read, so
         it must have no other side effects. It sees its own writes. They are committed when it returns, and discarded
-        if it raises.
+        if it raises. Returning while other code still waits for one of its reads raises `RuntimeError`, as does any
+        later use of the transaction.
 
         timeout: the time limit in seconds for all runs. If conflicts persist until then, raises `VersionMismatch`.
         """
@@ -358,7 +384,7 @@ class Client:
         while True:
             transaction = Transaction(lambda key: self.get(key, timeout=runs.time_left()))
             try:
-                result = function(transaction)
+                result = transaction._run(function)
             except Exception:
                 # The exception may result from inconsistent reads, so raise it only if the reads validate.
                 if transaction.failure or self._counts(transaction.ended(well=False), runs):
@@ -707,6 +733,7 @@ class Client:
         filter: Iterable[FieldTest] = (),
         max_keys: int = MAX_KEYS,
         max_bytes: int = MAX_BYTES,
+        on_change: OnChange | None = None,
         timeout: float | None = None,
     ) -> Cache:
         """Loads the keys under `prefix` into memory, and keeps them current with a watch until the cache is closed.
@@ -714,9 +741,11 @@ class Client:
         filter: cache only the documents that pass all of these tests.
         max_keys, max_bytes: bounds on the entries, and on the size of their keys and values. A cache never evicts: if
         it would exceed a bound, it fails with the reason CACHE_TOO_LARGE.
+        on_change: called with the key, its previous entry and its current entry after each change, but not for the
+        initial state. A slow callback delays the cache, and an exception ends it.
         timeout: the time limit in seconds for loading the initial state.
         """
-        options = CacheOptions(prefix, filter, max_keys, max_bytes, self._call_timeout(timeout))
+        options = CacheOptions(prefix, filter, max_keys, max_bytes, self._call_timeout(timeout), on_change)
         return Cache(self, options)
 
     def grant_lease(self, ttl: Ttl, *, request_id: str | None = None, timeout: float | None = None) -> int:

@@ -132,6 +132,10 @@ class Endpoints(Generic[C, S]):
         """Rejects further calls and returns the channels to close."""
         with self._lock:
             self.closed = True
+        return self._take_channels()
+
+    def _take_channels(self) -> list[C]:
+        with self._lock:
             channels = [channel for channel, _ in self._open.values()]
             self._open.clear()
             return channels

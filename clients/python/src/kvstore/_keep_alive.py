@@ -15,6 +15,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from kvstore._fork import FORKS
+from kvstore._loops import check_loop
 from kvstore.errors import KvError, LeaseNotFound
 
 if TYPE_CHECKING:
@@ -199,6 +200,7 @@ class AsyncLease(BaseLease):
         """Waits until the lease is lost or `timeout` seconds have passed. Returns whether it is lost."""
         end = math.inf if timeout is None else time.monotonic() + timeout
         while (wait := min(self.time_left, end - time.monotonic())) > 0:
+            check_loop(self._task.get_loop(), "lease")
             await asyncio.wait([self._task], timeout=wait)
         return self.lost
 

@@ -9,9 +9,10 @@ from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from kvstore import _arguments as arguments
+from kvstore import _green as green
 from kvstore._arguments import Ttl
 from kvstore._keep_alive import Lease
-from kvstore._locking import CLEANUP_SECONDS, Acquisition, HolderTracker
+from kvstore._locking import CLEANUP_SECONDS, POLL_SECONDS, Acquisition, HolderTracker
 from kvstore._operations import Entry
 from kvstore._revocation import watch_in_thread
 from kvstore._txn import has_version
@@ -119,7 +120,9 @@ def _compete(client: Client, acquisition: Acquisition, lease: Lease) -> int:
         except VersionMismatch:
             if not acquisition.waits:
                 raise
-        with closing(_holders(client, acquisition.tracker())) as holders:
+
+        holders = _poll(client, acquisition) if green.streams_block() else _holders(client, acquisition.tracker())
+        with closing(holders):
             for holder in holders:
                 if holder is None:
                     break
@@ -135,6 +138,13 @@ def _holders(client: Client, tracker: HolderTracker) -> Generator[Entry | None, 
         for change in changes:
             if tracker.update(change):
                 yield tracker.holder
+
+
+def _poll(client: Client, acquisition: Acquisition) -> Generator[Entry | None, None, None]:
+    """Replaces `_holders` where a watch would block the greenlets that hold the lock and renew the leases."""
+    while True:
+        yield client.get(acquisition.name, timeout=acquisition.call_timeout())
+        time.sleep(POLL_SECONDS)
 
 
 def _discard(lease: Lease) -> None:

@@ -35,6 +35,8 @@ LOCK_TTL_SECONDS = 10
 LOCK_TTL_MAX_SECONDS = 3600
 #: The timeout for revoking a lease that holds no lock. If the revocation fails, the lease expires.
 CLEANUP_SECONDS = 1.0
+#: The interval at which a waiter reads the lock's key if it cannot use a watch.
+POLL_SECONDS = 0.1
 #: How many of its earlier leases a waiter remembers.
 ABANDONED_MAX = 64
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import inspect
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from kvstore import _arguments as arguments
 from kvstore._operations import Entry
@@ -14,16 +15,34 @@ from kvstore.v1.kv_pb2 import FieldTest
 MAX_KEYS = 100_000
 MAX_BYTES = 64 << 20
 
+#: A key, its previous entry and its current entry.
+Update = tuple[str, Entry | None, Entry | None]
+OnChange = Callable[[str, Entry | None, Entry | None], object]
+
 
 class CacheOptions:
     """The validated arguments of `cache`."""
 
-    def __init__(self, prefix: str, filter: Iterable[FieldTest], max_keys: int, max_bytes: int, timeout: float) -> None:
+    def __init__(
+        self,
+        prefix: str,
+        filter: Iterable[FieldTest],
+        max_keys: int,
+        max_bytes: int,
+        timeout: float,
+        on_change: OnChange | None = None,
+    ) -> None:
         self.prefix = arguments.text("prefix", prefix)
         self.filter = arguments.instances("filter", filter, FieldTest)
         self.max_keys = arguments.number("max_keys", max_keys, 1, arguments.U64_MAX)
         self.max_bytes = arguments.number("max_bytes", max_bytes, 1, arguments.U64_MAX)
         self.timeout = timeout
+
+        self.on_change = on_change
+        if not (on_change is None or callable(on_change)):
+            raise arguments.wrong_type("on_change", "a function", on_change)
+        if inspect.isgeneratorfunction(on_change) or inspect.isasyncgenfunction(on_change):
+            raise TypeError("on_change is a generator function, whose body would never run; remove its yield")
 
     def timed_out(self) -> DeadlineExceeded:
         """Returns the error for an initial state that was not complete in time."""
@@ -37,7 +56,7 @@ class Mirror:
     Only one thread calls `apply`. Readers need no lock, because each read is a single atomic operation on a dict.
     """
 
-    def __init__(self, options: CacheOptions) -> None:
+    def __init__(self, options: CacheOptions, reported: dict[str, Entry] | None = None) -> None:
         self._options = options
         self.watching = Watching(
             (),
@@ -55,6 +74,8 @@ class Mirror:
         #: Receives the changes. It is the same dict as `_visible`, except while a state is loading.
         self._latest: dict[str, Entry] = {}
         self._latest_bytes = 0
+        #: The state that `on_change` has seen, or `None` before the initial state.
+        self.reported = reported
         #: The monotonic time of the last progress event.
         self.progress_time = 0.0
         self.failure: Exception | None = None
@@ -68,12 +89,16 @@ class Mirror:
             raise self.failure.with_traceback(None)
         return entries
 
-    def apply(self, change: Change) -> None:
-        """Applies a change. Raises if the change would exceed a size bound."""
+    def apply(self, change: Change) -> list[Update]:
+        """Applies a change, and returns the calls of `on_change`. Raises if the change would exceed a size bound."""
         if change.kind == "reset":
             self._latest, self._latest_bytes = {}, 0
         elif change.kind == "progress":
             self._visible, self.progress_time = self._latest, time.monotonic()
+            if self._options.on_change is not None and self.reported is not self._latest:
+                before = self.reported
+                self.reported = self._latest
+                return [] if before is None else _differences(before, self._latest)
         else:
             previous = self._latest.get(change.key)
             self._latest_bytes += _size(change.entry) - _size(previous)
@@ -81,11 +106,15 @@ class Mirror:
             if previous is None and change.entry is not None:
                 self._check("max_keys", len(self._latest) + 1, self._options.max_keys)
             change.apply_to(self._latest)
+            if self.reported is self._latest and _differs(previous, change.entry):
+                return [(change.key, previous, change.entry)]
+        return []
 
     def fail(self, error: Exception) -> None:
         """Drops the entries, and makes reads raise the first error that was reported."""
         self.failure = self.failure or error
         self._visible, self._latest = {}, {}
+        self.reported = None
 
     def _check(self, option: str, size: int, allowed: int) -> None:
         if size > allowed:
@@ -95,6 +124,19 @@ class Mirror:
                 "OUT_OF_RANGE",
                 "CACHE_TOO_LARGE",
             )
+
+
+def _differences(before: dict[str, Entry], after: dict[str, Entry]) -> list[Update]:
+    keys = sorted(before.keys() | after.keys())
+    return [(key, before.get(key), after.get(key)) for key in keys if _differs(before.get(key), after.get(key))]
+
+
+def _differs(previous: Entry | None, current: Entry | None) -> bool:
+    if previous is None or current is None:
+        return previous is not current
+
+    # The remaining TTL differs without a write, and a restored cluster can reuse a version.
+    return (previous.version, previous.text, previous.raw) != (current.version, current.text, current.raw)
 
 
 def _size(entry: Entry | None) -> int:

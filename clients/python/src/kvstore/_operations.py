@@ -9,12 +9,15 @@ import json
 import secrets
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, Generic, Literal, Protocol, TypeVar
+from enum import Enum
+from typing import Any, Generic, Literal, Protocol, TypeVar, overload
 
 from google.protobuf.message import Message
 
 from kvstore import _arguments as arguments
+from kvstore import _decoding as decoding
 from kvstore._arguments import Ttl
+from kvstore.errors import DecodeError
 from kvstore.v1 import kv_pb2
 
 T = TypeVar("T")
@@ -61,6 +64,59 @@ class Entry:
             kind = "holds raw bytes; read them in `raw`" if self.raw is not None else "was read without its value"
             raise ValueError(f"the entry of key {self.key!r} {kind}")
         return json.loads(self.text)
+
+    @overload
+    def decode(self, kind: type[T]) -> T: ...
+
+    @overload
+    def decode(self, kind: object) -> Any: ...
+
+    def decode(self, kind: object) -> Any:
+        """Returns the value as a `kind`, or raises a `DecodeError` that names the key and the field.
+
+        kind: a dataclass, Pydantic model, `TypedDict`, `NamedTuple`, enum, `datetime`, `date`, `time`, `Decimal`,
+        `UUID` or JSON type, or a collection or union of these, such as `list[User]`.
+        """
+        if self.text is None:
+            problem = "it holds raw bytes; read them in `raw`" if self.raw is not None else "it was read with keys_only"
+            raise DecodeError(self.key, "", problem)
+
+        try:
+            return decoding.decode(self.text, kind)
+        except decoding.MismatchError as mismatch:
+            raise DecodeError(self.key, mismatch.pointer, str(mismatch)) from mismatch.__cause__
+
+
+class Unset(Enum):
+    """The default of `if_unchanged`, for which `None` is a condition."""
+
+    UNSET = "unset"
+
+
+UNSET = Unset.UNSET
+
+
+def expected_version(key: str, if_version: int | None, if_unchanged: Entry | Unset | None) -> int | None:
+    """Returns the version that a write requires, or `None` for an unconditional write."""
+    if isinstance(if_unchanged, Unset):
+        return if_version
+    if if_version is not None:
+        raise ValueError("if_version and if_unchanged are both set; pass only one")
+    return version_read("if_unchanged", key, if_unchanged)
+
+
+def version_read(name: str, key: str, found: object) -> int:
+    """Validates the result of reading `key`, and returns its version, which is 0 for a missing key."""
+    if found is None:
+        return 0
+    if not isinstance(found, Entry):
+        raise arguments.wrong_type(name, "an Entry or None", found)
+
+    if found.key != key:
+        raise ValueError(f"{name} belongs to key {found.key!r}; pass the result of reading {key!r}")
+    if found.version == 0:
+        raise ValueError(f"{name} is a transaction's own write, which has no version; read {key!r} again")
+    return found.version
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,6 +11,7 @@ import threading
 from contextlib import aclosing, closing
 from typing import TYPE_CHECKING
 
+from kvstore import _green as green
 from kvstore._fork import FORKS
 from kvstore._keep_alive import AsyncLease, Lease
 from kvstore._locking import LOGGER, HolderTracker
@@ -27,6 +28,9 @@ WATCH_FAILED = "cannot watch lock %r, so only its next renewal detects a revocat
 
 def watch_in_thread(client: Client, name: str, token: int, lease: Lease) -> None:
     """Watches the lock's key until `lease` is lost or closed."""
+    if green.streams_block():
+        return  # The next renewal detects a revocation.
+
     tracker = HolderTracker(name)
     # A stream that cannot be cancelled would outlive the lock, and would prevent its holder from forking.
     tracker.watching.needs_cancel = True

@@ -315,9 +315,15 @@ class LoopRouter(Router[grpc.aio.Channel, S]):
     def close(self) -> list[grpc.aio.Channel]:
         """See `Endpoints`."""
         channels = super().close()
-        if self._task is not None:
+        if self._task is not None and not self._task.get_loop().is_closed():
             self._task.cancel()
         return channels
+
+    def detach(self) -> list[grpc.aio.Channel]:
+        """Drops the state of a closed event loop, and returns its channels to close."""
+        self._task = None
+        self._forget()
+        return self._take_channels()
 
     def _start(self) -> None:
         self._task = asyncio.get_running_loop().create_task(self._learn())

@@ -136,11 +136,15 @@ class Security:
         return ValueError(f"security: {self.directory / name} {why}")
 
 
+#: Passed as `security` to ignore the environment's directory.
+NO_DIRECTORY = object()
+
+
 def security_of(given: object) -> Security | None:
     """Opens the directory `given`, or else that of the environment, if there is one."""
     if given is None:
         given = os.environ.get(VARIABLE) or None
-    if given is None:
+    if given is None or given is NO_DIRECTORY:
         return None
     if not isinstance(given, (str, os.PathLike)):
         raise wrong_type("security", "the path of a directory", given)

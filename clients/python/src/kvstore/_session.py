@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import queue
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from queue import SimpleQueue
 from types import TracebackType
 from typing import Any, NoReturn, TypeVar
 
 import grpc
 
+from kvstore import _green as green
 from kvstore._endpoints import Headers
 from kvstore._fork import FORKS
 from kvstore._liveness import PROBE_MAX_SECONDS, Liveness
@@ -49,11 +50,14 @@ class Session(SessionOperations):
         check_version: Callable[[], object] = unchecked,
         timeout: float = PROBE_MAX_SECONDS,
     ) -> None:
+        green.check_background_stream("a session")
+
         self._window = window
         self._on_broken = on_broken
         self._on_ended = on_ended
         self._check_version = check_version
-        self._outgoing: SimpleQueue[SessionRequest | None] = SimpleQueue()
+        # The class is looked up here, because gevent may replace it after this module was imported.
+        self._outgoing: queue.SimpleQueue[SessionRequest | None] = queue.SimpleQueue()
         # Guards the following fields, and the order of the queue.
         self._changed = threading.Condition()
         self._in_flight: dict[int, tuple[Operation[Any], Future[Any]]] = {}
@@ -108,6 +112,8 @@ class Session(SessionOperations):
         # The operation cannot be cancelled once it is queued, so cancelling the future would only hide its result.
         future.set_running_or_notify_cancel()
         with self._changed:
+            if len(self._in_flight) >= self._window and threading.current_thread() is self._reader:
+                raise RuntimeError("a future's callback cannot wait for the session's window; use another thread")
             self._changed.wait_for(
                 lambda: len(self._in_flight) < self._window or self._closed or self._broken is not None
             )

@@ -13,7 +13,7 @@ from kvstore import _leases as leases
 from kvstore import _operations as operations
 from kvstore._arguments import Ttl
 from kvstore._leases import LeaseInfo
-from kvstore._operations import Consistency, Entry, Operation
+from kvstore._operations import UNSET, Consistency, Entry, Operation, Unset
 
 T = TypeVar("T")
 
@@ -33,9 +33,11 @@ class SessionOperations(ABC):
         keep_ttl: bool = False,
         lease: int | None = None,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
     ) -> Future[int]:
         """Stores a JSON-serializable value, like `Client.put`. Returns a future of the key's new version."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return self._run(
             operations.put(
                 key, value, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
@@ -51,9 +53,11 @@ class SessionOperations(ABC):
         keep_ttl: bool = False,
         lease: int | None = None,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
     ) -> Future[int]:
         """Stores encoded JSON text, like `Client.put_text`. Returns a future of the key's new version."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return self._run(
             operations.put_text(
                 key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
@@ -69,9 +73,11 @@ class SessionOperations(ABC):
         keep_ttl: bool = False,
         lease: int | None = None,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
     ) -> Future[int]:
         """Stores arbitrary bytes, like `Client.put_raw`. Returns a future of the key's new version."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return self._run(
             operations.put_raw(
                 key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
@@ -85,9 +91,16 @@ class SessionOperations(ABC):
         return self._run(operations.get(key, consistency, pointer))
 
     def touch(
-        self, key: str, ttl: Ttl | None, *, if_version: int | None = None, request_id: str | None = None
+        self,
+        key: str,
+        ttl: Ttl | None,
+        *,
+        if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
+        request_id: str | None = None,
     ) -> Future[int]:
         """Sets a key's TTL, or removes it with `None`, like `Client.touch`."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return self._run(operations.touch(key, ttl, if_version, request_id))
 
     def merge_patch(
@@ -97,16 +110,26 @@ class SessionOperations(ABC):
         *,
         create: bool = False,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
     ) -> Future[int]:
         """Atomically applies a JSON Merge Patch (RFC 7396), like `Client.merge_patch`."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
         return self._run(operations.patch(key, "merge", text, create, if_version, request_id))
 
     def merge_patch_text(
-        self, key: str, text: str, *, create: bool = False, if_version: int | None = None, request_id: str | None = None
+        self,
+        key: str,
+        text: str,
+        *,
+        create: bool = False,
+        if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
+        request_id: str | None = None,
     ) -> Future[int]:
         """Applies an already encoded JSON Merge Patch (RFC 7396), like `Client.merge_patch_text`."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return self._run(operations.patch(key, "merge", text, create, if_version, request_id))
 
     def json_patch(
@@ -116,20 +139,38 @@ class SessionOperations(ABC):
         *,
         create: bool = False,
         if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
     ) -> Future[int]:
         """Atomically applies a JSON Patch (RFC 6902), like `Client.json_patch`."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
         return self._run(operations.patch(key, "json_patch", text, create, if_version, request_id))
 
     def json_patch_text(
-        self, key: str, text: str, *, create: bool = False, if_version: int | None = None, request_id: str | None = None
+        self,
+        key: str,
+        text: str,
+        *,
+        create: bool = False,
+        if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
+        request_id: str | None = None,
     ) -> Future[int]:
         """Applies an already encoded JSON Patch (RFC 6902), like `Client.json_patch_text`."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return self._run(operations.patch(key, "json_patch", text, create, if_version, request_id))
 
-    def delete(self, key: str, *, if_version: int | None = None, request_id: str | None = None) -> Future[bool]:
+    def delete(
+        self,
+        key: str,
+        *,
+        if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
+        request_id: str | None = None,
+    ) -> Future[bool]:
         """Deletes one key, like `Client.delete`. Returns a future of whether it existed."""
+        if_version = operations.expected_version(key, if_version, if_unchanged)
         return self._run(operations.delete(key, if_version=if_version, request_id=request_id))
 
     def batch_put(

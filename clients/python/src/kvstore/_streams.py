@@ -75,5 +75,10 @@ class StreamPool(Generic[C, S]):
         """Rejects further streams and returns the channels to close."""
         with self._lock:
             self._closed = True
+        return self.detach()
+
+    def detach(self) -> list[C]:
+        """Returns the channels to close. Later streams open new channels."""
+        with self._lock:
             opened, self._open = self._open, {}
         return [pooled.channel for channels in opened.values() for pooled in channels]

@@ -6,11 +6,17 @@ the versions and commits the writes. On a conflict, nothing is written and the f
 
 from __future__ import annotations
 
+import asyncio
+import inspect
 import random
+import threading
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, TypeVar
 
 from kvstore import _arguments as arguments
+from kvstore import _deferred as deferred
 from kvstore import _txn as txn
 from kvstore._arguments import Ttl
 from kvstore._operations import Entry, Operation
@@ -20,16 +26,30 @@ from kvstore.v1 import kv_pb2
 
 #: Upper bounds of the random wait before the function runs again. The first doubles up to the second.
 WAIT_FIRST_SECONDS, WAIT_MAX_SECONDS = 0.005, 0.5
+#: The event loop iterations before a commit in which tasks that the function has just created can start, so that
+#: their use of the transaction is detected. Each level of `gather` or `wait_for` needs one more.
+DETECTION_TURNS = 4
+
+_REMEDY = "wait for every task or thread that uses the transaction before its function returns"
+
+T = TypeVar("T")
 
 
 class Writes:
-    """The part shared by the blocking and asyncio transactions: everything except reads."""
+    """The part shared by the blocking and asyncio transactions: everything except I/O."""
 
     def __init__(self) -> None:
         self._found: dict[str, Entry | None] = {}
         self._writes: dict[str, kv_pb2.Operation] = {}
         #: The last read that failed. The function may have caught the error and treated the key as missing.
         self.failure: KvError | None = None
+
+        #: Orders calls from other threads with the end of the function.
+        self._lock = threading.Lock()
+        self._finished = False
+        self._used_late = False
+        #: For each read in flight, a function that returns whether any code waits for the read.
+        self._pending: list[Callable[[], bool]] = []
 
     def put(
         self, key: str, value: object, *, ttl: Ttl | None = None, keep_ttl: bool = False, lease: int | None = None
@@ -51,26 +71,68 @@ class Writes:
 
     def _put(self, operation: kv_pb2.Operation) -> None:
         put = operation.put
-        earlier = self._writes.get(put.key)
-        if earlier is not None and put.keep_ttl and not (put.HasField("ttl") or put.HasField("lease")):
-            # Only the last write of a key is sent, so it must carry the lifetime that the earlier write set.
-            put.keep_ttl = earlier.put.keep_ttl
-            if earlier.put.HasField("ttl"):
-                put.ttl = earlier.put.ttl
-            if earlier.put.HasField("lease"):
-                put.lease = earlier.put.lease
-        self._writes[put.key] = operation
+        with self._lock:
+            self._check_open(put.key)
+
+            earlier = self._writes.get(put.key)
+            if earlier is not None and put.keep_ttl and not (put.HasField("ttl") or put.HasField("lease")):
+                # Only the last write of a key is sent, so it must carry the lifetime that the earlier write set.
+                put.keep_ttl = earlier.put.keep_ttl
+                if earlier.put.HasField("ttl"):
+                    put.ttl = earlier.put.ttl
+                if earlier.put.HasField("lease"):
+                    put.lease = earlier.put.lease
+            self._writes[put.key] = operation
 
     def delete(self, key: str) -> None:
         """Deletes a key on commit."""
-        self._writes[key] = txn.delete(key)
+        with self._lock:
+            self._check_open(key)
+            self._writes[key] = txn.delete(key)
+
+    def _check_open(self, key: str) -> None:
+        if self._finished:
+            self._used_late = True
+            raise RuntimeError(f"cannot use key {key!r} because the transaction has ended; {_REMEDY}")
+
+    @contextmanager
+    def _reading(self, key: str, is_awaited: Callable[[], bool]) -> Iterator[None]:
+        """Encloses a read, to record that it is pending and whether it fails."""
+        with self._lock:
+            if is_awaited():
+                self._check_open(key)
+            self._pending.append(is_awaited)
+
+        try:
+            yield
+        except KvError as error:
+            if not self._finished or is_awaited():
+                self.failure = error
+            raise
+        else:
+            if is_awaited():
+                self._check_open(key)
+        finally:
+            with self._lock:
+                self._pending.remove(is_awaited)
+
+    def _finish(self) -> None:
+        with self._lock:
+            self._finished = True
+
+    def _check_result(self, result: object) -> None:
+        """Rejects a result that still has the function's work to do. Other generators and coroutines are valid."""
+        unused = not (self._found or self._writes)
+        if deferred.refers_to(result, self) or (unused and inspect.isawaitable(result)):
+            raise deferred.rejection("the transaction function", result)
 
     def _knows(self, key: str) -> bool:
         return key in self._writes or key in self._found
 
     def _note(self, key: str, found: Entry | None) -> None:
         # Two reads of one key may run concurrently. The function sees the first result, whose version is validated.
-        self._found.setdefault(key, found)
+        with self._lock:
+            self._found.setdefault(key, found)
 
     def _known(self, key: str) -> Entry | None:
         written = self._writes.get(key)
@@ -97,7 +159,12 @@ class Writes:
         """
         if self.failure is not None:
             raise self.failure
-        when = [txn.has_version(key, 0 if found is None else found.version) for key, found in self._found.items()]
+
+        with self._lock:
+            if well and (self._used_late or any(is_awaited() for is_awaited in self._pending)):
+                raise RuntimeError(f"the transaction still had pending calls, so nothing was written; {_REMEDY}")
+            when = [txn.has_version(key, 0 if found is None else found.version) for key, found in self._found.items()]
+
         do = list(self._writes.values()) if well else []
         # A single read is consistent without validation.
         return txn.txn(when, do) if do or len(when) > 1 else None
@@ -112,13 +179,19 @@ class Transaction(Writes):
 
     def get(self, key: str) -> Entry | None:
         """Reads one key, or returns `None` if it does not exist. A value written by this transaction has version 0."""
-        if not self._knows(key):
-            try:
+        with self._reading(key, lambda: True):
+            if not self._knows(key):
                 self._note(key, self._read(key))
-            except KvError as error:
-                self.failure = error
-                raise
-        return self._known(key)
+            return self._known(key)
+
+    def _run(self, function: Callable[[Transaction], T]) -> T:
+        try:
+            result = function(self)
+        finally:
+            self._finish()
+
+        self._check_result(result)
+        return result
 
 
 class AsyncTransaction(Writes):
@@ -130,13 +203,34 @@ class AsyncTransaction(Writes):
 
     async def get(self, key: str) -> Entry | None:
         """Reads one key, or returns `None` if it does not exist. A value written by this transaction has version 0."""
-        if not self._knows(key):
-            try:
+        task = asyncio.current_task()
+        with self._reading(key, lambda: not _is_prefetch(task)):
+            if not self._knows(key):
                 self._note(key, await self._read(key))
-            except KvError as error:
-                self.failure = error
-                raise
-        return self._known(key)
+            return self._known(key)
+
+    async def _run(self, function: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
+        try:
+            body: Any = function(self)
+            if not inspect.isawaitable(body):
+                raise TypeError("the transaction function of an AsyncClient must be an async function, without yield")
+            result: T = await body
+        finally:
+            self._finish()
+
+        self._check_result(result)
+        for _ in range(DETECTION_TURNS):
+            await asyncio.sleep(0)
+        return result
+
+
+def _is_prefetch(task: asyncio.Task[Any] | None) -> bool:
+    """True if the task consists of one `get`, and nothing waits for it, so that no write can follow from it."""
+    if task is None or getattr(task.get_coro(), "cr_code", None) is not AsyncTransaction.get.__code__:
+        return False
+
+    # asyncio has no public list of a task's waiters. Without this attribute, every read counts as awaited.
+    return not getattr(task, "_callbacks", True)
 
 
 class Runs:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import grpc
 
+from kvstore import _green as green
 from kvstore._channels import Stub
 from kvstore._fork import FORKS
 from kvstore._locking import advertised_ttl
@@ -134,6 +135,7 @@ def scan(client: Client, walk: Walk, timeout: float | None) -> Generator[Entry, 
 
 def watch(client: Client, watching: Watching) -> Generator[Change, None, None]:
     """Yields the changes of a watch, and resumes its stream after a failure."""
+    green.check_watch()
     if watching.needs_v3:
         try:
             client._check_version(watching.timeout)

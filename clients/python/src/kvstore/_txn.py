@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from kvstore import _arguments as arguments
 from kvstore._arguments import Ttl
-from kvstore._operations import Entry, Operation, entry, new_request_id, put_needs_v3
+from kvstore._operations import Entry, Operation, entry, new_request_id, put_needs_v3, version_read
 from kvstore.v1 import kv_pb2
 
 
@@ -54,6 +54,11 @@ def has_version(key: str, version: int) -> kv_pb2.Condition:
     """Holds if the key has this version; 0 means that the key does not exist."""
     checked = arguments.number("version", version, 0, arguments.U64_MAX)
     return kv_pb2.Condition(key=arguments.text("key", key), version=checked)
+
+
+def unchanged(key: str, entry: Entry | None) -> kv_pb2.Condition:
+    """Holds if the key is as a `get` returned it: it has the entry's version, or is still missing."""
+    return has_version(key, version_read("entry", key, entry))
 
 
 def has_value(key: str, value: object) -> kv_pb2.Condition:

@@ -73,7 +73,7 @@ class InvalidArgument(KvError):
 
 
 class VersionMismatch(KvError):
-    """`if_version` did not match, or `transact` kept conflicting. Nothing was written. Read the key again."""
+    """`if_version` or `if_unchanged` did not match, or `transact` kept conflicting. Nothing was written. Read the key again."""
 
 
 class KeyNotFound(KvError):
@@ -122,6 +122,22 @@ class PermissionDenied(KvError):
 
 class Corruption(KvError):
     """Data on the server is corrupt."""
+
+
+class DecodeError(ValueError):
+    """A stored value does not fit the type that was passed to `Entry.decode`."""
+
+    def __init__(self, key: str, pointer: str, problem: str) -> None:
+        super().__init__(key, pointer, problem)
+        #: The entry's key.
+        self.key = key
+        #: The JSON Pointer of the part that does not fit, which is empty for the whole value.
+        self.pointer = pointer
+        self._problem = problem
+
+    def __str__(self) -> str:
+        location = f" at {self.pointer}" if self.pointer else ""
+        return f"cannot decode key {self.key!r}{location}: {self._problem}"
 
 
 _BY_REASON: dict[str, type[KvError]] = {
