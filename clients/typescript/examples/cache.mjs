@@ -6,7 +6,9 @@ import { Client } from "@kvstore/client";
 const kv = new Client();
 await kv.put("example/settings/color", "red");
 
-const settings = await kv.cache("example/settings/");
+const settings = await kv.cache("example/settings/", {
+  onChange: (key, previous, current) => console.log(`${key}: ${previous?.json()} -> ${current?.json()}`),
+});
 console.log("at first:", settings.get("example/settings/color")?.json());
 
 // The cache is eventually consistent, even for this client's own writes.

@@ -12,7 +12,9 @@ async function findByEmail(email) {
 }
 
 /** Creates a user or changes the user's email, unless another user has the address. */
-async function setEmail(id, email) {
+async function setEmail(id, typed) {
+  const email = typed.toLowerCase();
+
   await kv.transact(async (t) => {
     const owner = await t.get(EMAILS + email);
     if (owner && owner.json() !== id) throw new Error(`${email} is taken`);

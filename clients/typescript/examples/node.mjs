@@ -3,15 +3,15 @@ import { Client, KvError } from "@kvstore/client";
 
 const kv = new Client();
 
-const version = await kv.put("user/1", { name: "Ada", langs: ["en"] }, { ttl: 3600 });
+await kv.put("user/1", { name: "Ada", langs: ["en"] }, { ttl: 3600 });
 const user = await kv.get("user/1");
 console.log(`${user.key} is ${user.text}, version ${user.version}, ${user.ttl} s left`);
 console.log(`a missing key is ${await kv.get("user/none")}`);
 
 // Update the key only if it has not changed since it was read.
-await kv.put("user/1", { ...user.json(), langs: ["en", "fr"] }, { ifVersion: version });
+await kv.put("user/1", { ...user.json(), langs: ["en", "fr"] }, { ifUnchanged: user });
 try {
-  await kv.put("user/1", "too late", { ifVersion: version });
+  await kv.put("user/1", "too late", { ifUnchanged: user });
 } catch (error) {
   if (!(error instanceof KvError)) throw error;
   console.log(`refused: ${error.kind}, ${error.reason}`);

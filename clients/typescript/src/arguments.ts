@@ -1,6 +1,9 @@
 // Rejects arguments that protobuf cannot encode, with the same error reasons as the server.
 
+import type { Entries } from "./client.js";
+import type { Entry } from "./entry.js";
 import { invalid } from "./errors.js";
+import { isPlainObject, typeName } from "./options.js";
 import type { ExpiryOptions } from "./transact.js";
 
 const U32_MAX = 0xffff_ffff;
@@ -61,6 +64,26 @@ export function uint(name: string, value: number, reason: string, max = U32_MAX)
 
 export function version(name: string, value: unknown): bigint {
   return uint64(name, value, "INVALID_VERSION");
+}
+
+/** Returns the version that `key` has if it is still as a read returned it. */
+export function entryVersion(name: string, key: string, entry: Entry | undefined): bigint {
+  if (entry === undefined) {
+    return 0n;
+  }
+
+  if (typeof entry?.version !== "bigint" || entry.key !== key) {
+    const given = typeof entry?.version === "bigint" ? `the entry of ${JSON.stringify(entry.key)}` : typeName(entry);
+    throw invalid("INVALID_OPTION", `${name} needs the awaited result of get(${JSON.stringify(key)}), not ${given}`);
+  }
+  return version(name, entry.version);
+}
+
+export function pairsOf(entries: Entries<unknown>): [string, unknown][] {
+  if (!(entries instanceof Map) && !isPlainObject(entries)) {
+    throw invalid("INVALID_REQUEST", "entries must be an object or a Map; convert a list of pairs with new Map(pairs)");
+  }
+  return entries instanceof Map ? [...entries] : Object.entries(entries);
 }
 
 export function leaseId(value: unknown): bigint {

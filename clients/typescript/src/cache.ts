@@ -7,20 +7,30 @@ import { compareKeys, type FieldTest } from "./documents.js";
 import type { Entry } from "./entry.js";
 import { cancelled, invalid, KvError } from "./errors.js";
 import { TIMER_MAX_MS } from "./lease.js";
-import { applyChange, type FilteredChange, type StartWatch } from "./watch.js";
+import type { FilteredChange, StartWatch } from "./watch.js";
 
-export interface CacheOptions {
+export interface CacheOptions<E extends Entry = Entry> {
   /** Caches only the documents that pass all of these tests. */
   filter?: readonly FieldTest[] | undefined;
   /** The maximum number of entries. Defaults to 100,000. */
   maxKeys?: number | undefined;
   /** The maximum total size of the keys and values. Defaults to 64 MiB. */
   maxBytes?: number | undefined;
+  /**
+   * Called after the cache has applied a change, but not for the initial state. The cache awaits the result before it
+   * applies the next change, and fails with the reason CALLBACK_FAILED if the callback throws.
+   */
+  onChange?: ((key: string, previous: E | undefined, current: E | undefined) => unknown) | undefined;
   /** The time limit in milliseconds for loading the initial state. Defaults to the client's `timeoutMs`. */
   timeoutMs?: number | undefined;
   /** Cancels loading. It has no effect on a loaded cache. */
   signal?: AbortSignal | undefined;
 }
+
+/** An internal option that converts each entry before it is cached. The ESM and CommonJS builds share the symbol. */
+export const DECODE = Symbol.for("kvstore.cache.decode");
+
+type InternalOptions = CacheOptions & { [DECODE]?: (entry: Entry) => Promise<Entry> };
 
 type Bound = "maxKeys" | "maxBytes";
 
@@ -31,10 +41,12 @@ const UTF8 = new TextEncoder();
  * Reads throw after a non-retryable error, and once the cache or its client is closed. Until then, the cache keeps a
  * Node process running.
  */
-export class Cache {
+export class Cache<E extends Entry = Entry> {
   readonly #calls: Calls;
   readonly #prefix: string;
   readonly #bounds: Readonly<Record<Bound, number>>;
+  readonly #onChange: CacheOptions["onChange"];
+  readonly #decode: InternalOptions[typeof DECODE];
   /** Ends the watch. Its reason is the error that reads throw. */
   readonly #end = new AbortController();
   #visible = new Map<string, Entry>();
@@ -42,8 +54,12 @@ export class Cache {
   #latest = new Map<string, Entry>();
   #latestBytes = 0;
   #progressTime = 0;
+  #loaded = false;
 
-  private constructor(calls: Calls, prefix: string, { maxKeys = 100_000, maxBytes = 64 << 20 }: CacheOptions) {
+  private constructor(calls: Calls, prefix: string, options: InternalOptions) {
+    const { maxKeys = 100_000, maxBytes = 64 << 20 } = options;
+    this.#onChange = options.onChange;
+    this.#decode = options[DECODE];
     this.#calls = calls;
     this.#prefix = text(prefix, "the prefix", "INVALID_KEY");
     this.#bounds = { maxKeys, maxBytes };
@@ -83,7 +99,7 @@ export class Cache {
    * Returns the entry, or `undefined` if the key is missing or fails the filter. `key` includes the prefix. Readers
    * share entries, so do not modify `raw`.
    */
-  get(key: string): Entry | undefined {
+  get(key: string): E | undefined {
     if (!keyText(key).startsWith(this.#prefix)) {
       throw invalid("INVALID_KEY", `key ${JSON.stringify(key)} is outside the cached prefix ${JSON.stringify(this.#prefix)}`);
     }
@@ -91,7 +107,7 @@ export class Cache {
   }
 
   /** Returns a new array of all entries, in key order. */
-  entries(): Entry[] {
+  entries(): E[] {
     return [...this.#read().values()].sort((a, b) => compareKeys(a.key, b.key));
   }
 
@@ -115,10 +131,10 @@ export class Cache {
     this.close();
   }
 
-  #read(): Map<string, Entry> {
+  #read(): Map<string, E> {
     this.#calls.check(undefined);
     this.#end.signal.throwIfAborted();
-    return this.#visible;
+    return this.#visible as Map<string, E>;
   }
 
   #fail(error: unknown): void {
@@ -130,32 +146,70 @@ export class Cache {
   async #follow(changes: AsyncIterable<FilteredChange>, ready: () => void): Promise<void> {
     try {
       for await (const change of changes) {
-        this.#apply(change);
-        if (change.kind === "progress") {
+        if ("key" in change) {
+          const entry = change.kind === "put" ? change.entry : undefined;
+          await this.#apply(change.key, entry && this.#decode ? await this.#decode(entry) : entry);
+        } else if (change.kind === "reset") {
+          this.#latest = new Map();
+          this.#latestBytes = 0;
+        } else {
+          await this.#publish();
           ready();
         }
       }
     } catch (error) {
+      // An application that relies on the callback may never read the cache, and so never see the error.
+      const closed = this.#end.signal.aborted || (error instanceof KvError && error.code === "CANCELLED");
+      if (this.#onChange && this.#loaded && !closed) {
+        console.warn(`kvstore: the cache of ${JSON.stringify(this.#prefix)} has stopped`, error);
+      }
       this.#fail(error);
     }
   }
 
-  #apply(change: FilteredChange): void {
-    if ("key" in change) {
-      const previous = this.#latest.get(change.key);
-      const entry = change.kind === "put" ? change.entry : undefined;
-      this.#latestBytes += sizeOf(entry) - sizeOf(previous);
-      this.#checkBound("maxBytes", this.#latestBytes);
-      if (previous === undefined && entry !== undefined) {
-        this.#checkBound("maxKeys", this.#latest.size + 1);
-      }
-      applyChange(this.#latest, change);
-    } else if (change.kind === "reset") {
-      this.#latest = new Map();
-      this.#latestBytes = 0;
+  async #apply(key: string, entry: Entry | undefined): Promise<void> {
+    const previous = this.#latest.get(key);
+    this.#latestBytes += sizeOf(entry) - sizeOf(previous);
+    this.#checkBound("maxBytes", this.#latestBytes);
+
+    if (entry === undefined) {
+      this.#latest.delete(key);
     } else {
-      this.#visible = this.#latest;
-      this.#progressTime = this.#calls.clock.now();
+      this.#checkBound("maxKeys", this.#latest.size + (previous === undefined ? 1 : 0));
+      this.#latest.set(key, entry);
+    }
+
+    if (this.#latest === this.#visible) {
+      await this.#notify(key, previous, entry);
+    }
+  }
+
+  /** Makes the latest state visible. After a reset, it reports the differences from the previous state. */
+  async #publish(): Promise<void> {
+    const previous = this.#visible;
+    this.#visible = this.#latest;
+    this.#progressTime = this.#calls.clock.now();
+
+    if (this.#onChange && this.#loaded && previous !== this.#latest) {
+      const keys = new Set([...previous.keys(), ...this.#latest.keys()]);
+      for (const key of [...keys].sort(compareKeys)) {
+        await this.#notify(key, previous.get(key), this.#latest.get(key));
+      }
+    }
+    this.#loaded = true;
+  }
+
+  async #notify(key: string, previous: Entry | undefined, current: Entry | undefined): Promise<void> {
+    if (!this.#onChange || isSame(previous, current)) {
+      return;
+    }
+
+    this.#read(); // Throws if an earlier call has closed the cache.
+    try {
+      await this.#onChange(key, previous, current);
+    } catch (cause) {
+      const message = `onChange failed for key ${JSON.stringify(key)}: ${String(cause)}; catch errors in the callback, and open a new cache`;
+      throw new KvError("other", "UNKNOWN", "CALLBACK_FAILED", message, { key }, { cause });
     }
   }
 
@@ -167,6 +221,11 @@ export class Cache {
       throw new KvError("other", "OUT_OF_RANGE", "CACHE_TOO_LARGE", message);
     }
   }
+}
+
+/** Also compares the values, because a cluster that was restored from a backup may reuse a version. */
+function isSame(a: Entry | undefined, b: Entry | undefined): boolean {
+  return a?.version === b?.version && a?.text === b?.text && a?.raw?.join() === b?.raw?.join();
 }
 
 function sizeOf(entry: Entry | undefined): number {

@@ -22,7 +22,8 @@ import {
   type StatsResponse,
   type TxnRequest,
 } from "../gen/kvstore/v1/kv_pb.js";
-import { expiry, idOf, keyText, leaseId, lifetime, pointerOf, rawBytes, text, touchTtl, ttlSeconds, uint, valueText, version } from "./arguments.js";
+import { entryVersion, expiry, idOf, keyText, leaseId, lifetime, pairsOf, pointerOf } from "./arguments.js";
+import { rawBytes, text, touchTtl, ttlSeconds, uint, valueText, version } from "./arguments.js";
 import { Cache, type CacheOptions } from "./cache.js";
 import { Calls, SYSTEM_CLOCK, type CallOptions, type Channel, type Clock, type Route } from "./calls.js";
 import { folderItems, queryNeedsV3, queryOf, type JsonPatchOperation, type Query, type QueryOptions } from "./documents.js";
@@ -32,7 +33,7 @@ import { jsonText } from "./json.js";
 import { Lease, type GetLeaseOptions, type LeaseDetails, type LeaseInfo, type ListLeasesOptions } from "./lease.js";
 import { Acquisition, Election, type Lock, type LockOptions } from "./lock.js";
 import { checkPrivate, type Token } from "./login.js";
-import { checkOptions, isList, isPlainObject, rejectOptions, SCHEMAS } from "./options.js";
+import { checkOptions, isList, rejectOptions, SCHEMAS } from "./options.js";
 import { awaitBuild, checkQueryVersion, indexDefinition, indexInfo, indexName, planOf, rethrowUnsupported, selectionOf } from "./queries.js";
 import type { CreateIndexOptions, IndexInfo, QueryPage, QueryPlan } from "./queries.js";
 import type { DocumentQueryOptions, QueryCountOptions, QueryPageOptions } from "./queries.js";
@@ -84,9 +85,14 @@ export interface WriteOptions extends CallOptions {
 export interface DeleteOptions extends WriteOptions {
   /**
    * Write only if the key has this version; `0n` means only if the key does not exist. Otherwise throws
-   * `version-mismatch`.
+   * `version-mismatch`. `undefined` means no condition, so use `ifUnchanged` instead of `entry?.version`.
    */
   ifVersion?: bigint | undefined;
+  /**
+   * Write only if the key is as `get` returned it. Otherwise throws `version-mismatch`. **`undefined` is a condition
+   * too**: the key must still be missing. Omit the option for an unconditional write.
+   */
+  ifUnchanged?: Entry | undefined;
 }
 
 export interface PutOptions extends DeleteOptions, ExpiryOptions {}
@@ -229,7 +235,7 @@ export abstract class BaseClient {
     content: MessageInitShape<typeof PutRequestSchema>["content"] & object,
     options: PutOptions,
   ): Promise<bigint> {
-    const request = create(PutRequestSchema, { key: keyText(key), content, ...conditions(options), ...lifetime(options) });
+    const request = create(PutRequestSchema, { key: keyText(key), content, ...conditions(key, options), ...lifetime(options) });
     const checked = putNeedsV3(request) ? await this.#version.require(options) : options;
     const answer = await this.#calls.run(true, checked, (stub, call) => stub.put(request, call), writeRoute(key));
     return answer.version;
@@ -251,7 +257,7 @@ export abstract class BaseClient {
    */
   async touch(key: string, ttl: number | null, options: TouchOptions = {}): Promise<bigint> {
     checkOptions("touch", options, SCHEMAS.touch);
-    const request = { key: keyText(key), ...touchTtl(ttl), ...conditions(options) };
+    const request = { key: keyText(key), ...touchTtl(ttl), ...conditions(key, options) };
     return (await this.#runV3(true, options, (stub, call) => stub.touch(request, call), writeRoute(key))).version;
   }
 
@@ -280,14 +286,14 @@ export abstract class BaseClient {
   }
 
   async #patch(key: string, kind: "merge" | "jsonPatch", value: string, options: PatchOptions): Promise<bigint> {
-    const request = { key: keyText(key), patch: { case: kind, value }, create: options.create === true, ...conditions(options) };
+    const request = { key: keyText(key), patch: { case: kind, value }, create: options.create === true, ...conditions(key, options) };
     return (await this.#runV3(true, options, (stub, call) => stub.patch(request, call), writeRoute(key))).version;
   }
 
   /** Deletes one key. Returns whether it existed. */
   async delete(key: string, options: DeleteOptions = {}): Promise<boolean> {
     checkOptions("delete", options, SCHEMAS.delete);
-    const request = create(DeleteRequestSchema, { key: keyText(key), ...conditions(options) });
+    const request = create(DeleteRequestSchema, { key: keyText(key), ...conditions(key, options) });
     const answer = await this.#calls.run(true, options, (stub, call) => stub.delete(request, call), writeRoute(key));
     return answer.deleted;
   }
@@ -322,12 +328,9 @@ export abstract class BaseClient {
   }
 
   async #batchPut(entries: Entries<unknown>, encode: (value: unknown, name: string) => string, options: BatchPutOptions): Promise<number> {
-    if (!(entries instanceof Map) && !isPlainObject(entries)) {
-      throw invalid("INVALID_REQUEST", "entries must be an object or a Map; convert a list of pairs with new Map(pairs)");
-    }
-    const pairs = entries instanceof Map ? [...entries] : Object.entries(entries);
+    const pairs = pairsOf(entries);
     const perShard = options.perShard ?? false;
-    const request = create(BatchPutRequestSchema, { ...conditions(options), ...expiry(options), perShard });
+    const request = create(BatchPutRequestSchema, { requestId: idOf(options.requestId), ...expiry(options), perShard });
     // Use `fromEntries`, because an assignment would treat the key `__proto__` specially.
     request.entries = Object.fromEntries(pairs.map(([key, value]) => [keyText(key), encode(value, `entries[${JSON.stringify(key)}]`)]));
     const answer = await this.#calls.run(true, options, (stub, call) => stub.batchPut(request, call), writeRoute(pairs[0]?.[0]));
@@ -361,7 +364,7 @@ export abstract class BaseClient {
    *
    * **The function may run several times**: it is rerun whenever another client has changed a key that it read, so it
    * must have no other side effects. It sees its own writes. They are committed when it returns, and discarded if it
-   * throws.
+   * throws. It must await every task that uses the transaction, which ends when the function returns.
    *
    * `timeoutMs` covers all runs. If conflicts persist until then, the call throws `version-mismatch`.
    */
@@ -376,13 +379,14 @@ export abstract class BaseClient {
       try {
         result = await run(transaction);
       } catch (error) {
+        transaction.close();
         // The exception may result from inconsistent reads, so rethrow it only if the reads validate.
         if (transaction.failed || (await counts(transaction.ended(false)))) {
           throw error;
         }
         continue;
       }
-      if (await counts(transaction.ended(true))) {
+      if (await counts(await transaction.returned(result))) {
         return result;
       }
     }
@@ -758,8 +762,16 @@ function limitOf({ limit }: Omit<ScanOptions, "filter">): number | undefined {
   return limit === undefined ? undefined : uint("limit", limit, "INVALID_LIMIT", Number.MAX_SAFE_INTEGER);
 }
 
-/** Returns the fields common to all writes. They are built once per call, so that all retries share the request id. */
-function conditions({ ifVersion, requestId }: DeleteOptions): { ifVersion?: bigint; requestId: string } {
+/** Returns the fields common to single-key writes. They are built once per call, so that retries share the request id. */
+function conditions(key: string, options: DeleteOptions): { ifVersion?: bigint; requestId: string } {
+  const { ifVersion, requestId } = options;
+  if ("ifUnchanged" in options) {
+    if (ifVersion !== undefined) {
+      throw invalid("INVALID_OPTION", "ifUnchanged and ifVersion are both set; omit one");
+    }
+    return { ifVersion: entryVersion("ifUnchanged", key, options.ifUnchanged), requestId: idOf(requestId) };
+  }
+
   return { ...(ifVersion !== undefined && { ifVersion: version("ifVersion", ifVersion) }), requestId: idOf(requestId) };
 }
 

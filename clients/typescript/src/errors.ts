@@ -35,7 +35,7 @@ export type KvErrorCode = (typeof CODES)[Code];
  * The category of an error, which determines how to handle it.
  *
  * - `invalid-argument`: fix the request; retrying it cannot succeed.
- * - `version-mismatch`: `ifVersion` did not match, or `transact` kept conflicting. Read the key again.
+ * - `version-mismatch`: `ifUnchanged` or `ifVersion` did not match, or `transact` kept conflicting. Read the key again.
  * - `key-not-found`: the key of a touch or patch does not exist.
  * - `field-not-found`: the key exists, but its document has no part at the JSON Pointer.
  * - `lease-not-found`: the lease has expired, was revoked or never existed. Grant a new lease.

@@ -29,7 +29,10 @@ export type { GetLeaseOptions, Lease, LeaseDetails, LeaseInfo, ListLeasesOptions
 export type { CampaignOptions, Election, Leadership, Lock, LockOptions } from "./lock.js";
 export type { CreateIndexOptions, IndexInfo, MembershipTest, QueryPage, QueryPlan } from "./queries.js";
 export type { DocumentQueryOptions, QueryCountOptions, QueryPageOptions } from "./queries.js";
+export type { StandardSchema, TypedEntry } from "./schema.js";
 export type { ExpiryOptions, Transaction } from "./transact.js";
 export type { Condition, Content, Operation, OperationResult, TxnOptions, TxnResult } from "./txn.js";
+export { unchanged } from "./txn.js";
+export { typed, type TypedChange, type TypedClient, type TypedQueryPage, type TypedTransaction } from "./typed.js";
 export { applyChange, type Change, type GoneChange, type Notice, type PutChange, type WatchOptions } from "./watch.js";
 export type { FilteredChange, FilteredWatchOptions, UnmatchedChange } from "./watch.js";

@@ -2,6 +2,7 @@
 // or omit that part.
 
 import { invalid } from "./errors.js";
+import { typeName } from "./options.js";
 
 /** A part of a value that JSON cannot express. */
 interface Fault {
@@ -10,6 +11,8 @@ interface Fault {
   readonly what: string;
   /** True if `JSON.stringify` throws a TypeError for this part, in which case `jsonText` does too. */
   readonly thrown?: boolean;
+  /** True for an object whose content the caller can extract. */
+  readonly convertible?: boolean;
 }
 
 const UNDEFINED: Fault = { path: "", what: "undefined" };
@@ -28,7 +31,8 @@ export function jsonText(value: unknown, name = "value"): string {
   }
   const fault = faultOf(value, "", []);
   if (fault !== undefined) {
-    const message = `${name}${fault.path} is ${fault.what}, which JSON cannot express`;
+    const remedy = fault.convertible ? "; convert it to plain data, or give it a toJSON method" : "";
+    const message = `${name}${fault.path} is ${fault.what}, which JSON cannot express${remedy}`;
     throw fault.thrown ? new TypeError(message, { cause: refused }) : invalid("INVALID_JSON", message);
   }
   if (text === undefined) {
@@ -58,18 +62,54 @@ function faultOf(given: unknown, key: string | number, around: object[]): Fault 
   }
   const object = value as object | null;
   if (object === null) {
-    return given instanceof Date ? { path: "", what: "an invalid date" } : undefined;
+    return typeName(given) === "Date" ? { path: "", what: "an invalid date" } : undefined;
   }
   if (around.includes(object)) {
     return { path: "", what: "an object that contains itself", thrown: true };
   }
-  if (object instanceof Map || object instanceof Set || object instanceof Promise) {
-    return { path: "", what: `a ${object.constructor.name}` };
+
+  const type = typeName(object);
+  if (/^(Number|String|Boolean|BigInt)$/.test(type) && typeof object.valueOf() !== "object") {
+    return faultOf(object.valueOf(), key, around);
   }
+  if (hidesContent(object, type)) {
+    const name = object.constructor?.name || type;
+    return { path: "", what: `${/^[AEIO]/.test(name) ? "an" : "a"} ${name}`, convertible: type !== "Promise" };
+  }
+
   around.push(object);
   const fault = Array.isArray(object) ? faultInArray(object, around) : faultInObject(object as Record<string, unknown>, around);
   around.pop();
   return fault;
+}
+
+/** True if the object's content is not in its enumerable properties, which are all that `JSON.stringify` encodes. */
+function hidesContent(object: object, type: string): boolean {
+  if (object instanceof Map || object instanceof Set || object instanceof Promise) {
+    return true;
+  }
+  if (object instanceof Error || type === "Error") {
+    return !Object.keys(object).includes("message");
+  }
+
+  // The elements of a typed array are enumerable.
+  if (type.endsWith("Array") || Object.keys(object).length > 0) {
+    return false;
+  }
+  return type !== "Object" || Symbol.iterator in object || hasPrivateFields(object);
+}
+
+/**
+ * Only the source of a class reveals its private fields, either as `this.#name` or as a helper call that a compiler
+ * emits for older targets. An empty instance of any other class loses nothing.
+ */
+function hasPrivateFields(object: object): boolean {
+  for (let type: unknown = object.constructor; typeof type === "function"; type = Object.getPrototypeOf(type)) {
+    if (/this\.#|^\s*#\w+\s*[=;]|_classPrivateField|__private[AGS]/m.test(Function.prototype.toString.call(type))) {
+      return true;
+    }
+  }
+  return false;
 }
 
 function faultInArray(items: readonly unknown[], around: object[]): Fault | undefined {

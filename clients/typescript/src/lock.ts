@@ -202,7 +202,7 @@ export class Acquisition {
   async #stopAt(deadline: number): Promise<void> {
     const { calls } = this;
     const { signal } = this.#stop;
-    for (let leftMs; !signal.aborted && !calls.closed && (leftMs = deadline - calls.clock.now()) > 0; ) {
+    for (let leftMs: number; !signal.aborted && !calls.closed && (leftMs = deadline - calls.clock.now()) > 0; ) {
       await calls.sleep(Math.min(leftMs, TIMER_MAX_MS), signal);
     }
     this.#stop.abort();

@@ -7,7 +7,7 @@ import { invalid } from "./errors.js";
 import { tokenOf } from "./login.js";
 import { checkClientOptions } from "./options.js";
 import { Router } from "./routing.js";
-import { Security } from "./security.js";
+import { IGNORE_ENVIRONMENT, Security } from "./security.js";
 
 export * from "./index.js";
 
@@ -37,13 +37,14 @@ export class Client extends BaseClient {
 }
 
 /** Loads the security directory from the options, or else from the environment. A custom `connect` uses none. */
-function securityOf({ security, token, connect }: ClientOptions): Security | undefined {
+function securityOf(options: ClientOptions): Security | undefined {
+  const { security, token, connect } = options;
   if (connect !== undefined) {
     if (security || token !== undefined) {
       throw invalid("INVALID_OPTION", "connect opens its own connections; omit security and token");
     }
     return undefined;
   }
-  const directory = security || process.env["KVSTORE_SECURITY_DIR"];
+  const directory = security || (IGNORE_ENVIRONMENT in options ? undefined : process.env["KVSTORE_SECURITY_DIR"]);
   return directory ? new Security(directory) : undefined;
 }

@@ -27,7 +27,7 @@ import type { TxnOptions } from "./txn.js";
 import type { FilteredWatchOptions } from "./watch.js";
 
 /** The type of an option's value. `other` is validated where the value is used, and `ignored` has no effect. */
-type ValueType = "flag" | "list" | "object" | "other" | "ignored";
+type ValueType = "flag" | "list" | "object" | "callback" | "other" | "ignored";
 
 /** Lists every option of `T`, so an option that is missing from a schema is a compile error. */
 type Schema<T> = Readonly<Record<keyof T, ValueType>>;
@@ -41,6 +41,7 @@ const NO_WRITE = {
   ...NO_EXPIRY,
   lease: "ignored",
   ifVersion: "ignored",
+  ifUnchanged: "ignored",
   requestId: "ignored",
   create: "ignored",
   all: "ignored",
@@ -51,6 +52,7 @@ const NO_CALL = { timeoutMs: "ignored", signal: "ignored", headers: "ignored" } 
 const CALL: Schema<CallOptions> = { timeoutMs: "other", signal: "other", headers: "object" };
 const WRITE = { ...NO_READ, requestId: "other", ...CALL } as const;
 const READ: Schema<ReadOptions> = { ...NO_WRITE, consistency: "other", ...CALL };
+const CONDITION = { ifVersion: "other", ifUnchanged: "other" } as const;
 const BOUNDS = { prefix: "other", start: "other", end: "other" } as const;
 const QUERY = { filter: "list", fields: "list" } as const;
 const PLANNING = { orderBy: "other", sort: "list", ignoreCase: "list", index: "other" } as const;
@@ -79,10 +81,10 @@ export const SCHEMAS = {
   read: READ,
   write: WRITE,
   get: { ...NO_READ, pointer: "other", ...READ } satisfies Schema<GetOptions>,
-  patch: { create: "flag", ifVersion: "other", ...WRITE } satisfies Schema<PatchOptions>,
-  put: { ...EXPIRY, ifVersion: "other", ...WRITE } satisfies Schema<PutOptions>,
-  touch: { ifVersion: "other", ...WRITE } satisfies Schema<TouchOptions>,
-  delete: { ...NO_EXPIRY, ifVersion: "other", ...WRITE } satisfies Schema<DeleteOptions>,
+  patch: { create: "flag", ...CONDITION, ...WRITE } satisfies Schema<PatchOptions>,
+  put: { ...EXPIRY, ...CONDITION, ...WRITE } satisfies Schema<PutOptions>,
+  touch: { ...CONDITION, ...WRITE } satisfies Schema<TouchOptions>,
+  delete: { ...NO_EXPIRY, ...CONDITION, ...WRITE } satisfies Schema<DeleteOptions>,
   deleteRange: { ...NO_READ, ...NO_EXPIRY, ...BOUNDS, all: "flag", ...CALL } satisfies Schema<DeleteRangeOptions>,
   batchPut: { ttl: "other", ...WRITE, perShard: "flag" } satisfies Schema<BatchPutOptions>,
   txn: { when: "list", do: "list", otherwise: "list", ...WRITE } satisfies Schema<TxnOptions>,
@@ -118,7 +120,14 @@ export const SCHEMAS = {
     progress: "flag",
     signal: "other",
   } satisfies Schema<FilteredWatchOptions>,
-  cache: { filter: "list", maxKeys: "other", maxBytes: "other", timeoutMs: "other", signal: "other" } satisfies Schema<CacheOptions>,
+  cache: {
+    filter: "list",
+    maxKeys: "other",
+    maxBytes: "other",
+    onChange: "callback",
+    timeoutMs: "other",
+    signal: "other",
+  } satisfies Schema<CacheOptions>,
   bufferedPut: { ...NO_READ, ...NO_CALL, ...EXPIRY },
   none: {},
   condition: { key: "other", exists: "flag", version: "other", ...CONTENT, field: "object", lease: "other" },
@@ -162,6 +171,8 @@ const EXPECTED_VALUES = {
   flag: { description: "true or false", test: (value: unknown) => typeof value === "boolean" },
   list: { description: "a list", test: isList },
   object: { description: "a plain object", test: isPlainObject },
+  // Calling a generator function would not run its body.
+  callback: { description: "a plain or async function", test: (value: unknown) => /^(Async)?Function$/.test(typeName(value)) },
 };
 
 /** True for an iterable other than a string, which would be read as its characters. */
@@ -189,8 +200,8 @@ export function checkOptions(where: string, options: unknown, schema: Readonly<R
     }
 
     if (type === undefined) {
-      // An unset option of another method is always safe to ignore.
-      if (value !== undefined || !ALL_OPTIONS.has(name)) {
+      // An unset option of another method is safe to ignore, but an undefined `ifUnchanged` is a condition.
+      if (value !== undefined || name === "ifUnchanged" || !ALL_OPTIONS.has(name)) {
         throw invalid("INVALID_OPTION", `${where}: ${unknownOption(name, schema)}`);
       }
     } else if (type !== "other" && value !== undefined && value !== null && !EXPECTED_VALUES[type].test(value)) {
@@ -216,7 +227,7 @@ export function checkClientOptions(options: ClientOptions): void {
 }
 
 /** Names the type only, because the value may be a secret. */
-function typeName(value: unknown): string {
+export function typeName(value: unknown): string {
   return Object.prototype.toString.call(value).slice("[object ".length, -1);
 }
 

@@ -14,6 +14,9 @@ import { join } from "node:path";
 
 import { invalid, type KvError } from "./errors.js";
 
+/** An internal client option that disables `KVSTORE_SECURITY_DIR`, so that a test server's clients send no real credential. */
+export const IGNORE_ENVIRONMENT = Symbol("ignoreEnvironment");
+
 const FILE_BYTES_MAX = 1 << 20;
 /** How long a token is cached before its file is read again. */
 const TOKEN_KEPT_MS = 1_000;

@@ -9,8 +9,9 @@ import { ItemSchema, type Operation as OperationMessage, type PutOperation, type
 import { lifetime } from "./arguments.js";
 import type { CallOptions, Calls } from "./calls.js";
 import { Entry } from "./entry.js";
-import { KvError } from "./errors.js";
-import { checkOptions, rejectOptions, SCHEMAS } from "./options.js";
+import { invalid, KvError } from "./errors.js";
+import { observed } from "./observed.js";
+import { checkOptions, rejectOptions, SCHEMAS, typeName } from "./options.js";
 import { operationMessage, txnRequest, type Operation } from "./txn.js";
 
 /**
@@ -18,6 +19,22 @@ import { operationMessage, txnRequest, type Operation } from "./txn.js";
  */
 const WAIT_FIRST_MS = 5;
 const WAIT_MAX_MS = 500;
+
+/**
+ * The number of microtasks between the function's return and the commit. An abandoned task whose read has already
+ * resolved continues within a few microtasks, and its next call then prevents the commit. A timer would delay every
+ * transaction, by up to a minute in a background tab.
+ */
+const GRACE_MICROTASKS = 64;
+
+const AWAIT_REMEDY = "await every task inside the function, with for...of or Promise.all instead of forEach(async ...)";
+
+/** An asynchronous call of a transaction. A put is asynchronous only if its schema is. */
+interface PendingCall {
+  readonly method: "get" | "put";
+  readonly key: string;
+  awaited: boolean;
+}
 
 /** The lifetime of a put's key. At most one option may be set. */
 export interface ExpiryOptions {
@@ -34,8 +51,10 @@ export class Transaction {
   readonly #read: (key: string) => Promise<Entry | undefined>;
   readonly #found = new Map<string, Entry | undefined>();
   readonly #writes = new Map<string, OperationMessage>();
-  /** The first read that failed. The function may have caught the error and treated the key as missing. */
+  /** The first error that prevents the commit. The function may have caught that of a read and treated the key as missing. */
   #failure: { readonly error: unknown } | undefined;
+  readonly #pending = new Set<PendingCall>();
+  #open = true;
 
   /** @internal */
   constructor(read: (key: string) => Promise<Entry | undefined>) {
@@ -45,8 +64,39 @@ export class Transaction {
   /**
    * Reads one key, or returns `undefined` if it does not exist. A value written by this transaction has version `0n`.
    */
-  async get(key: string): Promise<Entry | undefined> {
-    rejectOptions("Transaction.get", arguments[1]);
+  get(key: string): Promise<Entry | undefined> {
+    const entry = this.untrackedGet(key, arguments[1]);
+    return this.#writes.has(key) || this.#found.has(key) ? entry : this.track("get", key, entry);
+  }
+
+  /** @internal Records a call as pending until it settles. */
+  track<T>(method: PendingCall["method"], key: string, result: Promise<T>): Promise<T> {
+    if (!this.#open) {
+      return result;
+    }
+
+    const call: PendingCall = { method, key, awaited: false };
+    this.#pending.add(call);
+    result.then(
+      () => this.#pending.delete(call),
+      (error: unknown) => {
+        this.#pending.delete(call);
+        if (method === "put" && !call.awaited) {
+          this.#failure ??= { error };
+        }
+      },
+    );
+
+    return observed(result, () => {
+      call.awaited = true;
+    });
+  }
+
+  /** @internal Reads a key for a caller that tracks the read. */
+  async untrackedGet(key: string, extra?: unknown): Promise<Entry | undefined> {
+    rejectOptions("Transaction.get", extra);
+    this.#checkOpen(key);
+
     const written = this.#writes.get(key)?.kind;
     if (written !== undefined) {
       return written.case === "put" ? entryOf(written.value) : undefined;
@@ -98,10 +148,45 @@ export class Transaction {
   }
 
   #write(key: string, operation: Operation): void {
+    this.#checkOpen(key);
     this.#writes.set(key, operationMessage(operation, "Transaction"));
   }
 
-  /** @internal Whether a read has failed. */
+  #checkOpen(key: string): void {
+    if (!this.#open) {
+      const message = `key ${JSON.stringify(key)} was used after its transaction function ended, so the call had no effect; ${AWAIT_REMEDY}`;
+      const error = invalid("TRANSACTION_ENDED", message);
+      this.#failure ??= { error };
+      throw error;
+    }
+  }
+
+  /** @internal Rejects all later calls. */
+  close(): void {
+    this.#open = false;
+  }
+
+  /** @internal Returns the commit request, or throws if the function has returned before its work was done. */
+  async returned(result: unknown): Promise<TxnRequest | undefined> {
+    this.close();
+    if (typeName(result).endsWith("Generator") && this.#found.size + this.#writes.size === 0) {
+      throw invalid("INVALID_REQUEST", "the transaction function is a generator, whose body did not run; use an async function");
+    }
+
+    const pending = [...this.#pending];
+    for (let tick = 0; tick < GRACE_MICROTASKS; tick++) {
+      await undefined;
+    }
+
+    const call = pending.find(({ method, awaited }) => awaited || method === "put");
+    if (call !== undefined) {
+      const problem = `the transaction function returned while its ${call.method} of ${JSON.stringify(call.key)} was pending`;
+      throw invalid("TRANSACTION_PENDING", `${problem}, so nothing was written; ${AWAIT_REMEDY}`);
+    }
+    return this.ended(true);
+  }
+
+  /** @internal Whether an error prevents the commit. */
   get failed(): boolean {
     return this.#failure !== undefined;
   }

@@ -13,7 +13,7 @@ import {
   type TxnRequest,
   type TxnResponse,
 } from "../gen/kvstore/v1/kv_pb.js";
-import { expiry, idOf, keyText, leaseId, lifetime, only, pointerOf, rawBytes, touchTtl, valueText, version, type Members } from "./arguments.js";
+import { entryVersion, expiry, idOf, keyText, leaseId, lifetime, only, pointerOf, rawBytes, touchTtl, valueText, version, type Members } from "./arguments.js";
 import type { WriteOptions } from "./client.js";
 import { fieldTestMessage, type FieldTest, type JsonPatchOperation } from "./documents.js";
 import { Entry } from "./entry.js";
@@ -86,6 +86,11 @@ export interface TxnResult {
 }
 
 const I64_MAX = 0x7fff_ffff_ffff_ffffn;
+
+/** Returns the condition that `key` is as a read returned it: it has the entry's version, or is still missing. */
+export function unchanged(key: string, entry: Entry | undefined): Condition {
+  return { key, version: entryVersion("unchanged", key, entry) };
+}
 
 export function txnRequest({ when = [], do: operations = [], otherwise = [], requestId }: TxnOptions): TxnRequest {
   return create(TxnRequestSchema, {

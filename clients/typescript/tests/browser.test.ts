@@ -1,25 +1,29 @@
 // Tests the built bundle with fetch, CORS and the page's event loop, on a cross-origin page in a real browser. Needs
-// Chromium (CHROMIUM, default /usr/bin/chromium) and a server (KVSTORE_HTTP) that allows the page's origin:
-// kvstore.cors.origins=http://127.0.0.1:4173, or the port in KVSTORE_TEST_ORIGIN_PORT.
+// Chromium (CHROMIUM, default /usr/bin/chromium).
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
-import { once } from "node:events";
 import type { Server } from "node:http";
+import type { AddressInfo } from "node:net";
 import { after, before, describe, test } from "node:test";
-import { fileURLToPath } from "node:url";
 
 import { chromium, type Browser, type Page } from "playwright-core";
 
-import type { Client, KvError } from "../src/browser.js";
+import type { Client, KvError, typed } from "../src/browser.js";
+import { startTestServer } from "../src/testing.js";
 import type { runCase } from "./cases.js";
 import { deadUrl } from "./fake.js";
-import { server, suite } from "./suite.js";
+import { suite } from "./suite.js";
 
-const ENDPOINT = server("KVSTORE_HTTP");
-const PORT = Number(process.env["KVSTORE_TEST_ORIGIN_PORT"] ?? 4173);
+const { serve } = (await import(new URL("../../examples/serve.mjs", import.meta.url).href)) as {
+  serve(port: number, more: Record<string, string>): Promise<Server>;
+};
+const site = (await serve(0, { "/kit": "../tests/kit.html", "/cases.js": "../dist/tests/cases.js" })).unref();
+const PORT = (site.address() as AddressInfo).port;
 const ORIGIN = `http://127.0.0.1:${PORT}`;
-const WITH_NODE = fileURLToPath(new URL("../../../../scripts/with-node", import.meta.url));
+
+const testServer = await startTestServer({ settings: { "kvstore.cors.origins": ORIGIN } });
+const ENDPOINT = testServer.http;
+
 const FLAGS = [
   "--no-sandbox",
   "--disable-gpu",
@@ -35,26 +39,23 @@ interface Kit {
   Client: typeof Client;
   KvError: typeof KvError;
   runCase: typeof runCase;
+  typed: typeof typed;
 }
 declare const kit: Kit;
 
 const unique = (name: string): string => `browser-${crypto.randomUUID()}/${name}`;
 
 describe("the client in a browser", () => {
-  let site: Server;
   let browser: Browser;
 
   before(async () => {
-    const { serve } = (await import(new URL("../../examples/serve.mjs", import.meta.url).href)) as {
-      serve(port: number, more: Record<string, string>): Promise<Server>;
-    };
-    site = await serve(PORT, { "/kit": "../tests/kit.html", "/cases.js": "../dist/tests/cases.js" });
     browser = await chromium.launch({ executablePath: process.env["CHROMIUM"] ?? "/usr/bin/chromium", args: FLAGS });
   });
 
   after(async () => {
     await browser?.close();
-    site?.close();
+    site.close();
+    await testServer.stop();
   });
 
   /** Runs `body` on a fresh page that has the kit. */
@@ -124,11 +125,8 @@ describe("the client in a browser", () => {
       assert.deepEqual(seen, ["deadline-exceeded", true, true]);
     }));
 
-  test("an EventSource reconnects after a transient error", { timeout: 60_000 }, async (t) => {
-    const settings = ["--set", "kvstore.limits.watchers=1", "--set", `kvstore.cors.origins=${ORIGIN}`];
-    const node = spawn(WITH_NODE, [...settings, "sh", "-c", "echo $KVSTORE_HTTP; cat"], { stdio: ["pipe", "pipe", "inherit"] });
-    t.after(() => void node.stdin.end());
-    const [line] = (await once(node.stdout, "data")) as [Buffer];
+  test("an EventSource reconnects after a transient error", { timeout: 60_000 }, async () => {
+    await using limited = await startTestServer({ settings: { "kvstore.limits.watchers": 1, "kvstore.cors.origins": ORIGIN } });
     await onPage(async (page) => {
       const outcome = await page.evaluate(async (url) => {
         const next = (source: EventSource, type: string) => new Promise((resolve) => source.addEventListener(type, resolve));
@@ -141,7 +139,7 @@ describe("the client in a browser", () => {
         first.close();
         await next(second, "message");
         return "reconnected";
-      }, `${line.toString().trim()}/api/v1/watch`);
+      }, `${limited.http}/api/v1/watch`);
       assert.equal(outcome, "reconnected");
     });
   });
@@ -296,7 +294,7 @@ describe("the client in a browser", () => {
     for (const [file, cases] of suite()) {
       for (const each of cases) {
         test(`${file}: ${each.name}`, () =>
-          page.evaluate(([endpoint, each]) => kit.runCase(new kit.Client({ endpoints: endpoint, timeoutMs: 30_000 }), each), [ENDPOINT, each] as const));
+          page.evaluate(([endpoint, each]) => kit.runCase(new kit.Client({ endpoints: endpoint, timeoutMs: 30_000 }), each, kit.typed), [ENDPOINT, each] as const));
       }
     }
   });

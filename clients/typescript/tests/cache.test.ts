@@ -133,3 +133,46 @@ for (const closed of ["cache", "client"]) {
     await until(ended);
   });
 }
+
+test("onChange reports applied changes in order, and only the differences after a reset", async (t) => {
+  const kept = message("=kept");
+  const { kv, steps } = await feed(t, kept, message("=a =b =c", "t1"), message("=a -b -none =d", "t2"));
+  const calls: string[] = [];
+  const cache: Cache = await kv.cache("", {
+    async onChange(key, previous, current) {
+      const before = keys(cache);
+      await setTimeout(1);
+      assert.equal(keys(cache), before);
+      assert.equal(cache.get(key), current);
+      calls.push(`${key} ${previous ? (current ? "changed" : "removed") : "added"}`);
+    },
+  });
+
+  steps.push(message("=a", "", true), kept, message("=d =z", "t3"));
+  await until(() => cache.size > 0 && calls.includes("z added"));
+  assert.deepEqual(calls, ["a changed", "b removed", "d added", "a changed", "c removed", "d changed", "z added"]);
+});
+
+test("onChange may close the cache, even during a reset", async (t) => {
+  const { kv, ended } = await feed(t, message("=a =b", "t1"), message("=c", "t2", true));
+  const warn = t.mock.method(console, "warn", () => undefined);
+  const onChange = t.mock.fn(() => cache.close());
+  const cache: Cache = await kv.cache("", { onChange });
+
+  await until(ended);
+  assert.deepEqual([onChange.mock.callCount(), warn.mock.callCount()], [1, 0]);
+});
+
+test("a failing onChange is final, and is logged", async (t) => {
+  const { kv, steps, ended } = await feed(t, message("=a", "t1"));
+  await assert.rejects(kv.cache("", { *onChange() {} }), /onChange must be a plain or async function/);
+
+  const warn = t.mock.method(console, "warn", () => undefined);
+  const cause = new Error("broken");
+  const cache = await kv.cache("", { onChange: () => Promise.reject(cause) });
+  steps.push(message("=b", "t2"));
+
+  await until(ended);
+  assert.throws(() => cache.size, { reason: "CALLBACK_FAILED", metadata: { key: "b" }, cause });
+  assert.equal(warn.mock.callCount(), 1);
+});

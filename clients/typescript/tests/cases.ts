@@ -6,7 +6,10 @@ import type { FieldTest } from "../src/documents.js";
 import type { Entry } from "../src/entry.js";
 import type { KvError } from "../src/errors.js";
 import type { CreateIndexOptions } from "../src/queries.js";
+import type { StandardSchema } from "../src/schema.js";
+import type { Transaction } from "../src/transact.js";
 import type { Condition, Operation, OperationResult } from "../src/txn.js";
+import type { typed, TypedClient } from "../src/typed.js";
 
 export interface Case {
   name: string;
@@ -19,7 +22,7 @@ type Json = unknown;
 type Fields = Record<string, Json>;
 
 /** Runs the steps in order. Throws an Error that describes the failed step. */
-export async function runCase(client: BaseClient, { steps }: Case): Promise<void> {
+export async function runCase(client: BaseClient, { steps }: Case, view: typeof typed): Promise<void> {
   const kept = new Map<string, Json>();
   const random = crypto.getRandomValues(new Uint32Array(3));
   const prefix = "p" + Array.from(random, (part) => part.toString(16)).join("");
@@ -28,7 +31,7 @@ export async function runCase(client: BaseClient, { steps }: Case): Promise<void
     const at = `step ${number + 1}, ${shown(step)}`;
     let result: Json;
     try {
-      result = await perform(client, op, resolve(given, kept) as Fields);
+      result = await perform(client, op, resolve(given, kept) as Fields, view);
     } catch (thrown) {
       if (isKvError(thrown) && error?.["code"] === thrown.code && error["reason"] === thrown.reason && hasMetadata(thrown, error)) {
         continue;
@@ -51,7 +54,7 @@ function hasMetadata({ metadata }: KvError, expected: Fields): boolean {
   return ((expected["has_metadata"] ?? []) as string[]).every((name) => metadata[name]);
 }
 
-async function perform(client: BaseClient, op: string, given: Fields): Promise<Json> {
+async function perform(client: BaseClient, op: string, given: Fields, view: typeof typed): Promise<Json> {
   const { key, value, raw_base64, entries, keys, if_version, request_id, ttl, start, end, keys_only, page_size, per_shard, order_by, ignore_case, name, ...rest } = given as Fields & {
     key: string;
     name: string;
@@ -133,6 +136,18 @@ async function perform(client: BaseClient, op: string, given: Fields): Promise<J
     case "transact":
       await raiseTogether(client, key, given["callers"] as number, given["times"] as number);
       return {};
+    case "increment_if_unchanged":
+      await incrementIfUnchanged(client, key, given["callers"] as number, given["times"] as number);
+      return {};
+    case "misuse_transaction":
+      return misuseTransaction(client, given["mistake"] as string, key, given["other_key"] as string);
+    case "put_lossy":
+      return rejection("INVALID_JSON", () => client.put(key, { nested: [given["content"] === "nan" ? NaN : new ArrayBuffer(1)] }));
+    case "read_typed":
+      return readTyped(client, view(client, PERSON), key, given["through"] as string).catch((error: KvError) => {
+        if (error.reason !== "TYPE_MISMATCH" || !error.message.includes(key)) throw error;
+        return { mismatch: error.metadata["key"] };
+      });
     case "stats":
       return snakeCase(await client.stats());
     default:
@@ -232,6 +247,80 @@ async function raiseTogether(client: BaseClient, key: string, callers: number, t
     }
   };
   await Promise.all(Array.from({ length: callers }, call));
+}
+
+async function rejection(reason: string, call: () => unknown): Promise<{ rejected: boolean }> {
+  try {
+    await call();
+    return { rejected: false };
+  } catch (error) {
+    if (!isKvError(error) || error.reason !== reason) throw error;
+    return { rejected: true };
+  }
+}
+
+async function incrementIfUnchanged(client: BaseClient, key: string, callers: number, times: number): Promise<void> {
+  const work = async (entry: Entry | undefined): Promise<void> => {
+    // An attempt fails only if another worker's increment has succeeded, which bounds the attempts.
+    for (let attempts = 0, done = 0; done < times && attempts < callers * times; attempts++) {
+      const put = () => client.put(key, (entry?.json<number>() ?? 0) + 1, { ifUnchanged: entry });
+      done += (await rejection("VERSION_MISMATCH", put)).rejected ? 0 : 1;
+      entry = await client.get(key);
+    }
+  };
+
+  const entries = await Promise.all(Array.from({ length: callers }, () => client.get(key)));
+  await Promise.all(entries.map(work));
+}
+
+async function misuseTransaction(client: BaseClient, mistake: string, key: string, otherKey: string): Promise<Json> {
+  if (mistake === "deferred_body") {
+    const run = function* (t: Transaction) {
+      yield t.put(key, 1);
+    };
+    return rejection("INVALID_REQUEST", () => client.transact(run));
+  }
+
+  if (mistake === "pending_read") {
+    let task: Promise<unknown> | undefined;
+    const run = (t: Transaction): void => {
+      t.put(key, 1);
+      task = rejection("TRANSACTION_ENDED", async () => t.put(otherKey, (await t.get(otherKey))?.json() ?? 1));
+    };
+    return rejection("TRANSACTION_PENDING", () => client.transact(run)).finally(() => task);
+  }
+
+  const ended = await client.transact((t) => {
+    t.put(key, 1);
+    return t;
+  });
+  return rejection("TRANSACTION_ENDED", () => (mistake === "late_read" ? ended.get(otherKey) : ended.put(otherKey, 1)));
+}
+
+const PERSON: StandardSchema = {
+  "~standard": {
+    version: 1,
+    validate(value) {
+      const { name, age } = value as Fields;
+      return typeof name === "string" && Number.isInteger(age) ? { value } : { issues: [{ message: "not a person" }] };
+    },
+  },
+};
+
+async function readTyped(client: BaseClient, people: TypedClient<Json>, key: string, through: string): Promise<Json> {
+  switch (through) {
+    case "get":
+      return (await people.get(key))?.value;
+    case "query":
+      return (await all(people.query({ prefix: key })))[0]?.value;
+    case "transaction":
+      return (await client.transact((t) => people.in(t).get(key)))?.value;
+    case "watch":
+      for await (const change of people.watch({ keys: [key], state: true })) {
+        if (change.kind === "put") return change.entry.value;
+      }
+  }
+  throw new Error(`there is no typed read through ${through}`);
 }
 
 async function all<T>(entries: AsyncIterable<T>): Promise<T[]> {

@@ -1,4 +1,4 @@
-// Runs the examples unmodified against a running server (KVSTORE_ENDPOINTS).
+// Runs the examples unmodified against a real server.
 
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
@@ -10,7 +10,7 @@ import { promisify } from "node:util";
 
 import { Client } from "../src/node.js";
 import { deadUrl } from "./fake.js";
-import { server } from "./suite.js";
+import { testServer } from "./server.js";
 
 const PATIENCE_MS = 60_000;
 
@@ -46,7 +46,7 @@ const PRINTED = {
     "example/account/ada 40",
     "example/account/bob 60",
   ],
-  cache: ["at first: red", "keys after the delete: 0"],
+  cache: ["at first: red", "example/settings/color: red -> undefined", "keys after the delete: 0"],
 };
 
 for (const [name, lines] of Object.entries(PRINTED)) {
@@ -106,7 +106,7 @@ describe("a killed winner", { concurrency: true }, () => {
       await first.kill();
       await second.winsAfter(Date.now());
       await second.kill();
-      const kv = new Client({ endpoints: server("KVSTORE_ENDPOINTS").split(",") });
+      const kv = new Client({ endpoints: testServer.grpc });
       await kv.delete(key).finally(() => kv.close());
       for (const one of first.terms) {
         for (const other of second.terms) {

@@ -8,7 +8,7 @@ import { setTimeout } from "node:timers/promises";
 
 import { Client } from "../src/node.js";
 import { fake, hang } from "./fake.js";
-import { server } from "./suite.js";
+import { testServer } from "./server.js";
 
 /** Starts a relay. It freezes when `frozen` is set, or on data that contains `trigger`. */
 async function relayTo(t: TestContext, { hostname, port }: URL) {
@@ -39,7 +39,7 @@ async function relayTo(t: TestContext, { hostname, port }: URL) {
 }
 
 async function setUp(t: TestContext, transport: "grpc" | "grpc-web") {
-  const node = server(transport === "grpc" ? "KVSTORE_ENDPOINTS" : "KVSTORE_HTTP").split(",")[0] as string;
+  const node = transport === "grpc" ? testServer.grpc : testServer.http;
   const relay = await relayTo(t, new URL(node));
   const kv = new Client({ endpoints: [relay.url, node], transport, routing: false, timeoutMs: 10_000 });
   const direct = new Client({ endpoints: node, transport, routing: false, timeoutMs: 30_000 });
@@ -140,7 +140,7 @@ test("a cache that times out in mid-load leaves the endpoint", async () => {
       await hang(request, context);
     },
   });
-  using kv = new Client({ endpoints: [frozen.url, ...server("KVSTORE_ENDPOINTS").split(",")], routing: false });
+  using kv = new Client({ endpoints: [frozen.url, testServer.grpc], routing: false });
 
   await kv.cache(crypto.randomUUID(), { timeoutMs: 1_000 }).catch(() => undefined);
   await kv.cache(crypto.randomUUID());

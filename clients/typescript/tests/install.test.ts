@@ -1,5 +1,5 @@
 // Packs the package, installs it in an empty project, and imports it in every way that TypeScript and Node support.
-// Also installs it from a git URL. Needs a running server (KVSTORE_ENDPOINTS) and the npm registry.
+// Also installs it from a git URL. Needs the npm registry.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -11,7 +11,7 @@ import { fileURLToPath, pathToFileURL } from "node:url";
 import { promisify } from "node:util";
 
 import { fake } from "./fake.js";
-import { server } from "./suite.js";
+import { testServer } from "./server.js";
 
 const ROOT = fileURLToPath(new URL("../..", import.meta.url));
 /** Still supports `moduleResolution: node`, which many projects use. */
@@ -36,7 +36,7 @@ async function run(program: string, ...given: string[]): Promise<string> {
   await using proxy = await fake({}, "grpc-web");
   const { url } = proxy;
   const proxies = program === process.execPath ? { http_proxy: url, HTTP_PROXY: url, https_proxy: url, HTTPS_PROXY: url } : {};
-  const env = { ...process.env, KVSTORE_ENDPOINTS: server("KVSTORE_ENDPOINTS"), ...proxies };
+  const env = { ...process.env, ...proxies };
   try {
     const { stdout } = await promisify(execFile)(program, given, { cwd: project, env });
     assert.equal(proxy.connections(), 0);
@@ -72,7 +72,7 @@ for (const [resolution, file, ...options] of [
   ["bundler", "use.ts", "--module", "esnext"],
 ] as const) {
   test(`${file} compiles with moduleResolution ${resolution}`, async () => {
-    await writeFile(join(project, file), USE);
+    await writeFile(join(project, file), `${USE}\nexport { startTestServer } from "@kvstore/client/testing";`);
     const compiler = join(project, "node_modules/typescript/bin/tsc");
     await run(process.execPath, compiler, file, "--noEmit", "--strict", "--target", "es2022", "--moduleResolution", resolution, ...options);
   });
@@ -81,7 +81,7 @@ for (const [resolution, file, ...options] of [
 test("the first example of the README runs", async () => {
   const example = /```ts\n(.*?)```/s.exec(await readFile(join(ROOT, "README.md"), "utf8"))?.[1];
   assert.ok(example);
-  await writeFile(join(project, "first.mts"), example.replace(/\["http:.*?"\]/, `"${server("KVSTORE_ENDPOINTS")}"`));
+  await writeFile(join(project, "first.mts"), example.replace(/\["http:.*?"\]/, `"${testServer.grpc}"`));
   const compiler = join(project, "node_modules/typescript/bin/tsc");
   await run(process.execPath, compiler, "first.mts", "--strict", "--target", "es2022", "--module", "nodenext", "--types", "node", "--typeRoots", join(ROOT, "node_modules/@types"));
   assert.match(await run(process.execPath, "first.mjs"), /^Ada \{"name":"Ada"\} \d+n 3600\nuser\/1 \{ name: 'Ada' \}\n/);

@@ -11,7 +11,7 @@ import { EventKind } from "../gen/kvstore/v1/kv_pb.js";
 import { SYSTEM_CLOCK } from "../src/calls.js";
 import { Client, type Lease } from "../src/node.js";
 import { fake, hang, refusal, TestClient, type Handlers } from "./fake.js";
-import { server } from "./suite.js";
+import { testServer } from "./server.js";
 
 const HELD = refusal(Code.Aborted, "VERSION_MISMATCH");
 const open = (...endpoints: string[]): TestClient => new TestClient({ endpoints }, { ...SYSTEM_CLOCK, random: () => 0 });
@@ -206,7 +206,7 @@ describe("on a scripted server", { timeout: 60_000 }, () => {
 
 describe("on a running server", { timeout: 60_000 }, () => {
   test("contenders exclude each other", async () => {
-    using kv = new Client({ endpoints: server("KVSTORE_ENDPOINTS"), timeoutMs: 30_000 });
+    using kv = new Client({ endpoints: testServer.grpc, timeoutMs: 30_000 });
     const name = crypto.randomUUID();
     let latest = 0n;
     const contend = async (): Promise<void> => {
@@ -223,7 +223,7 @@ describe("on a running server", { timeout: 60_000 }, () => {
   });
 
   test("a revoked leader is fenced and replaced", async () => {
-    using kv = new Client({ endpoints: server("KVSTORE_ENDPOINTS"), timeoutMs: 30_000 });
+    using kv = new Client({ endpoints: testServer.grpc, timeoutMs: 30_000 });
     const election = kv.election(crypto.randomUUID());
     const first = await election.campaign("n1", { ttl: 600 }); // No regular renewal is due during the test.
     const [second] = await Promise.all([election.campaign("n2"), kv.revokeLease(first.lease.id), loss(first.lease)]);

@@ -367,6 +367,7 @@ for (const transport of ["grpc", "grpc-web"] as const) {
     const ids: (string | undefined)[] = [];
     const good = puts(5n);
     await using first = await fake({ put: (request) => cut(request.requestId) }, transport);
+    // biome-ignore lint/correctness/noUnusedVariables: the handler above uses it.
     const cut = (id: string | undefined): never => {
       ids.push(id);
       first.crash();

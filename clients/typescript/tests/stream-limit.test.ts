@@ -1,28 +1,22 @@
 // Tests a client with more streams than a node allows on one connection.
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
-import { once } from "node:events";
 import net from "node:net";
 import { test, type TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { fileURLToPath } from "node:url";
 
 import { createGrpcTransport } from "@connectrpc/connect-node";
 
 import { Connection } from "../src/connection.js";
 import { Client, type Change } from "../src/node.js";
 import { ConnectionPool } from "../src/pool.js";
-
-const WITH_NODE = fileURLToPath(new URL("../../../../scripts/with-node", import.meta.url));
+import { startTestServer } from "../src/testing.js";
 
 /** Starts a node that allows `limit` streams per connection, and returns its gRPC endpoint. */
 async function limitedNode(t: TestContext, limit: number): Promise<string> {
-  const command = ["--set", `kvstore.http2.max-concurrent-streams=${limit}`, "sh", "-c", "echo $KVSTORE_ENDPOINTS; cat"];
-  const node = spawn(WITH_NODE, command, { stdio: ["pipe", "pipe", "inherit"] });
-  t.after(() => void node.stdin.end());
-  const [line] = (await once(node.stdout, "data")) as [Buffer];
-  return line.toString().trim();
+  const server = await startTestServer({ settings: { "kvstore.http2.max-concurrent-streams": limit } });
+  t.after(() => server.stop());
+  return server.grpc;
 }
 
 /**

@@ -1,4 +1,4 @@
-// Finds the conformance suite, and the server against which it runs.
+// Finds the conformance suite.
 
 import { readdirSync, readFileSync } from "node:fs";
 
@@ -17,13 +17,4 @@ export function suite(): [file: string, cases: Case[]][] {
     const cases = JSON.parse(readFileSync(new URL(name, FOLDER), "utf8")) as Case[];
     return [name, cases.filter(({ clients }) => clients === undefined || clients.includes("typescript"))];
   });
-}
-
-/** The value of an environment variable that names the running server. */
-export function server(name: "KVSTORE_ENDPOINTS" | "KVSTORE_HTTP"): string {
-  const value = process.env[name];
-  if (!value) {
-    throw new Error(`${name} is not set; it names the running server, such as http://127.0.0.1:${name === "KVSTORE_HTTP" ? 8080 : 9090}`);
-  }
-  return value;
 }

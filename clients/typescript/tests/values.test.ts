@@ -10,7 +10,7 @@ import { Code } from "@connectrpc/connect";
 import type { Item, RangeRequest } from "../gen/kvstore/v1/kv_pb.js";
 import { bounded } from "../src/channels.js";
 import { Entry } from "../src/entry.js";
-import { Client, KvError } from "../src/node.js";
+import { Client, type KvError } from "../src/node.js";
 import { fake, freezeTimers, hang, refusal, TestClient, TestClock, watchTimers, type Handlers } from "./fake.js";
 
 const item = (key: string, value = "1") => ({ key, version: 1n, content: { case: "value", value } as const });
@@ -155,7 +155,7 @@ test("a value that JSON would lose is refused, with the path to it", async () =>
     [{ f: () => 1 }, "value.f is a function, which JSON cannot express"],
     [{ s: Symbol("s") }, "value.s is a symbol, which JSON cannot express"],
     [{ at: new Date(NaN) }, "value.at is an invalid date, which JSON cannot express"],
-    [{ tags: new Set(["a"]) }, "value.tags is a Set, which JSON cannot express"],
+    [{ tags: new Set(["a"]) }, "value.tags is a Set, which JSON cannot express; convert it to plain data, or give it a toJSON method"],
     [Promise.resolve(1), "value is a Promise, which JSON cannot express"],
     [{ again, list: [again, { n: 1n }] }, "value.list[1].n is a bigint, which JSON cannot express", "TypeError"],
     [cycle, "value.list[1].back is an object that contains itself, which JSON cannot express", "TypeError"],

@@ -1,4 +1,4 @@
-// Tests watches on a running server (KVSTORE_ENDPOINTS, KVSTORE_HTTP) while connections drop.
+// Tests watches on a real server while connections drop.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -6,7 +6,7 @@ import net, { type AddressInfo, type Socket } from "node:net";
 import { test } from "node:test";
 
 import { Client, type Change } from "../src/node.js";
-import { server } from "./suite.js";
+import { testServer } from "./server.js";
 
 /** Proxies connections to `url`, and drops them on demand. */
 async function relay(url: string): Promise<{ url: string; cut(): void; close(): void }> {
@@ -30,12 +30,11 @@ async function relay(url: string): Promise<{ url: string; cut(): void; close(): 
   return { url: `http://127.0.0.1:${(listener.address() as AddressInfo).port}`, cut, close };
 }
 
-for (const [transport, variable] of [
-  ["grpc", "KVSTORE_ENDPOINTS"],
-  ["grpc-web", "KVSTORE_HTTP"],
+for (const [transport, url] of [
+  ["grpc", testServer.grpc],
+  ["grpc-web", testServer.http],
 ] as const) {
   test(`${transport}: a watch on a node survives a cut`, { timeout: 60_000 }, async (t) => {
-    const url = server(variable).split(",")[0] as string;
     const way = await relay(url);
     const writer = new Client({ endpoints: url, transport });
     const watcher = new Client({ endpoints: way.url, transport });

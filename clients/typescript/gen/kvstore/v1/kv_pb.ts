@@ -3628,8 +3628,8 @@ export const EventKindSchema: GenEnum<EventKind> = /*@__PURE__*/
  *
  * Single-key reads and writes are linearizable by default. Txn and BatchPut are atomic. BatchGet,
  * Range and Scan read a consistent snapshot of each shard; with CONSISTENCY_SNAPSHOT they read one
- * snapshot across all shards. A cluster has a single shard until it has more nodes than its
- * replication factor.
+ * snapshot across all shards. A cluster starts with one shard. It splits on request, or once it has
+ * more nodes than its replication factor and its size or load calls for more shards.
  *
  * If a write fails with DEADLINE_EXCEEDED and reason OUTCOME_UNKNOWN, or with a transport error, it
  * may or may not have been applied. Retry it with the same `request_id`, which ensures that it is

@@ -1,0 +1,133 @@
+// Views of a client and of a transaction that validate every value with a schema.
+
+import { pairsOf } from "./arguments.js";
+import { DECODE, type Cache, type CacheOptions } from "./cache.js";
+import type { BaseClient, BatchPutOptions, Entries, GetOptions, PutOptions, RangeOptions, ReadOptions, ScanOptions } from "./client.js";
+import type { Entry } from "./entry.js";
+import { invalid } from "./errors.js";
+import { checkOptions, SCHEMAS } from "./options.js";
+import type { DocumentQueryOptions, QueryPage, QueryPageOptions } from "./queries.js";
+import { decode, encode, type StandardSchema, type TypedEntry } from "./schema.js";
+import type { ExpiryOptions, Transaction } from "./transact.js";
+import type { FilteredChange, FilteredWatchOptions, PutChange } from "./watch.js";
+
+/** An event from a typed watch. */
+export type TypedChange<T> = Exclude<FilteredChange, PutChange> | (PutChange & { readonly entry: TypedEntry<T> });
+
+export interface TypedQueryPage<T> extends QueryPage {
+  readonly entries: TypedEntry<T>[];
+}
+
+/** The typed reads and writes of one transaction. */
+export interface TypedTransaction<Output, Input = Output> {
+  get(key: string): Promise<TypedEntry<Output> | undefined>;
+  /** Stores a valid value on commit. The result must be awaited if the schema is asynchronous. */
+  put(key: string, value: Input, options?: ExpiryOptions): Promise<void>;
+}
+
+type WithValues<Options> = Omit<Options, "keysOnly">;
+
+/** Returns a view of the client that validates values with a Standard Schema, such as a Zod or Valibot schema. */
+export function typed<Input, Output>(client: BaseClient, schema: StandardSchema<Input, Output>): TypedClient<Output, Input> {
+  if (schema?.["~standard"]?.version !== 1) {
+    throw invalid("INVALID_OPTION", "typed: the schema must implement Standard Schema version 1, as those of Zod 4 and Valibot 1 do");
+  }
+  return new TypedClient(client, schema);
+}
+
+/**
+ * The methods work like those of the client. A value that fails the schema throws a `KvError` with the reason
+ * TYPE_MISMATCH. Writes store the given value instead of the schema's output, because each read applies the schema.
+ */
+export class TypedClient<Output, Input = Output> {
+  readonly #client: BaseClient;
+  readonly #schema: StandardSchema<Input, Output>;
+
+  /** @internal */
+  constructor(client: BaseClient, schema: StandardSchema<Input, Output>) {
+    this.#client = client;
+    this.#schema = schema;
+  }
+
+  /** Validates an entry from an untyped call, such as `txn`. */
+  decode(entry: Entry): Promise<TypedEntry<Output>> {
+    return decode(this.#schema, entry);
+  }
+
+  async put(key: string, value: Input, options?: PutOptions): Promise<bigint> {
+    return this.#client.putText(key, await encode(this.#schema, key, value), options);
+  }
+
+  async batchPut(entries: Entries<Input>, options?: BatchPutOptions): Promise<number> {
+    const texts = pairsOf(entries).map(async ([key, value]) => [key, await encode(this.#schema, key, value)] as const);
+    return this.#client.batchPutText(new Map(await Promise.all(texts)), options);
+  }
+
+  async get(key: string, options?: GetOptions): Promise<TypedEntry<Output> | undefined> {
+    const entry = await this.#client.get(key, options);
+    return entry && this.decode(entry);
+  }
+
+  async batchGet(keys: Iterable<string>, options?: ReadOptions): Promise<TypedEntry<Output>[]> {
+    return this.#decodeAll(await this.#client.batchGet(keys, options));
+  }
+
+  range(options?: WithValues<RangeOptions>): AsyncGenerator<TypedEntry<Output>, void, undefined> {
+    return this.#decodeEach(this.#client.range(options));
+  }
+
+  scan(options?: WithValues<ScanOptions>): AsyncGenerator<TypedEntry<Output>, void, undefined> {
+    return this.#decodeEach(this.#client.scan(options));
+  }
+
+  query(options?: WithValues<DocumentQueryOptions>): AsyncGenerator<TypedEntry<Output>, void, undefined> {
+    return this.#decodeEach(this.#client.query(options));
+  }
+
+  async queryPage(options?: WithValues<QueryPageOptions>): Promise<TypedQueryPage<Output>> {
+    const page = await this.#client.queryPage(options);
+    return { ...page, entries: await this.#decodeAll(page.entries) };
+  }
+
+  async *watch(options: WithValues<FilteredWatchOptions> = {}): AsyncGenerator<TypedChange<Output>, void, undefined> {
+    for await (const change of this.#client.watch(options)) {
+      yield change.kind === "put" ? { ...change, entry: await this.decode(change.entry) } : change;
+    }
+  }
+
+  /** Validates each value as it arrives, so a mismatch is a final error. Readers share values, so do not modify them. */
+  async cache(prefix: string, options: CacheOptions<TypedEntry<Output>> = {}): Promise<Cache<TypedEntry<Output>>> {
+    checkOptions("cache", options, SCHEMAS.cache);
+    const decoding: CacheOptions = Object.create(options, { [DECODE]: { value: this.decode.bind(this) } });
+    return (await this.#client.cache(prefix, decoding)) as Cache<TypedEntry<Output>>;
+  }
+
+  /** Applies the schema within `transact`, as in `users.in(t).get(key)`. One transaction can use several schemas. */
+  in(transaction: Transaction): TypedTransaction<Output, Input> {
+    const read = async (key: string, extra: unknown): Promise<TypedEntry<Output> | undefined> => {
+      const entry = await transaction.untrackedGet(key, extra);
+      return entry && this.decode(entry);
+    };
+
+    return {
+      get: (key: string, extra?: unknown) => transaction.track("get", key, read(key, extra)),
+
+      // Not async, so that an invalid value fails the function even if the result is not awaited.
+      put: (key, value, options) => {
+        const text = encode(this.#schema, key, value);
+        const write = (valid: string): void => transaction.putText(key, valid, options);
+        return typeof text === "string" ? Promise.resolve(write(text)) : transaction.track("put", key, text.then(write));
+      },
+    };
+  }
+
+  #decodeAll(entries: Entry[]): Promise<TypedEntry<Output>[]> {
+    return Promise.all(entries.map((entry) => this.decode(entry)));
+  }
+
+  async *#decodeEach(entries: AsyncIterable<Entry>): AsyncGenerator<TypedEntry<Output>, void, undefined> {
+    for await (const entry of entries) {
+      yield await this.decode(entry);
+    }
+  }
+}
