@@ -84,7 +84,7 @@ const { metafile, outputFiles } = await build({
   format: "esm",
   target: "es2022",
   minify: true,
-  lineLimit: 500,
+  lineLimit: 2_000, // Each line break adds about three compressed bytes to the first load.
   legalComments: "none",
   charset: "utf8",
   metafile: true,

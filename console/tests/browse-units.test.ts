@@ -187,12 +187,33 @@ test("the syntax of other query languages is rejected", () => {
 
 test("a value's type follows the field's samples", () => {
   const fields = suggestFields(['{"zip":"10115","a":{"b c":1},"tags":[1,2]}']);
-  assert.deepEqual([...fields.keys()], ["zip", 'a."b c"', "tags.0"]);
-  assert.equal(inferType("42", fields.get("zip")), "string");
+  assert.deepEqual([...fields.keys()], ["zip", 'a."b c"', "tags"]);
+  assert.equal(inferType("42", fields.get("zip")?.values), "string");
   const operands = ["42", '"42"', "007", "New York", "true"].map((text) =>
     operandOf(text, inferType(text)),
   );
   assert.deepEqual(operands, ["42", '"42"', '"007"', '"New York"', "true"]);
+});
+
+test("arrays are suggested with samples of all their elements", () => {
+  const fields = suggestFields([
+    '{"tags":["a","b"],"none":[],"grid":[[1, 2],[3]],"items":[{"sizes":[7]}],"map":{"0":1}}',
+    '{"tags":null}',
+    "[true]",
+  ]);
+
+  assert.deepEqual(
+    Array.from(fields, ([name, { elements }]) => [name, elements && [...elements]]),
+    [
+      ["tags", ['"a"', '"b"']],
+      ["none", []],
+      ["grid", ["[1,2]", "[3]"]],
+      ["items", ['{"sizes":[7]}']],
+      ["items.0.sizes", ["7"]],
+      ["map.0", undefined],
+      [".", ["true"]],
+    ],
+  );
 });
 
 test("filters accept .5 and combining marks, and offer a literal as a string", () => {

@@ -347,6 +347,64 @@ test("live mode keeps a sorted page in order", async () => {
   });
 });
 
+test("array fields are suggested whole, and tested with contains", async () => {
+  await kv.put("arrays/a", {
+    n: 1,
+    tags: ["1", "2"],
+    grid: [[1], [2]],
+    items: [{ id: 1 }, { id: 2 }],
+  });
+  await kv.put("arrays/b", { n: 2, tags: [], grid: [[1]], items: [{ id: 1 }] });
+
+  await cluster.visit("#/keys?prefix=arrays/", async (page) => {
+    for (const [field, value] of Object.entries({ tags: "2", grid: "[2]", items: '{"id":2}' })) {
+      await button(page, "Filter by field").click();
+      await button(page, field).click();
+      await page.keyboard.type(`${value}\n`);
+      await shows(page, named("a"));
+      await page.getByText("1 matching document").waitFor();
+      await page.getByRole("button", { name: `Remove ${field} contains` }).click();
+      await shows(page, named("a", "b"));
+    }
+
+    await button(page, "Filter by field").click();
+    await button(page, "tags").click();
+    await button(page, "items.0.id").click();
+    await page.getByText("tests one position").waitFor();
+    assert.equal(await page.getByLabel("Operator").inputValue(), "=");
+    await page.getByLabel("Field", { exact: true }).fill("tags=2");
+    await page.getByText("This field is an array").waitFor();
+    await button(page, "Cancel").click();
+
+    await button(page, "Options").click();
+    await page.locator("datalist option[value=n]").waitFor({ state: "attached" });
+    assert.equal(await page.locator("datalist option[value^=tags]").count(), 0);
+    await page.keyboard.press("Escape");
+
+    await button(page, "Columns").click();
+    await page.getByRole("checkbox", { name: "tags", exact: true }).check();
+    await page.getByRole("cell", { name: /^\[\s*"1"\s*,\s*"2"/ }).waitFor();
+  });
+});
+
+test("a search with several pages shows the total of its matches", async () => {
+  await kv.batchPut(new Map(ORDERS.map(({ name, ...order }) => [`counted/${name}`, order])));
+  await kv.put("counted/old", { tags: ["old"] });
+
+  await cluster.visit("#/keys?prefix=counted/&where=tags contains new", async (page) => {
+    await page.getByText("250 matches in total").waitFor();
+    await button(page, "Live").click();
+    await kv.delete("counted/1249");
+    await page.getByText("249 matches in total").waitFor();
+    await kv.delete("counted/1248");
+    await page.getByText("248 matches in total").waitFor();
+
+    await page.goto(`${cluster.url}#/keys?prefix=counted/&search=0&match=contains`);
+    const total = ORDERS.filter(({ name }) => name.includes("0")).length;
+    await page.getByText(`${total} matches in total`).waitFor();
+  });
+});
+
 test("membership tests filter the table, the export and the deletion", async () => {
   await kv.batchPut(new Map(ORDERS.map(({ name, ...order }) => [`copies/${name}`, order])));
   const gifts = ORDERS.filter(({ tags }) => tags.includes("gift"));

@@ -1,12 +1,13 @@
-// The number of keys in a folder, including its subfolders.
+// The number of keys in a folder, including its subfolders, and the number of a search's matches.
 
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 
 import type { Session } from "../session.js";
 import { count } from "../text.js";
 import { Button } from "../ui/index.js";
 import type { Folders } from "./folders.js";
-import { type Progress, useRead } from "./paged.js";
+import type { Query } from "./listing.js";
+import { type PagedRead, type Progress, useRead } from "./paged.js";
 
 export interface FolderProps {
   readonly folders: Folders;
@@ -42,14 +43,26 @@ export function FolderCount({ folders, session, prefix }: FolderProps) {
 }
 
 export function Total({ folders, session, prefix }: FolderProps) {
-  const read = useRead(session.canRead(prefix) ? folders.count(prefix) : undefined);
+  const read = session.canRead(prefix) ? folders.count(prefix) : undefined;
+  return <Count read={read} singular="key" plural="keys" />;
+}
+
+export function MatchTotal({ folders, query }: { folders: Folders; query: Query }) {
+  // Turning the page keeps the count.
+  const id = JSON.stringify({ ...query, cursor: "", reverse: false });
+  const read = useMemo(() => folders.matches(query), [folders, id]);
+  return <Count read={read} singular="match in total" plural="matches in total" />;
+}
+
+function Count(props: { read: PagedRead<number> | undefined; singular: string; plural: string }) {
+  const read = useRead(props.read);
   if (!read?.shown) {
     return null;
   }
   return (
     <>
       <span class="muted">
-        {formatted(read.shown)} {read.shown.value === 1 ? "key" : "keys"}
+        {formatted(read.shown)} {read.shown.value === 1 ? props.singular : props.plural}
       </span>
       {read.shown.token && (
         <Button small onClick={() => read.allow(read.busy ? 0 : Number.POSITIVE_INFINITY)}>

@@ -1,6 +1,6 @@
 // Field paths in the syntax of the CLI, and text-level access to the fields of a document.
 
-import { elements, extract as extractPointer, members, tokens } from "../json.js";
+import { compacted, elements, extract as extractPointer, members, tokens } from "../json.js";
 
 /** Member names and array indexes. The empty path is the whole document. */
 export type Path = readonly string[];
@@ -43,7 +43,7 @@ export function parsePath(text: string): Path | undefined {
   return valid ? names.map(unquoted) : undefined;
 }
 
-export const PATH_HELP = 'Enter a field such as age, address.city, tags.0 or "first name".';
+export const PATH_HELP = 'Enter a field such as age, address.city or "first name".';
 
 export function formatPath(path: Path): string {
   const names = path.map((name) => (BARE.test(name) && name !== "$" ? name : JSON.stringify(name)));
@@ -54,44 +54,69 @@ export function pointerOf(path: Path): string {
   return path.map((name) => `/${name.replaceAll("~", "~0").replaceAll("/", "~1")}`).join("");
 }
 
-/** Yields the name or index, and the text, of each direct child of an object or array. */
-function* children(text: string): Generator<[string, string]> {
-  yield* members(text);
-  let index = 0;
-  for (const element of elements(text)) {
-    yield [String(index++), element];
-  }
-}
-
 /** Returns the stored text of a field. Of duplicate members, the last counts, as on the server. */
 export function extract(text: string, path: Path): string | undefined {
   return extractPointer(text, pointerOf(path));
 }
 
-/** Sample values as JSON text, by dotted path. */
-export type Suggestions = ReadonlyMap<string, ReadonlySet<string>>;
+/** Samples of one field, as JSON text. */
+export interface FieldSamples {
+  readonly values: Set<string>;
+  /** Present if the field is an array in any document. */
+  elements?: Set<string>;
+}
+
+/** Samples by dotted path. */
+export type Suggestions = ReadonlyMap<string, FieldSamples>;
 
 const SAMPLE = { fields: 100, values: 20, depth: 4, characters: 20_000 };
 
-/** Collects the scalar fields of these documents. Only an array's first element is included. */
+function addSample(samples: Set<string>, text: string): void {
+  // The last value of a truncated document may be incomplete.
+  if (samples.size < SAMPLE.values && isJson(text)) {
+    samples.add(compacted(text));
+  }
+}
+
+/**
+ * Collects the scalar and array fields of these documents. An element is not a field, but the
+ * members of an array's first object are, because no path selects a member of every element.
+ */
 export function suggestFields(documents: readonly string[]): Suggestions {
-  const fields = new Map<string, Set<string>>();
-  const visit = (text: string, path: Path): void => {
-    if (/^[[{]/.test(text)) {
-      for (const [name, child] of path.length < SAMPLE.depth ? children(text) : []) {
-        visit(child, [...path, name]);
-        if (text.startsWith("[")) {
-          break;
-        }
-      }
-    } else if (path.length > 0) {
-      const field = formatPath(path);
-      const values = fields.get(field) ?? new Set();
-      if (values.size < SAMPLE.values && (values.size > 0 || fields.size < SAMPLE.fields)) {
-        fields.set(field, values.add(text));
-      }
+  const fields = new Map<string, FieldSamples>();
+
+  const visitMembers = (text: string, path: Path): void => {
+    for (const [name, child] of path.length < SAMPLE.depth ? members(text) : []) {
+      visit(child, [...path, name]);
     }
   };
+
+  const visit = (text: string, path: Path): void => {
+    if (text.startsWith("{")) {
+      visitMembers(text, path);
+      return;
+    }
+
+    const name = formatPath(path);
+    const array = text.startsWith("[");
+    if ((path.length === 0 && !array) || (fields.size >= SAMPLE.fields && !fields.has(name))) {
+      return;
+    }
+
+    const samples: FieldSamples = fields.get(name) ?? { values: new Set() };
+    fields.set(name, samples);
+    addSample(samples.values, text);
+
+    if (array) {
+      const all = [...elements(text)];
+      samples.elements ??= new Set();
+      for (const element of all) {
+        addSample(samples.elements, element);
+      }
+      visitMembers(all[0] ?? "", [...path, "0"]);
+    }
+  };
+
   for (const text of documents) {
     // A cut inside a string could turn the string's contents into tokens, so cut between tokens.
     let start = "";

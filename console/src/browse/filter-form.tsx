@@ -41,7 +41,7 @@ const TYPES = [
 ] as const;
 
 const VALUE_HINTS: Partial<Record<Operator, string>> = {
-  contains: "An element of the array, not a substring.",
+  contains: "A whole element of the array, not a part of one.",
   in: 'A JSON array, such as ["open", "paid"].',
 };
 
@@ -55,10 +55,18 @@ export function TestText({ test }: { test: Test }) {
   );
 }
 
-/** Returns the array fields, each with the samples of its first element. */
-function arraysOf(fields: Suggestions): Suggestions {
-  const elements = [...fields].filter(([name]) => name.endsWith(".0"));
-  return new Map(elements.map(([name, samples]) => [name.slice(0, -".0".length), samples]));
+/** Explains a test of an array that would match fewer documents than the user probably expects. */
+function arrayHint(fields: Suggestions, { path, operator, operand }: Test): string | undefined {
+  const samples = fields.get(formatPath(path));
+  const inArray = path.some((_, end) => fields.get(formatPath(path.slice(0, end)))?.elements);
+  if (inArray) {
+    return "A path into an array, such as items.0, tests one position. To test all elements, use the array itself with “contains”.";
+  }
+
+  const testsWhole = operator !== "contains" && !isUnary(operator);
+  return samples?.elements && testsWhole && (operator === "in" || !isArray(operand))
+    ? "This field is an array. To test its elements, use “contains”."
+    : undefined;
 }
 
 /** Returns what a user would type for a JSON value. */
@@ -93,9 +101,9 @@ interface FormProps extends SampleProps {
 
 export function FilterForm(props: FormProps) {
   const { initial, onApply, onClose } = props;
-  const scalars = useSuggestions(props);
+  const fields = useSuggestions(props);
   const [field, setField] = useState(initial ? formatPath(initial.path) : "");
-  const [operator, setOperator] = useState(initial?.operator ?? "=");
+  const [chosenOperator, setOperator] = useState(initial?.operator);
   const [input, setInput] = useState(inputOf(initial?.operand ?? ""));
   const [chosenType, setType] = useState(
     initial?.operand && initial.operator !== "in" ? typeOf(initial.operand) : undefined,
@@ -105,20 +113,27 @@ export function FilterForm(props: FormProps) {
   const valueInput = useRef<HTMLInputElement>(null);
   const id = useId();
 
-  const suggestions = operator === "contains" ? arraysOf(scalars) : scalars;
+  const names = [...fields.keys()].filter(
+    (name) => chosenOperator !== "contains" || fields.get(name)?.elements,
+  );
   const operators = (Object.keys(OPERATORS) as Operator[]).filter(
     (other) => props.folders.source.indexes || !isMembership(other),
   );
-  const list = operator === "in";
   const path = parsePath(field.trim());
-  const samples = path && suggestions.get(formatPath(path));
+  const known = path && fields.get(formatPath(path));
+  const operator =
+    chosenOperator ?? (known?.elements && operators.includes("contains") ? "contains" : "=");
+  const list = operator === "in";
+  const samples = operator === "contains" ? known?.elements : known?.values;
   const type = chosenType ?? inferType(input || ([...(samples ?? [])][0] ?? ""), samples);
   const unary = isUnary(operator);
   const problem = unary ? undefined : valueProblem(operator, input, type);
   const operand = unary ? "" : (operandOf(input, list ? "json" : type) ?? "");
   // A whole test, such as `age>=18`, may also be typed in place of the field.
   const test = path && !problem ? { path, operator, operand } : parseTest(field.trim());
-  const offered = [...suggestions.keys()].filter(
+  const draft = test ?? (path && { path, operator, operand });
+  const hint = draft && operators.includes("contains") && arrayHint(fields, draft);
+  const offered = names.filter(
     (name) => samples || name.toLowerCase().includes(field.trim().toLowerCase()),
   );
   const plain = { autocomplete: "off", autocapitalize: "off", spellcheck: false } as const;
@@ -180,8 +195,9 @@ export function FilterForm(props: FormProps) {
           </>
         )}
       </div>
+      {hint && <small role="status">{hint}</small>}
       <datalist id={`${id}-fields`}>
-        {Array.from(suggestions.keys(), (name) => (
+        {names.map((name) => (
           <option key={name} value={name} />
         ))}
       </datalist>
@@ -200,6 +216,9 @@ export function FilterForm(props: FormProps) {
               onClick={() => {
                 setField(name);
                 setType(undefined);
+                if (fields.get(name)?.elements && !unary) {
+                  setOperator(undefined);
+                }
                 valueInput.current?.focus();
               }}
             >

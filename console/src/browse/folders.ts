@@ -3,6 +3,8 @@
 import { kvService } from "../api.js";
 import { requestTests } from "./filter.js";
 import { compareKeys, folderOf } from "./keys.js";
+import type { Query } from "./listing.js";
+import { countMatches } from "./matches.js";
 import { PagedRead, Queue } from "./paged.js";
 import { type Source, TIMEOUT_MS } from "./source.js";
 
@@ -21,6 +23,7 @@ export class Folders {
   readonly #levelQueue = new Queue();
   readonly #countQueue = new Queue();
   readonly #stale = new Set<PagedRead<string[]> | PagedRead<number>>();
+  #matches: PagedRead<number> | undefined;
 
   constructor(
     readonly source: Source,
@@ -60,7 +63,14 @@ export class Folders {
     return this.source.queries ? cached(this.#counts, prefix, create) : undefined;
   }
 
+  /** Starts a count of a search's matches, which is refreshed in place of the previous search's. */
+  matches(query: Query): PagedRead<number> | undefined {
+    this.#matches = this.source.queries ? countMatches(this.source, query) : undefined;
+    return this.#matches;
+  }
+
   refresh(): void {
+    this.#matches?.refresh();
     for (const read of [...this.#levels.values(), ...this.#counts.values()]) {
       read.refresh();
     }
@@ -77,6 +87,9 @@ export class Folders {
 
   /** Schedules a refresh of the reads that a change to this key may have outdated. */
   invalidate(key: string, removed: boolean): void {
+    if (this.#matches && !this.#matches.shown?.token) {
+      this.#schedule(this.#matches);
+    }
     for (const [prefix, count] of this.#counts) {
       // A lower bound such as "1,000,000+" is too expensive to follow.
       if (key.startsWith(prefix) && !count.shown?.token) {

@@ -24,7 +24,8 @@ export function QueryOptions(props: ControlProps & SampleProps) {
 
 function SortChoice(props: ControlProps & SampleProps) {
   const { params, change } = props;
-  const suggestions = useSuggestions(props);
+  // All arrays sort as equal.
+  const sortable = [...useSuggestions(props)].filter(([, { elements }]) => !elements);
   const [text, setText] = useState("");
   const [problem, setProblem] = useState("");
   const id = useId();
@@ -59,7 +60,7 @@ function SortChoice(props: ControlProps & SampleProps) {
         />
       </Field>
       <datalist id={id}>
-        {Array.from(suggestions.keys(), (name) => (
+        {sortable.map(([name]) => (
           <option key={name} value={name} />
         ))}
       </datalist>

@@ -207,6 +207,7 @@ function Browser({ route, session, version }: PageProps & { version: number }) {
           {searchable && !invalid && !unsortable && (
             <Results
               {...shared}
+              query={query}
               reader={reader}
               alwaysFlat={alwaysFlat || !session.canRead(prefix)}
               sortable={sortable}

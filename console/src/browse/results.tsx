@@ -5,15 +5,24 @@ import { useEffect } from "preact/hooks";
 
 import { count, several } from "../text.js";
 import { Button, Empty, Loading } from "../ui/index.js";
+import { MatchTotal } from "./counts.js";
 import { formatTest, parseTest, withOtherType } from "./filter.js";
 import { TestText } from "./filter-form.js";
+import type { Folders } from "./folders.js";
+import type { Query } from "./listing.js";
 import { memory, rememberPredecessor } from "./memory.js";
 import { type ControlProps, FIRST_PAGE, isSearch, type Params } from "./params.js";
 import { PlanSummary } from "./plan.js";
 import { columnsOf, DocumentTable } from "./table.js";
 import type { ReaderView } from "./use-reader.js";
 
-type ResultsProps = ControlProps & { reader: ReaderView; alwaysFlat: boolean; sortable: boolean };
+type ResultsProps = ControlProps & {
+  folders: Folders;
+  query: Query;
+  reader: ReaderView;
+  alwaysFlat: boolean;
+  sortable: boolean;
+};
 
 export function Results(props: ResultsProps) {
   const { params, change, reader, sortable } = props;
@@ -51,6 +60,7 @@ export function Results(props: ResultsProps) {
     <div class="card">
       <div class="browse-bar row">
         <span role="status">{summary(props)}</span>
+        {isSearch(params) && (hasPrevious || hasNext) && <MatchTotal {...props} />}
         {listing.resume && listing.requests > 0 && !failure && (
           <Button small onClick={() => reader.act(reading ? "pause" : "extend")}>
             {reading ? "Stop" : "Keep searching"}
