@@ -1,0 +1,1 @@
+"""An expense tracker on kvstore."""
