@@ -35,6 +35,14 @@ INVALID_VALUES = {
     "tls.enabled=true": "exactly one of",
     "tls.existingSecret=a": "TLS is off",
     "tls.certManager.extraDnsNames[0]=a": "needs tls.certManager.issuerRef",
+    "encryption.existingSecret=a": "or neither",
+    "encryption.keys={a}": "or neither",
+    "encryption.existingSecret=a,encryption.keys={a,a}": "keys",
+    "encryption.existingSecret=a,encryption.keys={../a}": "keys",
+    "encryption.existingSecret=a,encryption.keys={plaintext}": "followed by the keys",
+    "encryption.existingSecret=a,encryption.keys={a,plaintext,b}": "must come first",
+    "encryption.existingSecret=a,encryption.keys={a},image.tag=0.5.0": "needs release 0.6.0",
+    "config.kvstore.storage.encryption.key-files={a}": "use the encryption values",
     "backup.url=/data/backups": "url",
     "backup.url=s3://a,backup.existingClaim=b": "only one of",
     "backup.every=1h": "need a target",
@@ -127,11 +135,11 @@ def schedule_job_sets_continuous_backup(plane: ControlPlane) -> None:
 
 def examples_pass_validation(plane: ControlPlane) -> None:
     Namespace(plane, "examples").shell("kubectl label namespace examples pod-security.kubernetes.io/warn=restricted")
-    sizing, cert_manager, own_certificate, _, backup, private_ca = documented("yaml")
+    sizing, cert_manager, own_certificate, _, backup, private_ca, encryption = documented("yaml")
     copied = {value: f"marker{number:02}" for number, value in enumerate(COPIED_VALUES)}
     flags = "--values values.yaml " + " ".join(f"--set '{value}={marker}'" for value, marker in copied.items())
     for tls in ("", own_certificate, cert_manager):
-        (plane.directory / "values.yaml").write_text(sizing + backup + private_ca + tls)
+        (plane.directory / "values.yaml").write_text(sizing + backup + private_ca + encryption + tls)
         rendered = render(plane, flags, release="orders")
         assert [value for value, marker in copied.items() if marker not in rendered] == []
         # The API server does not have cert-manager's resource definitions.
@@ -201,6 +209,29 @@ def releases_keep_pods_and_volumes(plane: ControlPlane, helm: str) -> None:
     assert len(namespace.get("pvc -l app.kubernetes.io/name=kvstore,app.kubernetes.io/instance=kvstore")["items"]) == 6
 
 
+def upgrades_keep_the_active_key(plane: ControlPlane, helm: str) -> None:
+    namespace = Namespace(plane, f"encrypted-{helm}")
+    upgrade = f"{helm} upgrade --install kvstore '{CHART}' {NO_CONTROLLER} --no-hooks"
+
+    def with_keys(keys: str) -> str:
+        return f"{upgrade} --set 'encryption.existingSecret=keys,encryption.keys={{{keys}}}'"
+
+    # The values of an earlier chart have no `encryption`.
+    plane.shell(f"{upgrade} --set encryption=null")
+    plane.shell(with_keys("old"))
+    for command in (upgrade, with_keys("new"), with_keys("plaintext,new")):
+        assert "encrypts with the key old" in plane.shell(f"! {command} 2>&1"), command
+    for keys in ("new,old", "new", "plaintext,new"):
+        plane.shell(with_keys(keys))
+
+    check = specs(plane.shell(f"{helm} get hooks kvstore"))["Job/kvstore-check-config"]
+    for workload in (check, namespace.get("statefulset/kvstore")["spec"]):
+        [container] = workload["template"]["spec"]["containers"]
+        [directory] = [mount["mountPath"] for mount in container["volumeMounts"] if mount["name"] == "encryption-keys"]
+        assert {"name": "KVSTORE_STORAGE_ENCRYPTION_KEYFILES", "value": f"plaintext,{directory}/new"} in container["env"]
+    plane.shell(upgrade)
+
+
 def operator_objects_match_the_plain_configuration(plane: ControlPlane) -> None:
     """tests/deployment runs Prometheus with the plain configuration."""
     objects = yaml.safe_load_all(render(plane, f"{TLS} --set monitoring.prometheus=config"))
@@ -228,6 +259,8 @@ def main() -> None:
         (examples_pass_validation, ()),
         (releases_keep_pods_and_volumes, ("helm3",)),
         (releases_keep_pods_and_volumes, ("helm4",)),
+        (upgrades_keep_the_active_key, ("helm3",)),
+        (upgrades_keep_the_active_key, ("helm4",)),
         (operator_objects_match_the_plain_configuration, ()),
     ]
     with running_control_plane() as plane:

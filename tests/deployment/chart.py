@@ -163,6 +163,50 @@ def lost_majority() -> None:
     assert status == 200 and kvstore("get a") == "42", body
 
 
+def encryption() -> None:
+    """Encryption is enabled, rotated and disabled without a failed write, and an encrypted release recovers from a lost majority."""
+    installation = Installation("encryption")
+    manual.run(PAGE, "Install")
+    create_secret, add_key = manual.blocks(PAGE, "Encryption at rest", "sh")
+    Path("values.yaml").write_text(manual.blocks(PAGE, "Encryption at rest", "yaml")[0])
+
+    def wait_for_keys(expected: dict[str, str]) -> None:
+        def states() -> dict[str, str]:
+            keys = json.loads(kvstore("status -o json"))["encryption"]["keys"]
+            return {Path(key["files"][0]).name if key["files"] else key["id"]: key["state"] for key in keys}
+
+        wait_until(f"the keys are {expected}", lambda: states() == expected)
+
+    def volumes_reveal_marker() -> bool:
+        return bool(shell("grep -rls confidential ~/volumes || true"))
+
+    kvstore("put confidential true")
+    assert volumes_reveal_marker()
+    with installation.checked_writes("enabling"):
+        shell(f"{create_secret}{UPGRADE} --values values.yaml --wait")
+        wait_for_keys({"key-1": "active"})
+    assert not volumes_reveal_marker()
+
+    findings = {finding["name"] for finding in json.loads(kvstore("doctor -o json || true"))["findings"]}
+    assert {name for name in findings if name.startswith(("key_", "plaintext_"))} == {"plaintext_connections"}, findings
+
+    rotate = f"{UPGRADE} --set 'encryption.keys={{key-2,key-1}}' --wait"
+    expect_failure(rotate, "kvstore-check-config")
+    assert "key-2" in shell("kubectl logs job/kvstore-check-config")
+    with installation.checked_writes("rotation"):
+        shell(f"{add_key}{rotate}")
+        wait_for_keys({"key-2": "active", "key-1": "removable"})
+
+    procedures.lose_majority_and_recover(installation, lost=[0, 1], survivors=[2])
+    assert not volumes_reveal_marker()
+
+    with installation.checked_writes("disabling"):
+        shell(f"{UPGRADE} --set 'encryption.keys={{plaintext,key-2}}' --wait")
+        wait_for_keys({"plaintext": "active", "key-2": "removable"})
+        shell(f"helm upgrade kvstore {CHART} --reset-values --wait")
+    assert "encryption" not in json.loads(kvstore("status -o json"))
+
+
 def restore() -> None:
     """A secured release rotates its secret, is lost, and is restored from the bucket with its newest writes."""
     lost = install_secured()

@@ -45,6 +45,12 @@ tls:
     # Names that clients use besides those of the Service, such as a load balancer's.
     extraDnsNames: []
 
+encryption:
+  # A Secret with the keys that encrypt the data volumes, each of 32 raw bytes.
+  existingSecret: ""
+  # The names of the keys in that Secret. The first encrypts, and all decrypt. To disable encryption, put `plaintext` first.
+  keys: []
+
 backup:
   # The target of scheduled backups: either an s3://, gs:// or az:// URL, or a ReadWriteMany volume claim.
   url: ""

@@ -46,6 +46,18 @@ kvstore:
       - { path: application.yml, fieldRef: { fieldPath: "metadata.annotations['kvstore/application.yml']" } }
 - name: secret
   secret: { secretName: {{ include "kvstore.clusterSecret" . }}, defaultMode: 0440 }
+{{- with (.Values.encryption).existingSecret }}
+- name: encryption-keys
+  secret: { secretName: {{ quote . }}, defaultMode: 0440 }
+{{- end }}
+{{- end }}
+
+{{- define "kvstore.settingsMounts" -}}
+- { name: settings, mountPath: /etc/kvstore, readOnly: true }
+- { name: secret, mountPath: /run/kvstore, readOnly: true }
+{{- if (.Values.encryption).existingSecret }}
+- { name: encryption-keys, mountPath: /run/kvstore-encryption, readOnly: true }
+{{- end }}
 {{- end }}
 
 {{/* A node's environment variables. POD_NAME must precede them. */}}
@@ -64,6 +76,13 @@ kvstore:
   valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
 {{- end }}
 - { name: KVSTORE_STORAGE_DATADIR, value: /data/node }
+{{- with (.Values.encryption).keys }}
+{{- $files := list }}
+{{- range . }}
+{{- $files = append $files (ternary . (print "/run/kvstore-encryption/" .) (eq . "plaintext")) }}
+{{- end }}
+- { name: KVSTORE_STORAGE_ENCRYPTION_KEYFILES, value: {{ join "," $files | quote }} }
+{{- end }}
 {{- if .Values.etcd.enabled }}
 - { name: KVSTORE_ETCD_ENABLED, value: "true" }
 {{- end }}

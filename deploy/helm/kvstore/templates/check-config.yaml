@@ -44,8 +44,7 @@ spec:
             # Some settings are validated against the memory limit.
             limits: {{ pick ((.Values.resources).limits | default dict) "cpu" "memory" | toJson }}
           volumeMounts:
-            - { name: settings, mountPath: /etc/kvstore, readOnly: true }
-            - { name: secret, mountPath: /run/kvstore, readOnly: true }
+            {{- include "kvstore.settingsMounts" . | nindent 12 }}
       volumes:
         {{- include "kvstore.settingsVolumes" . | nindent 8 }}
 {{- end }}

@@ -87,8 +87,7 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: tmp, mountPath: /tmp }
-            - { name: settings, mountPath: /etc/kvstore, readOnly: true }
-            - { name: secret, mountPath: /run/kvstore, readOnly: true }
+            {{- include "kvstore.settingsMounts" . | nindent 12 }}
             {{- if .Values.tls.enabled }}
             - { name: security, mountPath: /run/kvstore-security, readOnly: true }
             {{- end }}

@@ -16,6 +16,19 @@
   {{- end }}
 {{- end }}
 
+{{- $keys := (.Values.encryption).keys | default list }}
+{{- if ne (empty $keys) (empty (.Values.encryption).existingSecret) }}
+  {{- fail "set both encryption.existingSecret and encryption.keys, or neither" }}
+{{- end }}
+{{- if $keys }}
+  {{- if or (has "plaintext" (rest $keys)) (eq (last $keys) "plaintext") }}
+    {{- fail "in encryption.keys, plaintext must come first, followed by the keys that still decrypt; remove the encryption values once no key is needed" }}
+  {{- end }}
+  {{- if include "kvstore.hasOldImage" . }}
+    {{- fail (printf "encryption needs release 0.6.0 or later, but image.tag is %s" .Values.image.tag) }}
+  {{- end }}
+{{- end }}
+
 {{- /* Rejects an upgrade that drops a value on which the running cluster depends. `helm template` sees no cluster. */}}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- range dig "spec" "template" "spec" "containers" list $live }}
@@ -25,6 +38,14 @@
   {{- end }}
   {{- if and (has (dict "name" "KVSTORE_SECURITY_REQUIRED" "value" "true") $env) (not $.Values.tls.enabled) }}
     {{- fail "the release requires TLS, and its pods would not start without the tls values; pass your values to every upgrade, or upgrade with tls.required=false first to disable TLS" }}
+  {{- end }}
+  {{- range $env }}
+    {{- if eq .name "KVSTORE_STORAGE_ENCRYPTION_KEYFILES" }}
+      {{- $active := splitList "," .value | first | base }}
+      {{- if not (has $active (append $keys "plaintext")) }}
+        {{- fail (printf "the release encrypts with the key %s, and its pods would not start without that key; pass your values to every upgrade, and keep the key in encryption.keys until `kvstore status` says that it can be removed" $active) }}
+      {{- end }}
+    {{- end }}
   {{- end }}
 {{- end }}
 
@@ -82,6 +103,7 @@
   "kvstoreclustersecret(file)?" "use clusterSecret"
   "kvstoresecurity(dir|required)" "use the tls values"
   "kvstoresecuritypeercertificates" "remove it, because all pods share one certificate"
+  "kvstorestorageencryptionkeyfiles.*" "use the encryption values"
   "kvstorebackup(url|keyfile)" "use the backup values"
 }}
 {{- range $setting := $settings }}
