@@ -483,6 +483,33 @@ def old_certificate(stage: Stage) -> None:
     node.clears("certificate_ends")
 
 
+def neglected_authority(stage: Stage) -> None:
+    """Lets a second CA and its revocation list expire, and then removes the CA before its list."""
+    node = Node(stage, "n1")
+    node.run("cert", "create", "n1=127.0.0.1")
+    directory = node.home / "security/n1"
+    own = (directory / "ca.crt").read_bytes()
+    script = """
+        openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=other -days 30 -keyout other.key -out other.crt
+        printf '[ca]\\ndefault_ca=own\\n[own]\\ndatabase=index\\n' >config
+        touch index
+        openssl ca -config config -cert other.crt -keyfile other.key -gencrl -md sha256 -crldays 7 -out ca.crl
+        cat other.crt >>ca.crt
+    """
+    subprocess.run(["sh", "-ec", script], cwd=directory, check=True, capture_output=True)
+    node.start(KVSTORE_SECURITY_DIR="security/n1").ready()
+
+    node.leap(40 * DAY, steady=False)
+    node.raises("stale_crl")
+    node.raises("unfit_issuer")
+    (directory / "ca.crt").write_bytes(own)
+    node.raises("security_reload_failed")
+
+    (directory / "ca.crl").unlink()
+    for alarm in ("stale_crl", "unfit_issuer", "security_reload_failed"):
+        node.clears(alarm)
+
+
 def few_files(stage: Stage) -> None:
     """Lowers the limit of open files to little more than the node uses."""
     node = stage.one()
@@ -545,7 +572,7 @@ def leaked_leases(stage: Stage) -> None:
 STORIES = [
     *(killed_nodes, slow_and_full_disks, stalled_follower, filling_disk, failed_disk, flipped_bit, bad_memory),
     *(blocked_backups, unfinished_upgrade, wrong_clock, old_certificate, few_files, open_address, large_key_group),
-    *(blocked_restore_points, stale_index, stalled_quorum, blocked_link, copied_volume, wiped_seed),
+    *(blocked_restore_points, stale_index, stalled_quorum, blocked_link, copied_volume, wiped_seed, neglected_authority),
 ]
 #: Stories that need minutes of CPU in a debug build, by their alarm. They run only when named.
 LONG_STORIES = {"many_leases": leaked_leases}
