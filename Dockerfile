@@ -20,6 +20,7 @@ COPY crates crates
 COPY clients/rust clients/rust
 COPY internal/config internal/config
 COPY internal/core internal/core
+COPY internal/encryption internal/encryption
 COPY internal/etcd-snapshot internal/etcd-snapshot
 COPY internal/histogram internal/histogram
 COPY internal/logging internal/logging

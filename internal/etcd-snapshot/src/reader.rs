@@ -1,9 +1,9 @@
 //! Validates and reads a snapshot, or a copy of an etcd member's `member/snap/db`.
 
-use std::fs::File;
 use std::path::Path;
 
 use bytes::{Buf as _, Bytes};
+use encryption::UnnamedFile;
 use prost::Message;
 use sha2::{Digest as _, Sha256};
 
@@ -73,9 +73,9 @@ impl Snapshot {
         Self::validate(Source::open(path)?)
     }
 
-    /// Like [`Self::open`], for a file that is already open. Its position is ignored.
-    pub fn from_file(file: File) -> Result<Self, Error> {
-        Self::validate(Source::from_file(file)?)
+    /// Like [`Self::open`], for a temporary file.
+    pub fn from_file(file: UnnamedFile) -> Result<Self, Error> {
+        Self::validate(Source::Temporary(file.into()))
     }
 
     /// Like [`Self::open`], for a snapshot in memory.

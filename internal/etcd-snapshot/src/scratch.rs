@@ -1,9 +1,10 @@
-//! Temporary files. They have no names, so that even a crash leaves nothing behind.
+//! Temporary files. They are encrypted and have no names, so that even a crash leaves nothing behind.
 
-use std::fs::File;
-use std::io::{self, BufWriter, Seek as _, Write};
+use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use encryption::UnnamedFile;
 
 const WRITE_BUFFER_BYTES: usize = 256 << 10;
 
@@ -24,7 +25,7 @@ impl Scratch {
     }
 
     pub(crate) fn create(&self) -> io::Result<ScratchFile> {
-        let file = tempfile::tempfile_in(&self.directory).map_err(|error| self.explain(&error))?;
+        let file = UnnamedFile::create_in(&self.directory).map_err(|error| self.explain(&error))?;
         let output = BufWriter::with_capacity(WRITE_BUFFER_BYTES, file);
         Ok(ScratchFile { output, scratch: self.clone(), admitted: 0 })
     }
@@ -38,7 +39,7 @@ impl Scratch {
 
 /// A temporary file that is being written.
 pub(crate) struct ScratchFile {
-    output: BufWriter<File>,
+    output: BufWriter<UnnamedFile>,
     scratch: Scratch,
     /// The bytes that were admitted but not written yet. Small writes are admitted in batches.
     admitted: usize,
@@ -57,10 +58,8 @@ impl ScratchFile {
     }
 
     /// Returns the file, positioned at its start.
-    pub(crate) fn finish(self) -> io::Result<File> {
+    pub(crate) fn finish(self) -> io::Result<UnnamedFile> {
         let flushed = self.output.into_inner();
-        let mut file = flushed.map_err(|failure| self.scratch.explain(failure.error()))?;
-        file.rewind()?;
-        Ok(file)
+        flushed.map_err(|failure| self.scratch.explain(failure.error()))
     }
 }

@@ -6,9 +6,10 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
-use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read as _};
 use std::{mem, vec};
+
+use encryption::UnnamedFile;
 
 use crate::scratch::Scratch;
 
@@ -33,7 +34,7 @@ pub(crate) struct Sorter {
 
 /// A file of sorted pairs, in which each key and value has a length prefix.
 struct Run {
-    file: File,
+    file: UnnamedFile,
     tier: u32,
 }
 
@@ -118,7 +119,7 @@ impl SortedPairs {
 }
 
 pub(crate) struct Merge {
-    runs: Vec<BufReader<File>>,
+    runs: Vec<BufReader<UnnamedFile>>,
     /// The next key of each unfinished run, with the run's index.
     heads: BinaryHeap<Reverse<(Vec<u8>, usize)>>,
 }

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use encryption::UnnamedFile;
 
 use crate::failure::{Error, Result};
 
@@ -15,6 +16,7 @@ use crate::failure::{Error, Result};
 #[derive(Clone)]
 pub(crate) enum Source {
     File { file: Arc<File>, size: u64 },
+    Temporary(Arc<UnnamedFile>),
     Memory(Bytes),
 }
 
@@ -34,10 +36,6 @@ impl Source {
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, message).into());
         }
 
-        Self::from_file(file)
-    }
-
-    pub(crate) fn from_file(file: File) -> Result<Self> {
         let size = file.metadata()?.len();
         Ok(Self::File { file: Arc::new(file), size })
     }
@@ -45,6 +43,7 @@ impl Source {
     pub(crate) fn size(&self) -> u64 {
         match self {
             Self::File { size, .. } => *size,
+            Self::Temporary(file) => file.size(),
             Self::Memory(bytes) => bytes.len() as u64,
         }
     }
@@ -65,6 +64,11 @@ impl Source {
 
         match self {
             Self::File { file, .. } => {
+                let mut buffer = vec![0; index(range.end - range.start)];
+                file.read_exact_at(&mut buffer, range.start)?;
+                Ok(buffer.into())
+            }
+            Self::Temporary(file) => {
                 let mut buffer = vec![0; index(range.end - range.start)];
                 file.read_exact_at(&mut buffer, range.start)?;
                 Ok(buffer.into())

@@ -3,8 +3,7 @@
 //! The file names no storage version, like a file of etcd 3.5, because etcd upgrades older files
 //! but rejects newer ones.
 
-use std::fs::File;
-use std::io::{self, Read, Take};
+use std::io::{self, Read};
 use std::path::Path;
 
 use bytes::Bytes;
@@ -12,7 +11,7 @@ use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
 use crate::CHECKSUM_BYTES;
-use crate::bolt::Loader;
+use crate::bolt::{LoadedDatabase, Loader};
 use crate::schema::{self, KeyValue, Lease, RevisionKey};
 use crate::scratch::Scratch;
 use crate::sort::{SortedPairs, Sorter};
@@ -87,14 +86,12 @@ impl SnapshotWriter {
             self.add_tombstone(Bytes::new(), revision)?;
         }
 
-        let mut loader = Loader::new(self.scratch.create()?)?;
+        let mut loader = Loader::new(self.scratch.create()?);
         load_leases(&mut loader, self.leases.finish()?)?;
         load_writes(&mut loader, self.writes.finish()?)?;
         load_metadata(&mut loader, revision)?;
 
-        let file = loader.finish()?;
-        let size = file.metadata()?.len();
-        Ok(SnapshotFile { database: file.take(size), hasher: Sha256::new(), checksum_position: 0 })
+        Ok(SnapshotFile { database: loader.finish()?, hasher: Sha256::new(), checksum_position: 0 })
     }
 
     fn add_write(&mut self, id: RevisionKey, record: &KeyValue) -> io::Result<()> {
@@ -147,7 +144,7 @@ fn invalid_input(message: String) -> io::Error {
 
 /// A finished snapshot. Reading it yields the database, and then the checksum.
 pub struct SnapshotFile {
-    database: Take<File>,
+    database: LoadedDatabase,
     hasher: Sha256,
     checksum_position: usize,
 }

@@ -261,7 +261,7 @@ fn replay<E: From<Error>>(
                 check_size(segment).or_else(|error| {
                     next.map_or(Err(error), |next| Err(invalid_link_error(next)))
                 })?;
-                if !window.is_zero_from(end)? {
+                if !segment.is_unused_from(end)? {
                     replayed.clean = false;
                     break;
                 }
@@ -324,7 +324,7 @@ fn invalid_link_error(found: &DiscoveredSegment) -> Error {
 /// True if the segments were preallocated but never written to.
 fn all_unused(found: &[DiscoveredSegment]) -> Result<bool> {
     for DiscoveredSegment { segment, .. } in found {
-        if !Window::new(segment).is_zero_from(SEGMENT_HEADER_BYTES)? {
+        if !segment.is_unused_from(SEGMENT_HEADER_BYTES)? {
             return Ok(false);
         }
     }

@@ -42,6 +42,9 @@ pub(super) const TEMPORARY_SUFFIX: &str = ".tmp";
 /// Size of the first read for a record of unknown length. Most records fit in it.
 const FIRST_READ_BYTES: u32 = 4096;
 
+/// Buffer size for checking that preallocated space is unused.
+const UNUSED_CHUNK_BYTES: usize = 256 << 10;
+
 /// An open segment.
 #[derive(Debug)]
 pub(super) struct Segment {
@@ -130,6 +133,19 @@ impl Segment {
         bytes.drain(..RECORD_HEADER_BYTES as usize);
         bytes.truncate(length);
         Ok((header, bytes))
+    }
+
+    /// True if nothing was written between `offset` and the end of the file.
+    pub(super) fn is_unused_from(&self, offset: u32) -> Result<bool> {
+        let mut buffer = vec![0; UNUSED_CHUNK_BYTES.min(self.bytes as usize)];
+        for start in (offset..self.bytes).step_by(UNUSED_CHUNK_BYTES) {
+            let count = self.file.read_stored_at(&mut buffer, start.into());
+            let count = count.map_err(|error| Error::io(Operation::Read, &self.path, error))?;
+            if buffer[..count].iter().any(|&byte| byte != 0) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Returns up to `count` bytes, starting at `offset`.

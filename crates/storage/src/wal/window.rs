@@ -60,19 +60,4 @@ impl<'a> Window<'a> {
         let body = verify(whole, &header, salt);
         Ok(body.map(|body| (header, body)).ok_or_else(|| "the checksum does not match".to_owned()))
     }
-
-    /// True if the file has only zeros from `offset` to its end.
-    pub(super) fn is_zero_from(&mut self, offset: u32) -> Result<bool> {
-        let mut offset = offset;
-        loop {
-            let bytes = self.bytes(offset, WINDOW_BYTES)?;
-            if bytes.is_empty() {
-                return Ok(true);
-            }
-            if bytes.iter().any(|&byte| byte != 0) {
-                return Ok(false);
-            }
-            offset += u32::try_from(bytes.len()).expect("the window size fits in a u32");
-        }
-    }
 }

@@ -2,17 +2,21 @@
 //! level is in memory.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::os::unix::fs::FileExt as _;
+use std::io::{Chain, Cursor, Read as _, Take};
 use std::{io, mem};
 
 use bytes::BufMut as _;
+
+use encryption::UnnamedFile;
 
 use super::{
     BRANCH, BUCKET_FLAG, ELEMENT_BYTES, FREE_LIST, HEADER_BYTES, Header, LEAF, META, META_PAGES,
     Meta,
 };
 use crate::scratch::ScratchFile;
+
+/// A finished database. The meta pages come first but are known last, so they stay in memory.
+pub(crate) type LoadedDatabase = Take<Chain<Cursor<Vec<u8>>, UnnamedFile>>;
 use crate::sort::Pair;
 
 const PAGE_BYTES: usize = 4096;
@@ -42,19 +46,15 @@ struct Child {
 }
 
 impl Loader {
-    pub(crate) fn new(mut file: ScratchFile) -> io::Result<Self> {
-        for _ in 0..META_PAGES {
-            file.append(&[0; PAGE_BYTES])?;
-        }
-
-        Ok(Self {
+    pub(crate) const fn new(file: ScratchFile) -> Self {
+        Self {
             file,
             pages: META_PAGES,
             buckets: BTreeMap::new(),
             leaf: Vec::new(),
             leaf_bytes: HEADER_BYTES,
             levels: Vec::new(),
-        })
+        }
     }
 
     /// Adds an entry to the current bucket. Keys must ascend.
@@ -89,7 +89,7 @@ impl Loader {
     }
 
     /// Returns the database, positioned at its start.
-    pub(crate) fn finish(mut self) -> io::Result<File> {
+    pub(crate) fn finish(mut self) -> io::Result<LoadedDatabase> {
         assert!(self.leaf.is_empty(), "the last bucket must be finished");
 
         let buckets = mem::take(&mut self.buckets).into_iter();
@@ -99,13 +99,16 @@ impl Loader {
 
         let file = self.file.finish()?;
         let page_size = narrow(PAGE_BYTES)?;
+        let mut meta_pages = Vec::new();
         for page in 0..META_PAGES {
             let header = Header { page, kind: META, count: 0, overflow: 0 };
             let meta = Meta { page_size, root, free_list, pages: self.pages, transaction: page };
-            let bytes = [header.encode(), meta.encode()].concat();
-            file.write_all_at(&bytes, page * u64::from(page_size))?;
+            meta_pages.extend([header.encode(), meta.encode()].concat());
+            meta_pages.resize(meta_pages.len().next_multiple_of(PAGE_BYTES), 0);
         }
-        Ok(file)
+
+        let size = meta_pages.len() as u64 + file.size();
+        Ok(Cursor::new(meta_pages).chain(file).take(size))
     }
 
     fn flush_leaf(&mut self) -> io::Result<()> {

@@ -20,7 +20,7 @@ mod scan;
 
 use bytes::{Buf as _, BufMut as _};
 
-pub(crate) use self::load::Loader;
+pub(crate) use self::load::{LoadedDatabase, Loader};
 pub(crate) use self::scan::{Cursor, Database, Entry};
 use crate::failure::{Error, Result};
 

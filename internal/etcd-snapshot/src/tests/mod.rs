@@ -196,7 +196,7 @@ fn foreign_files_are_identified() {
     assert_rejected(&[b'x'; PAGE_BYTES], "not an etcd snapshot");
 
     let file = Scratch::new(&temp_dir(), |_| Ok(())).create().expect("a file");
-    let mut database = Loader::new(file).and_then(Loader::finish).expect("a database");
+    let mut database = Loader::new(file).finish().expect("a database");
     let mut data = Vec::new();
     database.read_to_end(&mut data).expect("read");
     assert_rejected(&data, "no bucket \"key\"");

@@ -211,7 +211,7 @@ impl Transfer {
                         let write = move |_: &dyn FileSystem, s: &Work| write(s, staged, &chunk);
                         staged = staging.blocking(write).await?;
                     }
-                    staging.blocking(move |_, work| finish(work, staged)).await?;
+                    staging.blocking(move |fs, work| finish(fs, work, staged)).await?;
                     self.phase = Phase::Next(staging, position + 1);
                 }
                 Phase::Install(Staging { place, header, directory, .. }) => {
@@ -359,7 +359,7 @@ fn stage(
         return Ok(None);
     }
     if size >= info.size {
-        staged.file.truncate(0).map_err(failed("truncate", &path))?;
+        staged.file = recreate(fs, &path)?;
         (staged.hasher, staged.offset) = (Box::default(), 0);
     }
     if info.size == 0 {
@@ -368,6 +368,12 @@ fn stage(
     // Data from an earlier attempt may not have been synced.
     staged.unsynced = staged.offset;
     Ok(Some(staged))
+}
+
+/// Replaces a file with an empty one. Truncating an encrypted file would reuse its keystream.
+fn recreate(fs: &dyn FileSystem, path: &Path) -> Result<Arc<dyn File>, PeerRejection> {
+    fs.remove(path).map_err(failed("remove", path))?;
+    fs.create(path).map_err(failed("create", path))
 }
 
 fn check_chunk(info: &FileInfo, offset: u64, chunk: &Chunk) -> Result<(), PeerRejection> {
@@ -401,10 +407,10 @@ fn write(work: &Work, mut staged: StagedFile, chunk: &Chunk) -> Result<StagedFil
     Ok(staged)
 }
 
-fn finish(work: &Work, staged: StagedFile) -> Result<(), PeerRejection> {
+fn finish(fs: &dyn FileSystem, work: &Work, staged: StagedFile) -> Result<(), PeerRejection> {
     let (path, info) = (work.path(staged.position), &work.files[staged.position]);
     if staged.hasher.digest() != info.checksum {
-        staged.file.truncate(0).map_err(failed("truncate", &path))?;
+        recreate(fs, &path)?;
         return Err(wrong_checksum(info));
     }
     staged.file.sync_data().map_err(failed("sync", &path))

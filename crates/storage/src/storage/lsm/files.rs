@@ -231,6 +231,16 @@ impl TableFile {
         Ok(self.table.get_or_init(|| Arc::new(table)))
     }
 
+    /// Checks that a new handle can still read an encrypted table. An open handle has cached the
+    /// file's key, and therefore does not notice a corrupt encryption header.
+    pub(super) fn verify_reopening(&self) -> Result<()> {
+        let fs = self.directory.fs();
+        if fs.is_write_once() {
+            Table::open(fs, &self.path(), &BlockCache::new(0), Some(self.metadata.uid))?;
+        }
+        Ok(())
+    }
+
     /// Marks the table as removed from the manifest. Its file becomes garbage when the last
     /// reference is dropped.
     pub(super) fn set_obsolete(&self) {

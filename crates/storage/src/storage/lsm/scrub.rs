@@ -39,6 +39,7 @@ impl<G: Send> Scrub for TableScrub<G> {
                     self.pass = Some(pass);
                     return Ok(Some(bytes));
                 }
+                file.verify_reopening()?;
             }
             self.pass = None;
             self.tables.pop();

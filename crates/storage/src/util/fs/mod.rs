@@ -42,6 +42,8 @@
 
 mod memory;
 mod mirrored;
+#[cfg(test)]
+pub(crate) mod mount;
 mod operation;
 #[doc(hidden)]
 pub mod private;
@@ -122,6 +124,14 @@ pub trait FileSystem: fmt::Debug + Send + Sync + 'static {
     /// creating any file. Intended for read-only tools. Returns `None` if there is no
     /// [`LOCK_FILE`], in which case no process is using the directory.
     fn lock_to_read(&self, dir: &Path) -> io::Result<Option<DirLock>>;
+
+    /// True if no offset of a file may ever receive two different contents, as with a stream cipher.
+    /// Callers must then not append to a file after a restart, because a lost write or a clone of
+    /// the volume may have used the same offsets. Space that was never written reads as zeros only
+    /// with [`File::read_stored_at`].
+    fn is_write_once(&self) -> bool {
+        false
+    }
 }
 
 /// An open file. The module documentation specifies what survives a crash.
@@ -129,6 +139,12 @@ pub trait File: fmt::Debug + Send + Sync {
     /// Reads into `buffer`, starting at `offset`. A short read means that the end of the file was
     /// reached.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
+
+    /// Like [`Self::read_at`], but does not decrypt, so that space that was never written reads as
+    /// zeros on every file system.
+    fn read_stored_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.read_at(buffer, offset)
+    }
 
     /// Tries to fill `buffer` from the operating system's page cache, without waiting for the disk.
     /// If this returns false, the buffer's content is unspecified, and [`Self::read_at`] must be

@@ -98,3 +98,10 @@ fn second_crash(fs: &SimFileSystem, acks: &Acknowledgements, survival: u64, cont
         }
     }
 }
+
+#[test]
+#[ignore = "long"]
+fn crash_tests_pass_with_encryption() {
+    encrypted(crash_at_any_step_keeps_acknowledged_records);
+    encrypted(crash_while_opening_loses_nothing_for_the_next_opening);
+}

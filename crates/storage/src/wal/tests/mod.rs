@@ -13,6 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::*;
+use crate::util::fs::mount::{encrypted, mount};
 use crate::util::fs::sim::SimFileSystem;
 use crate::util::fs::{FileSystem, RealFileSystem};
 
@@ -64,7 +65,7 @@ fn open_with(fs: Arc<dyn FileSystem>, dir: &Path, options: Options) -> Result<Op
 }
 
 fn open(fs: &SimFileSystem, salt_seed: u64) -> Result<Opened> {
-    open_with(Arc::new(fs.clone()), Path::new(DIR), small(salt_seed))
+    open_with(mount(fs), Path::new(DIR), small(salt_seed))
 }
 
 fn reopen(fs: &SimFileSystem) -> Opened {

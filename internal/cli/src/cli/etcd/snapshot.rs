@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::env;
 use std::fmt::Display;
-use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 
+use encryption::UnnamedFile;
 use etcd_snapshot::{Change, Records, Snapshot};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -166,12 +166,12 @@ impl SourceSnapshot {
     }
 }
 
-async fn receive(source: &Source) -> Result<File, Status> {
+async fn receive(source: &Source) -> Result<UnnamedFile, Status> {
     let unwritable = |error| {
         let directory = env::temp_dir();
         Status::aborted(format!("cannot write to {} (TMPDIR): {error}", directory.display()))
     };
-    let mut file = tempfile::tempfile().map_err(unwritable)?;
+    let mut file = UnnamedFile::create_in(&env::temp_dir()).map_err(unwritable)?;
 
     // Only the connection is retried here, because a proxy may reject the call with any status.
     let session = source.call(async |session: Session| Ok(Response::new(session))).await?;

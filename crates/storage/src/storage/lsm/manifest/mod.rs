@@ -12,7 +12,8 @@
 //! `NNNNNN.manifest` contains a snapshot of the tree, followed by edits. `CURRENT` identifies the
 //! live manifest, and contains `NNNNNN.manifest`, a space, the xxh3-64 of that name as 16
 //! hexadecimal digits, and a newline. The manifest is rolled over when it has grown to four times
-//! the size of its snapshot.
+//! the size of its snapshot. On a write-once (encrypting) file system, it is also rolled over by the
+//! first commit after it was opened.
 //!
 //! # Ordering
 //!
@@ -32,9 +33,9 @@
 //! A full disk is detected during preallocation, before anything is written, so [`Error::DiskFull`]
 //! means that the commit had no effect. The same holds for [`Error::NoHandles`], when no file
 //! descriptor is available to sync the directory. If a new manifest cannot be created, the old one
-//! keeps growing until a later attempt succeeds. After any other failure it is unknown whether the
-//! edit is durable, so all further commits fail with [`Error::Poisoned`], and the tables of both
-//! the old and the new version must be kept.
+//! keeps growing, if it is appendable, until a later attempt succeeds. After any other failure it
+//! is unknown whether the edit is durable, so all further commits fail with [`Error::Poisoned`],
+//! and the tables of both the old and the new version must be kept.
 
 mod edit;
 #[cfg(any(test, feature = "testing"))]
@@ -94,6 +95,8 @@ struct CurrentFile {
     end: u64,
     /// The end of the preallocated space.
     reserved: u64,
+    /// False for a reopened file on a write-once file system.
+    is_appendable: bool,
 }
 
 impl Manifest {
@@ -158,12 +161,12 @@ impl Manifest {
     }
 
     fn write(&mut self, version: &Version, edit: &VersionEdit) -> Result<()> {
-        if self.is_large() {
+        if self.is_large() || !self.current.is_appendable {
             let next = CurrentFile::create(&self.directory, version);
             match next.and_then(|next| self.switch(next)) {
                 // The rollover failed without side effects, so try appending the edit to the old
                 // manifest.
-                Err(error) if is_safe_to_retry(&error) => {}
+                Err(error) if is_safe_to_retry(&error) && self.current.is_appendable => {}
                 switched => return switched,
             }
         }
@@ -225,7 +228,7 @@ impl CurrentFile {
         file.write_at(&bytes, 0).map_err(failed(Operation::Write))?;
         file.sync_data().map_err(failed(Operation::Sync))?;
         let end = bytes.len() as u64;
-        Ok(Self { file, number, snapshot_end: end, end, reserved })
+        Ok(Self { file, number, snapshot_end: end, end, reserved, is_appendable: true })
     }
 
     /// Makes this manifest live by replacing `CURRENT`.

@@ -47,8 +47,10 @@ impl Manifest {
         write_again(&*file, snapshot_end, end).map_err(|(failed, error)| io(failed)(error))?;
         directory.sync()?;
         note_orphans(directory, number, &version, names);
+
+        let is_appendable = !directory.fs().is_write_once();
         // Do not assume that the trailing zeros are allocated, because a copied file may be sparse.
-        let current = CurrentFile { file, number, snapshot_end, end, reserved: end };
+        let current = CurrentFile { file, number, snapshot_end, end, reserved: end, is_appendable };
         Ok(Self::new(directory, version, current))
     }
 }
@@ -77,7 +79,10 @@ pub(crate) fn find(directory: &Arc<TableDirectory>) -> Result<RecoveredManifest>
     let records = parse(&bytes, number, directory.engine()).map_err(corruption)?;
     let version = replay(&records, directory).map_err(corruption)?;
     let (snapshot_end, end) = (records.snapshot_end as u64, records.end as u64);
-    Ok(RecoveredManifest { number, version, snapshot_end, end, torn: records.torn })
+
+    // A write-once file keeps its tail, which is harmless because nothing is appended to the file.
+    let torn = if directory.fs().is_write_once() { 0 } else { records.torn };
+    Ok(RecoveredManifest { number, version, snapshot_end, end, torn })
 }
 
 /// Returns the number of the manifest in use.

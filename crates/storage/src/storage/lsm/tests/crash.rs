@@ -78,7 +78,7 @@ fn power_loss_among_threads_keeps_synced_writes_without_holes() {
         fs.crash_at(seed * 7919 % 3000);
         let options = LsmOptions { threads: 2, ..simulated(seed) };
         let mut histories = vec![History::new(); NAMES.len()];
-        let opened = LsmEnvironment::open(Arc::new(fs.clone()), DIRECTORY, options);
+        let opened = LsmEnvironment::open(mount(&fs), DIRECTORY, options);
         let opened = opened.and_then(|opened| Workload::with(opened, seed, histories.clone()));
         if let Ok(mut workload) = opened {
             while !fs.crashed() {
@@ -143,4 +143,13 @@ fn killed_process_loses_only_its_unwritten_buffer() {
             }
         }
     }
+}
+
+#[test]
+#[ignore = "long"]
+fn crash_tests_pass_with_encryption() {
+    encrypted(power_loss_at_any_step_keeps_synced_writes_without_holes);
+    encrypted(power_loss_among_threads_keeps_synced_writes_without_holes);
+    encrypted(second_power_loss_while_recovering_loses_nothing_more);
+    encrypted(killed_process_loses_only_its_unwritten_buffer);
 }

@@ -33,6 +33,7 @@ use crate::storage::testing::{Row, put, rows};
 use crate::storage::{
     Durability, Environment, Error, KeyRange, Result, Seqno, StorageEngine, WriteBatch,
 };
+use crate::util::fs::mount::{encrypted, mount};
 use crate::util::fs::sim::SimFileSystem;
 use crate::util::time::Timestamp;
 
@@ -46,7 +47,7 @@ fn simulated(seed: u64) -> LsmOptions {
 }
 
 fn open(fs: &SimFileSystem, seed: u64) -> Result<LsmEnvironment> {
-    LsmEnvironment::open(Arc::new(fs.clone()), DIRECTORY, simulated(seed))
+    LsmEnvironment::open(mount(fs), DIRECTORY, simulated(seed))
 }
 
 /// The expected content of an engine after each write.

@@ -104,3 +104,10 @@ fn state_shown_after_a_kill_survives_a_power_loss() {
         }
     }
 }
+
+#[test]
+#[ignore = "long"]
+fn crash_tests_pass_with_encryption() {
+    encrypted(power_loss_at_any_step_keeps_the_last_commit_or_the_next);
+    encrypted(state_shown_after_a_kill_survives_a_power_loss);
+}

@@ -15,6 +15,7 @@ use crate::storage::lsm::open_files::OpenFiles;
 use crate::storage::lsm::table::{Properties, TableMetadata, UpperBound};
 use crate::storage::lsm::version::{AddedTable, FlushPoint};
 use crate::storage::{Result, Seqno};
+use crate::util::fs::mount::{encrypted, mount};
 use crate::util::fs::sim::SimFileSystem;
 use crate::util::fs::{FileSystem, Operation};
 use crate::util::time::Timestamp;
@@ -30,7 +31,7 @@ fn new_disk(seed: u64) -> SimFileSystem {
 }
 
 fn directory(fs: &SimFileSystem) -> Arc<TableDirectory> {
-    TableDirectory::new(OpenFiles::new(Arc::new(fs.clone()), 8), DIR.into(), BlockCache::new(0), 7)
+    TableDirectory::new(OpenFiles::new(mount(fs), 8), DIR.into(), BlockCache::new(0), 7)
 }
 
 fn open(fs: &SimFileSystem) -> Result<Manifest> {
