@@ -5,6 +5,7 @@
 //!   this test within each crate.
 //! * The storage layer uses no async runtime, only the outer modules use gRPC, and only `net` opens
 //!   connections.
+//! * Only the listed modules access file contents without the encrypting file system.
 //! * The Rust client depends on no other crate of the workspace.
 //! * The `dist` profile optimises every package.
 //! * The code in `docs/recipes.md` matches the clients' examples, which run in CI.
@@ -27,10 +28,11 @@ const SOURCES: [&str; 6] = [
 ];
 
 /// The sources of the crates that are one layer, which has the name of the crate's directory.
-const SINGLE_MODULE_CRATES: [&str; 7] = [
+const SINGLE_MODULE_CRATES: [&str; 8] = [
     "crates/bench/src",
     "crates/json/src",
     "internal/config/src",
+    "internal/encryption/src",
     "internal/etcd-snapshot/src",
     "internal/histogram/src",
     "internal/logging/src",
@@ -39,8 +41,9 @@ const SINGLE_MODULE_CRATES: [&str; 7] = [
 
 /// Modules and their ranks (layer numbers). A module may import only modules of a lower rank.
 /// `lib.rs`, `prelude` and `compat` are exempt.
-const RANKS: [(&str, u32); 35] = [
+const RANKS: [(&str, u32); 36] = [
     ("build_stamp", 0),
+    ("encryption", 0),
     ("etcd-snapshot", 0),
     ("histogram", 0),
     ("logging", 0),
@@ -86,6 +89,32 @@ const KNOW_GRPC: [&str; 7] = ["proto", "api", "server", "net", "peers", "bench",
 /// Source code fragments that indicate that a line opens a network connection.
 const CONNECTS: [&str; 4] =
     ["TcpStream::connect", "Channel::from", "Endpoint::from_shared", "connect_lazy"];
+
+/// Source code fragments that indicate that a line bypasses the encrypting file system.
+const BYPASSES_ENCRYPTION: [&str; 6] = [
+    "new(RealFileSystem)",
+    "&RealFileSystem",
+    "RealFileSystem.create(",
+    "create_file(",
+    "File::create(",
+    "tempfile::tempfile",
+];
+
+/// The paths in `internal/` that may bypass it.
+const MAY_BYPASS_ENCRYPTION: [&str; 8] = [
+    // The encryption itself.
+    "encryption/",
+    "server/src/server/encryption",
+    // Backup targets have their own encryption, and the released functions for copies take no key.
+    "server/src/backup/target",
+    "server/src/backup/copy.rs",
+    // These read `identity.json` and the cluster secret.
+    "server/src/server/etcd.rs",
+    "server/src/server/secret_file.rs",
+    // These write the user's own input, and logs.
+    "cli/src/cli/batch/input.rs",
+    "cli/src/cli/dev.rs",
+];
 
 #[test]
 fn sources_follow_the_conventions() {
@@ -146,6 +175,7 @@ fn convention_violations_are_detected() {
         broken("internal/db/src/shard/mod.rs", "//! A shard.\ntracing::warn!(%error);\n"),
         1
     );
+    assert_eq!(broken("internal/db/src/shard/mod.rs", "//! A shard.\nf(&RealFileSystem);\n"), 1);
     let storage = |text: &str| broken("crates/storage/src/wal/mod.rs", text);
     assert_eq!(storage("//! A log.\nuse crate::util::time::Clock;\n"), 0);
     assert_eq!(storage("//! A log.\nuse crate::storage::Error;\n"), 1);
@@ -299,6 +329,12 @@ fn check(file: &Path, text: &str, findings: &mut Vec<String>) {
         if file.starts_with("internal") && number <= tests_start && uses_default_log_target(code) {
             find(number, "logs under an internal target; use the macros of `logging`".to_owned());
         }
+        if number <= tests_start && bypasses_encryption(file, code) {
+            find(
+                number,
+                "bypasses encryption; use the node's or the scratch file system".to_owned(),
+            );
+        }
         if module != "net" && CONNECTS.iter().any(|connect| code.contains(connect)) {
             find(number, "opens a connection; only net does".to_owned());
         }
@@ -332,4 +368,13 @@ fn imported_modules(code: &str) -> Vec<String> {
         }
     }
     found
+}
+
+fn bypasses_encryption(file: &Path, code: &str) -> bool {
+    let Some(path) = file.to_str().and_then(|path| path.strip_prefix("internal/")) else {
+        return false;
+    };
+    let is_exempt =
+        path.contains("tests") || MAY_BYPASS_ENCRYPTION.iter().any(|it| path.starts_with(it));
+    !is_exempt && BYPASSES_ENCRYPTION.iter().any(|fragment| code.contains(fragment))
 }

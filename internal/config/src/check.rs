@@ -6,7 +6,7 @@ use std::io::Read as _;
 use std::net::IpAddr;
 use std::path::Path;
 
-use super::settings::Config;
+use super::settings::{Config, Engine};
 use super::{InitialState, NodeSettings, value};
 
 /// Maximum length of the secret, in bytes.
@@ -29,6 +29,11 @@ const RULES: &[Rule] = &[
         &["kvstore.grpc.port", "server.port", "kvstore.grpc.enabled"],
         |s| s.base.grpc.enabled && s.base.grpc.port != 0 && s.base.grpc.port == s.base.server.port,
         "equals server.port; the two ports must differ",
+    ),
+    (
+        &["kvstore.storage.encryption.key-files", "kvstore.storage.engine"],
+        |s| !s.encryption_key_files.is_empty() && s.base.storage.engine != Engine::Lsm,
+        "needs kvstore.storage.engine: lsm; the other engines cannot encrypt their files",
     ),
     (
         &["kvstore.limits.page-items-default", "kvstore.limits.page-items"],

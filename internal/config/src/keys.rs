@@ -73,6 +73,11 @@ impl Key {
         matches!(self.kind, Kind::List(..))
     }
 
+    /// True if the value is a list of paths.
+    pub(super) fn is_path_list(&self) -> bool {
+        self.is_list() && self.path.ends_with("-files")
+    }
+
     /// True if the value is a path.
     pub(super) const fn is_path(&self) -> bool {
         matches!(self.kind, Kind::Path(..))

@@ -143,6 +143,10 @@ pub struct NodeSettings {
     pub base: Config,
     /// `kvstore.cluster.initial-state`.
     pub initial_state: InitialState,
+    /// `kvstore.storage.encryption.key-files`.
+    pub encryption_key_files: Vec<String>,
+    /// `kvstore.storage.encryption.rate`, in bytes per second.
+    pub encryption_rate: u64,
     /// `kvstore.etcd.*`.
     pub etcd: EtcdSettings,
     /// `kvstore.etcd.metrics-address`, if it is set.
@@ -162,6 +166,8 @@ impl Default for NodeSettings {
         let mut settings = Self {
             base: Config::blank(),
             initial_state: InitialState::New,
+            encryption_key_files: Vec::new(),
+            encryption_rate: 0,
             etcd: EtcdSettings::blank(),
             etcd_metrics_address: None,
             listing: listing(HashMap::new()),
@@ -320,6 +326,11 @@ fn normalize_value(
             ));
         }
         return Ok(text);
+    }
+    if key.is_path_list() {
+        let expand = |item: &String| sanitize::path(item, sources.variable("HOME"));
+        let paths: Result<Vec<_>, _> = value::list(plain).iter().map(expand).collect();
+        return paths.map(|paths| paths.join(","));
     }
     if !key.is_path() {
         return Ok(plain.to_owned());

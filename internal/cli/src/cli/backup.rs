@@ -109,6 +109,13 @@ impl KeyArgs {
         let key = self.key_file.as_deref().map(Key::read).transpose()?;
         Ok(BackupTarget::open(place, key).await?)
     }
+
+    fn verify_copy(&self, path: &Path) -> Result<backup::Manifest> {
+        let key_file = self.key_file.as_ref().filter(|_| backup::is_encrypted_copy(path));
+        let key_file = key_file.map(|file| file.display().to_string());
+        let fs = super::engine::decrypt(key_file.as_slice(), &[path.to_owned()])?;
+        Ok(backup::verify_copy(&fs, path)?)
+    }
 }
 
 /// Retention policy options.
@@ -168,7 +175,7 @@ impl Command {
     pub(super) fn run(self, output: &mut Output) -> Result<()> {
         match self {
             Self::Create { place: None, key, .. } if key.key_file.is_some() => Err(Error::Usage(
-                "a single-node copy is not encrypted; specify a directory or bucket, or omit the key file".into(),
+                "a single-node copy is not encrypted with a backup key, but like the node's data; specify a directory or bucket, or omit the key file".into(),
             )),
             Self::Create { place: None, name, form, connection, .. } => {
                 super::block_on(create_copy(name, &form, &connection, output))
@@ -188,8 +195,8 @@ impl Command {
             Self::List { place, key, form, .. } => {
                 super::block_on(async { list(&key.open(&place).await?, &form, output).await })
             }
-            Self::Verify { place, form, .. } if backup::is_copy(Path::new(&place)) => {
-                let manifest = backup::verify(Path::new(&place))?;
+            Self::Verify { place, key, form, .. } if backup::is_copy(Path::new(&place)) => {
+                let manifest = key.verify_copy(Path::new(&place))?;
                 let said = format!("the backup in {place} is intact: {}", summary(&manifest));
                 form.done(output, &said, &object(&manifest))
             }

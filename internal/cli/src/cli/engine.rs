@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Subcommand;
+use encryption::Keyring;
 use serde_json::{Value, json};
 
 use super::args::OutputArgs;
@@ -17,6 +18,7 @@ use crate::node::{held, is_engine_of};
 use crate::raft::log::ClosedLog;
 use crate::raft::state::{CatchUpReport, catch_up, finish_committed};
 use crate::raft::types::{GroupId, ReplicaId};
+use crate::server::{encrypted_paths, open_offline};
 use crate::state_machine::StoredRow;
 use crate::state_machine::record::StoredDocument;
 use crate::storage::lsm::{
@@ -24,7 +26,7 @@ use crate::storage::lsm::{
 };
 use crate::storage::{self, EntryRef, Reader as _};
 use crate::types;
-use crate::util::fs::RealFileSystem;
+use crate::util::fs::FileSystem;
 use crate::util::time::Timestamp;
 
 /// The subdirectory of a data directory that holds the storage engines.
@@ -40,23 +42,23 @@ pub(super) enum Command {
     ///
     /// Exits with code 1 if a file is corrupt.
     Verify {
-        /// Data directory of a node, or its `lsm` subdirectory
-        directory: PathBuf,
+        #[command(flatten)]
+        source: SourceArgs,
         #[command(flatten)]
         form: OutputArgs,
     },
     /// Show the LSM levels, sizes and key ranges of every shard
     Stats {
-        /// Data directory of a node, or its `lsm` subdirectory
-        directory: PathBuf,
+        #[command(flatten)]
+        source: SourceArgs,
         #[command(flatten)]
         form: OutputArgs,
     },
     /// Export stored keys as NDJSON; import with `batch`
     #[command(after_help = DUMP_HELP)]
     Dump {
-        /// Data directory of a node, or its `lsm` subdirectory
-        directory: PathBuf,
+        #[command(flatten)]
+        source: SourceArgs,
         /// Dump only this engine, such as `shard-0`, or `meta` for the cluster metadata
         #[arg(long, value_name = "NAME")]
         engine: Option<String>,
@@ -65,6 +67,29 @@ pub(super) enum Command {
         #[arg(long)]
         raw: bool,
     },
+}
+
+/// The files to inspect.
+#[derive(clap::Args)]
+pub(super) struct SourceArgs {
+    /// Data directory of a node, or its `lsm` subdirectory
+    directory: PathBuf,
+    /// Key file of an encrypted data directory; repeat the option for several keys
+    #[arg(
+        long,
+        env = "KVSTORE_STORAGE_ENCRYPTION_KEYFILES",
+        value_name = "FILE",
+        value_delimiter = ','
+    )]
+    key_file: Vec<String>,
+}
+
+/// Returns a file system that decrypts `paths` with the keys of `--key-file`.
+pub(super) fn decrypt(key_files: &[String], paths: &[PathBuf]) -> Result<Arc<dyn FileSystem>> {
+    let keyring = Keyring::read(key_files).map_err(Error::Usage)?;
+    open_offline(keyring, paths).map_err(|cause| {
+        Error::Usage(format!("{cause}; pass the missing key with --key-file FILE"))
+    })
 }
 
 const DUMP_HELP: &str =
@@ -76,10 +101,10 @@ then exits with code 1.";
 impl Command {
     pub(super) fn run(self, output: &mut Output) -> Result<()> {
         match self {
-            Self::Verify { directory, form } => verify(&Files::open(&directory)?, &form, output),
-            Self::Stats { directory, form } => stats(&Files::open(&directory)?, &form, output),
-            Self::Dump { directory, engine, raw } => {
-                dump(&Files::open(&directory)?, engine.as_deref(), raw, output)
+            Self::Verify { source, form } => verify(&Files::open(&source)?, &form, output),
+            Self::Stats { source, form } => stats(&Files::open(&source)?, &form, output),
+            Self::Dump { source, engine, raw } => {
+                dump(&Files::open(&source)?, engine.as_deref(), raw, output)
             }
         }
     }
@@ -87,28 +112,34 @@ impl Command {
 
 /// The files of a stopped node, locked so that no node can open them during the inspection.
 struct Files {
+    fs: Arc<dyn FileSystem>,
     inspection: Inspection,
     /// The data directory, or `None` if the engines are not inside one.
     data: Option<PathBuf>,
 }
 
 impl Files {
-    fn open(directory: &Path) -> Result<Self> {
+    fn open(source: &SourceArgs) -> Result<Self> {
+        let directory = source.directory.as_path();
         let part = directory.join(ENGINES);
         let (engines, data) = if part.is_dir() {
             (part, Some(directory.to_owned()))
         } else {
             (directory.to_owned(), data_around(directory))
         };
-        let inspection = Inspection::open(Arc::new(RealFileSystem), engines)?;
-        Ok(Self { inspection, data })
+
+        let paths =
+            data.as_deref().map_or_else(|| vec![engines.join("catalogue")], encrypted_paths);
+        let fs = decrypt(&source.key_file, &paths)?;
+        let inspection = Inspection::open(Arc::clone(&fs), engines)?;
+        Ok(Self { fs, inspection, data })
     }
 
     /// Opens the shared Raft log. Data directories that predate Raft groups have none.
     fn log(&self) -> storage::Result<Option<ClosedLog>> {
         let directory = self.data.as_ref().map(|data| data.join(LOG));
         let directory = directory.filter(|directory| directory.is_dir());
-        directory.map(|found| ClosedLog::open(Arc::new(RealFileSystem), found)).transpose()
+        directory.map(|found| ClosedLog::open(Arc::clone(&self.fs), found)).transpose()
     }
 
     /// Opens the engines and replays the writes that are only in `log`.
@@ -124,7 +155,7 @@ impl Files {
     /// Returns the id of this node's replica in each Raft group, or `None` if there is no data
     /// directory or it has no replica table.
     fn held(&self) -> crate::error::Result<Option<BTreeMap<GroupId, ReplicaId>>> {
-        let held = self.data.clone().map(|data| held(Arc::new(RealFileSystem), data));
+        let held = self.data.clone().map(|data| held(Arc::clone(&self.fs), data));
         let held = held.transpose();
         held.map(Option::flatten)
             .map_err(|error| crate::error::Error::new(Reason::Corruption, error.to_string()))
@@ -173,7 +204,7 @@ fn verify(files: &Files, form: &OutputArgs, output: &mut Output) -> Result<()> {
     let mut found = files.inspection.verify();
     let log = found.note(log).flatten();
     if let Some(log) = &log {
-        found.count_log(&RealFileSystem, log.directory(), log.torn());
+        found.count_log(&*files.fs, log.directory(), log.torn());
     }
 
     let mut damage: Vec<_> = found.damage.iter().map(ToString::to_string).collect();

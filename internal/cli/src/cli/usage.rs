@@ -61,8 +61,10 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<()> {
             line.reject(&["name"], "the option applies to the nodes that are listed as NODE=HOST")?;
         }
         ["backup", "verify"] if line.is_node_copy() => {
-            let why = "a single-node copy holds only one backup and is not encrypted";
-            line.reject(&["name", "key-file"], why)?;
+            line.reject(&["name"], "a single-node copy holds only one backup")?;
+            if !line.values::<String>("place").any(|it| backup::is_encrypted_copy(Path::new(it))) {
+                line.reject(&["key-file"], "this single-node copy is not encrypted")?;
+            }
         }
         ["backup", "restore"] => restore(&line)?,
         ["backup", "schedule"] => schedule(&line)?,
@@ -121,8 +123,8 @@ fn restore(line: &Invocation<'_>) -> Result<()> {
             &["with", "only"],
             "a single-node copy is always restored with its keys and users, and has no schedule",
         )?;
-        let why = "a single-node copy is unencrypted, and is restored into the data directory of \
-                   a stopped node (--data-dir)";
+        let why = "a single-node copy is restored into the data directory of a stopped node \
+                   (--data-dir), with the keys in kvstore.storage.encryption.key-files";
         return line
             .reject(&["endpoint", "security", "timeout", "key-file", "all", "etcd-prefix"], why);
     }

@@ -1,6 +1,6 @@
 //! Keys for the storage engine and compaction.
 
-use super::{DAY, GB, KB, MINUTE, SECOND, TB, key, narrow, word};
+use super::{DAY, GB, KB, MB, MINUTE, SECOND, TB, is_non_empty, key, narrow, word};
 use crate::keys::{Key, Kind};
 use crate::settings::{Engine, SyncMode};
 
@@ -61,6 +61,18 @@ pub(super) const KEYS: &[Key] = &[
         "512MB",
         "free disk space below which writes other than deletes are rejected; the default shrinks on a small volume",
         Kind::Size(0, TB, |s, v| s.base.storage.disk_free_min = v),
+    ),
+    key(
+        "kvstore.storage.encryption.key-files",
+        "",
+        "files with keys of 32 random bytes for encryption at rest; the first key encrypts and all keys decrypt; if the first item is the word plaintext, the node decrypts its files",
+        Kind::List("a path", is_non_empty, |s, v| s.encryption_key_files = v),
+    ),
+    key(
+        "kvstore.storage.encryption.rate",
+        "32MB",
+        "rate limit for converting existing files after the first key has changed, in bytes per second",
+        Kind::Size(MB, 10 * GB, |s, v| s.encryption_rate = v),
     ),
     key(
         "kvstore.compaction.enabled",

@@ -122,6 +122,7 @@ pub(crate) use self::route::PerGeneration;
 use self::route::RouteTable;
 pub use self::route::ShardRoute;
 pub use self::saved_clocks::Downtime;
+pub use self::saved_clocks::FILE as CLOCKS;
 use self::saved_clocks::SavedClocks;
 pub use self::shared_barrier::{Admission, PAUSE_MAX, pause_writes};
 pub use self::takeover::{is_empty, take_over};

@@ -42,7 +42,8 @@ use crate::raft::state::ReplicaState;
 use crate::util::fs::{read_sealed, write_sealed};
 use crate::util::time::Timestamp;
 
-const FILE: &str = "clocks.json";
+/// The name of the file in the data directory.
+pub const FILE: &str = "clocks.json";
 const VERSION: u32 = 1;
 
 /// A shard needs up to 200 bytes, and a node can have two layouts of 4,096 shards.

@@ -168,6 +168,11 @@ pub struct FilePart {
 }
 
 impl Agent {
+    /// Returns the file system through which the engines write their checkpoints.
+    pub(crate) fn file_system(&self) -> &Arc<dyn FileSystem> {
+        &self.0.fs
+    }
+
     /// Creates an agent that keeps checkpoints in `directory`, which must be empty when the node
     /// starts, and serves them at up to `rate` bytes per second.
     pub fn new(

@@ -16,11 +16,9 @@ use std::path::Path;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
+use encryption::{KEY_BYTES, read_key_file};
 
 use crate::error::{Error, Reason, Result};
-
-/// The required size of a key file, in bytes.
-const KEY_BYTES: usize = 32;
 
 pub(super) const MAGIC: &[u8; 8] = b"KVBACKUP";
 
@@ -54,19 +52,10 @@ impl Key {
     ///
     /// INVALID_REQUEST if the file is unreadable or not exactly 32 bytes long.
     pub fn read(file: &Path) -> Result<Self> {
-        let refused = |what: &str| {
-            let message = format!(
-                "the key file {} {what}; `head -c 32 /dev/urandom > FILE` creates one",
-                file.display()
-            );
+        read_key_file(file).map(Self::new).map_err(|cause| {
+            let message = format!("{cause}; `head -c 32 /dev/urandom > FILE` creates a new key");
             Error::new(Reason::InvalidRequest, message)
-        };
-        let mut content = Vec::new();
-        std::fs::File::open(file)
-            .and_then(|file| file.take(KEY_BYTES as u64 + 1).read_to_end(&mut content))
-            .map_err(|error| refused(&format!("cannot be read: {error}")))?;
-        let secret = content.try_into().map_err(|_| refused("must be exactly 32 bytes long"))?;
-        Ok(Self::new(secret))
+        })
     }
 
     pub(super) fn new(secret: [u8; KEY_BYTES]) -> Self {

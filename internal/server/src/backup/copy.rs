@@ -9,6 +9,9 @@
 //! does a restore. SSTables are immutable, so the copy never changes, but disk corruption affects
 //! both. Across file systems the files are copied.
 //!
+//! On an encrypting node, all files of a copy, including its manifest, have the active key. The
+//! manifest's sizes and checksums describe the encrypted files.
+//!
 //! # On disk
 //!
 //! The engine's checkpoint of shard N is in `NAME/shard-N/...`. An unsplit cluster has one
@@ -40,6 +43,7 @@ use std::io::{self, Read as _};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
+use encryption::{Inventory, Keyring};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -151,6 +155,19 @@ pub fn is_copy(path: &Path) -> bool {
     path.join(MANIFEST).exists()
 }
 
+/// True if the directory `path` holds the copy of an encrypting node.
+pub fn is_encrypted_copy(path: &Path) -> bool {
+    check_plaintext(path).is_err()
+}
+
+fn check_plaintext(path: &Path) -> Result<(), String> {
+    Inventory::scan(&RealFileSystem, &[path.join(MANIFEST)]).check_keys(&Keyring::default())
+}
+
+fn plain_file_system() -> Arc<dyn FileSystem> {
+    Arc::new(RealFileSystem)
+}
+
 /// Creates a backup called `name` (default: the current time) in `directory`. It includes the
 /// cluster's `users`, so that a restored node keeps its access control. Performs blocking I/O.
 ///
@@ -159,6 +176,19 @@ pub fn is_copy(path: &Path) -> bool {
 /// INVALID_REQUEST if `name` is not a plain file name. FAILED_PRECONDITION if the name is taken or
 /// `directory` is not writable. CORRUPTION if a restore would reject a file. Any checkpoint error.
 pub fn create(
+    directory: &Path,
+    name: Option<String>,
+    node: &str,
+    engine: &str,
+    shards: &[Shard],
+    users: &Document,
+) -> Result<CopySummary> {
+    create_on(&plain_file_system(), directory, name, node, engine, shards, users)
+}
+
+/// Like [`create`], for engines that write through `fs`.
+pub(crate) fn create_on(
+    fs: &Arc<dyn FileSystem>,
     directory: &Path,
     name: Option<String>,
     node: &str,
@@ -185,7 +215,7 @@ pub fn create(
         .and_then(|()| private::create_dir_all(&unfinished))
         .map_err(|error| unwritable(directory, &error))?;
 
-    let made = write(&unfinished, node, engine, shards, users).and_then(|mut made| {
+    let made = write(fs, &unfinished, node, engine, shards, users).and_then(|mut made| {
         let failed = |error| failed("rename", &unfinished, error);
         RealFileSystem.rename(&unfinished, &path).map_err(failed)?;
         RealFileSystem.sync_dir(directory).map_err(failed)?;
@@ -247,6 +277,7 @@ fn check_all_here(shards: &[Shard]) -> Result<()> {
 }
 
 fn write(
+    fs: &Arc<dyn FileSystem>,
     path: &Path,
     node: &str,
     engine: &str,
@@ -299,11 +330,11 @@ fn write(
         etcd,
         files,
     };
-    check_shards(path, &manifest).map_err(|error| source_error(path, node, error))?;
+    check_shards(fs, path, &manifest).map_err(|error| source_error(path, node, error))?;
 
     let text = serde_json::to_vec(&manifest)
         .map_err(|error| Error::new(Reason::Internal, error.to_string()))?;
-    replace_file(&RealFileSystem, path, MANIFEST, &seal(text))
+    replace_file(&**fs, path, MANIFEST, &seal(text))
         .map_err(|error| failed("write", &path.join(MANIFEST), error))?;
     let count = u32::try_from(manifest.files()).unwrap_or(u32::MAX);
     Ok(CopySummary { path: path.to_owned(), bytes: manifest.bytes(), files: count, keys })
@@ -311,15 +342,14 @@ fn write(
 
 /// Verifies every checkpoint as a restore does. The manifest's checksums are not enough, because
 /// they also match a file that was already corrupt when it was copied.
-fn check_shards(path: &Path, manifest: &Manifest) -> storage::Result<()> {
+fn check_shards(fs: &Arc<dyn FileSystem>, path: &Path, manifest: &Manifest) -> storage::Result<()> {
     // A program that embeds the library may have its own engine, whose format is unknown here.
     if Engine::from_word(&manifest.engine).is_none() {
         return Ok(());
     }
 
-    let fs: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
     for shard in 0..manifest.shards {
-        Checkpoint::open(&fs, &manifest.engine, &path.join(shard_directory(shard)))?;
+        Checkpoint::open(fs, &manifest.engine, &path.join(shard_directory(shard)))?;
     }
     Ok(())
 }
@@ -365,9 +395,15 @@ fn collect(directory: &Path, prefix: &str, files: &mut Vec<BackupFile>) -> Resul
 /// # Errors
 ///
 /// CORRUPTION, naming the file, if a file is missing, corrupt or unlisted. FAILED_PRECONDITION if
-/// `path` has no backup in a format that this release supports.
+/// `path` has no backup in a format that this release supports, or if the backup is encrypted.
 pub fn verify(path: &Path) -> Result<Manifest> {
-    let manifest = read_manifest(path)?;
+    check_plaintext(path).map_err(|cause| Error::new(Reason::FailedPrecondition, cause))?;
+    verify_copy(&plain_file_system(), path)
+}
+
+/// Like [`verify`], but reads through `fs`, which must have the backup's key.
+pub fn verify_copy(fs: &Arc<dyn FileSystem>, path: &Path) -> Result<Manifest> {
+    let manifest = read_manifest(&**fs, path)?;
     check_paths(&manifest).map_err(|detail| damaged(&path.join(MANIFEST), detail))?;
     let mut found = BTreeSet::new();
     list_plain_files(path, "", &mut found)?;
@@ -379,7 +415,7 @@ pub fn verify(path: &Path) -> Result<Manifest> {
         return Err(damaged(&path.join(stray), "the file is not listed in the backup's manifest"));
     }
 
-    check_shards(path, &manifest)?;
+    check_shards(fs, path, &manifest)?;
     Ok(manifest)
 }
 
@@ -448,19 +484,15 @@ fn check_file(path: &Path, is_there: bool, listed: &BackupFile) -> Result<()> {
     Err(damaged(path, detail))
 }
 
-fn read_manifest(path: &Path) -> Result<Manifest> {
+fn read_manifest(fs: &dyn FileSystem, path: &Path) -> Result<Manifest> {
     let file = path.join(MANIFEST);
-    let content =
-        read_file(&RealFileSystem, &file, MANIFEST_BYTES_MAX).map_err(|error| {
-            match error.kind() {
-                io::ErrorKind::NotFound => {
-                    let message =
-                        format!("{} is not a backup: it has no {MANIFEST}", path.display());
-                    Error::new(Reason::FailedPrecondition, message)
-                }
-                _ => failed("read", &file, error),
-            }
-        })?;
+    let content = read_file(fs, &file, MANIFEST_BYTES_MAX).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => {
+            let message = format!("{} is not a backup: it has no {MANIFEST}", path.display());
+            Error::new(Reason::FailedPrecondition, message)
+        }
+        _ => failed("read", &file, error),
+    })?;
 
     let json = unseal(&content).map_err(|damage| damaged(&file, damage))?;
     let manifest: Manifest = serde_json::from_slice(json).map_err(|error| {

@@ -14,12 +14,12 @@ mod name_fence;
 mod scrub;
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use encryption::scratch_file_system;
 use futures::future::try_join;
 use futures::stream::StreamExt as _;
 use tokio::task::JoinError;
@@ -41,7 +41,6 @@ use crate::node::RESTORE;
 use crate::storage::{self, Checkpoint, check_table, checkpoint_files};
 use crate::tasks::spawn_blocking;
 use crate::types::ShardId;
-use crate::util::fs::{FileSystem, RealFileSystem, private};
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// Maximum concurrent file transfers.
@@ -346,19 +345,19 @@ async fn transfer_file(
         Error::new(io_reason(&error), message)
     };
 
-    let mut written = private::create_file(to).map_err(broken)?;
+    let written = place.create_staged(to).map_err(broken)?;
     let mut read = source.read(fence.run, node.clone(), shard, file.name.clone(), 0);
     let panicked = |error: JoinError| Error::new(Reason::Internal, error.to_string());
     let (mut bytes, mut unsynced) = (0, 0);
     while let Some(part) = read.next().await.map_err(AttemptError::Unreadable)? {
-        written.write_all(&part).map_err(broken)?;
+        written.write_at(&part, bytes).map_err(broken)?;
         bytes += part.len() as u64;
         progress.advance(part.len() as u64);
         unsynced += part.len();
         if unsynced >= UNSYNCED_BYTES_MAX {
             unsynced = 0;
-            let synced = spawn_blocking(move || written.sync_data().map(|()| written));
-            written = synced.await.map_err(panicked)?.map_err(broken)?;
+            let written = Arc::clone(&written);
+            spawn_blocking(move || written.sync_data()).await.map_err(panicked)?.map_err(broken)?;
         }
     }
 
@@ -376,7 +375,7 @@ async fn transfer_file(
     let engine = engine.to_owned();
     let uid = file.uid;
     let check = move || check_download(&staged, &engine, uid);
-    let both = try_join(spawn_blocking(move || written.sync_all()), spawn_blocking(check)).await;
+    let both = try_join(spawn_blocking(move || written.sync_data()), spawn_blocking(check)).await;
     let (synced, checked) = both.map_err(panicked)?;
     synced.map_err(broken)?;
 
@@ -402,7 +401,7 @@ async fn transfer_file(
 
 /// Verifies a downloaded SSTable, which has a `uid`, or a checkpoint file or dump.
 fn check_download(file: &Path, engine: &str, uid: Option<u64>) -> storage::Result<()> {
-    let fs: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
+    let fs = scratch_file_system();
     let directory = file.parent().expect("the file is in a staging directory");
     match uid {
         Some(uid) => check_table(&*fs, file, uid),
@@ -443,6 +442,7 @@ mod tests {
     use crate::storage::Environment;
     use crate::storage::lsm::{LsmEnvironment, LsmOptions};
     use crate::storage::memory::MemoryEnvironment;
+    use crate::util::fs::RealFileSystem;
 
     #[test]
     fn corrupt_checkpoint_file_or_dump_fails_verification() {

@@ -80,7 +80,10 @@ pub use self::agent::{Agent, BackupHandler, FilePart, PART_BYTES, ShardCheckpoin
 pub use self::aging::Aging;
 pub use self::cipher::Key;
 pub use self::consistent_cut::ConsistentCut;
-pub use self::copy::{Manifest, create as create_copy, is_copy, shard_directory, verify};
+pub use self::copy::{
+    Manifest, create as create_copy, is_copy, is_encrypted_copy, shard_directory, verify,
+    verify_copy,
+};
 pub use self::create::{BackupSummary, create};
 pub use self::create::{Consistency, create_with};
 pub use self::etcd_mode::etcd_mode_of;

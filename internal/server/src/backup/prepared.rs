@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
+use encryption::scratch_file_system;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
 use tempfile::TempDir;
@@ -17,7 +17,6 @@ use crate::cluster::IndexCatalog;
 use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::blocking;
 use crate::storage::{self, Checkpoint, check_table, checkpoint_files};
-use crate::util::fs::{FileSystem, RealFileSystem};
 
 /// Maximum concurrent file downloads.
 const FILES_MAX: usize = 4;
@@ -220,7 +219,7 @@ async fn check_file(place: &BackupTarget, path: &str, uid: u64) -> Result<(), St
     let files = scratch().map_err(|error| error.to_string())?;
     let file = files.path().join("table");
     place.fetch(path, &file).await.map_err(|error| error.message().to_owned())?;
-    blocking(|| check_table(&RealFileSystem, &file, uid)).map_err(|error| match error {
+    blocking(|| check_table(&*scratch_file_system(), &file, uid)).map_err(|error| match error {
         storage::Error::Corruption { offset, detail, .. } => {
             format!("at offset {offset}: {detail}")
         }
@@ -244,7 +243,7 @@ async fn check_shard(
         place.fetch(&file.path(name, shard.shard), &files.path().join(&file.name)).await?;
     }
     // Verify the checkpoint file by parsing its list of SSTable names and unique ids.
-    checkpoint_files(&RealFileSystem, files.path())
+    checkpoint_files(&*scratch_file_system(), files.path())
         .map(drop)
         .map_err(|error| in_place(place, name, shard, error))
 }
@@ -262,7 +261,7 @@ async fn open(
     };
     let fetched = stream::iter(&shard.files).map(fetch).buffer_unordered(FILES_MAX);
     fetched.try_collect::<()>().await?;
-    let fs: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
+    let fs = scratch_file_system();
     blocking(|| Checkpoint::open(&fs, &contents.engine, directory))
         .map_err(|error| in_place(place, name, shard, error))
 }

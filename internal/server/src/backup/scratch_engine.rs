@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use encryption::scratch_file_system;
 use tempfile::TempDir;
 
 use super::target::scratch;
@@ -11,7 +12,6 @@ use crate::storage::lsm::{LsmEnvironment, LsmOptions};
 use crate::storage::{
     Direction, Durability, Environment, KeyRange, Reader, StorageEngine, WriteBatch,
 };
-use crate::util::fs::RealFileSystem;
 
 /// The size of a memtable and of the block cache.
 const BUFFER_BYTES: usize = 16 << 20;
@@ -41,7 +41,7 @@ impl ScratchEngine {
         };
 
         let environment =
-            LsmEnvironment::open(Arc::new(RealFileSystem), directory.path().join("rows"), options)?;
+            LsmEnvironment::open(scratch_file_system(), directory.path().join("rows"), options)?;
         Self::within(Box::new(environment), Some(directory))
     }
 

@@ -13,12 +13,14 @@ mod tests;
 mod watchdog;
 
 use std::collections::BTreeMap;
-use std::fs::{File, Permissions};
-use std::io::{self, BufReader};
+use std::fs::Permissions;
+use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::SystemTime;
 
+use encryption::{FileCursor, scratch_file_system};
 use tempfile::TempDir;
 
 use self::bucket::Bucket;
@@ -26,7 +28,7 @@ use self::directory::Directory;
 use super::cipher::{self, Key, contents_bytes};
 use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::blocking;
-use crate::util::fs::private;
+use crate::util::fs::{File, FileSystem as _, RealFileSystem, private};
 use crate::util::time::Timestamp;
 
 /// Maximum manifest size. Larger manifests are corrupt.
@@ -116,7 +118,7 @@ impl BackupTarget {
     /// Returns an in-memory target.
     #[cfg(test)]
     pub(super) async fn in_memory(
-        store: std::sync::Arc<object_store::memory::InMemory>,
+        store: Arc<object_store::memory::InMemory>,
         key: Option<Key>,
     ) -> Result<Self> {
         let bucket = Bucket::new("memory://b/x/".to_owned(), "x", store);
@@ -229,13 +231,19 @@ impl BackupTarget {
         }
     }
 
+    /// Creates a file in a staging directory, which [`scratch_file_system`] can read.
+    pub(super) fn create_staged(&self, file: &Path) -> io::Result<Arc<dyn File>> {
+        let is_stored_as_is = self.key.is_none() && matches!(self.kind, Kind::Directory(_));
+        if is_stored_as_is { RealFileSystem.create(file) } else { create_scratch(file) }
+    }
+
     /// Moves a complete, synced file from a staging directory to `path`.
     pub(super) async fn store(&self, path: &str, file: &Path) -> Result<()> {
         if let Some(key) = &self.key {
             let sealed = file.with_extension("sealed");
             let seal = || {
                 let to = private::create_file(&sealed)?;
-                key.seal(path, BufReader::new(File::open(file)?), &to)?;
+                key.seal(path, read_scratch(file)?, &to)?;
                 to.sync_all()?;
                 std::fs::rename(&sealed, file)
             };
@@ -254,7 +262,8 @@ impl BackupTarget {
         }
     }
 
-    /// Makes the plaintext of the file at `path` readable at `to`, possibly through a symlink.
+    /// Makes the file at `path` readable at `to` through [`scratch_file_system`], possibly as a
+    /// symlink.
     pub(super) async fn fetch(&self, path: &str, to: &Path) -> Result<()> {
         let sealed = to.with_extension("sealed");
         let fetched = if self.key.is_some() { sealed.as_path() } else { to };
@@ -265,7 +274,7 @@ impl BackupTarget {
         }
         let Some(key) = &self.key else { return Ok(()) };
         let open = || {
-            key.open(path, BufReader::new(File::open(&sealed)?), private::create_file(to)?)?;
+            key.open(path, read_scratch(&sealed)?, FileCursor::new(create_scratch(to)?))?;
             std::fs::remove_file(&sealed)
         };
         blocking(open).map_err(|error| self.damaged(path, &error))
@@ -320,6 +329,20 @@ pub(super) fn scratch() -> Result<TempDir> {
         );
         Error::new(Reason::FailedPrecondition, message)
     })
+}
+
+/// Creates an encrypted temporary file. The exception is a dump of the sled or memory engine, which
+/// support no encryption and read the file directly.
+fn create_scratch(file: &Path) -> io::Result<Arc<dyn File>> {
+    if file.ends_with("dump") {
+        RealFileSystem.create(file)
+    } else {
+        scratch_file_system().create(file)
+    }
+}
+
+fn read_scratch(file: &Path) -> io::Result<FileCursor> {
+    scratch_file_system().open(file).map(FileCursor::new)
 }
 
 /// Returns the reason with which a failed file operation is reported.

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use encryption::scratch_file_system;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval, sleep};
@@ -49,7 +50,7 @@ use crate::storage::Environment;
 use crate::tasks::{spawn, spawn_blocking};
 use crate::telemetry::{ComponentHealth, ReplicaMetrics, Status};
 use crate::types::ShardId;
-use crate::util::fs::{FileSystem, RealFileSystem};
+use crate::util::fs::FileSystem;
 use crate::util::time::{Clock, SystemClock};
 use crate::wal::{self, Level};
 
@@ -113,6 +114,9 @@ pub(super) struct Cluster {
     has_begun_opening: AtomicBool,
 }
 
+/// The parent of the staging directories, within the data directory.
+pub(super) const SNAPSHOTS: &str = "snapshots";
+
 /// The staging directory for backup checkpoints. It is next to the staging directories for snapshot
 /// transfers.
 const COPIES: &str = "backup";
@@ -138,9 +142,12 @@ impl Cluster {
 
         let data = &config.storage.data_dir;
         let node = Arc::<OnceLock<Arc<Node>>>::default();
-        let copies = match config.storage.engine {
-            Engine::Memory => std::env::temp_dir().join(format!("kvstore-{}", Uuid::new_v4())),
-            Engine::Lsm | Engine::Sled => snapshots(data, COPIES),
+        let (copies_fs, copies) = match config.storage.engine {
+            Engine::Memory => (
+                scratch_file_system(),
+                std::env::temp_dir().join(format!("kvstore-{}", Uuid::new_v4())),
+            ),
+            Engine::Lsm | Engine::Sled => (Arc::clone(&fs), snapshots(data, COPIES)),
         };
         for name in ["in", "out", COPIES] {
             let path = snapshots(data, name);
@@ -190,12 +197,7 @@ impl Cluster {
             log: Arc::new(log),
             routes,
             router,
-            agent: Agent::new(
-                Arc::clone(&node),
-                Arc::new(RealFileSystem),
-                copies,
-                config.backup.rate,
-            ),
+            agent: Agent::new(Arc::clone(&node), copies_fs, copies, config.backup.rate),
             observer: Observer::new(config.node.id.clone(), Arc::clone(&node)),
             node,
             metrics: Arc::default(),
@@ -674,5 +676,5 @@ fn convert_to_cluster(
 }
 
 fn snapshots(data: &Path, direction: &str) -> PathBuf {
-    data.join("snapshots").join(direction)
+    data.join(SNAPSHOTS).join(direction)
 }

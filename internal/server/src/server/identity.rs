@@ -35,13 +35,14 @@
 //!
 //! | key | meaning |
 //! |---|---|
-//! | `magic`, `version` | `kvstore-data`. The version is 3; 4 for a secured node, which older releases would serve without authentication; or 5 if the cluster version is 2 or newer. Versions 1 (standalone nodes only) and 2 (initial members only) are also read |
+//! | `magic`, `version` | `kvstore-data`. The version is 3; 4 for a secured node, which older releases would serve without authentication; 5 if the cluster version is 2 or newer; or 6 with `encrypted`, because older releases would discard encrypted files as corrupt. Versions 1 (standalone nodes only) and 2 (initial members only) are also read |
 //! | `incarnation`, `node`, `engine`, `shards` | fixed when the directory was created |
 //! | `cluster` | the cluster id; absent while forming or joining. Without `members`, the data does not belong to a cluster yet |
 //! | `forming` | names of the initial members; only while forming |
 //! | `joining` | `true`; only while joining |
 //! | `members` | the last known members, name to incarnation; only when formed |
 //! | `secured` | `true`; only if authentication is required |
+//! | `encrypted` | `true`; only if other files may be encrypted. This file never is |
 //! | `cluster-version` | the last known cluster version (`cluster/state`); absent for 1 |
 //! | `layout` | the shard count and key group rule of the data; only with key groups, another count than `shards` or a `generation`, and with `cluster-version` 3 or newer |
 //! | `generation` | the generation of the shard ids; only above 0, with `layout` and with `cluster-version` 5 or newer |
@@ -59,6 +60,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 pub(super) use self::etcd_mode::records_etcd_mode;
+use super::encryption::has_keys;
 use super::{Error, unused};
 use crate::cluster::{
     Capability, ClusterIdentity, Incarnation, MembershipState, NodeName, Release, ShardGroups,
@@ -66,7 +68,7 @@ use crate::cluster::{
 };
 use crate::config::{Config, InitialState, NodeSettings};
 use crate::types::GENERATION_STRIDE;
-use crate::util::fs::{DirLock, FileSystem, LOCK_FILE, read_sealed, write_sealed};
+use crate::util::fs::{DirLock, FileSystem, LOCK_FILE, inspect_sealed, read_sealed, write_sealed};
 
 pub const FILE: &str = "identity.json";
 const FILE_BYTES_MAX: u64 = 256 << 10;
@@ -74,8 +76,10 @@ const MAGIC: &str = "kvstore-data";
 const VERSION: u32 = 3;
 /// Format version used for a secured node.
 const VERSION_SECURED: u32 = 4;
-/// Format version that adds `cluster-version`. The newest supported version.
+/// Format version that adds `cluster-version`.
 const VERSION_UPGRADED: u32 = 5;
+/// Format version used with encryption. The newest supported version.
+const VERSION_ENCRYPTED: u32 = 6;
 /// Oldest supported format version.
 const VERSION_MIN: u32 = 1;
 
@@ -97,6 +101,8 @@ pub(super) struct Identity {
     pub(super) layout: Option<ShardGroups>,
     /// True if the data belongs to a cluster in etcd mode.
     pub(super) is_etcd_mode: bool,
+    /// True if the directory may contain encrypted files.
+    pub(super) is_encrypted: bool,
 }
 
 /// The relation of the node to a cluster.
@@ -112,6 +118,7 @@ pub(super) enum ClusterRole {
 
 /// The on-disk representation of [`Identity`].
 #[derive(Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "the fields mirror the file")]
 struct Record {
     magic: String,
     version: u32,
@@ -139,9 +146,24 @@ struct Record {
     generation: Option<u32>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     etcd: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    encrypted: bool,
+}
+
+/// True if the identity in `directory` records that files may be encrypted.
+pub(super) fn records_encryption(fs: &dyn FileSystem, directory: &Path) -> bool {
+    Record::inspect(fs, directory).is_some_and(|record| record.encrypted)
 }
 
 impl Record {
+    /// Reads the record in `directory`. Writes nothing, so the directory need not be locked. Errors
+    /// are left to [`DataDirectory`], which reads the file again.
+    fn inspect(fs: &dyn FileSystem, directory: &Path) -> Option<Self> {
+        let read = |name: &str| inspect_sealed(fs, &directory.join(name), FILE_BYTES_MAX).ok()?;
+        let json = read(FILE).or_else(|| read(&format!("{FILE}.copy")))?;
+        serde_json::from_slice(&json).ok()
+    }
+
     /// Returns `None` when the fields contradict each other.
     fn into_identity(self) -> Option<Identity> {
         let place = match (self.cluster, self.forming, self.joining, self.members, self.revision) {
@@ -176,6 +198,7 @@ impl Record {
             cluster_version,
             layout,
             is_etcd_mode: self.etcd,
+            is_encrypted: self.encrypted,
         })
     }
 
@@ -190,11 +213,13 @@ impl Record {
             cluster_version,
             layout,
             is_etcd_mode,
+            is_encrypted,
         } = identity.clone();
 
         let mut record = Self {
             magic: MAGIC.to_owned(),
             version: match cluster_version {
+                _ if is_encrypted => VERSION_ENCRYPTED,
                 2.. => VERSION_UPGRADED,
                 _ if is_secured => VERSION_SECURED,
                 _ => VERSION,
@@ -213,6 +238,7 @@ impl Record {
             layout: layout.map(|groups| groups.layout),
             generation: layout.map(ShardGroups::generation).filter(|generation| *generation > 0),
             etcd: is_etcd_mode,
+            encrypted: is_encrypted,
         };
 
         match place {
@@ -273,18 +299,20 @@ impl DataDirectory {
             if found.is_standalone_with_peers_configured(config)
                 && !resumes_recovered_cluster(fs, settings)?
             {
-                if !unused::is_unused(config)? {
+                // The next check opens the log, which creates a segment with the active key.
+                let found = found.encrypted_by(fs, settings)?;
+                if !unused::is_unused(settings)? {
                     return Err(found.standalone_data_error(path, config));
                 }
                 unused::clear(path)?;
-                Identity::create(fs, config, requires_etcd_mode)?
+                Identity::create(fs, settings)?
             } else {
                 found.check_etcd_mode(path, requires_etcd_mode)?;
-                found.secured_by(fs, config)?
+                found.secured_by(fs, config)?.encrypted_by(fs, settings)?
             }
         } else {
             check_initial_state(settings)?;
-            Identity::create(fs, config, requires_etcd_mode)?
+            Identity::create(fs, settings)?
         };
         Ok(Self { identity, requires_etcd_mode, path: path.clone(), _lock: lock })
     }
@@ -341,12 +369,12 @@ impl Identity {
     pub(super) fn restored(
         fs: &dyn FileSystem,
         directory: &Path,
-        config: &Config,
+        settings: &NodeSettings,
         layout: Option<ShardGroups>,
         is_etcd_mode: bool,
     ) -> Result<(), Error> {
         let place = ClusterRole::Standalone(Uuid::new_v4());
-        let identity = Self { place, ..Self::fresh(config) };
+        let identity = Self { place, ..Self::fresh(settings) };
         identity.with_layout(layout).with_etcd_mode(is_etcd_mode).write(fs, directory)
     }
 
@@ -363,14 +391,15 @@ impl Identity {
         Self { incarnation, place, ..self.clone() }.with_layout(layout).write(fs, directory)
     }
 
-    /// Gives the data directory of `config` a fresh identity.
-    fn create(fs: &dyn FileSystem, config: &Config, is_etcd_mode: bool) -> Result<Self, Error> {
-        let identity = Self::fresh(config).with_etcd_mode(is_etcd_mode);
-        identity.write(fs, &config.storage.data_dir)?;
+    /// Gives the data directory of `settings` a fresh identity.
+    fn create(fs: &dyn FileSystem, settings: &NodeSettings) -> Result<Self, Error> {
+        let identity = Self::fresh(settings).with_etcd_mode(settings.etcd.enabled);
+        identity.write(fs, &settings.base.storage.data_dir)?;
         Ok(identity)
     }
 
-    fn fresh(config: &Config) -> Self {
+    fn fresh(settings: &NodeSettings) -> Self {
+        let config = &settings.base;
         let incarnation = Incarnation(Uuid::new_v4());
         let place = if !config.cluster.join.is_empty() {
             ClusterRole::Member(MembershipState::Joining)
@@ -392,6 +421,7 @@ impl Identity {
             cluster_version: 1,
             layout: None,
             is_etcd_mode: false,
+            is_encrypted: has_keys(settings),
         }
     }
 
@@ -400,6 +430,15 @@ impl Identity {
         if self.is_secured != config.security.keeps_out() {
             self.is_secured = !self.is_secured;
             self.write(fs, &config.storage.data_dir)?;
+        }
+        Ok(self)
+    }
+
+    /// Persists whether `settings` have keys. `DataFiles::open` has checked that they suffice.
+    fn encrypted_by(mut self, fs: &dyn FileSystem, settings: &NodeSettings) -> Result<Self, Error> {
+        if self.is_encrypted != has_keys(settings) {
+            self.is_encrypted = !self.is_encrypted;
+            self.write(fs, &settings.base.storage.data_dir)?;
         }
         Ok(self)
     }
@@ -523,11 +562,11 @@ impl Identity {
 
         let record: Record =
             serde_json::from_slice(&json).map_err(|error| damaged(&error.to_string()))?;
-        if record.magic != MAGIC || !(VERSION_MIN..=VERSION_UPGRADED).contains(&record.version) {
+        if record.magic != MAGIC || !(VERSION_MIN..=VERSION_ENCRYPTED).contains(&record.version) {
             let path = path.display();
             let version = record.version;
             return Err(Error::Foreign(format!(
-                "{path} has version {version}; this release reads versions {VERSION_MIN} to {VERSION_UPGRADED}"
+                "{path} has version {version}; this release reads versions {VERSION_MIN} to {VERSION_ENCRYPTED}"
             )));
         }
 

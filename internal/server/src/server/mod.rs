@@ -10,6 +10,7 @@ mod bootstrap;
 mod checks;
 mod cluster;
 mod connection;
+mod encryption;
 mod etcd;
 mod http_client;
 mod identity;
@@ -56,6 +57,7 @@ use tower::util::Either;
 use self::connection::Protocol;
 #[cfg(any(test, feature = "testing"))]
 pub use self::connection::http2_frames;
+pub use self::encryption::{encrypted_paths, open_offline};
 pub use self::etcd::resolve_etcd_mode;
 use self::etcd::{EtcdHandle, EtcdServer};
 pub use self::identity::FILE as IDENTITY;
@@ -188,7 +190,7 @@ impl Server {
         let stopping = CancellationToken::new();
         let opened = Arc::clone(settings);
         let stopped = stopping.clone();
-        let storage = spawn_blocking(move || Storage::open(&opened, &stopped))
+        let mut storage = spawn_blocking(move || Storage::open(&opened, &stopped))
             .await
             .unwrap_or_else(|error| Err(Error::Storage(error.to_string())))?;
         if let Some(tls) = &tls {

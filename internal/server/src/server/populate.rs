@@ -13,6 +13,7 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use super::restore::{self, USERS, write_users};
 use super::storage::open_environment;
@@ -20,7 +21,7 @@ use super::{Error, identity, recovered_settings, unused};
 use crate::access::Document;
 use crate::config::Config;
 use crate::storage::Environment;
-use crate::util::fs::{FileSystem as _, LOCK_FILE, RealFileSystem};
+use crate::util::fs::{FileSystem, LOCK_FILE, RealFileSystem};
 
 /// The subdirectory for unfinished files, which also marks a run as in progress.
 const SCRATCH: &str = "recovery";
@@ -37,7 +38,7 @@ pub(super) enum DirectoryState {
 }
 
 /// Classifies the data directory `data`.
-pub(super) fn classify(data: &Path) -> Result<DirectoryState, Error> {
+pub(super) fn classify(fs: &dyn FileSystem, data: &Path) -> Result<DirectoryState, Error> {
     let names = match RealFileSystem.list(data) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DirectoryState::Free),
         names => names.map_err(|error| Error::file("list", data, error))?,
@@ -45,14 +46,16 @@ pub(super) fn classify(data: &Path) -> Result<DirectoryState, Error> {
     let has = |name: &str| names.iter().any(|other| other == name);
     Ok(match (has(SCRATCH), has(identity::FILE)) {
         (true, true) if contains_only(&data.join(SCRATCH), |_| false) => DirectoryState::Filled,
-        (true, false) if names.iter().all(|name| is_leftover(data, name)) => DirectoryState::Free,
+        (true, false) if names.iter().all(|name| is_leftover(fs, data, name)) => {
+            DirectoryState::Free
+        }
         _ if names.iter().all(|name| name == "lost+found") => DirectoryState::Free,
         _ => DirectoryState::Taken,
     })
 }
 
 /// True if an interrupted [`fill`] may have left the entry `name` in the directory `data`.
-fn is_leftover(data: &Path, name: &str) -> bool {
+fn is_leftover(fs: &dyn FileSystem, data: &Path, name: &str) -> bool {
     let path = data.join(name);
     match name {
         SCRATCH => contains_only(&path, |shard| {
@@ -66,7 +69,7 @@ fn is_leftover(data: &Path, name: &str) -> bool {
                 || [LOCK_FILE, "catalogue", "wal"].contains(&base_name(entry))
         }),
         "sled" => contains_only(&path, |entry| ["lock", "sled"].contains(&entry)),
-        USERS => restore::users(&RealFileSystem, data).is_ok(),
+        USERS => restore::users(fs, data).is_ok(),
         _ => [USERS, recovered_settings::FILE, identity::FILE, LOCK_FILE, "lost+found"]
             .contains(&base_name(name)),
     }
@@ -93,6 +96,7 @@ fn base_name(name: &str) -> &str {
 /// The `shards` callback writes the shards, given the storage environment and an empty scratch
 /// directory. The caller must then write the identity file and call [`finish`].
 pub(super) fn fill(
+    fs: &Arc<dyn FileSystem>,
     config: &Config,
     users: Option<&Document>,
     shards: impl FnOnce(&dyn Environment, &Path) -> Result<(), String>,
@@ -115,9 +119,9 @@ pub(super) fn fill(
         }
     }
 
-    shards(&*open_environment(config)?, &scratch).map_err(Error::Storage)?;
+    shards(&*open_environment(config, fs)?, &scratch).map_err(Error::Storage)?;
     if let Some(users) = users {
-        write_users(data, users)?;
+        write_users(&**fs, data, users)?;
     }
     clear(&scratch).map_err(failed)
 }
@@ -151,7 +155,7 @@ mod tests {
                 std::fs::write(data.path().join(entry), "content").expect("writes");
             }
         }
-        classify(data.path()).expect("lists")
+        classify(&RealFileSystem, data.path()).expect("lists")
     }
 
     #[test]

@@ -9,15 +9,16 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
+use super::encryption::{encrypted_paths, has_keys, open_sources};
 use super::identity::{self, ClusterRole, Identity};
 use super::log::LOG;
 use super::populate::{self, DirectoryState};
 use super::{Error, recovered_settings};
 use crate::cluster::{ClusterState, MembershipState, NodeName};
-use crate::config::{Config, Engine, NodeSettings};
+use crate::config::{Engine, NodeSettings};
 use crate::node::{self, Recovery};
 use crate::prelude::*;
-use crate::util::fs::{FileSystem, RealFileSystem};
+use crate::util::fs::FileSystem;
 
 /// A report of the data that can be recovered from a cluster's surviving data directories.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,12 +66,14 @@ pub fn recover_cluster(
 ) -> Result<RecoveryReport, Error> {
     let config = &settings.base;
     let failed = |error: crate::error::Error| Error::Foreign(error.to_string());
-    let fs: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
+    let sources: Vec<_> = directories.iter().flat_map(|data| encrypted_paths(data)).collect();
+    let fs = open_sources(settings, &sources)?;
+
     let mut first: Option<(Uuid, &Path, Identity)> = None;
     let mut nodes: Vec<node::SurvivingNode> = Vec::new();
     let mut layouts = Vec::new();
     for directory in directories {
-        let (cluster, identity) = member(directory)?;
+        let (cluster, identity) = member(&*fs, directory)?;
         layouts.extend(identity.layout);
         let name = NodeName(identity.node.clone());
         let (known, other, _) = first.get_or_insert((cluster, directory.as_path(), identity));
@@ -109,7 +112,7 @@ pub fn recover_cluster(
     };
 
     let data = &config.storage.data_dir;
-    let room = populate::classify(data)?;
+    let room = populate::classify(&*fs, data)?;
     if room == DirectoryState::Taken {
         return Err(Error::Foreign(format!(
             "{} is not empty; a cluster must be recovered into an empty data directory: set another kvstore.storage.data-dir",
@@ -119,7 +122,7 @@ pub fn recover_cluster(
 
     if is_confirmed {
         if room == DirectoryState::Free {
-            fill(&recovery, &identity, config)?;
+            fill(&fs, &recovery, &identity, settings)?;
         }
         populate::finish(data)?;
     }
@@ -130,9 +133,9 @@ pub fn recover_cluster(
 }
 
 /// Returns the cluster and the identity of a data directory.
-fn member(directory: &Path) -> Result<(Uuid, Identity), Error> {
+fn member(fs: &dyn FileSystem, directory: &Path) -> Result<(Uuid, Identity), Error> {
     let shown = directory.display();
-    let Some(identity) = Identity::read(&RealFileSystem, directory)? else {
+    let Some(identity) = Identity::read(fs, directory)? else {
         let message = format!("{shown} is not a data directory: it has no {}", identity::FILE);
         return Err(Error::Foreign(message));
     };
@@ -158,14 +161,20 @@ fn member(directory: &Path) -> Result<(Uuid, Identity), Error> {
     Ok((formed.cluster, identity))
 }
 
-fn fill(recovery: &Recovery, identity: &Identity, config: &Config) -> Result<(), Error> {
-    let mut config = config.clone();
+fn fill(
+    fs: &Arc<dyn FileSystem>,
+    recovery: &Recovery,
+    identity: &Identity,
+    settings: &NodeSettings,
+) -> Result<(), Error> {
+    let mut config = settings.base.clone();
     config.storage.engine = Engine::Lsm;
-    populate::fill(&config, recovery.users(), |environment, scratch| {
+    populate::fill(fs, &config, recovery.users(), |environment, scratch| {
         recovery.fill(environment, scratch).map_err(|error| error.to_string())
     })?;
-    recovered_settings::write(&RealFileSystem, &config.storage.data_dir, recovery.cluster_state())?;
+    recovered_settings::write(&**fs, &config.storage.data_dir, recovery.cluster_state())?;
 
-    let identity = identity.clone().with_etcd_mode(recovery.is_etcd_mode());
-    identity.recovered(&RealFileSystem, &config.storage.data_dir, recovery.custom_groups())
+    let identity = Identity { is_encrypted: has_keys(settings), ..identity.clone() };
+    let identity = identity.with_etcd_mode(recovery.is_etcd_mode());
+    identity.recovered(&**fs, &config.storage.data_dir, recovery.custom_groups())
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use super::Error;
+use super::encryption::open_sources;
 use super::identity::Identity;
 use super::populate::{self, DirectoryState};
 use crate::access::{DOCUMENT_BYTES_MAX, Document};
@@ -11,7 +12,7 @@ use crate::backup::{self, Manifest, shard_directory};
 use crate::cluster::{Capability, ShardGroups, ShardLayout};
 use crate::config::{Config, Engine, NodeSettings};
 use crate::types::GENERATION_STRIDE;
-use crate::util::fs::{FileSystem, RealFileSystem, read_file, replace_file};
+use crate::util::fs::{FileSystem, read_file, replace_file};
 
 /// The file in a data directory that holds the users of a restored backup. The first start
 /// bootstraps the cluster with these users, and later starts do not need the file.
@@ -28,8 +29,12 @@ pub(super) fn users(fs: &dyn FileSystem, directory: &Path) -> Result<Option<Docu
 }
 
 /// Writes to a data directory the users with which its node will bootstrap a cluster.
-pub(super) fn write_users(directory: &Path, users: &Document) -> Result<(), Error> {
-    replace_file(&RealFileSystem, directory, USERS, users.to_json().as_bytes())
+pub(super) fn write_users(
+    fs: &dyn FileSystem,
+    directory: &Path,
+    users: &Document,
+) -> Result<(), Error> {
+    replace_file(fs, directory, USERS, users.to_json().as_bytes())
         .map_err(|error| Error::file("write", &directory.join(USERS), error))
 }
 
@@ -43,7 +48,9 @@ pub(super) fn write_users(directory: &Path, users: &Document) -> Result<(), Erro
 /// directory, and the next restore clears it.
 pub fn restore_node(path: &Path, settings: &NodeSettings) -> Result<Manifest, Error> {
     let config = &settings.base;
-    let manifest = backup::verify(path).map_err(|error| Error::Foreign(error.to_string()))?;
+    let fs = open_sources(settings, &[path.to_owned()])?;
+    let manifest =
+        backup::verify_copy(&fs, path).map_err(|error| Error::Foreign(error.to_string()))?;
     if settings.etcd.enabled && !manifest.etcd {
         let message = "the backup is a copy of a node that was not in etcd mode, and a restore cannot change the mode; remove --etcd (kvstore.etcd.enabled)";
         return Err(Error::Foreign(message.to_owned()));
@@ -83,14 +90,14 @@ pub fn restore_node(path: &Path, settings: &NodeSettings) -> Result<Manifest, Er
     }
 
     let groups = restored_groups(&manifest, config)?;
-    if populate::classify(directory)? != DirectoryState::Free {
+    if populate::classify(&*fs, directory)? != DirectoryState::Free {
         return Err(Error::Foreign(format!(
             "{} is not empty; a backup must be restored into an empty data directory",
             directory.display()
         )));
     }
 
-    populate::fill(config, manifest.users.as_ref(), |environment, _| {
+    populate::fill(&fs, config, manifest.users.as_ref(), |environment, _| {
         let install = |shard| {
             environment
                 .install(&shard_directory(groups.id(shard).0), &path.join(shard_directory(shard)))
@@ -99,7 +106,7 @@ pub fn restore_node(path: &Path, settings: &NodeSettings) -> Result<Manifest, Er
     })?;
 
     let layout = Some(groups).filter(|it| it.generation() > 0 || it.layout.key_groups.is_some());
-    Identity::restored(&RealFileSystem, directory, config, layout, manifest.etcd)?;
+    Identity::restored(&*fs, directory, settings, layout, manifest.etcd)?;
     populate::finish(directory)?;
     Ok(manifest)
 }

@@ -4,11 +4,13 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use encryption::Converter;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::Error;
 use super::cluster::{Cluster, engine_reserve};
+use super::encryption::DataFiles;
 use super::identity::DataDirectory;
 use crate::backup::Scheduler;
 use crate::backup::points::Archiver;
@@ -28,7 +30,7 @@ use crate::storage::memory::MemoryEnvironment;
 use crate::storage::sled::{SledEnvironment, SledOptions};
 use crate::tasks::spawn;
 use crate::telemetry::Metrics;
-use crate::util::fs::{FileSystem, MemoryFileSystem, RealFileSystem};
+use crate::util::fs::{FileSystem, MemoryFileSystem};
 
 /// A node's open storage.
 pub(super) struct Storage {
@@ -38,6 +40,8 @@ pub(super) struct Storage {
     pub(super) router: Router,
     /// The node's cluster, which may have only this node.
     pub(super) cluster: Arc<Cluster>,
+    /// Converts files to the active encryption key, once `start_tasks` has taken it.
+    converter: Option<Converter>,
 }
 
 impl Storage {
@@ -49,25 +53,39 @@ impl Storage {
     ) -> Result<Self, Error> {
         let config = &settings.base;
         let in_memory = config.storage.engine == Engine::Memory;
-        let fs: Arc<dyn FileSystem> =
-            if in_memory { Arc::new(MemoryFileSystem::new()) } else { Arc::new(RealFileSystem) };
+        let DataFiles { fs, converter } = if in_memory {
+            DataFiles { fs: Arc::new(MemoryFileSystem::new()), converter: None }
+        } else {
+            DataFiles::open(settings)?
+        };
+
         let directory = DataDirectory::open(&*fs, settings)?;
-        let environment = open_environment(config)?;
+        let environment = open_environment(config, &fs)?;
         let shared = Arc::clone(&environment);
         let cluster = Cluster::open(settings, fs, directory, shared, stopping.clone())?;
         let data = (!in_memory).then(|| config.storage.data_dir.clone());
-        Ok(Self { environment, data, router: cluster.router(), cluster: Arc::new(cluster) })
+        Ok(Self {
+            environment,
+            data,
+            router: cluster.router(),
+            cluster: Arc::new(cluster),
+            converter,
+        })
     }
 
     /// Starts the background tasks. They advance the shard clocks used for TTL expiry, maintain the
     /// change logs and indexes, resolve orphaned transactions, run scheduled backups and, if
-    /// configured, sync the Raft log periodically.
+    /// configured, convert encrypted files and sync the Raft log periodically.
     pub(super) fn start_tasks(
-        &self,
+        &mut self,
         settings: &NodeSettings,
         metrics: Arc<Metrics>,
         stopping: &CancellationToken,
     ) -> Vec<JoinHandle<()>> {
+        let converter = self.converter.take();
+        let observer = self.cluster.observer();
+        let mut tasks = super::encryption::start(converter, settings, observer, &metrics, stopping);
+
         let config = &settings.base;
         let usual = (config.watch.history_time, config.watch.history_size);
         let archived = settings.archived_history_limits();
@@ -117,7 +135,7 @@ impl Storage {
             router: self.router.clone(),
             has_change_log: !config.watch.history_time.is_zero(),
         };
-        let mut tasks = vec![
+        tasks.extend([
             spawn(archiver.run()),
             spawn(advance_clocks(self.router.clone(), stopping.clone())),
             spawn(history),
@@ -125,7 +143,7 @@ impl Storage {
             spawn(maintain_leases(self.router.clone(), stopping.clone())),
             spawn(resolve_orphaned_transactions(self.router.clone(), stopping.clone())),
             spawn(scheduler.run(stopping.clone())),
-        ];
+        ]);
 
         if config.storage.sync == SyncMode::Interval {
             let cluster = Arc::clone(&self.cluster);
@@ -151,7 +169,10 @@ impl Storage {
 }
 
 /// Opens the engines' directory within the data directory, or creates it.
-pub(super) fn open_environment(config: &Config) -> Result<Arc<dyn Environment>, Error> {
+pub(super) fn open_environment(
+    config: &Config,
+    fs: &Arc<dyn FileSystem>,
+) -> Result<Arc<dyn Environment>, Error> {
     let storage = &config.storage;
     let engine = storage.engine.as_str();
     let failed = |error: crate::storage::Error| Error::Storage(error.to_string());
@@ -170,7 +191,7 @@ pub(super) fn open_environment(config: &Config) -> Result<Arc<dyn Environment>, 
         Engine::Lsm => {
             let directory = storage.data_dir.join(engine);
             let options = lsm_options(config);
-            let environment = LsmEnvironment::open(Arc::new(RealFileSystem), directory, options);
+            let environment = LsmEnvironment::open(Arc::clone(fs), directory, options);
             Ok(Arc::new(environment.map_err(failed)?))
         }
     }
@@ -208,12 +229,14 @@ mod tests {
     use super::*;
     use crate::storage::testing::value;
     use crate::storage::{Durability, WriteBatch};
+    use crate::util::fs::RealFileSystem;
 
     #[test]
     fn rows_in_an_engines_own_log_are_kept() {
         let place = tempfile::tempdir().expect("a temporary directory");
         let mut config = Config::default();
         config.storage.data_dir = place.path().to_owned();
+        let fs: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
         let row = |number: u8| {
             let mut batch = WriteBatch::new();
             batch.put(&[b"\x01", &[number]], &[b"1"], None);
@@ -223,7 +246,7 @@ mod tests {
             // Use the options of standalone nodes that predate Raft groups.
             let options = LsmOptions { log: true, ..lsm_options(&config) };
             let directory = place.path().join("lsm");
-            let environment = LsmEnvironment::open(Arc::new(RealFileSystem), directory, options);
+            let environment = LsmEnvironment::open(Arc::clone(&fs), directory, options);
             let engine = environment.expect("opens").open("shard-0").expect("opens");
             for number in 0..100 {
                 engine.write(&row(number), Durability::Sync).expect("is in the log only");
@@ -231,7 +254,7 @@ mod tests {
             assert_eq!(engine.status().disk_bytes, 0, "there is no table");
         }
         for opening in 0..3 {
-            let environment = open_environment(&config).expect("opens");
+            let environment = open_environment(&config, &fs).expect("opens");
             assert!(environment.status().log.is_none(), "it has no log");
             let engine = environment.open("shard-0").expect("opens");
             for number in 0..100 + opening {

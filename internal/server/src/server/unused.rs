@@ -9,25 +9,28 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::Error;
+use super::encryption::DataFiles;
 use super::log::LOG;
 use super::storage::open_environment;
-use crate::config::Config;
+use crate::config::NodeSettings;
 use crate::node::{TABLE, is_empty};
 use crate::raft::log::{LogOptions, LogStore};
-use crate::util::fs::RealFileSystem;
 
 /// True if the configured data directory has never stored a write. This process must hold the
 /// directory's lock. Performs blocking I/O.
-pub(super) fn is_unused(config: &Config) -> Result<bool, Error> {
+pub(super) fn is_unused(settings: &NodeSettings) -> Result<bool, Error> {
+    let config = &settings.base;
+    let fs = DataFiles::open(settings)?.fs;
+
     let failed = |error: &dyn std::fmt::Display| Error::Storage(error.to_string());
     let log = config.storage.data_dir.join(LOG);
     if log.exists() {
-        let log = LogStore::open(Arc::new(RealFileSystem), log, LogOptions::new(rand::random()));
+        let log = LogStore::open(Arc::clone(&fs), log, LogOptions::new(rand::random()));
         if log.map_err(|error| failed(&error))?.has_commands() {
             return Ok(false);
         }
     }
-    let environment = open_environment(config)?;
+    let environment = open_environment(config, &fs)?;
     is_empty(&*environment).map_err(|error| failed(&error))
 }
 

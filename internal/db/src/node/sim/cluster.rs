@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use encryption::{Converter, KeystreamAudit};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -14,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use super::key_rotation;
 use super::network::{NodeIndex, SimNetwork, SimTransport};
 use crate::cluster::{
     ClusterState, JoiningNode, KeyGroups, Release, Settings, ShardLayout, Weight,
@@ -31,7 +33,7 @@ use crate::raft::{self, Budget, CommitterRuntime, Committers, DiskSpace, Replica
 use crate::storage::Environment;
 use crate::storage::lsm::{LsmEnvironment, LsmOptions};
 use crate::types::ShardId;
-use crate::util::fs::FileSystem as _;
+use crate::util::fs::FileSystem;
 use crate::util::fs::sim::SimFileSystem;
 use crate::util::time::{Clock, Timestamp};
 use crate::wal::{Background, Level};
@@ -194,6 +196,8 @@ pub struct Cluster {
     pub(super) disk_free_min: AtomicU64,
     /// A node that starts with this many bytes of memory. The other nodes have plenty.
     pub small_node: Mutex<Option<(NodeIndex, u64)>>,
+    /// Enables encryption with key rotation, if it is set before the first node starts.
+    pub encryption: OnceLock<Arc<KeystreamAudit>>,
     /// Called for each node that starts.
     started: OnceLock<OnStart>,
     /// The cleanup tasks that stop whatever is still running of each crashed node.
@@ -229,6 +233,7 @@ impl Cluster {
             downtime: Mutex::new(Downtime::Counted),
             disk_free_min: AtomicU64::new(DISK_FREE_MIN),
             small_node: Mutex::default(),
+            encryption: OnceLock::new(),
             started: OnceLock::new(),
             endings: Mutex::default(),
         })
@@ -464,6 +469,17 @@ impl Cluster {
         self.members.lock()[node].fs.clone()
     }
 
+    /// Returns a file system that reads the contents of the node's files, even if they are encrypted.
+    pub fn decrypted_fs(&self, node: NodeIndex) -> Arc<dyn FileSystem> {
+        self.mount(&self.fs(node), 0).0
+    }
+
+    fn mount(&self, disk: &SimFileSystem, start: u64) -> (Arc<dyn FileSystem>, Option<Converter>) {
+        let Some(audit) = self.encryption.get() else { return (Arc::new(disk.clone()), None) };
+        let converter = key_rotation::mount(disk, start, audit);
+        (Arc::clone(converter.fs()) as _, Some(converter))
+    }
+
     /// Shrinks the node's disk to less than its reserve, or makes it unlimited again.
     pub fn set_disk_full(&self, node: NodeIndex, is_full: bool) {
         self.fs(node).set_capacity(if is_full { self.disk_free_min() - 1 } else { u64::MAX });
@@ -510,7 +526,7 @@ impl Cluster {
                 seed,
             )
         };
-        let shared = Arc::new(fs.clone());
+        let (shared, converter) = self.mount(&fs, number);
         let options = LogOptions {
             segment_bytes: self.shape.segment_bytes,
             buffer_bytes_max: 16 << 10,
@@ -531,7 +547,7 @@ impl Cluster {
             disk_speed,
             StdRng::seed_from_u64(seed),
         ));
-        let transport = SimTransport::new(&self.network, index, fs.clone());
+        let transport = SimTransport::new(&self.network, index, shared.clone());
         let settings = raft::Settings {
             cluster: Uuid::from_u128(7),
             node: self.names[index].clone(),
@@ -549,7 +565,7 @@ impl Cluster {
             metrics: Arc::default(),
             clock,
             outbox: "/node/outbox".into(),
-            fs: shared,
+            fs: shared.clone(),
         };
         let (crashed, process) = (CancellationToken::new(), Process::default());
         let downtime = *self.downtime.lock();
@@ -584,7 +600,10 @@ impl Cluster {
         }
         process.enter(|| node.start_tasks());
         let inbound = Arc::new(Inbound(Arc::clone(&node)));
-        self.network.connect(index, inbound, fs.clone(), process.clone(), number);
+        self.network.connect(index, inbound, shared, process.clone(), number);
+        if let Some(converter) = converter {
+            tokio::spawn(key_rotation::convert(converter, fs.clone()));
+        }
         let (ended, log_of_ended) = (crashed.clone(), Arc::clone(&log));
         tokio::spawn(async move {
             ended.cancelled().await;

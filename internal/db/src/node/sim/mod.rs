@@ -44,6 +44,7 @@ mod gray_faults;
 mod invariants;
 #[cfg(test)]
 mod jitter;
+mod key_rotation;
 #[cfg(test)]
 mod log_retention;
 #[cfg(test)]

@@ -34,8 +34,7 @@ use crate::raft::files::{directory_bytes, remove_files};
 use crate::raft::message::{Reply, Request};
 use crate::raft::process::Process;
 use crate::raft::types::{GroupId, NodeName};
-use crate::util::fs::sim::SimFileSystem;
-use crate::util::fs::{FileSystem as _, read_file};
+use crate::util::fs::{FileSystem, read_file};
 
 /// Maximum number of in-flight messages per channel.
 const LANE_MESSAGES_MAX: usize = 4096;
@@ -84,7 +83,7 @@ pub(super) struct Traffic {
 #[derive(Clone)]
 struct Endpoint {
     receiver: Arc<dyn Receiver>,
-    fs: SimFileSystem,
+    fs: Arc<dyn FileSystem>,
     process: Process,
     incarnation: u64,
 }
@@ -309,7 +308,7 @@ impl SimNetwork {
         &self,
         node: NodeIndex,
         receiver: Arc<dyn Receiver>,
-        fs: SimFileSystem,
+        fs: Arc<dyn FileSystem>,
         process: Process,
         incarnation: u64,
     ) {
@@ -416,7 +415,7 @@ struct Parcel {
 pub(super) struct SimTransport {
     network: Arc<SimNetwork>,
     own: NodeIndex,
-    fs: SimFileSystem,
+    fs: Arc<dyn FileSystem>,
     lanes: Mutex<BTreeMap<(NodeIndex, u8), Way>>,
     alive: AtomicBool,
     crash_hints: CrashHints,
@@ -430,7 +429,11 @@ struct Way {
 }
 
 impl SimTransport {
-    pub(super) fn new(network: &Arc<SimNetwork>, own: NodeIndex, fs: SimFileSystem) -> Arc<Self> {
+    pub(super) fn new(
+        network: &Arc<SimNetwork>,
+        own: NodeIndex,
+        fs: Arc<dyn FileSystem>,
+    ) -> Arc<Self> {
         let crash_hints = CrashHints::default();
         network.state.lock().crash_hints.insert(own, crash_hints.clone());
 
@@ -596,7 +599,7 @@ impl Transport for SimTransport {
         let alive = self.check_alive();
         Box::pin(async move {
             alive?;
-            network.send_files(own, to, &fs, header, &directory, &progress).await
+            network.send_files(own, to, &*fs, header, &directory, &progress).await
         })
     }
 }
@@ -606,7 +609,7 @@ impl SimNetwork {
         &self,
         from: NodeIndex,
         to: NodeIndex,
-        fs: &SimFileSystem,
+        fs: &dyn FileSystem,
         header: Bytes,
         directory: &Path,
         progress: &Progress,
@@ -622,7 +625,7 @@ impl SimNetwork {
         if let Err(rejection) = endpoint.receiver.admit_files(&header, &staging, bytes) {
             return Ok(rejection);
         }
-        remove_files(&endpoint.fs, &staging).map_err(|error| lost(&error))?;
+        remove_files(&*endpoint.fs, &staging).map_err(|error| lost(&error))?;
         endpoint.fs.create_dir_all(&staging).map_err(|error| lost(&error))?;
         drop(endpoint);
         let transfer_time = self.state.lock().transfer_time;

@@ -12,9 +12,7 @@ use super::{AdminApi, CLUSTER, changes};
 use crate::access::{Caller, ChangeRecord, Document, Grant, Permission};
 use crate::api::kv::validate;
 use crate::api::status;
-use crate::backup::{
-    Agent, FilePart, LoadRow, PART_BYTES, ShardCheckpoint, create_copy, key_group_rule,
-};
+use crate::backup::{Agent, FilePart, LoadRow, PART_BYTES, ShardCheckpoint, copy, key_group_rule};
 use crate::cluster::{Capability, NodeName};
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::loaded_row::Value as LoadedValue;
@@ -197,7 +195,8 @@ impl AdminApi {
         };
 
         let users = self.cluster().users()?;
-        let made = create_copy(
+        let made = copy::create_on(
+            self.operations.agent.file_system(),
             directory,
             name,
             self.node_id(),

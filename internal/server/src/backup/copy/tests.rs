@@ -74,7 +74,7 @@ fn refused(path: &Path) -> Error {
 
 /// Changes the manifest and gives it the right checksum.
 fn forge(backup: &Path, change: impl FnOnce(&mut Manifest)) {
-    let mut manifest = read_manifest(backup).expect("it is intact");
+    let mut manifest = read_manifest(&RealFileSystem, backup).expect("it is intact");
     change(&mut manifest);
     write_manifest(backup, &serde_json::to_string(&manifest).expect("JSON"));
 }
@@ -317,7 +317,8 @@ fn missing_or_unsupported_manifest_is_a_failed_precondition() {
     assert_eq!(refused(&bench.place.path().join("none")).reason(), Reason::FailedPrecondition);
     assert_eq!(refused(bench.place.path()).reason(), Reason::FailedPrecondition);
     let backup = bench.backup();
-    let json = serde_json::to_string(&read_manifest(&backup).expect("whole")).expect("JSON");
+    let json = serde_json::to_string(&read_manifest(&RealFileSystem, &backup).expect("whole"))
+        .expect("JSON");
     for other in [
         json.replace("\"version\":1", "\"version\":2"),
         json.replace("kvstore-backup", "another-backup"),

@@ -14,7 +14,6 @@ use crate::backup::target::{BackupTarget, StoredFile, scratch};
 use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::blocking;
 use crate::storage::check_table;
-use crate::util::fs::RealFileSystem;
 
 /// The minimum size of a sample. Up to this size, all reused SSTables are verified.
 const SAMPLE_BYTES_MIN: u64 = 256 << 20;
@@ -99,7 +98,7 @@ async fn verify(target: &BackupTarget, table: &ReusedTable) -> Result<()> {
     let file = directory.path().join("table");
     target.fetch(&table.path, &file).await?;
 
-    blocking(|| check_table(&RealFileSystem, &file, table.uid))
+    blocking(|| check_table(&*encryption::scratch_file_system(), &file, table.uid))
         .map_err(|error| Error::new(Reason::Corruption, error.to_string()))
 }
 

@@ -10,11 +10,12 @@
 //! instance metadata service, which outside a cloud means a long wait and an unhelpful error.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, Read as _, Write as _};
 use std::path::Path as File;
 use std::sync::Arc;
 use std::time::Duration;
 
+use encryption::FileCursor;
 use futures::StreamExt as _;
 use futures::stream::{self, TryStreamExt as _};
 use object_store::aws::AmazonS3Builder;
@@ -25,12 +26,11 @@ use object_store::{
     BackoffConfig, ClientOptions, ObjectMeta, ObjectStore, ObjectStoreExt as _, RetryConfig,
     WriteMultipart,
 };
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::watchdog::WatchdogConnector;
-use super::{Depth, LIST_BYTES_MAX, StoredFile};
+use super::{Depth, LIST_BYTES_MAX, StoredFile, create_scratch, read_scratch};
 use crate::error::{Error, Reason, Result};
-use crate::util::fs::private;
+use crate::raft::blocking::blocking;
 
 /// Maximum retries of a failed request. `watchdog` retries stalled requests.
 const RETRIES_MAX: usize = 5;
@@ -237,8 +237,8 @@ impl Bucket {
             Error::new(Reason::FailedPrecondition, message)
         };
 
-        let mut opened = tokio::fs::File::open(file).await.map_err(unread)?;
-        let mut piece = read_piece(&mut opened).await.map_err(unread)?;
+        let mut opened = blocking(|| read_scratch(file)).map_err(unread)?;
+        let mut piece = read_piece(&mut opened).map_err(unread)?;
         if piece.len() < PIECE_BYTES {
             let sent = self.store.put(&self.path(path), piece.into()).await;
             return sent.map(drop).map_err(refused);
@@ -250,7 +250,7 @@ impl Bucket {
             while !piece.is_empty() {
                 upload.wait_for_capacity(PIECES_MAX).await.map_err(refused)?;
                 upload.put(std::mem::take(&mut piece).into());
-                piece = read_piece(&mut opened).await.map_err(unread)?;
+                piece = read_piece(&mut opened).map_err(unread)?;
             }
             Ok(())
         };
@@ -276,13 +276,13 @@ impl Bucket {
             let message = format!("cannot write {}: {error}", to.display());
             Error::new(Reason::FailedPrecondition, message)
         };
-        let mut file = tokio::fs::File::from_std(private::create_file(to).map_err(broken)?);
+        let mut file = FileCursor::new(blocking(|| create_scratch(to)).map_err(broken)?);
         let mut parts = found.into_stream();
         while let Some(part) = parts.next().await {
             let part = part.map_err(|error| self.failed("read", path, &error))?;
-            file.write_all(&part).await.map_err(broken)?;
+            blocking(|| file.write_all(&part)).map_err(broken)?;
         }
-        file.flush().await.map_err(broken)
+        Ok(())
     }
 
     /// Removes files, ignoring those that do not exist.
@@ -333,9 +333,9 @@ fn describe(error: &object_store::Error) -> String {
 }
 
 /// Reads the next chunk of a file to upload. Only the last chunk may be short or empty.
-async fn read_piece(file: &mut tokio::fs::File) -> io::Result<Vec<u8>> {
+fn read_piece(file: &mut FileCursor) -> io::Result<Vec<u8>> {
     let mut piece = Vec::new();
-    file.take(PIECE_BYTES as u64).read_to_end(&mut piece).await?;
+    blocking(|| file.take(PIECE_BYTES as u64).read_to_end(&mut piece))?;
     Ok(piece)
 }
 

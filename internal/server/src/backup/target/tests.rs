@@ -43,7 +43,10 @@ async fn files_round_trip_through_each_kind_of_target() {
         let workshop = place.staging_dir().expect("a directory");
         let content: Vec<u8> = (0..=255).cycle().take(9 << 20).collect();
         let file = workshop.path().join("0");
-        std::fs::write(&file, &content).expect("writable");
+        place.create_staged(&file).and_then(|it| it.write_at(&content, 0)).expect("writable");
+        let is_plain_directory = place.key.is_none() && matches!(place.kind, Kind::Directory(_));
+        let is_plaintext = |file: &Path| std::fs::read(file).expect("readable").ends_with(&content);
+        assert_eq!(is_plaintext(&file), is_plain_directory);
         place.store("tables/00/t.sst", &file).await.expect("stores");
         assert!(!file.exists(), "the staged file is removed");
         let there = place.list("tables").await.expect("lists");
@@ -52,7 +55,9 @@ async fn files_round_trip_through_each_kind_of_target() {
         let to = scratch().expect("a directory");
         let to = to.path().join("000001.sst");
         place.fetch("tables/00/t.sst", &to).await.expect("fetches");
-        assert!(std::fs::read(&to).expect("readable") == content);
+        let fetched = crate::util::fs::read_file(&*scratch_file_system(), &to, u64::MAX);
+        assert!(fetched.expect("readable") == content);
+        assert_eq!(is_plaintext(&to), is_plain_directory);
         place.remove(there.keys()).await.expect("removes");
         place.remove(there.keys()).await.expect("they may be gone already");
         assert!(place.list("tables").await.expect("lists").is_empty());

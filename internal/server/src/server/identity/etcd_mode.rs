@@ -5,17 +5,14 @@
 
 use std::path::Path;
 
-use super::{ClusterRole, DataDirectory, FILE, FILE_BYTES_MAX, Identity, Record};
+use super::{ClusterRole, DataDirectory, Identity, Record};
 use crate::cluster::{Capability, MembershipState};
 use crate::server::Error;
-use crate::util::fs::{FileSystem, inspect_sealed};
+use crate::util::fs::FileSystem;
 
-/// True if the identity in `directory` records etcd mode. Writes nothing, so the directory need not
-/// be locked. Errors are left to [`DataDirectory`], which reads the file again.
+/// True if the identity in `directory` records etcd mode.
 pub(in crate::server) fn records_etcd_mode(fs: &dyn FileSystem, directory: &Path) -> bool {
-    let read = |name: &str| inspect_sealed(fs, &directory.join(name), FILE_BYTES_MAX).ok()?;
-    let json = read(FILE).or_else(|| read(&format!("{FILE}.copy")));
-    json.is_some_and(|json| serde_json::from_slice(&json).is_ok_and(|record: Record| record.etcd))
+    Record::inspect(fs, directory).is_some_and(|record| record.etcd)
 }
 
 impl DataDirectory {

@@ -286,8 +286,8 @@ fn older_identity_formats_are_read() {
     };
     assert_eq!(found.place, ClusterRole::Member(MembershipState::Formed(formed)));
 
-    write(&world, 6, r#""forming":["n1","n2"]"#);
-    let expected = "/identity.json has version 6; this release reads versions 1 to 5";
+    write(&world, 7, r#""forming":["n1","n2"]"#);
+    let expected = "/identity.json has version 7; this release reads versions 1 to 6";
     assert_eq!(world.refusal(|_| {}), expected);
 }
 

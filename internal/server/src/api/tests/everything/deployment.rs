@@ -116,7 +116,7 @@ impl Deployment {
         let shards = node.routes().iter().map(shard).collect();
         let router = Router::with_slices(shards, self.cluster.shape.groups);
         let cell = Arc::new(OnceLock::from(Arc::clone(node)));
-        let fs = Arc::new(self.cluster.fs(index));
+        let fs = self.cluster.decrypted_fs(index);
         let agent = Agent::new(Arc::clone(&cell), fs, COPIES.into(), u64::MAX);
         node.answer_with(Arc::new(backup::BackupHandler::new(
             &agent,

@@ -76,6 +76,9 @@ pub(super) fn run_with(
             deployment.cluster.enable_crash_hints(&deployment.cluster.random_lease_readers());
         }
         *deployment.cluster.small_node.lock() = small_node(seed);
+        if is_encrypted(seed) {
+            deployment.cluster.encryption.get_or_init(Arc::default);
+        }
         deployment.cluster.start_all().await.expect("empty disks that work");
         let invariants = RefCell::new(Invariants::new(&deployment.cluster, &world.record));
         let client = Client::new(&world, &deployment, 0);
@@ -107,6 +110,11 @@ pub(super) fn run_with(
 /// without hints.
 fn has_crash_hints(seed: u64) -> bool {
     matches!(seed % 5, 0 | 3) && !crate::injected_bugs::is_any()
+}
+
+/// True if the nodes encrypt their files, and rotate their keys at every restart.
+fn is_encrypted(seed: u64) -> bool {
+    seed % 3 == 1 && !crate::injected_bugs::is_any()
 }
 
 /// In every fourth seed, one of the first three nodes has so little memory that leaders execute

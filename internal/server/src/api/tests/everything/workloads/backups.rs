@@ -42,7 +42,7 @@ pub(super) async fn create(client: &Client<'_>, layout: ShardLayout) -> Option<S
     let cluster = &client.deployment.cluster;
     let disk = |name: &str| -> Arc<dyn FileSystem> {
         let node = (0..cluster.shape.nodes()).find(|node| cluster.name(*node).0 == name);
-        Arc::new(cluster.fs(node.expect("a node of the cluster")))
+        cluster.decrypted_fs(node.expect("a node of the cluster"))
     };
     let created = client.call(async |node, _| {
         let cut = node.agent.cut().await?;

@@ -82,7 +82,7 @@ impl RestorePoints {
                 client.prefer(&[index_of(&node.name().0)]);
             }
 
-            let disk = |name: &str| -> Arc<dyn FileSystem> { Arc::new(cluster.fs(index_of(name))) };
+            let disk = |name: &str| -> Arc<dyn FileSystem> { cluster.decrypted_fs(index_of(name)) };
             let create = client.call(async |at, _| {
                 let now_ms = cluster.clock(index_of(&at.node.name().0)).now().as_millis();
                 let name = format!("b{}", world.unique());

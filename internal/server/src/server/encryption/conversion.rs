@@ -1,0 +1,85 @@
+//! The background task that converts a node's files to the active key, at a limited rate.
+
+use std::time::Duration;
+
+use encryption::Converter;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+use super::report::{Progress, Reporter, without_keys};
+use crate::api::Observer;
+use crate::config::NodeSettings;
+use crate::tasks::{spawn, spawn_blocking};
+use crate::telemetry::Metrics;
+
+/// The pause after a failed step.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The minimum time between two logged failures.
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
+
+/// Starts the conversion and the reports on key usage, if the node has keys.
+pub(in crate::server) fn start(
+    converter: Option<Converter>,
+    settings: &NodeSettings,
+    observer: Observer,
+    metrics: &Metrics,
+    stopping: &CancellationToken,
+) -> Vec<JoinHandle<()>> {
+    let Some(converter) = converter else {
+        observer.note_encryption(without_keys(settings));
+        return Vec::new();
+    };
+
+    let (progress, updates) = watch::channel(Progress::Converting);
+    let reporter = Reporter::new(converter.fs().keyring().clone(), settings, observer, metrics);
+    let reporting = stopping.clone().run_until_cancelled_owned(reporter.run(updates));
+
+    vec![
+        spawn(convert(converter, settings.encryption_rate, progress, stopping.clone())),
+        spawn(async move { reporting.await.unwrap_or_default() }),
+    ]
+}
+
+async fn convert(
+    mut converter: Converter,
+    bytes_per_second: u64,
+    progress: watch::Sender<Progress>,
+    stopping: CancellationToken,
+) {
+    let mut converted_bytes = 0;
+    let mut next_log = Instant::now();
+
+    while !stopping.is_cancelled() {
+        // A step is never abandoned, because it must end before the data directory is unlocked.
+        let started = Instant::now();
+        let step = spawn_blocking(move || (converter.step(), converter));
+        let Ok((outcome, returned)) = step.await else { return };
+        converter = returned;
+
+        let pause = match outcome {
+            Ok(None) => {
+                logging::info!(converted_bytes, "all data files match the encryption settings");
+                progress.send_replace(Progress::Finished);
+                return;
+            }
+            Ok(Some(0)) => Duration::ZERO,
+            Ok(Some(bytes)) => {
+                converted_bytes += bytes;
+                progress.send_replace(Progress::Converting);
+                Duration::from_micros(bytes * 1_000_000 / bytes_per_second)
+            }
+            Err(error) => {
+                if started >= next_log {
+                    logging::warn!(%error, "converting files to the active key failed; retrying");
+                    next_log = started + LOG_INTERVAL;
+                }
+                progress.send_replace(Progress::Failing(error.to_string()));
+                RETRY_DELAY
+            }
+        };
+        stopping.run_until_cancelled(sleep_until(started + pause)).await;
+    }
+}
