@@ -222,7 +222,9 @@ func (c *Client) failureAt(ctx context.Context, err error, kind kind, sent *sent
 	if failure.Reason == "" && failure.cause == nil && failure.Code == codes.Unavailable {
 		failure.unsent = true
 		failure.Message = "no connection to a node, nothing was sent: " + failure.Message
-		if strings.Contains(failure.Message, "reading server preface") {
+		if expired := c.security.expiryError(); expired != nil {
+			failure.Message += "; " + expired.Message
+		} else if strings.Contains(failure.Message, "reading server preface") {
 			failure.Message += "; the node may require https://, or a certificate of this cluster in tls.crt"
 		}
 	}

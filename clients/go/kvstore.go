@@ -132,7 +132,7 @@ func New(config Config) (*Client, error) {
 			_ = client.Close()
 			return nil, err
 		}
-		pool := &connectionPool{unary: connection, dial: func() (*grpc.ClientConn, error) {
+		pool := &connectionPool{unary: connection, dial: func() (*renewingConnection, error) {
 			idle := []grpc.DialOption{grpc.WithIdleTimeout(client.streamIdleTimeout)}
 			return dial(address, client.security, append(idle, config.DialOptions...))
 		}}
@@ -173,7 +173,7 @@ func endpointsOf(config Config, secured bool) []string {
 	return endpoints
 }
 
-func dial(address string, security *security, extra []grpc.DialOption) (*grpc.ClientConn, error) {
+func dial(address string, security *security, extra []grpc.DialOption) (*renewingConnection, error) {
 	target, transport := strings.TrimPrefix(address, plainScheme), insecure.NewCredentials()
 	if rest, found := strings.CutPrefix(address, secureScheme); found {
 		target, transport = rest, newHandshaker(security)
@@ -201,7 +201,10 @@ func dial(address string, security *security, extra []grpc.DialOption) (*grpc.Cl
 	if security != nil {
 		options = append(options, grpc.WithPerRPCCredentials(login{security, isPrivate(address)}))
 	}
-	connection, err := grpc.NewClient(targetOf(target), append(append(options, extra...), innermost)...)
+	options = append(append(options, extra...), innermost)
+	connection, err := newRenewingConnection(security, func() (*grpc.ClientConn, error) {
+		return grpc.NewClient(targetOf(target), options...)
+	})
 	if err != nil {
 		return nil, fmt.Errorf("kvstore: endpoint %q: %w", address, err)
 	}

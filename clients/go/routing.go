@@ -70,7 +70,7 @@ type router struct {
 
 // member is a connected node that has, or had, a replica.
 type member struct {
-	connection *grpc.ClientConn
+	connection *renewingConnection
 	service    stubs
 	shared     bool        // the connection is shared with an endpoint
 	ready      atomic.Bool // connected, and the last health check passed

@@ -22,13 +22,17 @@ const (
 	// The files of a security directory.
 	caFile, certificateFile, keyFile, tokenFile = "ca.crt", "tls.crt", "tls.key", "token"
 	securityFileMax                             = 1 << 20
+	// If this file exists, the certificate also accompanies a token.
+	presentFile = "present-certificate"
 	// How long a token is cached before its file is read again.
 	tokenKept = time.Second
+	// How often calls check for a renewed certificate.
+	certificateKept = 500 * time.Millisecond
 )
 
 // security is a client's security directory. Error messages never include the contents of a key or token.
 //
-// The certificates are reloaded for each connection, and the token about once a second. If a new file is
+// The certificates are reloaded for each connection and twice a second, and the token once a second. If a new file is
 // invalid, the last valid one stays in use, because the files may be in the middle of being replaced.
 type security struct {
 	directory string
@@ -36,7 +40,11 @@ type security struct {
 	mutex  sync.Mutex // guards what follows
 	token  string
 	readAt time.Time
-	config *tls.Config
+
+	config       *tls.Config
+	configReadAt time.Time
+	leaf         *x509.Certificate // the certificate that config presents, or nil
+	renewals     uint64            // how often leaf has changed
 }
 
 // securityOf loads the directory from config, or else from the environment. It returns nil if neither sets
@@ -57,7 +65,7 @@ func securityOf(config Config) (*security, error) {
 	if s.token, err = s.readToken(); err != nil {
 		return nil, err
 	}
-	if s.config, err = s.readConfig(); err != nil {
+	if s.config, s.leaf, err = s.readConfig(); err != nil {
 		return nil, err
 	}
 	return s, nil
@@ -86,31 +94,88 @@ func (s *security) currentConfig() *tls.Config {
 	}
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
-	if config, err := s.readConfig(); err == nil {
-		s.config = config
-	}
+	s.reloadConfig()
 	return s.config
 }
 
-// readConfig reads the CAs and the client certificate. A client with a token presents no certificate.
-func (s *security) readConfig() (*tls.Config, error) {
+// renewalCount returns how often the client's certificate has changed.
+func (s *security) renewalCount() uint64 {
+	if s == nil {
+		return 0
+	}
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	if time.Since(s.configReadAt) >= certificateKept {
+		s.reloadConfig()
+	}
+	return s.renewals
+}
+
+// reloadConfig adopts the current files if they are valid. The caller must hold the mutex.
+func (s *security) reloadConfig() {
+	now := time.Now()
+	s.configReadAt = now
+	config, leaf, err := s.readConfig()
+	if err != nil {
+		return
+	}
+
+	// Files can be missing while they are replaced, which must not select the system's CAs or the anonymous user.
+	if s.config.RootCAs != nil && config.RootCAs == nil || s.leaf != nil && leaf == nil && s.token == "" {
+		return
+	}
+	// A valid certificate stays until its successor is valid.
+	if s.leaf != nil && leaf != nil && now.Before(leaf.NotBefore) && now.Before(s.leaf.NotAfter) {
+		return
+	}
+
+	if !leaf.Equal(s.leaf) {
+		s.renewals++
+	}
+	s.config, s.leaf = config, leaf
+}
+
+// expiryError returns an error if the certificate in use has expired.
+func (s *security) expiryError() *Error {
+	if s == nil {
+		return nil
+	}
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	if s.leaf == nil || !time.Now().After(s.leaf.NotAfter) {
+		return nil
+	}
+	return s.unfit(certificateFile, "expired at "+s.leaf.NotAfter.Format(time.RFC3339)+
+		"; replace it and tls.key with a valid pair, for example from kvstore cert create --renew")
+}
+
+// readConfig reads the CAs and the client certificate. A token replaces the certificate, unless presentFile exists.
+// There is no session cache, because a resumed TLS session would keep an old certificate's identity.
+func (s *security) readConfig() (*tls.Config, *x509.Certificate, error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12}
 	authorities, err := s.read(caFile)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	if authorities != nil {
 		config.RootCAs = x509.NewCertPool()
 		if !config.RootCAs.AppendCertsFromPEM(authorities) {
-			return nil, s.unfit(caFile, "contains no PEM certificate")
+			return nil, nil, s.unfit(caFile, "contains no PEM certificate")
 		}
 	}
-	if s.token != "" {
-		return config, nil
+	present, err := s.read(presentFile)
+	if err != nil {
+		return nil, nil, err
+	}
+	if s.token != "" && present == nil {
+		return config, nil, nil
 	}
 	certificate, err := s.readCertificate()
+	if certificate == nil && err == nil && present != nil {
+		err = s.unfit(certificateFile, "is missing, but present-certificate exists")
+	}
 	if certificate == nil || err != nil {
-		return config, err
+		return config, nil, err
 	}
 	config.GetClientCertificate = func(asked *tls.CertificateRequestInfo) (*tls.Certificate, error) {
 		if err := asked.SupportsCertificate(certificate); err != nil {
@@ -120,7 +185,7 @@ func (s *security) readConfig() (*tls.Config, error) {
 		}
 		return certificate, nil
 	}
-	return config, nil
+	return config, certificate.Leaf, nil
 }
 
 // readCertificate returns the client certificate and its key, or nil if there is none.

@@ -273,7 +273,7 @@ func TestABrokenStreamFailsWhatHasNoAnswer(t *testing.T) {
 		mustBe(t, err, c.read)
 		_, err = put.Wait(context.Background())
 		mustBe(t, err, c.write)
-		<-session.ended
+		<-session.current.Load().ended
 		late := session.Put(context.Background(), "a", 1)
 		if _, err := late.Wait(context.Background()); err == nil || errors.Is(err, ErrOutcomeUnknown) {
 			t.Errorf("after %v: %v; a write that was not sent has a known outcome", c.end, err)

@@ -36,8 +36,8 @@ var errConnectionFull = errors.New("the connection is at the server's stream lim
 // needs no round trip, and blocks only at the limit. Nothing was sent then, so the stream can move to another
 // connection.
 type connectionPool struct {
-	unary *grpc.ClientConn
-	dial  func() (*grpc.ClientConn, error)
+	unary *renewingConnection
+	dial  func() (*renewingConnection, error)
 
 	mutex         sync.Mutex // guards what follows
 	streaming     []*streamConnection
@@ -48,7 +48,7 @@ type connectionPool struct {
 
 // streamConnection is a connection for streams.
 type streamConnection struct {
-	*grpc.ClientConn
+	*renewingConnection
 	reserved atomic.Int32 // streams that are open or being opened
 	open     atomic.Int32
 }
@@ -110,7 +110,7 @@ func (p *connectionPool) reserve() (*streamConnection, error) {
 	if err != nil {
 		return nil, err
 	}
-	connection := &streamConnection{ClientConn: dialed}
+	connection := &streamConnection{renewingConnection: dialed}
 	connection.reserved.Add(1)
 	p.streaming = append(p.streaming, connection)
 	return connection, nil
@@ -143,17 +143,15 @@ func (p *connectionPool) cancelIfFull(connection *streamConnection, returned <-c
 // close closes all connections, which ends their calls and streams.
 func (p *connectionPool) close() error {
 	p.mutex.Lock()
-	connections := []*grpc.ClientConn{p.unary}
+	connections := []*renewingConnection{p.unary}
 	for _, connection := range p.streaming {
-		connections = append(connections, connection.ClientConn)
+		connections = append(connections, connection.renewingConnection)
 	}
 	p.streaming, p.closed = nil, true
 	p.mutex.Unlock()
 	var failures []error
 	for _, connection := range connections {
-		if err := connection.Close(); err != nil && !errors.Is(err, grpc.ErrClientConnClosing) {
-			failures = append(failures, err)
-		}
+		failures = append(failures, connection.Close())
 	}
 	return errors.Join(failures...)
 }
