@@ -33,6 +33,7 @@ final class Connection {
   private final List<ManagedChannel> replaced = new ArrayList<>(); // may still have calls
   private volatile ManagedChannel channel;
   private ChannelCredentials credentials;
+  private volatile long renewals; // the security directory's count at the last check
   private boolean closed;
 
   Connection(Address address, Settings settings, Duration idleTimeout) {
@@ -49,10 +50,28 @@ final class Connection {
   }
 
   <Q, R> ClientCall<Q, R> newCall(MethodDescriptor<Q, R> method, CallOptions options) {
+    if (address.tls()) {
+      followRenewal();
+    }
     if (!isReady()) {
       reconnect();
     }
     return channel.newCall(method, options);
+  }
+
+  /**
+   * Replaces the channel after a renewal. Calls in flight finish on the old channel. The new
+   * channel has its own TLS session cache, so it cannot resume a session of the old certificate.
+   */
+  private void followRenewal() {
+    long current = settings.security().renewals();
+    if (current != renewals) {
+      ManagedChannel outdated = reloadCredentials();
+      renewals = current;
+      if (outdated != null) {
+        outdated.shutdown();
+      }
+    }
   }
 
   private void reconnect() {

@@ -26,14 +26,14 @@ public final class KvSession extends AsyncKvCommands implements AutoCloseable {
   private final CloseOnce closing = new CloseOnce();
   private final Transport transport;
   private final Duration timeout;
-  private final SessionStream stream;
+  private final RenewingSession stream;
   private final Semaphore window;
 
   KvSession(Transport transport, Duration timeout, SessionStream stream, int window) {
     super(transport.calls());
     this.transport = transport;
     this.timeout = timeout;
-    this.stream = stream;
+    this.stream = new RenewingSession(transport, timeout, stream);
     this.window = new Semaphore(window);
   }
 
@@ -50,12 +50,12 @@ public final class KvSession extends AsyncKvCommands implements AutoCloseable {
    */
   @Override
   public void close() {
-    Futures.awaitUninterruptibly(closing.run(() -> stream.finish(timeout)));
+    Futures.awaitUninterruptibly(closing.run(stream::finish));
   }
 
   /** Like {@link #close}, without blocking. */
   public CompletableFuture<Void> closeAsync() {
-    return Futures.on(transport.executor(), closing.run(() -> stream.finish(timeout)));
+    return Futures.on(transport.executor(), closing.run(stream::finish));
   }
 
   @Override

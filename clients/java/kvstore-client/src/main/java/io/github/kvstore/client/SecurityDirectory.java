@@ -8,6 +8,9 @@ import java.io.InputStream;
 import java.nio.file.Files;
 import java.nio.file.NoSuchFileException;
 import java.nio.file.Path;
+import java.security.cert.X509Certificate;
+import java.time.Instant;
+import java.util.Objects;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
 
@@ -19,9 +22,13 @@ final class SecurityDirectory {
   private static final System.Logger LOG = System.getLogger(SecurityDirectory.class.getName());
   private static final int MAX_FILE_BYTES = 1 << 20;
   private static final long TOKEN_MAX_AGE = TimeUnit.SECONDS.toNanos(1);
+  private static final long CERTIFICATES_MAX_AGE = TimeUnit.MILLISECONDS.toNanos(500);
 
   private final Path directory; // null without security
   private final AtomicLong tokenReadAt = new AtomicLong(System.nanoTime());
+  private volatile long certificatesReadAt = System.nanoTime();
+  private final AtomicLong renewals = new AtomicLong();
+  private volatile X509Certificate certificate; // null if the client presents none
   private volatile String token = "";
   private TlsFiles files = new TlsFiles(null, null, null);
   private ChannelCredentials credentials = TlsChannelCredentials.create();
@@ -55,6 +62,37 @@ final class SecurityDirectory {
     return token;
   }
 
+  /** Returns how often the client's certificate has changed. */
+  long renewals() {
+    if (directory != null && areCertificatesStale()) {
+      // Concurrent callers wait, because after an idle period the old certificate may have expired.
+      synchronized (this) {
+        if (areCertificatesStale()) {
+          reload(this::loadCertificates);
+          certificatesReadAt = System.nanoTime();
+        }
+      }
+    }
+    return renewals.get();
+  }
+
+  /** Returns a message that names the file if the certificate in use has expired, or else null. */
+  String expiry() {
+    X509Certificate current = certificate;
+    if (current == null || current.getNotAfter().toInstant().isAfter(Instant.now())) {
+      return null;
+    }
+    return directory.resolve("tls.crt")
+        + " expired at "
+        + current.getNotAfter().toInstant()
+        + "; replace it and tls.key with a valid pair, for example from"
+        + " `kvstore cert create --renew`";
+  }
+
+  private boolean areCertificatesStale() {
+    return System.nanoTime() - certificatesReadAt >= CERTIFICATES_MAX_AGE;
+  }
+
   /** Returns the TLS credentials, which are the same object while the files are unchanged. */
   synchronized ChannelCredentials credentials() {
     if (directory != null) {
@@ -82,16 +120,46 @@ final class SecurityDirectory {
     }
   }
 
-  private void loadCertificates() {
-    // A client with a token presents no certificate.
+  private synchronized void loadCertificates() {
+    // A client with a token presents its certificate only on request.
+    boolean required = read("present-certificate") != null;
     TlsFiles current =
-        token.isEmpty()
+        token.isEmpty() || required
             ? new TlsFiles(read("ca.crt"), read("tls.crt"), read("tls.key"))
             : new TlsFiles(read("ca.crt"), null, null);
-    if (!current.equals(files)) {
+    if (required && current.chain() == null) {
+      throw invalid(directory.resolve("tls.crt"), "is missing, but present-certificate exists");
+    }
+    if (current.equals(files)) {
+      return;
+    }
+
+    X509Certificate next = current.certificate(directory);
+    if (mayAdopt(current, next)) {
       credentials = current.toCredentials(directory);
       files = current;
+      if (!Objects.equals(next, certificate)) {
+        certificate = next;
+        renewals.incrementAndGet();
+      }
     }
+  }
+
+  /**
+   * Files can be missing while they are replaced, which must not select the system's CAs or the
+   * anonymous user. A valid certificate also stays until its successor is valid.
+   */
+  private boolean mayAdopt(TlsFiles current, X509Certificate next) {
+    if (current.authorities() == null && files.authorities() != null) {
+      return false;
+    }
+    if (certificate == null) {
+      return true;
+    }
+    if (next == null) {
+      return !token.isEmpty();
+    }
+    return next.getNotBefore().toInstant().isBefore(Instant.now()) || expiry() != null;
   }
 
   /** Returns null if the file does not exist. */

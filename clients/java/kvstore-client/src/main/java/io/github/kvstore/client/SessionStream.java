@@ -32,6 +32,9 @@ final class SessionStream {
   private record InFlight(
       boolean write, FieldDescriptor field, CompletableFuture<Object> response) {}
 
+  /** The count of certificate renewals just before the stream was opened. */
+  final long renewals;
+
   private final SynchronizationContext serial =
       new SynchronizationContext((thread, error) -> crash(error));
   private final CompletableFuture<SessionStream> opened = new CompletableFuture<>();
@@ -45,12 +48,15 @@ final class SessionStream {
   private volatile Node node;
   private Listener listener; // null between attempts
   private ClientCall<SessionRequest, SessionResponse> call; // null without an open stream
+  private CompletableFuture<Boolean> drained; // null unless a drain is waiting
+  private boolean lostOperations;
   private long lastId;
   private Supplier<KvException> rejection; // null while operations are accepted
 
   private SessionStream(Transport transport, Duration timeout) {
     this.transport = transport;
     this.timeout = timeout;
+    this.renewals = transport.security().renewals();
     this.failover = new FailoverLimit(transport, timeout);
     this.openDeadline = System.nanoTime() + timeout.toNanos();
     this.retries = new Retries(transport, openDeadline);
@@ -58,10 +64,37 @@ final class SessionStream {
 
   static PendingResource<SessionStream> open(Transport transport, Duration timeout) {
     var stream = new SessionStream(transport, timeout);
-    stream.serial.execute(stream::connect);
-    stream.limit(stream.opened, timeout);
     return new PendingResource<>(
-        stream.opened, () -> stream.serial.execute(() -> stream.end(Status.OK, new Metadata())));
+        stream.start(), () -> stream.serial.execute(() -> stream.end(Status.OK, new Metadata())));
+  }
+
+  CompletableFuture<SessionStream> openSuccessor() {
+    return new SessionStream(transport, timeout).start();
+  }
+
+  private CompletableFuture<SessionStream> start() {
+    serial.execute(this::connect);
+    limit(opened, timeout);
+    return opened;
+  }
+
+  /** Completes once no operation is in flight, with whether every operation got its response. */
+  CompletableFuture<Boolean> drain() {
+    var result = new CompletableFuture<Boolean>();
+    serial.execute(
+        () -> {
+          drained = result;
+          reportIfDrained();
+        });
+    limit(result, timeout);
+    return result;
+  }
+
+  private void reportIfDrained() {
+    if (drained != null && inFlight.isEmpty()) {
+      drained.complete(!lostOperations);
+      drained = null;
+    }
   }
 
   /** Steers the next session away from this node, and returns the operation's error. */
@@ -171,6 +204,7 @@ final class SessionStream {
     } else {
       operation.response().complete(message.getField(operation.field()));
     }
+    reportIfDrained();
   }
 
   private void closed(Status status, Metadata trailers) {
@@ -215,7 +249,9 @@ final class SessionStream {
                 operation
                     .response()
                     .completeExceptionally(errorOf(status, trailers, operation.write())));
+    lostOperations = !inFlight.isEmpty();
     inFlight.clear();
+    reportIfDrained();
     opened.completeExceptionally(error);
     if (clean) {
       ended.complete(null);

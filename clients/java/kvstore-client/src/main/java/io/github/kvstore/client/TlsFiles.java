@@ -43,6 +43,11 @@ record TlsFiles(ByteString authorities, ByteString chain, ByteString key) {
     return credentials.build();
   }
 
+  /** Returns the client's certificate, or null if there is none. */
+  X509Certificate certificate(Path directory) {
+    return chain == null ? null : firstCertificate(chain, directory.resolve("tls.crt"));
+  }
+
   private void checkIdentity(Path chainFile, Path keyFile) {
     if (chain == null || key == null) {
       throw invalid(

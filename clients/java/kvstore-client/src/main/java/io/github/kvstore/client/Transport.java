@@ -53,6 +53,10 @@ final class Transport {
     return settings.json();
   }
 
+  SecurityDirectory security() {
+    return settings.security();
+  }
+
   Calls calls() {
     return calls;
   }
@@ -195,7 +199,10 @@ final class Transport {
 
   /** Converts the status of an attempt. A write that was not sent cannot have been applied. */
   KvException errorOf(Status status, Metadata trailers, boolean write, boolean sent) {
-    KvException error = Errors.of(status, trailers, write && sent);
+    String expiry = sent ? null : security().expiry();
+    Status explained = expiry == null ? status : status.withDescription(expiry);
+
+    KvException error = Errors.of(explained, trailers, write && sent);
     if (isClosed() && error.reason().isEmpty()) {
       return write && sent
           ? Errors.outcomeUnknown(Code.CANCELLED, "the client is closed")
