@@ -89,7 +89,7 @@ class AsyncClient:
             headers=arguments.headers(headers),
             security=directory,
         )
-        self._streams = StreamPool(connect.for_streams, transport.new_stub)
+        self._streams = StreamPool(connect.for_streams, transport.new_stub, directory)
         self._binding = LoopBinding(self._endpoints, self._streams)
         self._version_checked = False
         #: The leases that are being renewed.
@@ -828,6 +828,7 @@ class AsyncClient:
             slot.release,
             self._check_version,
             self._timeout,
+            slot,
         )
 
     def _stream_slot(self) -> tuple[int, Slot[KvServiceAsyncStub]]:

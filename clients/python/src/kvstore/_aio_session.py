@@ -14,7 +14,9 @@ from kvstore._endpoints import Headers
 from kvstore._liveness import PROBE_MAX_SECONDS, Liveness
 from kvstore._loops import check_loop
 from kvstore._operations import Operation
-from kvstore._session import broken, refusal, request, result, unchecked
+from kvstore._renewal import Handover
+from kvstore._session import broken, lost, refusal, request, result, unchecked
+from kvstore._streams import Slot
 from kvstore.errors import KvError
 from kvstore.v1.kv_pb2 import SessionRequest, SessionResponse
 
@@ -42,9 +44,12 @@ class AsyncSession(AsyncSessionOperations):
         on_ended: Callable[[], None] = lambda: None,
         check_version: Callable[[], Awaitable[object]] = unchecked,
         timeout: float = PROBE_MAX_SECONDS,
+        slot: Slot[Any] | None = None,
     ) -> None:
         self._on_broken = on_broken
-        self._on_ended = on_ended
+        self._headers = headers
+        self._timeout = timeout
+        self._handover = Handover(slot)
         self._check_version = check_version
         #: A FIFO lock that keeps later operations behind an operation that waits for the version check.
         self._order = asyncio.Lock()
@@ -57,10 +62,20 @@ class AsyncSession(AsyncSessionOperations):
         self._started = 0
         self._closed = False
         self._broken: KvError | None = None
-        self._call = stub.Session(self._requests(), metadata=headers)
+        self._open(stub, on_ended)
+        self._start_reader()
 
-        self._liveness = Liveness(timeout, headers, lambda: bool(self._in_flight) or self._closed, self._call.cancel)
+    def _open(self, stub: KvServiceAsyncStub, on_ended: Callable[[], None]) -> None:
+        """Opens a stream that sends the current queue."""
+        self._call = stub.Session(self._requests(self._outgoing), metadata=self._headers)
+        self._on_ended = on_ended
+
+        self._liveness = Liveness(
+            self._timeout, self._headers, lambda: bool(self._in_flight) or self._closed, self._call.cancel
+        )
         self._monitor = asyncio.create_task(self._liveness.monitor_async(stub), name="kvstore-liveness")
+
+    def _start_reader(self) -> None:
         self._reader = asyncio.create_task(self._read(), name="kvstore-session")
 
     async def __aenter__(self) -> AsyncSession:
@@ -72,6 +87,7 @@ class AsyncSession(AsyncSessionOperations):
         if error is None:
             await self.close()
         else:
+            self._handover.slot = None
             self._half_close()
             self._call.cancel()
             await self._reader
@@ -83,7 +99,8 @@ class AsyncSession(AsyncSessionOperations):
         async with self._order:
             self._half_close()
         await self._reader
-        if self._broken is not None:
+        # The end of an idle stream with a replaced certificate is not an error.
+        if self._broken is not None and not self._handover.is_due():
             raise self._broken
 
     async def _run(self, operation: Operation[T]) -> T:
@@ -91,6 +108,8 @@ class AsyncSession(AsyncSessionOperations):
         await self._admit(operation)
         async with self._window_order:
             await self._window.acquire()  # Released when the response arrives, even if the caller has stopped waiting.
+        if not self._closed and self._handover.is_due():
+            self._begin_handover()
         if why := refusal(self._closed, self._broken):
             self._window.release()
             raise why
@@ -115,15 +134,31 @@ class AsyncSession(AsyncSessionOperations):
                 self._check_error = error
                 raise
 
+    def _begin_handover(self) -> None:
+        self._handover.last_sent = self._started
+        self._outgoing.put_nowait(None)
+        self._outgoing = asyncio.Queue()
+
+        # The reader completes the handover, unless the stream has already ended.
+        if self._broken is not None and self._handover.complete((), self._open):
+            self._broken = None
+            self._start_reader()
+
     def _half_close(self) -> None:
         self._closed = True
         self._outgoing.put_nowait(None)
 
-    async def _requests(self) -> AsyncIterator[SessionRequest]:
-        while (message := await self._outgoing.get()) is not None:
+    @staticmethod
+    async def _requests(outgoing: asyncio.Queue[SessionRequest | None]) -> AsyncIterator[SessionRequest]:
+        while (message := await outgoing.get()) is not None:
             yield message
 
     async def _read(self) -> None:
+        while await self._read_stream():
+            pass
+
+    async def _read_stream(self) -> bool:
+        """Delivers the responses of one stream. Returns true if another stream has replaced it."""
         failure: grpc.RpcError | str = "the server has ended the session early"
         try:
             async for answer in self._call:
@@ -133,20 +168,25 @@ class AsyncSession(AsyncSessionOperations):
             failure = error
         except asyncio.CancelledError:
             failure = "the session was cancelled"
+            self._handover.slot = None
         self._on_ended()
         self._monitor.cancel()
+        if self._handover.complete(self._in_flight, self._open):
+            return True
 
         failure = self._liveness.failure or failure
-        left = list(self._in_flight.values())
+        left = list(self._in_flight.items())
         self._in_flight.clear()
         if isinstance(failure, grpc.RpcError) or self._liveness.failure or left or not self._closed:
             self._broken = broken(failure)
             self._on_broken(self._broken)
         self._outgoing.put_nowait(None)
-        for operation, future in left:
+        for number, (operation, future) in left:
             self._window.release()
             if not future.done():
-                future.set_exception(broken(failure, write=operation.write))
+                write = operation.write and self._handover.was_sent(number)
+                future.set_exception(lost(failure, self._broken, write=write))
+        return False
 
     def _settle(self, answer: SessionResponse) -> None:
         started = self._in_flight.pop(answer.id, None)

@@ -88,7 +88,7 @@ class Client:
             headers=arguments.headers(headers),
             security=directory,
         )
-        self._streams = StreamPool(connect.for_streams, transport.new_stub)
+        self._streams = StreamPool(connect.for_streams, transport.new_stub, directory)
         self._version_checked = False
         #: The leases that are being renewed.
         self._leases: set[BaseLease] = set()
@@ -817,6 +817,7 @@ class Client:
             slot.release,
             self._check_version,
             self._timeout,
+            slot,
         )
 
     def _stream_slot(self) -> tuple[int, Slot[KvServiceStub]]:

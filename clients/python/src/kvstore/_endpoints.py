@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 
 from kvstore._arguments import texts
 from kvstore._fork import FORKS
+from kvstore._renewal import Renewal
 from kvstore._retry import may_be_retried
 from kvstore._security import Security, check_private, is_private
 from kvstore.errors import DeadlineExceeded, KvError
@@ -73,6 +74,8 @@ class Endpoints(Generic[C, S]):
         self._lock = threading.Lock()
         #: Channels with their stubs, by address as in `parse`.
         self._open: dict[tuple[str, bool], tuple[C, S]] = {}
+        self._security = security if self.secure else None
+        self._renewal: Renewal[C] = Renewal(self._security)
         self._next = 0
         #: True once `close` was called.
         self.closed = False
@@ -116,8 +119,13 @@ class Endpoints(Generic[C, S]):
     def failed(self, number: int, error: KvError) -> None:
         """Records that endpoint `number` returned `error`.
 
-        Fails over to the next endpoint if that may help, unless another call has already done so.
+        Fails over to the next endpoint if that may help, unless another call has already done so. If there was no
+        connection and the client's certificate has expired, adds that to the error's message.
         """
+        if error.unsent and self._security is not None and (expiry := self._security.expiry()):
+            error.message = f"{expiry}: {error.message}"
+            error.args = (error.message, *error.args[1:])
+
         with self._lock:
             if self._next == number and (may_be_retried(error) or isinstance(error, DeadlineExceeded)):
                 self._next = (number + 1) % len(self._addresses)
@@ -126,7 +134,7 @@ class Endpoints(Generic[C, S]):
         """Resets the connections in a forked child, where no other thread holds the lock."""
         self._lock = threading.Lock()
         parents, self._open = self._open, {}
-        return parents
+        return parents, self._renewal.take_channels()
 
     def close(self) -> list[C]:
         """Rejects further calls and returns the channels to close."""
@@ -138,4 +146,4 @@ class Endpoints(Generic[C, S]):
         with self._lock:
             channels = [channel for channel, _ in self._open.values()]
             self._open.clear()
-            return channels
+            return channels + self._renewal.take_channels()

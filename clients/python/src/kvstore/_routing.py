@@ -174,6 +174,8 @@ class Router(Endpoints[C, S]):
         The values are the node's address or the endpoint's number, its stub, and whether the node is a follower.
         """
         FORKS.check()
+        if self._renewal.is_due():
+            self._renew()
         if self._wanted or self._clock() >= self._old:
             self._begin()
         ring = self._ring
@@ -185,6 +187,14 @@ class Router(Endpoints[C, S]):
             if stub is not None:
                 return address, stub, address != ring.leaders[shard]
         return *self.current(), False
+
+    def _renew(self) -> None:
+        """Replaces the channels, so that new calls use the current certificates."""
+        with self._lock:
+            if self._renewal.is_due() and not self.closed:
+                self._renewal.retire(list(self._open.values()))
+                self._open = {}
+                self._healthy = {address: self._at((address, self.secure))[1] for address in self._healthy}
 
     def metadata(self) -> Headers:
         """Returns the headers of a call: the caller's, and the known epoch."""
@@ -231,7 +241,7 @@ class Router(Endpoints[C, S]):
         """Runs `_learn` in the background."""
         raise NotImplementedError
 
-    def _learned(self, ring: Ring | None) -> tuple[dict[str, C], list[C]]:
+    def _learned(self, ring: Ring | None) -> tuple[dict[str, tuple[C, S]], list[C]]:
         """Installs the fetched ring, if any. Returns the nodes to connect to and the channels to close."""
         with self._lock:
             now = self._clock()
@@ -248,7 +258,7 @@ class Router(Endpoints[C, S]):
             self._unused = {at: self._unused.get(at, now) for at in unused}
             old = [at for at in unused if now - self._unused[at] > UNUSED_SECONDS]
             missing = [each for each in used if each not in self._healthy]
-            return {each: self._at((each, self.secure))[0] for each in missing}, [self._open.pop(at)[0] for at in old]
+            return {each: self._at((each, self.secure)) for each in missing}, [self._open.pop(at)[0] for at in old]
 
     def _may_be_asked(self, address: str) -> bool:
         """True if the address is known and the token, if any, would not be sent unencrypted."""
@@ -276,7 +286,7 @@ class ThreadRouter(Router[grpc.Channel, KvServiceStub]):
             with FORKS:
                 checks = {
                     address: _health(channel).future(b"", timeout=CONNECT_SECONDS, metadata=self.headers)
-                    for address, channel in connecting.items()
+                    for address, (channel, _) in connecting.items()
                 }
                 for address, check in checks.items():
                     self._connected(address, b"" if check.exception() else check.result())
@@ -333,7 +343,7 @@ class LoopRouter(Router[grpc.aio.Channel, S]):
             connecting, closing = self._learned(await self._ask())
             checks = {
                 address: _health(channel)(b"", timeout=CONNECT_SECONDS, metadata=self.headers)
-                for address, channel in connecting.items()
+                for address, (channel, _) in connecting.items()
             }
             for address, check in checks.items():
                 try:

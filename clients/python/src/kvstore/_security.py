@@ -5,6 +5,7 @@
 | `ca.crt` | the CAs that verify nodes; defaults to the system's CAs |
 | `token` | the client's access token |
 | `tls.crt`, `tls.key` | the client certificate, presented if there is no token |
+| `present-certificate` | if it exists, the certificate also accompanies a token |
 
 `kvstore cert create` creates such directories. Error messages never include the contents of a key or token.
 """
@@ -20,6 +21,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import datetime, timezone
 from pathlib import Path
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import grpc
@@ -28,12 +30,26 @@ from kvstore._arguments import wrong_type
 
 VARIABLE = "KVSTORE_SECURITY_DIR"
 CA, CERTIFICATE, KEY, TOKEN = "ca.crt", "tls.crt", "tls.key", "token"
+PRESENT = "present-certificate"
 #: The maximum size of a file in the directory.
 FILE_BYTES_MAX = 1 << 20
 #: Seconds for which a token is cached before its file is read again.
 TOKEN_KEPT_SECONDS = 1.0
+#: Seconds after which a call checks for renewed certificates.
+CERTIFICATES_KEPT_SECONDS = 0.5
 
 _BEGIN, _END = "-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"
+
+
+class TlsFiles(NamedTuple):
+    """The contents of the PEM files. A missing or unused file is `None`."""
+
+    authorities: bytes | None
+    key: bytes | None
+    certificate: bytes | None
+
+    def __repr__(self) -> str:
+        return "TlsFiles"  # Omits the private key.
 
 
 class Security:
@@ -47,7 +63,9 @@ class Security:
         #: The token, or an empty text.
         self._token = self._read_token()
         self._read_at = clock()
-        self._credentials = self._read_credentials()
+        self._files = self._read_files()
+        self._files_read_at = clock()
+        self._check(self._files)
 
     def __repr__(self) -> str:
         return f"Security({str(self.directory)!r})"
@@ -63,22 +81,67 @@ class Security:
 
     def credentials(self, root_certificates: bytes | None = None) -> grpc.ChannelCredentials:
         """Returns the credentials for a new channel. If new files are invalid, the old ones stay in use."""
-        # The files may be half copied.
-        with suppress(ValueError):
-            self._credentials = self._read_credentials()
-        authorities, key, certificate = self._credentials
+        self._reload()
+        authorities, key, certificate = self._files
         return grpc.ssl_channel_credentials(root_certificates or authorities, key, certificate)
 
-    def _read_credentials(self) -> tuple[bytes | None, bytes | None, bytes | None]:
-        """Returns the CAs, the key and the certificate. A client with a token presents no certificate."""
-        authorities = self._read(CA)
+    def files(self) -> TlsFiles:
+        """Returns the last valid files, which it reloads if they were not read recently."""
+        if self._clock() - self._files_read_at >= CERTIFICATES_KEPT_SECONDS:
+            self._reload()
+        return self._files
+
+    def expiry(self) -> str | None:
+        """Returns a message that names the certificate's file if the certificate in use has expired."""
+        certificate = self._files.certificate
+        if certificate is None or (end := validity_of(certificate)[1]) >= datetime.now(timezone.utc):
+            return None
+        return (
+            f"{self.directory / CERTIFICATE} expired at {end:%Y-%m-%dT%H:%M:%SZ}; replace it and tls.key with a valid"
+            " pair, for example from kvstore cert create --renew"
+        )
+
+    def _reload(self) -> None:
+        # The files may be half copied.
+        with suppress(ValueError, OSError):
+            files = self._read_files()
+            if files != self._files:
+                self._check(files)
+                # The ssl module checks the pair on disk, which may have changed since it was read.
+                if self._may_adopt(files) and files == self._read_files():
+                    self._files = files
+
+        # Set last, so that a concurrent call reloads too instead of using a certificate that may have expired.
+        self._files_read_at = self._clock()
+
+    def _may_adopt(self, files: TlsFiles) -> bool:
+        # Files can be missing while they are replaced, which must not select the system's CAs or the anonymous user.
+        if files.authorities is None and self._files.authorities is not None:
+            return False
+        if self._files.certificate is None:
+            return True
+        if files.certificate is None:
+            return bool(self._token)
+
+        # A valid certificate stays until its successor is valid.
+        return validity_of(files.certificate)[0] <= datetime.now(timezone.utc) or self.expiry() is not None
+
+    def _read_files(self) -> TlsFiles:
+        is_required = self._read(PRESENT) is not None
+        if self._token and not is_required:
+            return TlsFiles(self._read(CA), None, None)
+
+        files = TlsFiles(self._read(CA), self._read(KEY), self._read(CERTIFICATE))
+        if is_required and files.certificate is None:
+            raise self._unfit(CERTIFICATE, f"is missing, but {PRESENT} exists")
+        return files
+
+    def _check(self, files: TlsFiles) -> None:
+        authorities, key, certificate = files
         if authorities is not None:
             self._check_certificates(CA, authorities)
-        if self._token:
-            return authorities, None, None
-        certificate, key = self._read(CERTIFICATE), self._read(KEY)
         if certificate is None and key is None:
-            return authorities, None, None
+            return
         if key is None:
             raise self._unfit(KEY, "is missing, but tls.crt exists")
         if certificate is None:
@@ -87,16 +150,14 @@ class Security:
         self._check_key(key)
         if end < datetime.now(timezone.utc):
             raise self._unfit(CERTIFICATE, f"expired on {end:%Y-%m-%d}; renew it with kvstore cert create --renew")
-        return authorities, key, certificate
 
     def _check_certificates(self, name: str, pem: bytes) -> datetime:
         """Checks that the file `name` contains certificates. Returns the expiry time of the first."""
-        first, found, _ = pem.decode("ascii", "replace").partition(_BEGIN)[2].partition(_END)
-        if not found:
+        if _END not in pem.decode("ascii", "replace").partition(_BEGIN)[2]:
             raise self._unfit(name, "contains no PEM certificate")
         try:
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem.decode("ascii", "ignore"))
-            return end_of(binascii.a2b_base64(first))
+            return validity_of(pem)[1]
         except (ssl.SSLError, ValueError, IndexError):
             raise self._unfit(name, "contains a malformed certificate") from None
 
@@ -170,8 +231,9 @@ def check_private(security: Security, addresses: Sequence[tuple[str, bool]]) -> 
             )
 
 
-def end_of(der: bytes) -> datetime:
-    """Returns a certificate's expiry time (RFC 5280, section 4.1)."""
+def validity_of(pem: bytes) -> tuple[datetime, datetime]:
+    """Returns the start and the expiry time of the first certificate (RFC 5280, section 4.1)."""
+    der = binascii.a2b_base64(pem.decode("ascii", "replace").partition(_BEGIN)[2].partition(_END)[0])
 
     def content(at: int) -> tuple[int, int]:
         """Returns the start and end offsets of the content of the DER element at `at`."""
@@ -185,8 +247,13 @@ def end_of(der: bytes) -> datetime:
     # The version may be absent. Serial number, algorithm and issuer come before the times.
     for _ in range(4 if der[at] == 0xA0 else 3):
         at = content(at)[1]
-    begin, end = content(content(content(at)[0])[1])
-    text = der[begin:end].decode("ascii")
+    start = content(content(at)[0])
+    end = content(start[1])
+    return _time_of(der[slice(*start)]), _time_of(der[slice(*end)])
+
+
+def _time_of(encoded: bytes) -> datetime:
+    text = encoded.decode("ascii")
     if len(text) == len("YYMMDDHHMMSSZ"):
         text = ("19" if text >= "50" else "20") + text
     return datetime.strptime(text, "%Y%m%d%H%M%SZ").replace(tzinfo=timezone.utc)

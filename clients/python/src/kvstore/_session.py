@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import queue
 import threading
 from collections.abc import Callable, Iterator
@@ -16,7 +17,9 @@ from kvstore._endpoints import Headers
 from kvstore._fork import FORKS
 from kvstore._liveness import PROBE_MAX_SECONDS, Liveness
 from kvstore._operations import Operation
+from kvstore._renewal import Handover
 from kvstore._session_operations import SessionOperations
+from kvstore._streams import Slot
 from kvstore.errors import KvError, Unavailable, from_rpc, from_status, from_transport
 from kvstore.v1.kv_pb2 import SessionRequest, SessionResponse
 from kvstore.v1.kv_pb2_grpc import KvServiceStub
@@ -49,12 +52,15 @@ class Session(SessionOperations):
         on_ended: Callable[[], None] = lambda: None,
         check_version: Callable[[], object] = unchecked,
         timeout: float = PROBE_MAX_SECONDS,
+        slot: Slot[Any] | None = None,
     ) -> None:
         green.check_background_stream("a session")
 
         self._window = window
         self._on_broken = on_broken
-        self._on_ended = on_ended
+        self._headers = headers
+        self._timeout = timeout
+        self._handover = Handover(slot)
         self._check_version = check_version
         # The class is looked up here, because gevent may replace it after this module was imported.
         self._outgoing: queue.SimpleQueue[SessionRequest | None] = queue.SimpleQueue()
@@ -65,16 +71,26 @@ class Session(SessionOperations):
         self._closed = False
         self._broken: KvError | None = None
         FORKS.follow(self)
-        with FORKS:
-            FORKS.stays(self)
-            self._call = stub.Session(self._requests(), metadata=headers)
-        self._cancel: Callable[[], object] = self._call.cancel
+        self._open(stub, on_ended)
+        self._start_reader()
 
-        self._liveness = Liveness(timeout, headers, lambda: bool(self._in_flight) or self._closed, self._call.cancel)
+    def _open(self, stub: KvServiceStub, on_ended: Callable[[], None]) -> None:
+        """Opens a stream that sends the current queue."""
+        with FORKS:
+            self._call = stub.Session(self._requests(self._outgoing), metadata=self._headers)
+            FORKS.stays(self)
+        self._cancel: Callable[[], object] = self._call.cancel
+        self._on_ended = on_ended
+
+        self._liveness = Liveness(
+            self._timeout, self._headers, lambda: bool(self._in_flight) or self._closed, self._call.cancel
+        )
         self._ended = threading.Event()
         threading.Thread(
             target=self._liveness.monitor, args=(stub, self._ended), name="kvstore-liveness", daemon=True
         ).start()
+
+    def _start_reader(self) -> None:
         self._reader = threading.Thread(target=self._read, name="kvstore-session", daemon=True)
         self._reader.start()
 
@@ -87,6 +103,8 @@ class Session(SessionOperations):
         if error is None:
             self.close()
         else:
+            with self._changed:
+                self._handover.slot = None
             self._half_close()
             self._cancel()
             self._reader.join()
@@ -95,6 +113,7 @@ class Session(SessionOperations):
         """Marks the session as broken in a forked child, because the stream belongs to the parent."""
         self._changed = threading.Condition()
         self._cancel = lambda: None
+        self._handover.slot = None
         self._broken = Unavailable("the session belongs to the parent of this forked process", "UNAVAILABLE")
         return self._call
 
@@ -102,7 +121,8 @@ class Session(SessionOperations):
         """Waits for all responses and closes the stream. Raises the stream's error, if any."""
         self._half_close()
         self._reader.join()
-        if self._broken is not None:
+        # The end of an idle stream with a replaced certificate is not an error.
+        if self._broken is not None and not self._handover.is_due():
             raise self._broken
 
     def _run(self, operation: Operation[T]) -> Future[T]:
@@ -117,6 +137,8 @@ class Session(SessionOperations):
             self._changed.wait_for(
                 lambda: len(self._in_flight) < self._window or self._closed or self._broken is not None
             )
+            if not self._closed and self._handover.is_due():
+                self._begin_handover()
             if why := refusal(self._closed, self._broken):
                 raise why
             self._started += 1
@@ -124,18 +146,34 @@ class Session(SessionOperations):
             self._outgoing.put(request(self._started, operation))
         return future
 
+    def _begin_handover(self) -> None:
+        self._handover.last_sent = self._started
+        self._outgoing.put(None)
+        self._outgoing = queue.SimpleQueue()
+
+        # The reader completes the handover, unless the stream has already ended.
+        if self._broken is not None and self._handover.complete((), self._open):
+            self._broken = None
+            self._start_reader()
+
     def _half_close(self) -> None:
         with self._changed:
             self._closed = True
             self._changed.notify_all()
             self._outgoing.put(None)
 
-    def _requests(self) -> Iterator[SessionRequest]:
+    @staticmethod
+    def _requests(outgoing: queue.SimpleQueue[SessionRequest | None]) -> Iterator[SessionRequest]:
         # gRPC runs this in a thread of its own.
-        while (message := self._outgoing.get()) is not None:
+        while (message := outgoing.get()) is not None:
             yield message
 
     def _read(self) -> None:
+        while self._read_stream():
+            pass
+
+    def _read_stream(self) -> bool:
+        """Delivers the responses of one stream. Returns true if another stream has replaced it."""
         failure: grpc.RpcError | str = "the server has ended the session early"
         try:
             for answer in self._call:
@@ -149,15 +187,19 @@ class Session(SessionOperations):
 
         failure = self._liveness.failure or failure
         with self._changed:
-            left = list(self._in_flight.values())
+            if self._handover.complete(self._in_flight, self._open):
+                return True
+
+            left = list(self._in_flight.items())
             self._in_flight.clear()
             if isinstance(failure, grpc.RpcError) or self._liveness.failure or left or not self._closed:
                 self._broken = broken(failure)
                 self._on_broken(self._broken)
             self._changed.notify_all()
-        self._outgoing.put(None)  # Ends gRPC's thread.
-        for operation, future in left:
-            future.set_exception(broken(failure, write=operation.write))
+            self._outgoing.put(None)  # Ends gRPC's thread.
+        for number, (operation, future) in left:
+            future.set_exception(lost(failure, self._broken, write=operation.write and self._handover.was_sent(number)))
+        return False
 
     def _settle(self, answer: SessionResponse) -> None:
         with self._changed:
@@ -191,6 +233,11 @@ def result(operation: Operation[T], answer: SessionResponse) -> T:
 def broken(failure: grpc.RpcError | str, *, write: bool = False) -> KvError:
     """Returns the error for an operation that was still pending when the stream ended with `failure`."""
     return from_transport(failure, write=write) if isinstance(failure, str) else from_rpc(failure, write=write)
+
+
+def lost(failure: grpc.RpcError | str, cause: KvError | None, *, write: bool) -> KvError:
+    """Like `broken`, but repeats the session's error if the stream never connected, because that error has the remedy."""
+    return copy.copy(cause) if cause is not None and cause.unsent else broken(failure, write=write)
 
 
 def refusal(closed: bool, cause: KvError | None) -> Exception | None:
