@@ -12,14 +12,16 @@ use serde_json::{Map, Value, json};
 use crate::PACKAGES;
 
 /// The services whose methods have REST routes.
-const SERVICES: [&str; 3] = ["KvService", "QueryService", "AdminService"];
+const SERVICES: [&str; 4] = ["KvService", "QueryService", "AdminService", "SecurityService"];
 
 /// Fields that are passed in the URL path instead of the body.
-const IN_PATH: [(&str, &str); 4] = [
+const IN_PATH: [(&str, &str); 6] = [
     ("kvstore.v1.PutRequest", "key"),
     ("kvstore.admin.v1.SetRoleRequest", "name"),
     ("kvstore.admin.v1.SetUserRequest", "name"),
     ("kvstore.admin.v1.AddTokenRequest", "user"),
+    ("kvstore.admin.v1.RevokeCertificateRequest", "id"),
+    ("kvstore.admin.v1.AllowCertificatesRequest", "user"),
 ];
 
 /// REST paths under this prefix work like those under `/api/v1/kv`, except that no key names are

@@ -1,6 +1,8 @@
 //! Tests that removed CAs, issuer keys and users stop working on a running node, and JWTs in the
 //! forms that common issuers use.
 
+mod revocation;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 

@@ -75,6 +75,7 @@ use crate::proto::working;
 use crate::proto::working::admin::admin_service_client::AdminServiceClient;
 use crate::proto::working::admin::etcd_admin_service_client::EtcdAdminServiceClient;
 use crate::proto::working::admin::maintenance_service_client::MaintenanceServiceClient;
+use crate::proto::working::admin::security_service_client::SecurityServiceClient;
 use crate::proto::working::admin::{
     BackupSchedule, ReadBackupRequest, UpdateClusterSettingsRequest, UpdateClusterSettingsResponse,
 };
@@ -415,6 +416,16 @@ impl Client {
         get_keyspace: etcd_admin(GetKeyspaceRequest) -> GetKeyspaceResponse, read;
         /// Reads one page of a key's history in etcd mode.
         get_key_history: etcd_admin(GetKeyHistoryRequest) -> GetKeyHistoryResponse, read;
+        /// Revokes one client certificate. Idempotent.
+        revoke_certificate: security(RevokeCertificateRequest) -> RevokeCertificateResponse, write;
+        /// Undoes the revocation of one certificate.
+        reinstate_certificate: security(ReinstateCertificateRequest) -> ReinstateCertificateResponse, mutation;
+        /// Exempts one certificate from a user's cutoff, or removes the cutoff. Idempotent.
+        allow_certificates: security(AllowCertificatesRequest) -> AllowCertificatesResponse, write;
+        /// Lists the revoked certificates and the users' cutoffs.
+        list_certificate_rules: security(ListCertificateRulesRequest) -> ListCertificateRulesResponse, read;
+        /// Returns each node's state of encryption at rest, and which keys can be removed.
+        get_encryption: security(GetEncryptionRequest) -> GetEncryptionResponse, read;
     }
 }
 
@@ -428,6 +439,10 @@ fn admin(channel: Channel) -> AdminServiceClient<Channel> {
 
 fn maintenance(channel: Channel) -> MaintenanceServiceClient<Channel> {
     MaintenanceServiceClient::new(channel)
+}
+
+fn security(channel: Channel) -> SecurityServiceClient<Channel> {
+    SecurityServiceClient::new(channel)
 }
 
 fn etcd_admin(channel: Channel) -> EtcdAdminServiceClient<Channel> {

@@ -50,7 +50,8 @@ pub(super) enum UserCommand {
         /// Remove all of the user's certificate names
         #[arg(long, conflicts_with = "certificates")]
         no_certificate: bool,
-        /// Revoke all certificates issued to the user so far
+        /// Reject all of the user's certificates that start before now. If your CA backdates new
+        /// certificates, use `kvstore cert revoke` instead
         #[arg(long)]
         new_certificates: bool,
         /// Maximum requests per second on each node; 0 for no limit
@@ -415,7 +416,7 @@ fn token_id(text: &str) -> Result<String> {
         return Ok(text.to_ascii_lowercase());
     }
     Err(Error::Failed(format!(
-        "nothing was revoked, because the argument is neither a token ({TOKEN}...) nor an id from `kvstore token list`; to reject a JWT or a certificate, run `kvstore user disable`"
+        "nothing was revoked, because the argument is neither a token ({TOKEN}...) nor an id from `kvstore token list`; for a certificate, run `kvstore cert revoke`, and for a JWT, `kvstore user disable`"
     )))
 }
 
@@ -514,7 +515,7 @@ pub(super) async fn who_am_i(look: &InspectArgs, output: &mut Output) -> Result<
 }
 
 /// Formats a Unix time in milliseconds as RFC 3339. Returns `None` for 0, which means unset.
-fn time(millis: u64) -> Option<String> {
+pub(super) fn time(millis: u64) -> Option<String> {
     let millis = i64::try_from(millis).ok().filter(|millis| *millis > 0)?;
     let time = jiff::Timestamp::from_millisecond(millis).ok()?;
     Some(time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string())

@@ -10,7 +10,10 @@
 //! missing files and replaces nothing. Only `--renew` replaces certificates, and only `rotate`
 //! replaces the secret and the CA. Each file is written atomically, by renaming.
 
+mod file;
 mod rotate;
+mod rules;
+mod show;
 #[cfg(test)]
 mod tests;
 
@@ -23,7 +26,6 @@ use std::str::FromStr;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::Subcommand;
-use serde_json::json;
 
 pub(super) use self::rotate::share_a_certificate;
 use super::args::OutputArgs;
@@ -31,8 +33,7 @@ use super::error::{Error, Result};
 use super::output::Output;
 use crate::cluster::is_name;
 use crate::net::tls::{
-    Authority, CA, CERTIFICATE, CertificateInfo, Files, IssuedCertificate, KEY, SECRET, Subject,
-    is_host,
+    Authority, CA, CERTIFICATE, Files, IssuedCertificate, KEY, SECRET, Subject, is_host,
 };
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
@@ -56,14 +57,16 @@ pub(super) enum Command {
     /// Create a CA and security directories for nodes and users
     #[command(after_help = CREATE_HELP)]
     Create(Create),
-    /// Show certificate names and expiry dates
+    /// Show certificate names, expiry dates and ids
     Show {
-        /// Directory to inspect, including its immediate subdirectories
-        #[arg(env = "KVSTORE_SECURITY_DIR", default_value = "security", value_name = "DIR")]
-        directory: PathBuf,
+        /// Certificate file, or a directory to inspect with its immediate subdirectories
+        #[arg(env = "KVSTORE_SECURITY_DIR", default_value = "security", value_name = "PATH")]
+        path: PathBuf,
         #[command(flatten)]
         form: OutputArgs,
     },
+    #[command(flatten)]
+    Rule(rules::RuleCommand),
 }
 
 /// `kvstore cert create`.
@@ -142,7 +145,8 @@ impl Command {
                 }
                 Ok(())
             }
-            Self::Show { directory, form } => show(&directory, &form, output),
+            Self::Show { path, form } => show::run(&path, &form, output),
+            Self::Rule(command) => super::block_on(command.run(output)),
         }
     }
 }
@@ -409,52 +413,4 @@ fn file_error(path: &Path, why: &str) -> Error {
 
 fn failed(error: impl std::fmt::Display) -> Error {
     Error::Failed(error.to_string())
-}
-
-/// Prints the certificates in `directory` and its immediate subdirectories.
-fn show(directory: &Path, form: &OutputArgs, output: &mut Output) -> Result<()> {
-    let now = SystemClock.now();
-    let mut found: Vec<(PathBuf, CertificateInfo)> = Vec::new();
-    let below = directories(directory)?;
-    for place in [directory.to_owned()].into_iter().chain(below) {
-        let files = Files::read(&place).map_err(failed)?;
-        found.extend(files.inspect().map_err(failed)?);
-    }
-    if found.is_empty() {
-        return Err(file_error(
-            directory,
-            "has no certificates; run `kvstore cert create` to create them",
-        ));
-    }
-
-    let ends = |facts: &CertificateInfo| date(facts.ends);
-    if form.is_json() {
-        for (path, facts) in &found {
-            output.json(&json!({
-                "file": path.display().to_string(),
-                "names": facts.names,
-                "begins": date(facts.begins),
-                "ends": ends(facts),
-                "issuer": facts.issuer,
-            }))?;
-        }
-        return Ok(());
-    }
-
-    let heading = ["FILE", "ENDS", "DAYS LEFT", "NAMES"].map(str::to_owned).to_vec();
-    let rows = found.iter().map(|(path, facts)| {
-        let left = facts.ends.saturating_since(now).as_secs() / (24 * 60 * 60);
-        let left = if facts.ends <= now { "ended".to_owned() } else { left.to_string() };
-        let names = facts.names.join(" ");
-        let names = if names.is_empty() { facts.issuer.clone() } else { names };
-        vec![path.display().to_string(), ends(facts), left, names]
-    });
-    output.table(&[heading].into_iter().chain(rows).collect::<Vec<_>>())
-}
-
-/// Formats the UTC date of `time`.
-fn date(time: Timestamp) -> String {
-    let millis = i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
-    let time = jiff::Timestamp::from_millisecond(millis).unwrap_or(jiff::Timestamp::MAX);
-    time.to_zoned(jiff::tz::TimeZone::UTC).date().to_string()
 }

@@ -21,6 +21,7 @@ mod delete;
 mod dev;
 mod doctor;
 mod document;
+mod encryption;
 mod engine;
 mod error;
 mod etcd;
@@ -201,7 +202,7 @@ enum Command {
     /// Use keys as etcdctl does, and migrate from etcd
     #[command(subcommand)]
     Etcd(etcd::Command),
-    /// Create and inspect TLS certificates
+    /// Create, inspect and revoke TLS certificates
     #[command(subcommand)]
     Cert(cert::Command),
     /// Verify and inspect the files of a stopped node

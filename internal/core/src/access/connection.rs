@@ -2,12 +2,12 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 
-use super::Caller;
+use super::{Caller, CertificateId, Origin};
 use crate::util::time::Timestamp;
 
 /// A client connection.
@@ -25,23 +25,42 @@ pub struct Connection {
     pub last_token: LastToken,
 }
 
+/// The [`Origin`] of a connection.
+#[easy_ext::ext(ConnectionExt)]
+pub impl Connection {
+    /// Records the id of the client certificate. Must precede the connection's first call.
+    fn set_certificate_id(&self, id: CertificateId) {
+        let origin = Origin::new(self.address.ip(), Some(id));
+        self.last_token.origin.set(origin).expect("the connection has had no call");
+    }
+
+    /// Returns the origin of the connection's calls.
+    fn origin(&self) -> &Arc<Origin> {
+        self.last_token.origin.get_or_init(|| Origin::new(self.address.ip(), None))
+    }
+}
+
 /// Caches the last token presented on a connection, and the user that the token authenticates. Most
 /// connections belong to a single user, so the token only has to be hashed once.
 #[derive(Default)]
-pub struct LastToken(ArcSwapOption<(Box<str>, Caller)>);
+pub struct LastToken {
+    token: ArcSwapOption<(Box<str>, Caller)>,
+    /// Stored here because the released [`Connection`] cannot gain a field.
+    origin: OnceLock<Arc<Origin>>,
+}
 
 impl LastToken {
     /// Returns the cached client identity if `token` equals the last token on this connection. The
     /// cached permissions may be stale.
     pub(super) fn caller_of(&self, token: &str) -> Option<Caller> {
-        let last = self.0.load();
+        let last = self.token.load();
         let (text, caller) = &**last.as_ref()?;
         let is_same = verify_slices_are_equal(text.as_bytes(), token.as_bytes()).is_ok();
         is_same.then(|| caller.clone())
     }
 
     pub(super) fn remember(&self, token: &str, caller: &Caller) {
-        self.0.store(Some(Arc::new((token.into(), caller.clone()))));
+        self.token.store(Some(Arc::new((token.into(), caller.clone()))));
     }
 }
 

@@ -17,9 +17,10 @@
 //! * A document with an unknown field or another format is rejected entirely, because rewriting
 //!   it would drop permissions that this binary does not understand.
 //! * A change must not remove the last admin, unless it is forced.
-//! * Deleting a user revokes its certificates for good; see `deleted`.
+//! * Deleting a user revokes its certificates; see `deleted` and `certificates`.
 //! * A user inherits nothing from a deleted user of the same name; see `incarnations`.
 
+mod certificates;
 mod deleted;
 mod incarnations;
 mod passwords;
@@ -29,6 +30,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::certificates::{
+    COMMENT_BYTES_MAX, CertificateRules, DocumentCertificatesExt, Exemption, Revocation,
+};
 use self::deleted::{EncodedDocument, Tombstones};
 use self::incarnations::Incarnations;
 pub use self::incarnations::principal_name;
@@ -165,6 +169,7 @@ pub struct Document {
     incarnations: Incarnations,
     /// The passwords, by user name.
     passwords: BTreeMap<String, Password>,
+    certificate_rules: Box<CertificateRules>,
 }
 
 impl Default for Document {
@@ -181,6 +186,7 @@ impl Default for Document {
             deleted,
             incarnations: Incarnations::default(),
             passwords: BTreeMap::new(),
+            certificate_rules: Box::default(),
         }
     }
 }
@@ -296,6 +302,10 @@ impl Document {
             }
             return refuse_last_admin(name);
         }
+
+        if certificates_made_after.is_some() {
+            self.certificate_rules.end_exemptions(name);
+        }
         Ok(())
     }
 
@@ -318,6 +328,7 @@ impl Document {
         self.tokens.retain(|_, token| token.user != name);
         self.incarnations.remove(name);
         self.passwords.remove(name);
+        self.certificate_rules.end_exemptions(name);
         self.deleted.add(name, user.certificates_made_after.max(now.as_millis()));
         Ok(true)
     }

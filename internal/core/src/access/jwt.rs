@@ -215,32 +215,42 @@ impl IssuerKeys {
     /// not for the client.
     fn read(&self, token: &str, now: Timestamp) -> Result<Claims, &'static str> {
         if token.len() > TOKEN_BYTES_MAX {
-            return Err("the JWT is too long");
+            return Err("the JWT is too long; make the issuer omit claims, to stay within 8 KiB");
         }
 
         let (key, claims) = self.verify(token)?;
         if ["exp", "iss", "aud", "sub"].iter().any(|it| claims.get(*it).is_none_or(Value::is_null))
         {
-            return Err("the JWT lacks one of exp, iss, aud and sub");
+            return Err("the JWT lacks one of exp, iss, aud and sub; make the issuer include them");
         }
         if !includes(&claims["iss"], &self.issuer.name) {
-            return Err("the JWT's iss claim does not match kvstore.security.jwt.issuer");
+            return Err(
+                "the JWT's iss claim does not match kvstore.security.jwt.issuer; correct the setting, or use that issuer",
+            );
         }
         if !includes(&claims["aud"], &self.issuer.audience) {
-            return Err("the JWT's aud claim does not match kvstore.security.jwt.audience");
+            return Err(
+                "the JWT's aud claim does not match kvstore.security.jwt.audience; request a JWT for that audience",
+            );
         }
 
         let subject = claims["sub"].as_str().unwrap_or_default();
         if !is_user_name(subject) || [ANONYMOUS, OPERATOR].contains(&subject) {
-            return Err("the JWT's sub claim is not a valid user name");
+            return Err(
+                "the JWT's sub claim is not a valid user name; use 1 to 255 printable ASCII characters, and no reserved name",
+            );
         }
 
         let begins = claims.get("nbf").map_or(Some(Timestamp::BEGINNING), time);
-        if begins.ok_or("the JWT's nbf claim is not a valid time")? > now.saturating_add(LEEWAY) {
-            return Err("the JWT is not valid yet");
+        if begins.ok_or(
+            "the JWT's nbf claim is not a valid time; it must be in seconds since the Unix epoch",
+        )? > now.saturating_add(LEEWAY)
+        {
+            return Err("the JWT is not valid yet; check the clocks of the issuer and this node");
         }
-        let ends =
-            claims.get("exp").and_then(time).ok_or("the JWT's exp claim is not a valid time")?;
+        let ends = claims.get("exp").and_then(time).ok_or(
+            "the JWT's exp claim is not a valid time; it must be in seconds since the Unix epoch",
+        )?;
 
         Ok(Claims {
             subject: subject.into(),
@@ -252,22 +262,31 @@ impl IssuerKeys {
 
     /// Verifies a token's signature. Returns the signing key and the unvalidated claims.
     fn verify(&self, token: &str) -> Result<(&Arc<Key>, Map<String, Value>), &'static str> {
-        let other = "the credential is neither a cluster token nor a JWT";
+        let other = "the credential is neither a cluster token nor a JWT; check that the client sends the whole token";
         let (message, signature) = token.rsplit_once('.').ok_or(other)?;
         let (header, claims) = message.split_once('.').ok_or(other)?;
         let TokenHeader { alg, kid, crit } = decode_part(header).ok_or(other)?;
         if crit.is_some() {
-            return Err("the JWT is malformed: its header requires an unsupported extension");
+            return Err(
+                "the JWT is malformed: its header requires an unsupported extension; make the issuer omit crit",
+            );
         }
         let key = self.keys.iter().find(|key| key.id() == kid.as_deref() && key.allows(&alg));
         let Some(key) = key else {
             self.saw_unknown_key.store(true, Ordering::Relaxed);
-            return Err("no key of the issuer matches the JWT's kid and algorithm");
+            return Err(
+                "no key of the issuer matches the JWT's kid and algorithm; check jwks.json or kvstore.security.jwt.jwks-url",
+            );
         };
         if !key.verifies(&alg, message.as_bytes(), signature) {
-            return Err("the signature of the JWT is invalid");
+            return Err(
+                "the signature of the JWT is invalid; check the issuer's keys, and that the client sends the whole token",
+            );
         }
-        Ok((key, decode_part(claims).ok_or("the JWT is malformed")?))
+        Ok((
+            key,
+            decode_part(claims).ok_or("the JWT is malformed; its claims must be a JSON object")?,
+        ))
     }
 }
 

@@ -8,7 +8,9 @@
 //! increases each time the table is rebuilt. Before each operation, a stream calls
 //! [`Access::renew`], which authenticates the client again if the table has been rebuilt.
 
-use std::collections::{BTreeMap, HashMap};
+mod rejections;
+
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
@@ -17,14 +19,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::connection::{Certificate, Connection};
+pub use self::rejections::AccessRejectionsExt;
+use self::rejections::users_not_loaded;
+use super::connection::{Certificate, Connection, ConnectionExt as _};
 use super::credential::{PROOF, Secrets, TOKEN, TokenHash};
 use super::document::{ANONYMOUS, Document, DocumentPasswordsExt as _, OPERATOR, Password, User};
 use super::jwt::{Claims, IssuerKeys};
 use super::limits::Limits;
 use super::login::{self, LoginToken};
+use super::origin::{CertifiedOrigins, Origin};
 use super::rights::Rights;
-use super::{Caller, USER_URI_PREFIX};
+use super::{
+    Caller, CallerExt as _, CertificateRules, DocumentCertificatesExt as _, USER_URI_PREFIX, causes,
+};
 use crate::error::{Error, Reason, Result};
 use crate::util::time::Timestamp;
 
@@ -110,6 +117,9 @@ struct Table {
     /// The roles and users, or `None` if the document is not loaded yet or cannot be parsed.
     people: Option<Document>,
     tokens: HashMap<TokenHash, Caller>,
+    /// The tokens of disabled users, which only serve to explain a rejection.
+    disabled_tokens: HashSet<TokenHash>,
+    certificate_rules: CertificateRules,
     /// Users by exact certificate name.
     certificates: HashMap<String, CertificateUser, BuildHasherDefault<NameHasher>>,
     /// The enabled users who have a password, by name.
@@ -205,13 +215,16 @@ impl Table {
             users.insert(Arc::clone(&name), rights);
         }
 
+        let mut disabled_tokens = HashSet::new();
         for (hash, token) in document.iter().flat_map(|document| &document.tokens) {
             let user = users.get_key_value(token.user.as_str());
             if let (Some(hash), Some((name, rights))) = (TokenHash::parse(hash), user) {
                 let ends = if token.ends == 0 { u64::MAX } else { token.ends };
                 let known = Some(caller(name, rights, CredentialKind::Token(hash)));
                 let ends = Timestamp::from_millis(ends);
-                tokens.insert(hash, Caller { known, made: Timestamp::BEGINNING, ends });
+                tokens.insert(hash, Caller { known, ends, ..Caller::OPEN });
+            } else {
+                disabled_tokens.extend(TokenHash::parse(hash));
             }
         }
 
@@ -241,7 +254,20 @@ impl Table {
         });
 
         let people = document.map(Document::without_tokens);
-        Self { people, tokens, certificates, logins, limits, calls, anonymous, number }
+        let certificate_rules =
+            document.map(Document::certificate_rules).cloned().unwrap_or_default();
+        Self {
+            people,
+            tokens,
+            disabled_tokens,
+            certificate_rules,
+            certificates,
+            logins,
+            limits,
+            calls,
+            anonymous,
+            number,
+        }
     }
 
     /// True if a cached caller comes from this table and has not expired.
@@ -251,24 +277,40 @@ impl Table {
     }
 
     fn token(&self, hash: &TokenHash, now: Timestamp) -> Result<Caller> {
-        let caller = self.tokens.get(hash).filter(|caller| now < caller.ends);
-        caller.cloned().ok_or_else(|| self.unknown())
+        let cause = match self.tokens.get(hash) {
+            Some(caller) if now < caller.ends => return Ok(caller.clone()),
+            Some(_) => causes::TOKEN_EXPIRED,
+            None if self.disabled_tokens.contains(hash) => causes::USER_DISABLED,
+            None => causes::TOKEN_UNKNOWN,
+        };
+        Err(self.reject(cause))
     }
 
     fn login_token(&self, text: &str, secrets: &Secrets, now: Timestamp) -> Result<Caller> {
-        let token = LoginToken::parse(text).ok_or_else(|| self.unknown())?;
+        let token = LoginToken::parse(text).ok_or_else(|| self.reject(causes::LOGIN_MALFORMED))?;
         let caller = self.password_user(&token.user, |password| token.verify(secrets, password))?;
         if now >= token.ends {
-            return Err(self.unknown().because("the token from Authenticate has expired"));
+            return Err(self.reject(causes::LOGIN_EXPIRED));
         }
         Ok(Caller { ends: token.ends, ..caller })
     }
 
     /// Returns the user `name`, if `accepts` holds for that user's current password.
     fn password_user(&self, name: &str, accepts: impl Fn(&Password) -> bool) -> Result<Caller> {
-        let user = self.logins.get(name).filter(|user| accepts(&user.password));
-        let user = user.ok_or_else(|| self.unknown())?;
+        let user = self.logins.get(name).ok_or_else(|| self.reject_passwordless(name))?;
+        if !accepts(&user.password) {
+            return Err(self.reject(causes::LOGIN_OUTDATED));
+        }
         Ok(Caller::without_expiry(Arc::clone(&user.caller)))
+    }
+
+    /// Fails if the certificate of `origin` is revoked.
+    fn check_revocation(&self, origin: &Origin) -> Result<()> {
+        if self.certificate_rules.revokes(origin) {
+            let has_worked = origin.was_admitted.load(Ordering::Relaxed);
+            return Err(self.reject_certificate(origin, has_worked, causes::CERTIFICATE_REVOKED));
+        }
+        Ok(())
     }
 
     /// Authenticates a client certificate with the given issue and expiry times, if the certificate
@@ -276,27 +318,48 @@ impl Table {
     fn certificate(
         &self,
         name: &str,
+        origin: &Origin,
         (made, ends): (Timestamp, Timestamp),
         now: Timestamp,
     ) -> Result<Option<Caller>> {
-        match self.certificates.get(name) {
-            Some(user) if now < ends && user.made_after.is_none_or(|time| time < made) => {
-                Ok(Some(Caller { known: Some(Arc::clone(&user.caller)), made, ends }))
-            }
-            None if !name.starts_with(USER_URI_PREFIX) => Ok(None),
-            _ => Err(self.unknown()),
+        let user = match self.certificates.get(name) {
+            Some(user) => user,
+            None if !name.starts_with(USER_URI_PREFIX) => return Ok(None),
+            None => return Err(self.reject(self.unmatched_cause(name))),
+        };
+
+        let has_worked = origin.had_user.load(Ordering::Relaxed);
+        let is_exempt = || {
+            let exemption =
+                origin.certificate.and_then(|id| self.certificate_rules.allowed.get(&id));
+            exemption.is_some_and(|exemption| *exemption.user == *user.caller.name)
+        };
+        if user.made_after.is_some_and(|cutoff| made <= cutoff) && !is_exempt() {
+            return Err(self.reject_certificate(
+                origin,
+                has_worked,
+                causes::CERTIFICATE_BEFORE_CUTOFF,
+            ));
         }
+        if now >= ends {
+            // The error is retryable, because a new connection may present a renewed certificate.
+            let cause = causes::CERTIFICATE_EXPIRED;
+            return Err(Error::new(Reason::NotServing, cause).because(cause));
+        }
+
+        origin.had_user.store(true, Ordering::Relaxed);
+        Ok(Some(Caller { known: Some(Arc::clone(&user.caller)), made, ends, origin: None }))
     }
 
     /// Authenticates a JWT's subject. Roles that the JWT lists but this cluster lacks are ignored.
     fn signed(&self, claims: &Arc<Claims>, now: Timestamp) -> Result<Caller> {
-        let Some(people) = &self.people else { return Err(self.unknown()) };
+        let Some(people) = &self.people else { return Err(users_not_loaded()) };
         let refused = if now >= claims.ends {
-            "the JWT has expired"
+            "the JWT has expired; request a new one from the issuer"
         } else if !claims.is_key_trusted() {
-            "the key that signed the JWT was removed"
+            "the key that signed the JWT was removed; request a new JWT from the issuer"
         } else if people.users.get(&*claims.subject).is_some_and(|user| user.disabled) {
-            "the user in the JWT's sub claim is disabled"
+            "the user in the JWT's sub claim is disabled; enable it with `kvstore user set USER --enable`"
         } else {
             let roles = claims.roles.iter().cloned().collect();
             let rights = people.rights(&User { roles, ..User::default() });
@@ -313,28 +376,16 @@ impl Table {
                 number: self.number,
             };
             let known = Some(Arc::new(known));
-            return Ok(Caller { known, made: Timestamp::BEGINNING, ends: claims.ends });
+            return Ok(Caller { known, ends: claims.ends, ..Caller::OPEN });
         };
-        Err(self.unknown().because(refused))
+        Err(self.reject(refused))
     }
 
     fn anonymous(&self, is_guarded: bool) -> Result<Caller> {
         if is_guarded && self.people.is_none() {
-            return Err(self.unknown());
+            return Err(users_not_loaded());
         }
         Ok(self.anonymous[usize::from(is_guarded)].clone())
-    }
-
-    /// Returns the error for a rejected credential. The message is the same for every cause, so
-    /// that it reveals nothing about other users.
-    #[cold]
-    fn unknown(&self) -> Error {
-        if self.people.is_none() {
-            let message = "this node does not know the cluster's users yet; until it does, it serves only operators (clients that hold the cluster secret)";
-            return Error::new(Reason::NotServing, message);
-        }
-        let message = "the credential is unknown, revoked or expired; create a new token with kvstore token create";
-        Error::new(Reason::BadCredential, message)
     }
 }
 
@@ -347,6 +398,7 @@ pub struct Access {
     secrets: ArcSwap<Secrets>,
     issuer: ArcSwapOption<IssuerKeys>,
     operator: Caller,
+    origins: CertifiedOrigins,
     /// Limits how long this node trusts its authentication table without confirming with a quorum
     /// that the table is current.
     #[doc(hidden)]
@@ -364,6 +416,7 @@ impl Default for Access {
             secrets: ArcSwap::default(),
             issuer: ArcSwapOption::empty(),
             operator: Caller::without_expiry(Arc::new(operator)),
+            origins: CertifiedOrigins::default(),
             freshness: super::Freshness::default(),
         }
     }
@@ -377,6 +430,7 @@ impl Access {
         let table = Table::new(document, Some(&self.table.load()), number);
         self.table.store(Arc::new(table));
         self.number.store(number, Ordering::Release);
+        self.origins.retire_revoked(&self.table.load().certificate_rules);
     }
 
     /// Replaces the secrets that authenticate operators.
@@ -409,19 +463,41 @@ impl Access {
     }
 
     /// Authenticates a call on `connection`. `secret` is the token or proof from the request
-    /// header, which takes precedence over the client certificate.
+    /// header, which takes precedence over a client certificate that is not revoked.
     ///
     /// # Errors
     ///
     /// Returns BAD_CREDENTIAL for an invalid credential, even if none is required. Returns
-    /// NOT_SERVING if the connection requires authentication and the users are not loaded yet.
+    /// NOT_SERVING if the connection requires authentication and the users are not loaded yet, or
+    /// if the certificate has expired or was revoked while the connection was in use.
     pub fn identify(
         &self,
         connection: &Connection,
         secret: Option<&str>,
         now: Timestamp,
     ) -> Result<Caller> {
-        let table = self.table.load();
+        let origin = connection.origin();
+        let caller = match secret {
+            // No revocation applies to the operator, who must be able to undo every lockout.
+            Some(proof) if proof.starts_with(PROOF) => self.operator(connection, proof)?,
+            _ => {
+                let table = self.table.load();
+                table.check_revocation(origin)?;
+                self.origins.admit(origin);
+                self.user(&table, connection, secret, now)?
+            }
+        };
+        Ok(Caller { origin: Some(Arc::clone(origin)), ..caller })
+    }
+
+    /// Authenticates any caller other than the operator.
+    fn user(
+        &self,
+        table: &Table,
+        connection: &Connection,
+        secret: Option<&str>,
+        now: Timestamp,
+    ) -> Result<Caller> {
         match secret {
             Some(token) if token.starts_with(TOKEN) || token.starts_with(login::PREFIX) => {
                 let last = connection.last_token.caller_of(token);
@@ -437,18 +513,19 @@ impl Access {
                 connection.last_token.remember(token, &caller);
                 Ok(caller)
             }
-            Some(proof) if proof.starts_with(PROOF) => self.operator(connection, proof),
+            Some("") if connection.is_guarded => Err(table.reject(causes::MALFORMED_HEADER)),
             Some(token) if connection.is_guarded || self.is_jwt(token) => {
-                self.signed(&table, token, now)
+                self.signed(table, token, now)
             }
             // A node without authentication ignores unrecognized headers, because proxies may add
             // them.
             Some(_) | None => {
                 let found = match &connection.certificate {
                     Some(Certificate { names, made, ends }) => {
+                        let origin = connection.origin();
                         let times = (*made, *ends);
                         let mut found =
-                            names.iter().map(|name| table.certificate(name, times, now));
+                            names.iter().map(|name| table.certificate(name, origin, times, now));
                         found.find_map(Result::transpose).transpose()?
                     }
                     None => None,
@@ -465,8 +542,7 @@ impl Access {
 
     fn signed(&self, table: &Table, token: &str, now: Timestamp) -> Result<Caller> {
         let Some(issuer) = &*self.issuer.load() else {
-            let why = "the credential is not a cluster token, and JWTs are disabled because kvstore.security.jwt.issuer is not set";
-            return Err(table.unknown().because(why));
+            return Err(table.reject(causes::NOT_A_TOKEN));
         };
         if issuer.is_unavailable() && self.is_jwt(token) {
             let message = "this node cannot verify JWTs until it has fetched the issuer's keys; retry, or use another node";
@@ -475,7 +551,7 @@ impl Access {
         let is_current = |caller: &Caller| table.is_current(caller, now);
         issuer.caller(token, now, is_current, |claims| match claims {
             Ok(claims) => table.signed(claims, now),
-            Err(why) => Err(table.unknown().because(why)),
+            Err(why) => Err(table.reject(why)),
         })
     }
 
@@ -486,7 +562,7 @@ impl Access {
             }
             _ => {
                 let message = "authentication with the cluster secret failed; use the same secret as this node, and connect directly over TLS, not through a proxy that terminates TLS";
-                Err(Error::new(Reason::BadCredential, message))
+                Err(Error::new(Reason::BadCredential, message).because(causes::WRONG_SECRET))
             }
         }
     }
@@ -522,15 +598,20 @@ impl Access {
                 table.password_user(&known.name, |current| *current == **password)?
             }
             CredentialKind::Certificate(name) => {
-                let found = table.certificate(name, (caller.made, caller.ends), now)?;
-                found.ok_or_else(|| table.unknown())?
+                let origin = caller.origin().expect("a certificate belongs to a connection");
+                let found = table.certificate(name, origin, (caller.made, caller.ends), now)?;
+                found.ok_or_else(|| table.reject(table.unmatched_cause(name)))?
             }
             CredentialKind::Signed(claims) => table.signed(claims, now)?,
             // Authentication with the cluster secret does not depend on the access document, so it
             // stays valid for the connection's lifetime.
             CredentialKind::Proof => return Ok(()),
         };
-        *caller = renewed;
+        if let Some(origin) = caller.origin() {
+            table.check_revocation(origin)?;
+        }
+
+        *caller = Caller { origin: caller.origin.take(), ..renewed };
         Ok(())
     }
 }
@@ -541,6 +622,11 @@ pub impl Access {
     /// Returns the password of `user`, if that user is enabled and has one.
     fn password(&self, user: &str) -> Option<Arc<Password>> {
         self.table.load().logins.get(user).map(|user| Arc::clone(&user.password))
+    }
+
+    /// Fails if the client certificate of `connection` is revoked.
+    fn check_revocation(&self, connection: &Connection) -> Result<()> {
+        self.table.load().check_revocation(connection.origin())
     }
 
     /// Issues a token to a client that has proved that it knows `password`.
@@ -554,6 +640,6 @@ pub impl Access {
 
         let ends = now.saturating_add(login::LIFETIME);
         LoginToken::issue(&self.secrets.load(), user, password, ends)
-            .ok_or_else(|| table.unknown().because("this node has no cluster secret"))
+            .ok_or_else(|| table.reject(causes::LOGIN_WITHOUT_SECRET))
     }
 }

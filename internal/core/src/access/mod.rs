@@ -6,10 +6,12 @@
 //! | the replicated users, roles and tokens | `document` |
 //! | mapping credentials to callers | `lookup`, `credential` |
 //! | tokens that are issued for a password | `login` |
+//! | the id of a client certificate | `certificate_id` |
+//! | the logged causes of rejections | `causes` |
 //! | JWTs from an external issuer | `jwt` |
 //! | permissions as key sets | `rights` |
 //! | rate and concurrency limits | `limits` |
-//! | per-connection state | `connection` |
+//! | per-connection state | `connection`, `origin` |
 //! | how long the document is trusted without a quorum | `freshness` |
 //!
 //! This module does no I/O, never blocks, and does not depend on gRPC. `api/middleware/auth` uses
@@ -24,6 +26,8 @@
 //! * The check uses exactly the keys that are then read or written.
 //! * On an open node, which does not require authentication, every caller may do everything.
 
+pub mod causes;
+mod certificate_id;
 mod connection;
 mod credential;
 mod document;
@@ -32,6 +36,7 @@ mod jwt;
 mod limits;
 mod login;
 mod lookup;
+mod origin;
 mod rights;
 
 use std::fmt;
@@ -39,7 +44,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-pub use self::connection::{Certificate, Connection, LastToken};
+pub use self::certificate_id::CertificateId;
+pub use self::connection::{Certificate, Connection, ConnectionExt, LastToken};
 pub use self::credential::{PROOF, Secrets, TOKEN, TokenHash, hash_of_key, make_proof, make_token};
 #[doc(hidden)]
 pub use self::document::principal_name;
@@ -47,13 +53,17 @@ pub use self::document::{
     ADMIN, ANONYMOUS, ChangeRecord, DOCUMENT_BYTES_MAX, Document, OBSERVER, OPERATOR, READER, Role,
     Token, User, UserChange, is_built_in,
 };
+pub use self::document::{
+    COMMENT_BYTES_MAX, CertificateRules, DocumentCertificatesExt, Exemption, Revocation,
+};
 pub use self::document::{DocumentPasswordsExt, Password, check_password_hash};
 #[doc(hidden)]
 pub use self::freshness::Freshness;
 pub use self::jwt::{Issuer, IssuerKeys};
 pub use self::limits::CallPermit;
 use self::lookup::AuthenticatedCaller;
-pub use self::lookup::{Access, AccessLoginExt};
+pub use self::lookup::{Access, AccessLoginExt, AccessRejectionsExt};
+pub use self::origin::Origin;
 pub use self::rights::{Keys, Rights};
 use crate::error::{Error, Reason, Result};
 use crate::storage::KeyRange;
@@ -81,12 +91,15 @@ pub struct Caller {
     made: Timestamp,
     /// The credential's expiry time.
     ends: Timestamp,
+    /// The connection on which the caller was authenticated.
+    origin: Option<Arc<Origin>>,
 }
 
 impl Caller {
     /// The caller on an open node (a node that does not require authentication). It may do
     /// everything.
-    pub const OPEN: Self = Self { known: None, made: Timestamp::BEGINNING, ends: Timestamp::NEVER };
+    pub const OPEN: Self =
+        Self { known: None, made: Timestamp::BEGINNING, ends: Timestamp::NEVER, origin: None };
 
     /// Returns a caller without any permissions.
     pub fn nobody() -> Self {
@@ -141,6 +154,20 @@ impl Caller {
     /// Describes the caller's credential without revealing any secret.
     pub fn credential(&self) -> String {
         self.known.as_ref().map(|known| known.shown.to_string()).unwrap_or_default()
+    }
+}
+
+/// The connection of a caller.
+#[easy_ext::ext(CallerExt)]
+pub impl Caller {
+    /// Returns the connection on which the caller was authenticated.
+    fn origin(&self) -> Option<&Origin> {
+        self.origin.as_deref()
+    }
+
+    /// Returns the id of that connection's certificate, even if the credential is a token.
+    fn certificate_id(&self) -> Option<CertificateId> {
+        self.origin.as_ref()?.certificate
     }
 }
 

@@ -134,13 +134,11 @@ fn invalid_credentials_get_the_same_error_message() {
     for secret in [old.as_str(), &disabled, "hunter2", ""] {
         assert_eq!(refused(&connection(), Some(secret)), words, "{secret}");
     }
-    for (name, ends) in [
-        ("URI:kvstore:user:eve", 2_000_000),
-        ("URI:kvstore:user:bob", 2_000_000),
-        ("URI:kvstore:user:ada", 1_000_000),
-    ] {
-        assert_eq!(refused(&with_certificate(name, ends), None), words, "{name}");
+    for name in ["URI:kvstore:user:eve", "URI:kvstore:user:bob"] {
+        assert_eq!(refused(&with_certificate(name, 2_000_000), None), words, "{name}");
     }
+    let expired = with_certificate("URI:kvstore:user:ada", 1_000_000);
+    assert_eq!(why(access.identify(&expired, None, NOW)), Reason::NotServing, "it may be renewed");
     let open = Connection { is_guarded: false, ..connection() };
     assert_eq!(refused(&open, Some(&changed)), words, "even where none is needed");
     let caller = access.identify(&open, Some("of a proxy"), NOW).expect("an open node takes it");

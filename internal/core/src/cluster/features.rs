@@ -105,6 +105,8 @@ pub enum Capability {
     Resharding,
     /// A resharding compares the rows that it copies with a majority of the replicas.
     VerifiedCopies,
+    /// The access document can revoke and allow single certificates.
+    CertificateRules,
 }
 
 impl Capability {
@@ -151,7 +153,7 @@ impl Capability {
             | Self::FastFailover
             | Self::Resharding
             | Self::HistoryReplay => 5,
-            Self::VerifiedCopies => 6,
+            Self::VerifiedCopies | Self::CertificateRules => 6,
         }
     }
 
@@ -199,6 +201,7 @@ impl Capability {
             Self::FastFailover => "early elections",
             Self::Resharding => "changes of the shard count",
             Self::VerifiedCopies => "verified reshardings",
+            Self::CertificateRules => "rules for single certificates",
         }
     }
 }

@@ -4,6 +4,7 @@
 //! | file | on a node | on a client |
 //! |---|---|---|
 //! | `ca.crt` | CAs trusted for client certificates | CAs trusted for nodes; the system CAs if absent |
+//! | `ca.crl` | certificate revocation lists | - |
 //! | `tls.crt`, `tls.key` | the node's certificate and key | the user's certificate and key |
 //! | `cluster-secret` | secrets that authenticate nodes, one per line | authenticates as the operator |
 //! | `token` | - | a bearer token |
@@ -16,9 +17,16 @@
 //! Error messages never include any part of a key, secret or token.
 
 mod certificate;
+mod crl;
+mod handshake;
+mod identifier;
 mod issue;
 mod node;
+mod path;
+mod renewal;
 mod revocable;
+mod signed;
+mod trust;
 mod version1;
 
 use std::fmt;
@@ -36,13 +44,22 @@ pub use kvstore_client::tls::provider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 
 pub use self::certificate::{CertificateInfo, common_name, facts};
+pub use self::crl::count_revocation_lists;
+pub use self::handshake::ClientVerifier;
+pub use self::identifier::SignedContent;
 pub use self::issue::{Authority, IssuedCertificate, Subject};
 pub use self::node::{
     NodeFiles, NodeRequirements, NodeSecurity, PEER_PROTOCOL, SECRETS_MAX, is_of_node,
 };
+pub use self::path::describe_certificate;
+pub use self::renewal::drain_lead;
 #[doc(hidden)]
 pub use self::revocable::{Certified, Revocable, TrustWatch};
+pub use self::trust::{Rejection, Trust, VerifiedChain};
 pub use self::version1::is_version1;
+
+/// Name of the file with the certificate revocation lists.
+const REVOCATIONS: &str = "ca.crl";
 
 /// Name of the file with the JWT issuer's public keys.
 pub const ISSUER_KEYS: &str = "jwks.json";
@@ -55,6 +72,7 @@ pub const ISSUER_CA: &str = "jwks-ca.crt";
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Files {
     common: CommonFiles,
+    revocations: Option<Vec<u8>>,
     issuer_keys: Option<Vec<u8>>,
     issuer_ca: Option<Vec<u8>>,
 }
@@ -70,20 +88,24 @@ impl Files {
     pub fn read(directory: &Path) -> Result<Self, SecurityDirError> {
         Ok(Self {
             common: CommonFiles::read(directory)?,
+            revocations: read_file(directory, REVOCATIONS)?,
             issuer_keys: read_file(directory, ISSUER_KEYS)?,
             issuer_ca: read_file(directory, ISSUER_CA)?,
         })
     }
 
-    /// True if `ca.crt` or `jwks.json` is now empty or missing, but had content when the directory
+    /// True if `ca.crt`, `ca.crl` or `jwks.json` is now empty or missing, but had content when the directory
     /// was previously read (`before`).
     #[doc(hidden)]
     pub fn has_emptied(&self, before: &Self) -> bool {
-        [(&self.common.ca, &before.common.ca), (&self.issuer_keys, &before.issuer_keys)].iter().any(
-            |(now, before)| {
-                content(now.as_deref()).is_none() && content(before.as_deref()).is_some()
-            },
-        )
+        let files = [
+            (&self.common.ca, &before.common.ca),
+            (&self.revocations, &before.revocations),
+            (&self.issuer_keys, &before.issuer_keys),
+        ];
+        files.iter().any(|(now, before)| {
+            content(now.as_deref()).is_none() && content(before.as_deref()).is_some()
+        })
     }
 
     /// Parses this process's certificate chain and private key. Returns `None` if both files are

@@ -20,7 +20,9 @@ use crate::access::{
     ADMIN, Access, Connection, Document, Issuer, IssuerKeys, LastToken, Permission, Secrets, Token,
     TokenHash, allow, make_proof,
 };
-use crate::net::tls::{common_name, facts, is_version1};
+use crate::net::tls::{
+    common_name, count_revocation_lists, describe_certificate, facts, is_version1,
+};
 use crate::util::time::{Clock as _, SystemClock};
 
 /// A fuzz target.
@@ -56,10 +58,14 @@ pub fn certificate(data: &[u8]) {
     let certificate = CertificateDer::from(data);
     assert!(common_name(&certificate).is_none_or(|name| name.len() < data.len()));
     let is_version1 = is_version1(&certificate);
+    assert!(!describe_certificate(&certificate).contains(char::is_control), "safe to log");
+    assert_ne!(count_revocation_lists(data), Ok(0), "a file without a list is an error");
 
     let Ok(facts) = facts(&certificate) else { return };
     assert!(!is_version1 || facts.names.is_empty(), "version 1 has no extensions");
     assert!(facts.made() >= facts.begins);
+    let id = super::certificate_id(&certificate).expect("a readable certificate has an id");
+    assert_eq!(id.to_string().parse(), Ok(id));
     assert!(facts.names.iter().all(|name| name.contains(':')));
 }
 
@@ -152,7 +158,9 @@ mod tests {
     use rustls::pki_types::pem::PemObject as _;
 
     use super::*;
-    use crate::access::{ChangeRecord, Role, UserChange};
+    use crate::access::{
+        CertificateId, ChangeRecord, DocumentCertificatesExt as _, Revocation, Role, UserChange,
+    };
     use crate::net::tls::{Authority, Subject};
 
     fn documents() -> Vec<Vec<u8>> {
@@ -175,7 +183,11 @@ mod tests {
         }
         let token = Token { user: "ada".to_owned(), ends: 5, ..Token::default() };
         document.add_token(TokenHash::of("kvt_b"), token).expect("legal");
-        vec![first.into_bytes(), document.to_json().into_bytes()]
+        let second = document.to_json();
+
+        let id: CertificateId = "ba7816bf8f01cfea414140de5dae2223-20290312".parse().expect("an id");
+        document.revoke_certificate(id, Revocation::default()).expect("room");
+        [first, second, document.to_json()].map(String::into_bytes).to_vec()
     }
 
     fn certificates() -> Vec<Vec<u8>> {

@@ -24,6 +24,7 @@
 pub mod actuator;
 mod admin;
 mod call;
+mod client_certificate;
 mod decompress;
 mod elements;
 mod etcd;
@@ -54,12 +55,14 @@ use kvstore_internal_core::operations::Rpc;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::admin::capabilities::version_too_low;
+pub use self::admin::certificates::certificate_id;
 pub use self::admin::cluster::{ClusterAdmin, ClusterFuture, UserChangeResult, UserMutation};
 pub(crate) use self::admin::inspect::history::add_histogram;
 pub use self::admin::member::Member;
 pub use self::admin::member::SPLITTING;
 pub use self::admin::observe::{ObserveHandler, Observer, PeerNodes};
 pub use self::admin::{AdminApi, Operations};
+pub(crate) use self::client_certificate::{CertificateExpiry, ClientCertificate};
 pub(crate) use self::etcd::EtcdPort;
 pub use self::etcd::etcd_value;
 pub use self::etcd::hash_password;
@@ -199,8 +202,13 @@ impl Api {
     }
 
     /// Reauthenticates a caller if its permissions may have changed. Fails if this node's cached
-    /// user list may be stale.
+    /// user list may be stale. Logs the cause of a rejection.
     fn renew(&self, caller: &mut Caller) -> Result<()> {
+        self.renew_unlogged(caller).inspect_err(|error| self.0.audit.interrupted(caller, error))
+    }
+
+    /// Like [`Self::renew`], for a handler that logs its own denials.
+    fn renew_unlogged(&self, caller: &mut Caller) -> Result<()> {
         self.0.node.access.freshness.check(caller, || SystemClock.steady())?;
         self.0.node.access.renew(caller, || SystemClock.now())
     }

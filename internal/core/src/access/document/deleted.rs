@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Document, Incarnations, Password, Role, Token, User};
+use super::{CertificateRules, Document, Incarnations, Password, Role, Token, User};
 
 /// The prefix of a stored tombstone's name. User names cannot begin with it.
 pub(super) const PREFIX: &str = "(deleted) ";
@@ -79,24 +79,35 @@ pub(super) struct EncodedDocument {
     tokens: BTreeMap<String, Token>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     passwords: BTreeMap<String, Password>,
+    #[serde(default, skip_serializing_if = "CertificateRules::is_empty")]
+    certificate_rules: Box<CertificateRules>,
 }
 
 impl From<Document> for EncodedDocument {
     fn from(document: Document) -> Self {
-        let Document { format, roles, mut users, tokens, deleted, incarnations, passwords } =
-            document;
+        let Document {
+            format,
+            roles,
+            mut users,
+            tokens,
+            deleted,
+            incarnations,
+            passwords,
+            certificate_rules,
+        } = document;
         incarnations.embed(&mut users);
         for (name, certificates_made_after) in deleted.0 {
             let tombstone = User { disabled: true, certificates_made_after, ..User::default() };
             users.insert(format!("{PREFIX}{name}"), tombstone);
         }
-        Self { format, roles, users, tokens, passwords }
+        Self { format, roles, users, tokens, passwords, certificate_rules }
     }
 }
 
 impl From<EncodedDocument> for Document {
     fn from(encoded: EncodedDocument) -> Self {
-        let EncodedDocument { format, roles, users, tokens, passwords } = encoded;
+        let EncodedDocument { format, roles, users, tokens, passwords, certificate_rules } =
+            encoded;
         let (tombstones, mut users): (BTreeMap<_, _>, BTreeMap<_, _>) =
             users.into_iter().partition(|(name, _)| name.starts_with(PREFIX));
         let mut deleted = Tombstones::default();
@@ -109,7 +120,7 @@ impl From<EncodedDocument> for Document {
             }
         }
         let incarnations = Incarnations::extract(&mut users);
-        Self { format, roles, users, tokens, deleted, incarnations, passwords }
+        Self { format, roles, users, tokens, deleted, incarnations, passwords, certificate_rules }
     }
 }
 

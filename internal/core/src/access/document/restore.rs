@@ -47,6 +47,7 @@ impl Document {
             self.deleted.add(&name, user.certificates_made_after.max(now.as_millis()));
         }
         self.deleted.merge(previous.deleted);
+        self.certificate_rules.merge(*previous.certificate_rules, &self.users);
     }
 }
 

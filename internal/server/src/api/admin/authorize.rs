@@ -22,7 +22,10 @@ impl Api {
         match need {
             // Accept a possibly stale copy of the users here, because monitoring must work without
             // a quorum.
-            Permission::Observe => self.0.node.access.renew(&mut caller, || SystemClock.now())?,
+            Permission::Observe => {
+                let renewed = self.0.node.access.renew(&mut caller, || SystemClock.now());
+                renewed.inspect_err(|error| self.0.audit.interrupted(&caller, error))?;
+            }
             _ => self.renew(&mut caller)?,
         }
         allow(&caller, need)

@@ -326,6 +326,7 @@ impl Handler<'_> {
         self.admin.api.check_incarnations(users.as_ref())?;
         if let Some(users) = &users {
             self.admin.api.check_etcd_credentials(users)?;
+            self.admin.api.check_certificate_rules(users)?;
         }
         if let Some(end) = &end {
             check_last_version(end.last_version)?;

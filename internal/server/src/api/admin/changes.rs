@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::access::{Document, DocumentPasswordsExt as _, TokenHash};
+use crate::access::{Document, DocumentCertificatesExt as _, DocumentPasswordsExt as _, TokenHash};
 
 /// Maximum logged length of one value, in characters. Limiting each value instead of the whole
 /// description means that a long value cannot hide the change of another field.
@@ -24,6 +24,11 @@ pub(super) fn of_users(before: &Document, after: &Document) -> String {
     changes.extend(entries(&before.users, &after.users, |name| format!("user {name}")));
     changes.extend(entries(&before.tokens, &after.tokens, |hash| format!("token {}", token(hash))));
     changes.extend(after.users.keys().filter_map(|name| of_password(before, after, name)));
+
+    let old = before.certificate_rules();
+    let new = after.certificate_rules();
+    changes.extend(entries(&old.revoked, &new.revoked, |id| format!("revocation of {id}")));
+    changes.extend(entries(&old.allowed, &new.allowed, |id| format!("exemption of {id}")));
     changes.join("; ")
 }
 
@@ -37,13 +42,13 @@ fn of_password(before: &Document, after: &Document, user: &str) -> Option<String
     Some(format!("user {user}: password {change}"))
 }
 
-fn entries<T: Serialize + PartialEq>(
-    before: &BTreeMap<String, T>,
-    after: &BTreeMap<String, T>,
-    label: impl Fn(&str) -> String,
+fn entries<K: Ord, T: Serialize + PartialEq>(
+    before: &BTreeMap<K, T>,
+    after: &BTreeMap<K, T>,
+    label: impl Fn(&K) -> String,
 ) -> Vec<String> {
-    let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
-    let describe = |name: &String| {
+    let names: BTreeSet<&K> = before.keys().chain(after.keys()).collect();
+    let describe = |name: &K| {
         let change = match (before.get(name), after.get(name)) {
             (before, after) if before == after => return None,
             (_, None) => "deleted".to_owned(),

@@ -9,6 +9,7 @@
 //! * `cluster`: the [`ClusterAdmin`] trait, through which all cluster operations go.
 //! * `member`: the implementation of that trait for a node.
 //! * `backups`: backup and restore.
+//! * `certificates`: revokes and allows single client certificates.
 //! * `disk_reads`: keeps a hung disk from blocking status requests.
 //! * `etcd_restore`: restores and migrations in etcd mode.
 //! * `events`: the event list.
@@ -26,6 +27,7 @@
 mod authorize;
 pub(super) mod backups;
 pub(super) mod capabilities;
+pub(super) mod certificates;
 pub(super) mod changes;
 pub(super) mod cluster;
 mod continuous_backup;

@@ -124,6 +124,21 @@ admin_services! {
         streaming {}
     }
 
+    service security_service_server::SecurityService {
+        forwarded {
+            ListCertificateRules list_certificate_rules(ListCertificateRulesRequest) -> ListCertificateRulesResponse [Admin]
+                |admin, _, _| admin.api.list_certificate_rules();
+            GetEncryption get_encryption(GetEncryptionRequest) -> GetEncryptionResponse [Observe]
+                |admin, _, _| Ok(admin.encryption().await);
+        }
+        handled {
+            RevokeCertificate revoke_certificate(RevokeCertificateRequest) -> RevokeCertificateResponse [Admin];
+            ReinstateCertificate reinstate_certificate(ReinstateCertificateRequest) -> ReinstateCertificateResponse [Admin];
+            AllowCertificates allow_certificates(AllowCertificatesRequest) -> AllowCertificatesResponse [Admin];
+        }
+        streaming {}
+    }
+
     service etcd_admin_service_server::EtcdAdminService {
         forwarded {
             ListPasswords list_passwords(ListPasswordsRequest) -> ListPasswordsResponse [Admin]

@@ -11,7 +11,10 @@ use tonic::{Code, Request, Response, Status};
 
 use super::errors::{etcd_status, to_status};
 use super::{EtcdService, Reply, paths};
-use crate::access::{AccessLoginExt as _, Caller, Connection, Password, TOKEN};
+use crate::access::{
+    AccessLoginExt as _, AccessRejectionsExt as _, Caller, Connection, ConnectionExt as _,
+    Password, TOKEN, causes,
+};
 use crate::api::middleware::auth::secret;
 use crate::error::{Error, Kind, Reason, Result};
 use crate::proto::etcd::etcdserverpb::auth_server::Auth;
@@ -67,17 +70,17 @@ impl Auth for EtcdService {
             (Err(error), None) if is_checked || login.password.split('.').count() == 3 => {
                 Err(error)
             }
-            (Err(error), None) => {
-                Err(error.because("the user is unknown, is disabled or has no password"))
-            }
+            (Err(_), None) => Err(self.api.0.node.access.reject_passwordless(&login.name)),
         };
         let token = token.map_err(|error| {
             let mut origin = self.origin(&request, paths::AUTHENTICATE);
+            origin.set_rejected(connection, "password");
             // An unknown name may be a password that was typed into the wrong field.
             if self.api.0.node.access.password(&login.name).is_some() {
                 origin.set_target(&login.name);
             }
             self.audit_denial(&Caller::nobody(), &origin, &error);
+            connection.origin().retire_after(&error);
             rejection(error)
         })?;
 
@@ -96,10 +99,11 @@ impl EtcdService {
     ) -> Result<String> {
         let access = &self.api.0.node.access;
         access.freshness.check(&Caller::nobody(), || SystemClock.steady())?;
+        access.check_revocation(connection)?;
 
         let peer = connection.address;
         if !self.passwords.check(peer, &request.password, stored.hash(), self.deadline()).await? {
-            let why = "the password is wrong";
+            let why = causes::WRONG_PASSWORD;
             return Err(Error::new(Reason::BadCredential, why).because(why));
         }
         access.issue_token(&request.name, stored, SystemClock.now())
@@ -120,7 +124,7 @@ impl EtcdService {
             return Ok(());
         }
         let error = Error::new(Reason::BadCredential, "the password is not a token of this user");
-        Err(error.because("the token belongs to another user"))
+        Err(error.because(causes::TOKEN_OF_OTHER_USER))
     }
 }
 

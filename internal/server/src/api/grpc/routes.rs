@@ -27,6 +27,7 @@ use crate::proto::DESCRIPTORS;
 use crate::proto::admin::admin_service_server::AdminServiceServer;
 use crate::proto::admin::etcd_admin_service_server::EtcdAdminServiceServer;
 use crate::proto::admin::maintenance_service_server::MaintenanceServiceServer;
+use crate::proto::admin::security_service_server::SecurityServiceServer;
 use crate::proto::v1::kv_service_server::KvServiceServer;
 use crate::proto::v1::query_service_server::QueryServiceServer;
 use crate::telemetry::Health;
@@ -76,6 +77,10 @@ pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
         .max_decoding_message_size(max)
         .accept_compressed(CompressionEncoding::Gzip)
         .accept_compressed(CompressionEncoding::Zstd);
+    let security = SecurityServiceServer::new(admin.clone())
+        .max_decoding_message_size(max)
+        .accept_compressed(CompressionEncoding::Gzip)
+        .accept_compressed(CompressionEncoding::Zstd);
     let admin = AdminServiceServer::new(admin)
         .max_decoding_message_size(max)
         .accept_compressed(CompressionEncoding::Gzip)
@@ -87,6 +92,7 @@ pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
         .add_service(EpochService { inner: bounds.around(query), api: api.clone() })
         .add_service(bounds.around(admin))
         .add_service(bounds.around(maintenance))
+        .add_service(bounds.around(security))
         .add_service(bounds.around(etcd_admin));
     add_standard_services(&mut routes, api, health, DESCRIPTORS);
     routes.routes()

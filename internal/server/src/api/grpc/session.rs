@@ -214,7 +214,7 @@ impl Session {
     fn start(&mut self, request: SessionRequest) -> Option<SessionResponse> {
         let SessionRequest { id, operation } = request;
         // Permissions may have changed since the last operation.
-        let renewed = self.api.renew(&mut self.caller);
+        let renewed = self.api.renew_unlogged(&mut self.caller);
         match renewed.and_then(|()| self.caller.enter(|| SystemClock.steady())) {
             Ok(running) => self.running = running,
             Err(error) => return Some(self.respond(id, Err(error))),

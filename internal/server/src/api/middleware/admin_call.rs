@@ -23,6 +23,7 @@ use tonic::body::Body;
 
 use crate::access::{CallPermit, Caller};
 use crate::api::middleware::audit::{Audit, AuditedCall, OK, denial_of, result_of};
+use crate::error::Error;
 use crate::node::events::on_behalf_of;
 use crate::telemetry::traces::current;
 
@@ -71,6 +72,16 @@ pub(in crate::api) fn describe_change(changes: String) {
 /// handler still has to wait before it responds.
 pub(in crate::api) fn change_committed() {
     let _ = CURRENT.try_with(|call| call.log(OK));
+}
+
+/// Writes the current call's audit entry as a denial. Returns false if no entry was pending.
+pub(super) fn deny_current(error: &Error) -> bool {
+    let denied = CURRENT.try_with(|call| {
+        let Some(Entry { asked, .. }) = call.take() else { return false };
+        call.audit.refused(Some(&call.caller), &asked, error);
+        true
+    });
+    denied.unwrap_or(false)
 }
 
 fn update(change: impl FnOnce(&mut Entry)) {

@@ -6,7 +6,7 @@
 //! and the prefix of a live restore or an index; a denied key is identified by its hash.
 //!
 //! Every denied admin call is logged. Other denials are rate-limited to one entry per minute for
-//! each caller and reason, and the next entry includes the number of suppressed denials.
+//! each caller, certificate and cause, and the next entry includes the number of suppressed denials.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -18,16 +18,20 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-use crate::access::{ANONYMOUS, Caller, KEY_HASH};
+use crate::access::{
+    ANONYMOUS, Caller, CallerExt as _, Connection, ConnectionExt as _, KEY_HASH, Origin, causes,
+};
+use crate::api::middleware::admin_call::deny_current;
 use crate::api::rest::paths;
 use crate::error::{Error, Kind, Reason};
 use crate::node::events::Event;
 
 /// The path prefixes of the administrative gRPC services, whose method names are distinct.
-const ADMIN_SERVICES: [&str; 3] = [
+const ADMIN_SERVICES: [&str; 4] = [
     "/kvstore.admin.v1.AdminService/",
     "/kvstore.admin.v1.MaintenanceService/",
     "/kvstore.admin.v1.EtcdAdminService/",
+    "/kvstore.admin.v1.SecurityService/",
 ];
 
 /// The logged result of a successful call.
@@ -48,7 +52,8 @@ const TEXT_MAX: usize = 128;
 /// Maximum number of callers tracked for rate limiting. Beyond that, the oldest is evicted.
 const CALLERS_MAX: usize = 1_024;
 
-/// The rate limiting key: the user name or address of a denied caller, and the reason.
+/// The rate limiting key: the user name or address of a denied caller with its certificate id, and
+/// the cause.
 type DeniedCaller = (String, &'static str);
 
 /// The audit log of a node.
@@ -66,7 +71,7 @@ struct SuppressedDenials {
 
 /// The request details needed for an audit entry. Cheap to create, because most calls are not
 /// logged.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(in crate::api) struct AuditedCall {
     address: Option<IpAddr>,
     uri: Uri,
@@ -78,6 +83,14 @@ pub(in crate::api) struct AuditedCall {
     forwarded_for: Option<HeaderValue>,
     /// The `x-request-id` header, which identifies the request in a proxy's logs.
     x_request_id: Option<HeaderValue>,
+    rejected: Option<Box<RejectedCredential>>,
+}
+
+/// Describes a credential that identified no caller.
+#[derive(Debug, Clone)]
+struct RejectedCredential {
+    description: String,
+    origin: Arc<Origin>,
 }
 
 impl AuditedCall {
@@ -89,6 +102,7 @@ impl AuditedCall {
             target: String::new(),
             forwarded_for: request.headers().get("x-forwarded-for").cloned(),
             x_request_id: request.headers().get("x-request-id").cloned(),
+            rejected: None,
         }
     }
 
@@ -99,6 +113,14 @@ impl AuditedCall {
 
     pub(in crate::api) fn set_target(&mut self, target: &str) {
         self.target = target.chars().take(TARGET_MAX).collect();
+    }
+
+    /// Describes the credential that was rejected on `connection`. The text must contain no secret.
+    pub(in crate::api) fn set_rejected(&mut self, connection: &Connection, description: &str) {
+        self.rejected = Some(Box::new(RejectedCredential {
+            description: description.escape_debug().take(TARGET_MAX).collect(),
+            origin: Arc::clone(connection.origin()),
+        }));
     }
 
     fn action(&self) -> &str {
@@ -161,11 +183,19 @@ fn action(method: &Method, path: &str) -> Option<String> {
         ("DELETE", Some("roles")) => "DeleteRole",
         ("PATCH", Some("users")) => "SetUser",
         ("DELETE", Some("users")) => "DeleteUser",
+        ("POST", Some("users")) if path.ends_with("/allowed-certificates") => "AllowCertificates",
         ("POST", Some("users")) => "AddToken",
         ("DELETE", Some("tokens")) => "DeleteToken",
+        ("PUT", Some("revoked-certificates")) => "RevokeCertificate",
+        ("DELETE", Some("revoked-certificates")) => "ReinstateCertificate",
+        ("GET" | "HEAD", Some("certificate-rules")) => "ListCertificateRules",
         _ => "",
     };
     Some(name.to_owned())
+}
+
+fn certificate_of(origin: Option<&Origin>) -> String {
+    origin.and_then(|origin| origin.certificate).map(String::from).unwrap_or_default()
 }
 
 fn shortened(header: Option<&HeaderValue>) -> String {
@@ -192,6 +222,7 @@ impl Audit {
             node = self.node,
             user = caller.name().unwrap_or(ANONYMOUS),
             credential = caller.credential(),
+            certificate = certificate_of(caller.origin()),
             address = asked.address(),
             forwarded_for = asked.forwarded_for(),
             x_request_id = asked.x_request_id(),
@@ -218,6 +249,7 @@ impl Audit {
             node = self.node,
             user = caller.name().unwrap_or(ANONYMOUS),
             credential = caller.credential(),
+            certificate = certificate_of(caller.origin()),
             address = origin.map(AuditedCall::address).unwrap_or_default(),
             forwarded_for = origin.map(AuditedCall::forwarded_for).unwrap_or_default(),
             x_request_id = origin.map(AuditedCall::x_request_id).unwrap_or_default(),
@@ -231,6 +263,18 @@ impl Audit {
         );
     }
 
+    /// Logs that the credential of a running call or stream is no longer valid.
+    #[cold]
+    pub(in crate::api) fn interrupted(&self, caller: &Caller, error: &Error) {
+        if error.why().is_none() || deny_current(error) {
+            return;
+        }
+
+        let address = caller.origin().map(|origin| origin.address);
+        let asked = AuditedCall { address, uri: Uri::from_static("*"), ..AuditedCall::default() };
+        self.refused(Some(caller), &asked, error);
+    }
+
     /// Logs `error` if it is an authentication or authorization failure, or if it rejects an admin
     /// call.
     pub(in crate::api) fn refused(
@@ -240,7 +284,7 @@ impl Audit {
         error: &Error,
     ) {
         let is_denial = matches!(error.kind(), Kind::Forbidden | Kind::Unauthenticated);
-        if is_denial || asked.action.is_some() {
+        if is_denial || error.why().is_some() || asked.action.is_some() {
             let key = error.metadata().iter().find(|(name, _)| *name == KEY_HASH);
             let key = key.map(|(_, hash)| hash.as_str()).unwrap_or_default();
             let why = error.why().unwrap_or_default();
@@ -261,15 +305,30 @@ impl Audit {
         let user = caller.and_then(Caller::name).unwrap_or_default();
         let is_user = caller.is_some_and(Caller::is_user);
         let who = if is_user { user.to_owned() } else { asked.address() };
+        let rejected = asked.rejected.as_deref();
+        let certificate =
+            certificate_of(rejected.map(|it| &*it.origin).or_else(|| caller?.origin()));
+        let who = format!("{who} {certificate}");
+
+        let lacks_login = why.is_empty() && reason == Reason::LoginRequired.as_str();
+        let why = match (lacks_login, certificate.is_empty()) {
+            (false, _) => why,
+            (true, true) => causes::NO_CREDENTIAL,
+            (true, false) => causes::CERTIFICATE_UNBOUND,
+        };
+
         let cause = if why.is_empty() { reason } else { why };
         let is_admin_call = asked.action.is_some();
         let before = if is_admin_call { Some(0) } else { self.count((who, cause), Instant::now()) };
         let Some(before) = before else { return };
+
+        let credential = rejected.map(|it| it.description.clone());
         tracing::info!(
             target: "audit",
             node = self.node,
             user,
-            credential = caller.map(Caller::credential).unwrap_or_default(),
+            credential = credential.or_else(|| caller.map(Caller::credential)).unwrap_or_default(),
+            certificate,
             address = asked.address(),
             forwarded_for = asked.forwarded_for(),
             x_request_id = asked.x_request_id(),
@@ -325,8 +384,13 @@ pub(in crate::api) fn refused_key<B>(answer: &Response<B>) -> String {
 
 /// Returns the reason if a handler's response denies `caller` access.
 pub(super) fn denial_of<B>(caller: &Caller, answer: &Response<B>) -> Option<Reason> {
-    let code = tonic::Status::from_header_map(answer.headers()).map(|status| status.code());
-    match (code, answer.status()) {
+    let status = tonic::Status::from_header_map(answer.headers());
+    match (status.as_ref().map(tonic::Status::code), answer.status()) {
+        // The etcd port reports a missing credential with this code, as etcd does.
+        (Some(tonic::Code::InvalidArgument), _) if !caller.is_user() => {
+            let reason = Reason::from_name(&status?.get_details_error_info()?.reason);
+            reason.filter(|reason| *reason == Reason::LoginRequired)
+        }
         (Some(tonic::Code::PermissionDenied), _) | (_, StatusCode::FORBIDDEN) => {
             Some(Reason::NotAllowed)
         }

@@ -40,8 +40,10 @@ use tonic::body::Body;
 use tower::{Layer, Service};
 
 use crate::access::{
-    Access, COMMON_NAME_PREFIX, CallPermit, Caller, Connection, Permission, allow,
+    Access, AccessRejectionsExt as _, COMMON_NAME_PREFIX, CallPermit, Caller, Connection,
+    ConnectionExt as _, Permission, TOKEN, TokenHash, allow, causes,
 };
+use crate::api::ClientCertificate;
 use crate::api::admin::service::permission_of;
 use crate::api::etcd::{self, paths::is_etcd_path};
 use crate::api::middleware::admin_call::{AdminCall, AdminFuture};
@@ -132,23 +134,51 @@ impl AuthLayer {
         Self { access, audit }
     }
 
-    /// Authenticates the caller of a request.
+    /// Authenticates the caller of a request. Describes a rejected credential in `asked`.
     fn identify<B>(
         &self,
         connection: &Connection,
         required: RequiredRole,
         request: &Request<B>,
+        asked: &mut AuditedCall,
     ) -> Result<Caller> {
         let secret = match request.uri().path() {
             path if is_etcd_path(path) => etcd::token(path, request.headers()),
             _ => secret(request.headers()),
         };
-        let found = self.access.identify(connection, secret.as_deref(), SystemClock.now());
+
+        let now = SystemClock.now();
+        if let Some(certificate) = ClientCertificate::of(request.extensions())
+            && let Err(error) = certificate.admit(secret.as_deref(), now)
+        {
+            // A probe's credential is ignored, so that it can neither be tested nor reveal details.
+            let is_probe = required == RequiredRole::Open && !is_etcd_path(request.uri().path());
+            return if is_probe { Ok(Caller::nobody()) } else { Err(error) };
+        }
+
+        let found = self.access.identify(connection, secret.as_deref(), now);
         match found {
             // Health probes must work even before the node has loaded its users.
             Err(_) if required == RequiredRole::Open && secret.is_none() => Ok(Caller::nobody()),
+            Err(error) => {
+                connection.origin().retire_after(&error);
+                asked.set_rejected(connection, &describe(connection, secret.as_deref()));
+                Err(error)
+            }
             found => found,
         }
+    }
+}
+
+/// Describes a rejected credential without revealing it.
+#[cold]
+fn describe(connection: &Connection, secret: Option<&str>) -> String {
+    match (secret, &connection.certificate) {
+        (Some(token), _) if token.starts_with(TOKEN) => {
+            format!("token {}", TokenHash::of(token).id())
+        }
+        (None, Some(certificate)) => format!("certificate {}", certificate.names.join(" ")),
+        _ => String::new(),
     }
 }
 
@@ -180,15 +210,21 @@ fn admit(
 /// Explains a missing credential if the client has a valid certificate that no user is bound to. The
 /// audit log gets the remedy too, because etcd's clients show only etcd's text.
 #[cold]
-fn with_remedy(error: Error, connection: &Connection, asked: &mut AuditedCall) -> Error {
-    let names = connection.certificate.as_ref().map_or(&[][..], |it| &it.names);
+fn with_remedy(
+    error: Error,
+    access: &Access,
+    connection: &Connection,
+    asked: &mut AuditedCall,
+) -> Error {
+    let Some(certificate) = &connection.certificate else { return error };
+    let names = &certificate.names;
     let name = names.iter().find(|name| name.starts_with(COMMON_NAME_PREFIX)).or(names.first());
     let Some(name) = name.filter(|_| error.reason() == Reason::LoginRequired) else { return error };
 
-    let remedy = "the client certificate belongs to no enabled user; bind its name with `kvstore user set USER --certificate NAME`";
+    let remedy = causes::CERTIFICATE_UNBOUND;
     asked.set_target(&name.escape_debug().to_string());
     let message = format!("{}; {remedy}, where NAME is {name:?}", error.message());
-    Error::new(Reason::LoginRequired, message).because(remedy)
+    Error::new(Reason::LoginRequired, message).because(access.anonymity_cause(certificate))
 }
 
 /// Returns the token or operator proof in the `authorization` header. The string is empty if the
@@ -282,14 +318,14 @@ where
             let refused = Some(refuse(error, request.headers()));
             Either::Left(AuthFuture { inner: None, refused, watched: None })
         };
-        let caller = match self.layer.identify(connection, required, &request) {
+        let caller = match self.layer.identify(connection, required, &request, &mut asked) {
             Ok(caller) => caller,
             Err(error) => return refuse(None, &asked, &error),
         };
         let running = match admit(access, &caller, required, connection) {
             Ok(running) => running,
             Err(error) => {
-                let error = with_remedy(error, connection, &mut asked);
+                let error = with_remedy(error, access, connection, &mut asked);
                 return refuse(Some(&caller), &asked, &error);
             }
         };
@@ -327,7 +363,9 @@ struct AuthorizedCall {
 
 impl AuthorizedCall {
     fn end(self, answer: &Response<Body>) {
-        if let Some(reason) = denial_of(&self.caller, answer) {
+        // A handler that rejects a credential has already logged the cause.
+        let denial = denial_of(&self.caller, answer);
+        if let Some(reason) = denial.filter(|reason| *reason != Reason::BadCredential) {
             let reason = (reason.as_str(), "");
             self.audit.refused_for(Some(&self.caller), &self.asked, reason, &refused_key(answer));
         }

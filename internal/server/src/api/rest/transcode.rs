@@ -41,6 +41,16 @@ pub(super) async fn serve(
         "DeleteUser" => to_json(&api.delete_user(wire.into_message()?, headers, caller).await?),
         "AddToken" => to_json(&api.add_token(wire.into_message()?, caller).await?),
         "DeleteToken" => to_json(&api.delete_token(wire.into_message()?, caller).await?),
+        "RevokeCertificate" => {
+            to_json(&api.revoke_certificate(wire.into_message()?, caller).await?)
+        }
+        "ReinstateCertificate" => {
+            to_json(&api.reinstate_certificate(wire.into_message()?, caller).await?)
+        }
+        "AllowCertificates" => {
+            to_json(&api.allow_certificates(wire.into_message()?, caller).await?)
+        }
+        "ListCertificateRules" => to_json(&api.certificate_rules(caller)?),
         _ => {
             let missing = || Error::new(Reason::Internal, format!("{rpc} has no REST handler"));
             visit_unary(rpc, UnaryCall { api, wire, call: call() }).ok_or_else(missing)?.await

@@ -253,7 +253,8 @@ type Alarm struct {
 	// damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
 	// certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded,
 	// many_leases, restore_point_late, index_mismatch, commits_stalled, replica_stalled, bad_link,
-	// backup_target_shared or other_cluster. Later releases may add more.
+	// backup_target_shared, other_cluster, unfit_issuer, stale_crl or security_reload_failed. Later
+	// releases may add more.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// "page" (act now) or "warn" (act within days).
 	Severity string `protobuf:"bytes,2,opt,name=severity,proto3" json:"severity,omitempty"`
@@ -11207,6 +11208,924 @@ func (x *KeyChange) GetValue() []byte {
 	return nil
 }
 
+// Requests the state of encryption at rest.
+type GetEncryptionRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetEncryptionRequest) Reset() {
+	*x = GetEncryptionRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[177]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetEncryptionRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetEncryptionRequest) ProtoMessage() {}
+
+func (x *GetEncryptionRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[177]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetEncryptionRequest.ProtoReflect.Descriptor instead.
+func (*GetEncryptionRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{177}
+}
+
+// The state of encryption at rest on all nodes.
+type GetEncryptionResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The nodes that responded, ordered by id.
+	Nodes []*NodeEncryption `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// The nodes that did not respond, or that run a release before 0.6.0, ordered by id.
+	Silent []*SilentNode `protobuf:"bytes,2,rep,name=silent,proto3" json:"silent,omitempty"`
+	// The keys of the responding nodes, active keys first. Empty if none of those nodes has a key.
+	Keys          []*KeySummary `protobuf:"bytes,3,rep,name=keys,proto3" json:"keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetEncryptionResponse) Reset() {
+	*x = GetEncryptionResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[178]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetEncryptionResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetEncryptionResponse) ProtoMessage() {}
+
+func (x *GetEncryptionResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[178]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetEncryptionResponse.ProtoReflect.Descriptor instead.
+func (*GetEncryptionResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{178}
+}
+
+func (x *GetEncryptionResponse) GetNodes() []*NodeEncryption {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *GetEncryptionResponse) GetSilent() []*SilentNode {
+	if x != nil {
+		return x.Silent
+	}
+	return nil
+}
+
+func (x *GetEncryptionResponse) GetKeys() []*KeySummary {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+// The state of encryption at rest on one node.
+type NodeEncryption struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node's id.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// The keys that the node is configured with, or that its files use. Empty if encryption is off.
+	Keys []*KeyUsage `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
+	// Whether the node is converting old files to its active key.
+	Converting bool `protobuf:"varint,3,opt,name=converting,proto3" json:"converting,omitempty"`
+	// A human-readable reason why the conversion fails. Empty if there is no known problem.
+	ConversionError string `protobuf:"bytes,4,opt,name=conversion_error,json=conversionError,proto3" json:"conversion_error,omitempty"`
+	// Whether the node accepts only TLS connections.
+	TlsRequired bool `protobuf:"varint,5,opt,name=tls_required,json=tlsRequired,proto3" json:"tls_required,omitempty"`
+	// Whether the node has a `kvstore.backup.url` without a `kvstore.backup.key-file`.
+	HasUnencryptedBackupTarget bool `protobuf:"varint,6,opt,name=has_unencrypted_backup_target,json=hasUnencryptedBackupTarget,proto3" json:"has_unencrypted_backup_target,omitempty"`
+	unknownFields              protoimpl.UnknownFields
+	sizeCache                  protoimpl.SizeCache
+}
+
+func (x *NodeEncryption) Reset() {
+	*x = NodeEncryption{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[179]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeEncryption) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeEncryption) ProtoMessage() {}
+
+func (x *NodeEncryption) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[179]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeEncryption.ProtoReflect.Descriptor instead.
+func (*NodeEncryption) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{179}
+}
+
+func (x *NodeEncryption) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *NodeEncryption) GetKeys() []*KeyUsage {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *NodeEncryption) GetConverting() bool {
+	if x != nil {
+		return x.Converting
+	}
+	return false
+}
+
+func (x *NodeEncryption) GetConversionError() string {
+	if x != nil {
+		return x.ConversionError
+	}
+	return ""
+}
+
+func (x *NodeEncryption) GetTlsRequired() bool {
+	if x != nil {
+		return x.TlsRequired
+	}
+	return false
+}
+
+func (x *NodeEncryption) GetHasUnencryptedBackupTarget() bool {
+	if x != nil {
+		return x.HasUnencryptedBackupTarget
+	}
+	return false
+}
+
+// The use of one encryption key on one node.
+type KeyUsage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key's id of 16 hexadecimal digits, or "plaintext" for unencrypted files.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The key's file. Empty for plaintext, and for a key that is not configured.
+	File string `protobuf:"bytes,2,opt,name=file,proto3" json:"file,omitempty"`
+	// Whether new files use the key.
+	Active bool `protobuf:"varint,3,opt,name=active,proto3" json:"active,omitempty"`
+	// The bytes in the data directory that use the key.
+	DataBytes uint64 `protobuf:"varint,4,opt,name=data_bytes,json=dataBytes,proto3" json:"data_bytes,omitempty"`
+	// The bytes in node copies that use the key.
+	CopyBytes uint64 `protobuf:"varint,5,opt,name=copy_bytes,json=copyBytes,proto3" json:"copy_bytes,omitempty"`
+	// Whether the key is configured, and this node needs it for nothing.
+	Removable     bool `protobuf:"varint,6,opt,name=removable,proto3" json:"removable,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyUsage) Reset() {
+	*x = KeyUsage{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[180]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyUsage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyUsage) ProtoMessage() {}
+
+func (x *KeyUsage) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[180]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyUsage.ProtoReflect.Descriptor instead.
+func (*KeyUsage) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{180}
+}
+
+func (x *KeyUsage) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *KeyUsage) GetFile() string {
+	if x != nil {
+		return x.File
+	}
+	return ""
+}
+
+func (x *KeyUsage) GetActive() bool {
+	if x != nil {
+		return x.Active
+	}
+	return false
+}
+
+func (x *KeyUsage) GetDataBytes() uint64 {
+	if x != nil {
+		return x.DataBytes
+	}
+	return 0
+}
+
+func (x *KeyUsage) GetCopyBytes() uint64 {
+	if x != nil {
+		return x.CopyBytes
+	}
+	return 0
+}
+
+func (x *KeyUsage) GetRemovable() bool {
+	if x != nil {
+		return x.Removable
+	}
+	return false
+}
+
+// The use of one encryption key on all responding nodes.
+type KeySummary struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key's id, as in KeyUsage.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The distinct paths from which nodes have read the key.
+	Files []string `protobuf:"bytes,2,rep,name=files,proto3" json:"files,omitempty"`
+	// The bytes in data directories that use the key.
+	DataBytes uint64 `protobuf:"varint,3,opt,name=data_bytes,json=dataBytes,proto3" json:"data_bytes,omitempty"`
+	// The bytes in node copies that use the key.
+	CopyBytes uint64 `protobuf:"varint,4,opt,name=copy_bytes,json=copyBytes,proto3" json:"copy_bytes,omitempty"`
+	// The first state that applies: active (new files use the key), in_data (a data directory needs
+	// it), in_copies (a node copy needs it), unknown (not all nodes responded) or removable.
+	State string `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`
+	// The nodes that cause the state active, in_data or in_copies, ordered by id.
+	Nodes         []string `protobuf:"bytes,6,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeySummary) Reset() {
+	*x = KeySummary{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[181]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeySummary) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeySummary) ProtoMessage() {}
+
+func (x *KeySummary) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[181]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeySummary.ProtoReflect.Descriptor instead.
+func (*KeySummary) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{181}
+}
+
+func (x *KeySummary) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *KeySummary) GetFiles() []string {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
+func (x *KeySummary) GetDataBytes() uint64 {
+	if x != nil {
+		return x.DataBytes
+	}
+	return 0
+}
+
+func (x *KeySummary) GetCopyBytes() uint64 {
+	if x != nil {
+		return x.CopyBytes
+	}
+	return 0
+}
+
+func (x *KeySummary) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *KeySummary) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+// Identifies a certificate to revoke.
+type RevokeCertificateRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The certificate's id: the first 32 hexadecimal digits of the SHA-256 of its TBSCertificate, a
+	// hyphen, and its expiry date in UTC as YYYYMMDD.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// A note for the listing, of at most 128 bytes. Replaces the previous note, unless it is empty.
+	Comment string `protobuf:"bytes,2,opt,name=comment,proto3" json:"comment,omitempty"`
+	// Revoke the certificate even if this request is sent with it.
+	Force         bool `protobuf:"varint,3,opt,name=force,proto3" json:"force,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevokeCertificateRequest) Reset() {
+	*x = RevokeCertificateRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[182]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevokeCertificateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevokeCertificateRequest) ProtoMessage() {}
+
+func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[182]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevokeCertificateRequest.ProtoReflect.Descriptor instead.
+func (*RevokeCertificateRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{182}
+}
+
+func (x *RevokeCertificateRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *RevokeCertificateRequest) GetComment() string {
+	if x != nil {
+		return x.Comment
+	}
+	return ""
+}
+
+func (x *RevokeCertificateRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
+// The certificate is revoked.
+type RevokeCertificateResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Nodes that have not confirmed the change, including nodes that are down. Usually empty.
+	Pending       []string `protobuf:"bytes,1,rep,name=pending,proto3" json:"pending,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevokeCertificateResponse) Reset() {
+	*x = RevokeCertificateResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[183]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevokeCertificateResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevokeCertificateResponse) ProtoMessage() {}
+
+func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[183]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevokeCertificateResponse.ProtoReflect.Descriptor instead.
+func (*RevokeCertificateResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{183}
+}
+
+func (x *RevokeCertificateResponse) GetPending() []string {
+	if x != nil {
+		return x.Pending
+	}
+	return nil
+}
+
+// Identifies a revoked certificate.
+type ReinstateCertificateRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The certificate's id.
+	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReinstateCertificateRequest) Reset() {
+	*x = ReinstateCertificateRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[184]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReinstateCertificateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReinstateCertificateRequest) ProtoMessage() {}
+
+func (x *ReinstateCertificateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[184]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReinstateCertificateRequest.ProtoReflect.Descriptor instead.
+func (*ReinstateCertificateRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{184}
+}
+
+func (x *ReinstateCertificateRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+// The certificate is not revoked.
+type ReinstateCertificateResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Whether the certificate was revoked.
+	Reinstated bool `protobuf:"varint,1,opt,name=reinstated,proto3" json:"reinstated,omitempty"`
+	// Nodes that have not confirmed the change, including nodes that are down. Usually empty.
+	Pending       []string `protobuf:"bytes,2,rep,name=pending,proto3" json:"pending,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReinstateCertificateResponse) Reset() {
+	*x = ReinstateCertificateResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[185]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReinstateCertificateResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReinstateCertificateResponse) ProtoMessage() {}
+
+func (x *ReinstateCertificateResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[185]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReinstateCertificateResponse.ProtoReflect.Descriptor instead.
+func (*ReinstateCertificateResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{185}
+}
+
+func (x *ReinstateCertificateResponse) GetReinstated() bool {
+	if x != nil {
+		return x.Reinstated
+	}
+	return false
+}
+
+func (x *ReinstateCertificateResponse) GetPending() []string {
+	if x != nil {
+		return x.Pending
+	}
+	return nil
+}
+
+// Selects the certificates to accept despite a user's cutoff. Set either `id` or `all`.
+type AllowCertificatesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The user's name.
+	User string `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	// The id of the certificate to exempt.
+	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	// Remove the cutoff, which makes the user's older certificates valid again.
+	All           bool `protobuf:"varint,3,opt,name=all,proto3" json:"all,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AllowCertificatesRequest) Reset() {
+	*x = AllowCertificatesRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[186]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AllowCertificatesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AllowCertificatesRequest) ProtoMessage() {}
+
+func (x *AllowCertificatesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[186]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AllowCertificatesRequest.ProtoReflect.Descriptor instead.
+func (*AllowCertificatesRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{186}
+}
+
+func (x *AllowCertificatesRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *AllowCertificatesRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *AllowCertificatesRequest) GetAll() bool {
+	if x != nil {
+		return x.All
+	}
+	return false
+}
+
+// No cutoff rejects the selected certificates.
+type AllowCertificatesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Nodes that have not confirmed the change, including nodes that are down. Usually empty.
+	Pending       []string `protobuf:"bytes,1,rep,name=pending,proto3" json:"pending,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AllowCertificatesResponse) Reset() {
+	*x = AllowCertificatesResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[187]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AllowCertificatesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AllowCertificatesResponse) ProtoMessage() {}
+
+func (x *AllowCertificatesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[187]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AllowCertificatesResponse.ProtoReflect.Descriptor instead.
+func (*AllowCertificatesResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{187}
+}
+
+func (x *AllowCertificatesResponse) GetPending() []string {
+	if x != nil {
+		return x.Pending
+	}
+	return nil
+}
+
+// Requests the rules for client certificates.
+type ListCertificateRulesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListCertificateRulesRequest) Reset() {
+	*x = ListCertificateRulesRequest{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[188]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListCertificateRulesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListCertificateRulesRequest) ProtoMessage() {}
+
+func (x *ListCertificateRulesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[188]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListCertificateRulesRequest.ProtoReflect.Descriptor instead.
+func (*ListCertificateRulesRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{188}
+}
+
+// The rules for client certificates. Does not include the nodes' revocation list files.
+type ListCertificateRulesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The revoked certificates, ordered by expiry date.
+	Revoked []*RevokedCertificate `protobuf:"bytes,1,rep,name=revoked,proto3" json:"revoked,omitempty"`
+	// The cutoffs, ordered by user.
+	Cutoffs       []*CertificateCutoff `protobuf:"bytes,2,rep,name=cutoffs,proto3" json:"cutoffs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListCertificateRulesResponse) Reset() {
+	*x = ListCertificateRulesResponse{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[189]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListCertificateRulesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListCertificateRulesResponse) ProtoMessage() {}
+
+func (x *ListCertificateRulesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[189]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListCertificateRulesResponse.ProtoReflect.Descriptor instead.
+func (*ListCertificateRulesResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{189}
+}
+
+func (x *ListCertificateRulesResponse) GetRevoked() []*RevokedCertificate {
+	if x != nil {
+		return x.Revoked
+	}
+	return nil
+}
+
+func (x *ListCertificateRulesResponse) GetCutoffs() []*CertificateCutoff {
+	if x != nil {
+		return x.Cutoffs
+	}
+	return nil
+}
+
+// A revoked certificate.
+type RevokedCertificate struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The certificate's id.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The note that was given with the revocation.
+	Comment string `protobuf:"bytes,2,opt,name=comment,proto3" json:"comment,omitempty"`
+	// When it was revoked, and by whom.
+	Changed       *Change `protobuf:"bytes,3,opt,name=changed,proto3" json:"changed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevokedCertificate) Reset() {
+	*x = RevokedCertificate{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[190]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevokedCertificate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevokedCertificate) ProtoMessage() {}
+
+func (x *RevokedCertificate) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[190]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevokedCertificate.ProtoReflect.Descriptor instead.
+func (*RevokedCertificate) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{190}
+}
+
+func (x *RevokedCertificate) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *RevokedCertificate) GetComment() string {
+	if x != nil {
+		return x.Comment
+	}
+	return ""
+}
+
+func (x *RevokedCertificate) GetChanged() *Change {
+	if x != nil {
+		return x.Changed
+	}
+	return nil
+}
+
+// Rejects a user's older certificates. Set by SetUser with `new_certificates`, and by DeleteUser.
+type CertificateCutoff struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The user's name.
+	User string `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	// Certificates that start at or before this time are rejected. In milliseconds since the Unix
+	// epoch.
+	CutoffMs uint64 `protobuf:"varint,2,opt,name=cutoff_ms,json=cutoffMs,proto3" json:"cutoff_ms,omitempty"`
+	// The ids of the exempt certificates.
+	Allowed       []string `protobuf:"bytes,3,rep,name=allowed,proto3" json:"allowed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CertificateCutoff) Reset() {
+	*x = CertificateCutoff{}
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[191]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CertificateCutoff) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CertificateCutoff) ProtoMessage() {}
+
+func (x *CertificateCutoff) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[191]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CertificateCutoff.ProtoReflect.Descriptor instead.
+func (*CertificateCutoff) Descriptor() ([]byte, []int) {
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{191}
+}
+
+func (x *CertificateCutoff) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *CertificateCutoff) GetCutoffMs() uint64 {
+	if x != nil {
+		return x.CutoffMs
+	}
+	return 0
+}
+
+func (x *CertificateCutoff) GetAllowed() []string {
+	if x != nil {
+		return x.Allowed
+	}
+	return nil
+}
+
 var File_kvstore_admin_v1_admin_proto protoreflect.FileDescriptor
 
 const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
@@ -11996,7 +12915,71 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x16\n" +
 	"\x06writes\x18\x02 \x01(\x04R\x06writes\x12\x14\n" +
 	"\x05lease\x18\x03 \x01(\x04R\x05lease\x12\x14\n" +
-	"\x05value\x18\x04 \x01(\fR\x05value2\xe0\"\n" +
+	"\x05value\x18\x04 \x01(\fR\x05value\"\x16\n" +
+	"\x14GetEncryptionRequest\"\xb7\x01\n" +
+	"\x15GetEncryptionResponse\x126\n" +
+	"\x05nodes\x18\x01 \x03(\v2 .kvstore.admin.v1.NodeEncryptionR\x05nodes\x124\n" +
+	"\x06silent\x18\x02 \x03(\v2\x1c.kvstore.admin.v1.SilentNodeR\x06silent\x120\n" +
+	"\x04keys\x18\x03 \x03(\v2\x1c.kvstore.admin.v1.KeySummaryR\x04keys\"\x85\x02\n" +
+	"\x0eNodeEncryption\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12.\n" +
+	"\x04keys\x18\x02 \x03(\v2\x1a.kvstore.admin.v1.KeyUsageR\x04keys\x12\x1e\n" +
+	"\n" +
+	"converting\x18\x03 \x01(\bR\n" +
+	"converting\x12)\n" +
+	"\x10conversion_error\x18\x04 \x01(\tR\x0fconversionError\x12!\n" +
+	"\ftls_required\x18\x05 \x01(\bR\vtlsRequired\x12A\n" +
+	"\x1dhas_unencrypted_backup_target\x18\x06 \x01(\bR\x1ahasUnencryptedBackupTarget\"\xa2\x01\n" +
+	"\bKeyUsage\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04file\x18\x02 \x01(\tR\x04file\x12\x16\n" +
+	"\x06active\x18\x03 \x01(\bR\x06active\x12\x1d\n" +
+	"\n" +
+	"data_bytes\x18\x04 \x01(\x04R\tdataBytes\x12\x1d\n" +
+	"\n" +
+	"copy_bytes\x18\x05 \x01(\x04R\tcopyBytes\x12\x1c\n" +
+	"\tremovable\x18\x06 \x01(\bR\tremovable\"\x9c\x01\n" +
+	"\n" +
+	"KeySummary\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
+	"\x05files\x18\x02 \x03(\tR\x05files\x12\x1d\n" +
+	"\n" +
+	"data_bytes\x18\x03 \x01(\x04R\tdataBytes\x12\x1d\n" +
+	"\n" +
+	"copy_bytes\x18\x04 \x01(\x04R\tcopyBytes\x12\x14\n" +
+	"\x05state\x18\x05 \x01(\tR\x05state\x12\x14\n" +
+	"\x05nodes\x18\x06 \x03(\tR\x05nodes\"Z\n" +
+	"\x18RevokeCertificateRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
+	"\acomment\x18\x02 \x01(\tR\acomment\x12\x14\n" +
+	"\x05force\x18\x03 \x01(\bR\x05force\"5\n" +
+	"\x19RevokeCertificateResponse\x12\x18\n" +
+	"\apending\x18\x01 \x03(\tR\apending\"-\n" +
+	"\x1bReinstateCertificateRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"X\n" +
+	"\x1cReinstateCertificateResponse\x12\x1e\n" +
+	"\n" +
+	"reinstated\x18\x01 \x01(\bR\n" +
+	"reinstated\x12\x18\n" +
+	"\apending\x18\x02 \x03(\tR\apending\"P\n" +
+	"\x18AllowCertificatesRequest\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\x12\x10\n" +
+	"\x03all\x18\x03 \x01(\bR\x03all\"5\n" +
+	"\x19AllowCertificatesResponse\x12\x18\n" +
+	"\apending\x18\x01 \x03(\tR\apending\"\x1d\n" +
+	"\x1bListCertificateRulesRequest\"\x9d\x01\n" +
+	"\x1cListCertificateRulesResponse\x12>\n" +
+	"\arevoked\x18\x01 \x03(\v2$.kvstore.admin.v1.RevokedCertificateR\arevoked\x12=\n" +
+	"\acutoffs\x18\x02 \x03(\v2#.kvstore.admin.v1.CertificateCutoffR\acutoffs\"r\n" +
+	"\x12RevokedCertificate\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
+	"\acomment\x18\x02 \x01(\tR\acomment\x122\n" +
+	"\achanged\x18\x03 \x01(\v2\x18.kvstore.admin.v1.ChangeR\achanged\"^\n" +
+	"\x11CertificateCutoff\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x1b\n" +
+	"\tcutoff_ms\x18\x02 \x01(\x04R\bcutoffMs\x12\x18\n" +
+	"\aallowed\x18\x03 \x03(\tR\aallowed2\xe0\"\n" +
 	"\fAdminService\x12K\n" +
 	"\x06Status\x12\x1f.kvstore.admin.v1.StatusRequest\x1a .kvstore.admin.v1.StatusResponse\x12N\n" +
 	"\aObserve\x12 .kvstore.admin.v1.ObserveRequest\x1a!.kvstore.admin.v1.ObserveResponse\x12l\n" +
@@ -12076,7 +13059,13 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x0eDeletePassword\x12'.kvstore.admin.v1.DeletePasswordRequest\x1a(.kvstore.admin.v1.DeletePasswordResponse\x12`\n" +
 	"\rListPasswords\x12&.kvstore.admin.v1.ListPasswordsRequest\x1a'.kvstore.admin.v1.ListPasswordsResponse\x12Z\n" +
 	"\vGetKeyspace\x12$.kvstore.admin.v1.GetKeyspaceRequest\x1a%.kvstore.admin.v1.GetKeyspaceResponse\x12`\n" +
-	"\rGetKeyHistory\x12&.kvstore.admin.v1.GetKeyHistoryRequest\x1a'.kvstore.admin.v1.GetKeyHistoryResponseBn\n" +
+	"\rGetKeyHistory\x12&.kvstore.admin.v1.GetKeyHistoryRequest\x1a'.kvstore.admin.v1.GetKeyHistoryResponse2\x8f\x06\n" +
+	"\x0fSecurityService\x12\xa1\x01\n" +
+	"\x11RevokeCertificate\x12*.kvstore.admin.v1.RevokeCertificateRequest\x1a+.kvstore.admin.v1.RevokeCertificateResponse\"3\x82\xd3\xe4\x93\x02-:\x01*\x1a(/api/v1/access/revoked-certificates/{id}\x12\xa7\x01\n" +
+	"\x14ReinstateCertificate\x12-.kvstore.admin.v1.ReinstateCertificateRequest\x1a..kvstore.admin.v1.ReinstateCertificateResponse\"0\x82\xd3\xe4\x93\x02**(/api/v1/access/revoked-certificates/{id}\x12\xa9\x01\n" +
+	"\x11AllowCertificates\x12*.kvstore.admin.v1.AllowCertificatesRequest\x1a+.kvstore.admin.v1.AllowCertificatesResponse\";\x82\xd3\xe4\x93\x025:\x01*\"0/api/v1/access/users/{user}/allowed-certificates\x12\x9f\x01\n" +
+	"\x14ListCertificateRules\x12-.kvstore.admin.v1.ListCertificateRulesRequest\x1a..kvstore.admin.v1.ListCertificateRulesResponse\"(\x82\xd3\xe4\x93\x02\"\x12 /api/v1/access/certificate-rules\x12`\n" +
+	"\rGetEncryption\x12&.kvstore.admin.v1.GetEncryptionRequest\x1a'.kvstore.admin.v1.GetEncryptionResponseBn\n" +
 	"\x1aio.github.kvstore.admin.v1B\n" +
 	"AdminProtoP\x01ZBgithub.com/kvstore/kvstore/clients/go/gen/kvstore/admin/v1;adminv1b\x06proto3"
 
@@ -12092,7 +13081,7 @@ func file_kvstore_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_kvstore_admin_v1_admin_proto_rawDescData
 }
 
-var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 179)
+var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 194)
 var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*StatusRequest)(nil),                 // 0: kvstore.admin.v1.StatusRequest
 	(*StatusResponse)(nil),                // 1: kvstore.admin.v1.StatusResponse
@@ -12271,11 +13260,26 @@ var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*GetKeyHistoryRequest)(nil),          // 174: kvstore.admin.v1.GetKeyHistoryRequest
 	(*GetKeyHistoryResponse)(nil),         // 175: kvstore.admin.v1.GetKeyHistoryResponse
 	(*KeyChange)(nil),                     // 176: kvstore.admin.v1.KeyChange
-	nil,                                   // 177: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
-	nil,                                   // 178: kvstore.admin.v1.ClusterEvent.DetailsEntry
+	(*GetEncryptionRequest)(nil),          // 177: kvstore.admin.v1.GetEncryptionRequest
+	(*GetEncryptionResponse)(nil),         // 178: kvstore.admin.v1.GetEncryptionResponse
+	(*NodeEncryption)(nil),                // 179: kvstore.admin.v1.NodeEncryption
+	(*KeyUsage)(nil),                      // 180: kvstore.admin.v1.KeyUsage
+	(*KeySummary)(nil),                    // 181: kvstore.admin.v1.KeySummary
+	(*RevokeCertificateRequest)(nil),      // 182: kvstore.admin.v1.RevokeCertificateRequest
+	(*RevokeCertificateResponse)(nil),     // 183: kvstore.admin.v1.RevokeCertificateResponse
+	(*ReinstateCertificateRequest)(nil),   // 184: kvstore.admin.v1.ReinstateCertificateRequest
+	(*ReinstateCertificateResponse)(nil),  // 185: kvstore.admin.v1.ReinstateCertificateResponse
+	(*AllowCertificatesRequest)(nil),      // 186: kvstore.admin.v1.AllowCertificatesRequest
+	(*AllowCertificatesResponse)(nil),     // 187: kvstore.admin.v1.AllowCertificatesResponse
+	(*ListCertificateRulesRequest)(nil),   // 188: kvstore.admin.v1.ListCertificateRulesRequest
+	(*ListCertificateRulesResponse)(nil),  // 189: kvstore.admin.v1.ListCertificateRulesResponse
+	(*RevokedCertificate)(nil),            // 190: kvstore.admin.v1.RevokedCertificate
+	(*CertificateCutoff)(nil),             // 191: kvstore.admin.v1.CertificateCutoff
+	nil,                                   // 192: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	nil,                                   // 193: kvstore.admin.v1.ClusterEvent.DetailsEntry
 }
 var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
-	177, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	192, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
 	2,   // 1: kvstore.admin.v1.StatusResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	2,   // 2: kvstore.admin.v1.ObserveResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	5,   // 3: kvstore.admin.v1.ObserveResponse.nodes:type_name -> kvstore.admin.v1.NodeFigures
@@ -12338,7 +13342,7 @@ var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
 	140, // 60: kvstore.admin.v1.GetContinuousBackupResponse.gaps:type_name -> kvstore.admin.v1.RestoreGap
 	137, // 61: kvstore.admin.v1.SetContinuousBackupRequest.settings:type_name -> kvstore.admin.v1.ContinuousBackup
 	146, // 62: kvstore.admin.v1.ListEventsResponse.events:type_name -> kvstore.admin.v1.ClusterEvent
-	178, // 63: kvstore.admin.v1.ClusterEvent.details:type_name -> kvstore.admin.v1.ClusterEvent.DetailsEntry
+	193, // 63: kvstore.admin.v1.ClusterEvent.details:type_name -> kvstore.admin.v1.ClusterEvent.DetailsEntry
 	38,  // 64: kvstore.admin.v1.PendingSplit.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
 	38,  // 65: kvstore.admin.v1.PredictSplitRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
 	155, // 66: kvstore.admin.v1.PredictSplitResponse.shards:type_name -> kvstore.admin.v1.PredictedShard
@@ -12349,143 +13353,160 @@ var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
 	85,  // 71: kvstore.admin.v1.LoadedEtcdRow.row:type_name -> kvstore.admin.v1.LoadedRow
 	159, // 72: kvstore.admin.v1.LoadedEtcdHistory.events:type_name -> kvstore.admin.v1.LoadedEtcdRow
 	176, // 73: kvstore.admin.v1.GetKeyHistoryResponse.changes:type_name -> kvstore.admin.v1.KeyChange
-	0,   // 74: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
-	3,   // 75: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
-	7,   // 76: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
-	11,  // 77: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
-	14,  // 78: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
-	16,  // 79: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
-	18,  // 80: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
-	21,  // 81: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
-	23,  // 82: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
-	25,  // 83: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
-	27,  // 84: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
-	29,  // 85: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
-	48,  // 86: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
-	52,  // 87: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
-	31,  // 88: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
-	35,  // 89: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
-	36,  // 90: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
-	39,  // 91: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
-	41,  // 92: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
-	43,  // 93: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
-	54,  // 94: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
-	56,  // 95: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
-	58,  // 96: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
-	61,  // 97: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
-	63,  // 98: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
-	68,  // 99: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
-	70,  // 100: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
-	74,  // 101: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
-	76,  // 102: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
-	78,  // 103: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
-	80,  // 104: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
-	83,  // 105: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
-	87,  // 106: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
-	90,  // 107: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
-	92,  // 108: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
-	94,  // 109: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
-	98,  // 110: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
-	100, // 111: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
-	102, // 112: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
-	104, // 113: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
-	110, // 114: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
-	112, // 115: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
-	115, // 116: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
-	117, // 117: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
-	119, // 118: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
-	121, // 119: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
-	123, // 120: kvstore.admin.v1.MaintenanceService.GetClusterHealth:input_type -> kvstore.admin.v1.GetClusterHealthRequest
-	129, // 121: kvstore.admin.v1.MaintenanceService.CordonNode:input_type -> kvstore.admin.v1.CordonNodeRequest
-	131, // 122: kvstore.admin.v1.MaintenanceService.UncordonNode:input_type -> kvstore.admin.v1.UncordonNodeRequest
-	133, // 123: kvstore.admin.v1.MaintenanceService.CancelSplit:input_type -> kvstore.admin.v1.CancelSplitRequest
-	135, // 124: kvstore.admin.v1.MaintenanceService.RevokeLeases:input_type -> kvstore.admin.v1.RevokeLeasesRequest
-	138, // 125: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:input_type -> kvstore.admin.v1.GetContinuousBackupRequest
-	142, // 126: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:input_type -> kvstore.admin.v1.SetContinuousBackupRequest
-	144, // 127: kvstore.admin.v1.MaintenanceService.ListEvents:input_type -> kvstore.admin.v1.ListEventsRequest
-	147, // 128: kvstore.admin.v1.MaintenanceService.RecordRestore:input_type -> kvstore.admin.v1.RecordRestoreRequest
-	150, // 129: kvstore.admin.v1.MaintenanceService.PostponeSplit:input_type -> kvstore.admin.v1.PostponeSplitRequest
-	152, // 130: kvstore.admin.v1.MaintenanceService.PredictSplit:input_type -> kvstore.admin.v1.PredictSplitRequest
-	156, // 131: kvstore.admin.v1.MaintenanceService.GetEtcdMode:input_type -> kvstore.admin.v1.GetEtcdModeRequest
-	158, // 132: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:input_type -> kvstore.admin.v1.LoadEtcdRowsRequest
-	161, // 133: kvstore.admin.v1.MaintenanceService.VerifyMigration:input_type -> kvstore.admin.v1.VerifyMigrationRequest
-	163, // 134: kvstore.admin.v1.MaintenanceService.EndMigration:input_type -> kvstore.admin.v1.EndMigrationRequest
-	166, // 135: kvstore.admin.v1.EtcdAdminService.SetPassword:input_type -> kvstore.admin.v1.SetPasswordRequest
-	168, // 136: kvstore.admin.v1.EtcdAdminService.DeletePassword:input_type -> kvstore.admin.v1.DeletePasswordRequest
-	170, // 137: kvstore.admin.v1.EtcdAdminService.ListPasswords:input_type -> kvstore.admin.v1.ListPasswordsRequest
-	172, // 138: kvstore.admin.v1.EtcdAdminService.GetKeyspace:input_type -> kvstore.admin.v1.GetKeyspaceRequest
-	174, // 139: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:input_type -> kvstore.admin.v1.GetKeyHistoryRequest
-	1,   // 140: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
-	4,   // 141: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
-	8,   // 142: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
-	12,  // 143: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
-	15,  // 144: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
-	17,  // 145: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
-	19,  // 146: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
-	22,  // 147: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
-	24,  // 148: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
-	26,  // 149: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
-	28,  // 150: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
-	30,  // 151: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
-	49,  // 152: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
-	53,  // 153: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
-	32,  // 154: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
-	47,  // 155: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
-	37,  // 156: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
-	40,  // 157: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
-	42,  // 158: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
-	44,  // 159: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
-	55,  // 160: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
-	57,  // 161: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
-	59,  // 162: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
-	62,  // 163: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
-	64,  // 164: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
-	69,  // 165: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
-	71,  // 166: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
-	75,  // 167: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
-	77,  // 168: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
-	79,  // 169: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
-	81,  // 170: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
-	86,  // 171: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
-	89,  // 172: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
-	91,  // 173: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
-	93,  // 174: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
-	95,  // 175: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
-	99,  // 176: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
-	101, // 177: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
-	103, // 178: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
-	105, // 179: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
-	111, // 180: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
-	113, // 181: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
-	116, // 182: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
-	118, // 183: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
-	120, // 184: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
-	122, // 185: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
-	124, // 186: kvstore.admin.v1.MaintenanceService.GetClusterHealth:output_type -> kvstore.admin.v1.GetClusterHealthResponse
-	130, // 187: kvstore.admin.v1.MaintenanceService.CordonNode:output_type -> kvstore.admin.v1.CordonNodeResponse
-	132, // 188: kvstore.admin.v1.MaintenanceService.UncordonNode:output_type -> kvstore.admin.v1.UncordonNodeResponse
-	134, // 189: kvstore.admin.v1.MaintenanceService.CancelSplit:output_type -> kvstore.admin.v1.CancelSplitResponse
-	136, // 190: kvstore.admin.v1.MaintenanceService.RevokeLeases:output_type -> kvstore.admin.v1.RevokeLeasesResponse
-	139, // 191: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:output_type -> kvstore.admin.v1.GetContinuousBackupResponse
-	143, // 192: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:output_type -> kvstore.admin.v1.SetContinuousBackupResponse
-	145, // 193: kvstore.admin.v1.MaintenanceService.ListEvents:output_type -> kvstore.admin.v1.ListEventsResponse
-	148, // 194: kvstore.admin.v1.MaintenanceService.RecordRestore:output_type -> kvstore.admin.v1.RecordRestoreResponse
-	151, // 195: kvstore.admin.v1.MaintenanceService.PostponeSplit:output_type -> kvstore.admin.v1.PostponeSplitResponse
-	153, // 196: kvstore.admin.v1.MaintenanceService.PredictSplit:output_type -> kvstore.admin.v1.PredictSplitResponse
-	157, // 197: kvstore.admin.v1.MaintenanceService.GetEtcdMode:output_type -> kvstore.admin.v1.GetEtcdModeResponse
-	160, // 198: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:output_type -> kvstore.admin.v1.LoadEtcdRowsResponse
-	162, // 199: kvstore.admin.v1.MaintenanceService.VerifyMigration:output_type -> kvstore.admin.v1.VerifyMigrationResponse
-	164, // 200: kvstore.admin.v1.MaintenanceService.EndMigration:output_type -> kvstore.admin.v1.EndMigrationResponse
-	167, // 201: kvstore.admin.v1.EtcdAdminService.SetPassword:output_type -> kvstore.admin.v1.SetPasswordResponse
-	169, // 202: kvstore.admin.v1.EtcdAdminService.DeletePassword:output_type -> kvstore.admin.v1.DeletePasswordResponse
-	171, // 203: kvstore.admin.v1.EtcdAdminService.ListPasswords:output_type -> kvstore.admin.v1.ListPasswordsResponse
-	173, // 204: kvstore.admin.v1.EtcdAdminService.GetKeyspace:output_type -> kvstore.admin.v1.GetKeyspaceResponse
-	175, // 205: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:output_type -> kvstore.admin.v1.GetKeyHistoryResponse
-	140, // [140:206] is the sub-list for method output_type
-	74,  // [74:140] is the sub-list for method input_type
-	74,  // [74:74] is the sub-list for extension type_name
-	74,  // [74:74] is the sub-list for extension extendee
-	0,   // [0:74] is the sub-list for field type_name
+	179, // 74: kvstore.admin.v1.GetEncryptionResponse.nodes:type_name -> kvstore.admin.v1.NodeEncryption
+	6,   // 75: kvstore.admin.v1.GetEncryptionResponse.silent:type_name -> kvstore.admin.v1.SilentNode
+	181, // 76: kvstore.admin.v1.GetEncryptionResponse.keys:type_name -> kvstore.admin.v1.KeySummary
+	180, // 77: kvstore.admin.v1.NodeEncryption.keys:type_name -> kvstore.admin.v1.KeyUsage
+	190, // 78: kvstore.admin.v1.ListCertificateRulesResponse.revoked:type_name -> kvstore.admin.v1.RevokedCertificate
+	191, // 79: kvstore.admin.v1.ListCertificateRulesResponse.cutoffs:type_name -> kvstore.admin.v1.CertificateCutoff
+	106, // 80: kvstore.admin.v1.RevokedCertificate.changed:type_name -> kvstore.admin.v1.Change
+	0,   // 81: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
+	3,   // 82: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
+	7,   // 83: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
+	11,  // 84: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
+	14,  // 85: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
+	16,  // 86: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
+	18,  // 87: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
+	21,  // 88: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
+	23,  // 89: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
+	25,  // 90: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
+	27,  // 91: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
+	29,  // 92: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
+	48,  // 93: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
+	52,  // 94: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
+	31,  // 95: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
+	35,  // 96: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
+	36,  // 97: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
+	39,  // 98: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
+	41,  // 99: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
+	43,  // 100: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
+	54,  // 101: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
+	56,  // 102: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
+	58,  // 103: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
+	61,  // 104: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
+	63,  // 105: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
+	68,  // 106: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
+	70,  // 107: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
+	74,  // 108: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
+	76,  // 109: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
+	78,  // 110: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
+	80,  // 111: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
+	83,  // 112: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
+	87,  // 113: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
+	90,  // 114: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
+	92,  // 115: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
+	94,  // 116: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
+	98,  // 117: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
+	100, // 118: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
+	102, // 119: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
+	104, // 120: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
+	110, // 121: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
+	112, // 122: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
+	115, // 123: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
+	117, // 124: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
+	119, // 125: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
+	121, // 126: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
+	123, // 127: kvstore.admin.v1.MaintenanceService.GetClusterHealth:input_type -> kvstore.admin.v1.GetClusterHealthRequest
+	129, // 128: kvstore.admin.v1.MaintenanceService.CordonNode:input_type -> kvstore.admin.v1.CordonNodeRequest
+	131, // 129: kvstore.admin.v1.MaintenanceService.UncordonNode:input_type -> kvstore.admin.v1.UncordonNodeRequest
+	133, // 130: kvstore.admin.v1.MaintenanceService.CancelSplit:input_type -> kvstore.admin.v1.CancelSplitRequest
+	135, // 131: kvstore.admin.v1.MaintenanceService.RevokeLeases:input_type -> kvstore.admin.v1.RevokeLeasesRequest
+	138, // 132: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:input_type -> kvstore.admin.v1.GetContinuousBackupRequest
+	142, // 133: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:input_type -> kvstore.admin.v1.SetContinuousBackupRequest
+	144, // 134: kvstore.admin.v1.MaintenanceService.ListEvents:input_type -> kvstore.admin.v1.ListEventsRequest
+	147, // 135: kvstore.admin.v1.MaintenanceService.RecordRestore:input_type -> kvstore.admin.v1.RecordRestoreRequest
+	150, // 136: kvstore.admin.v1.MaintenanceService.PostponeSplit:input_type -> kvstore.admin.v1.PostponeSplitRequest
+	152, // 137: kvstore.admin.v1.MaintenanceService.PredictSplit:input_type -> kvstore.admin.v1.PredictSplitRequest
+	156, // 138: kvstore.admin.v1.MaintenanceService.GetEtcdMode:input_type -> kvstore.admin.v1.GetEtcdModeRequest
+	158, // 139: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:input_type -> kvstore.admin.v1.LoadEtcdRowsRequest
+	161, // 140: kvstore.admin.v1.MaintenanceService.VerifyMigration:input_type -> kvstore.admin.v1.VerifyMigrationRequest
+	163, // 141: kvstore.admin.v1.MaintenanceService.EndMigration:input_type -> kvstore.admin.v1.EndMigrationRequest
+	166, // 142: kvstore.admin.v1.EtcdAdminService.SetPassword:input_type -> kvstore.admin.v1.SetPasswordRequest
+	168, // 143: kvstore.admin.v1.EtcdAdminService.DeletePassword:input_type -> kvstore.admin.v1.DeletePasswordRequest
+	170, // 144: kvstore.admin.v1.EtcdAdminService.ListPasswords:input_type -> kvstore.admin.v1.ListPasswordsRequest
+	172, // 145: kvstore.admin.v1.EtcdAdminService.GetKeyspace:input_type -> kvstore.admin.v1.GetKeyspaceRequest
+	174, // 146: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:input_type -> kvstore.admin.v1.GetKeyHistoryRequest
+	182, // 147: kvstore.admin.v1.SecurityService.RevokeCertificate:input_type -> kvstore.admin.v1.RevokeCertificateRequest
+	184, // 148: kvstore.admin.v1.SecurityService.ReinstateCertificate:input_type -> kvstore.admin.v1.ReinstateCertificateRequest
+	186, // 149: kvstore.admin.v1.SecurityService.AllowCertificates:input_type -> kvstore.admin.v1.AllowCertificatesRequest
+	188, // 150: kvstore.admin.v1.SecurityService.ListCertificateRules:input_type -> kvstore.admin.v1.ListCertificateRulesRequest
+	177, // 151: kvstore.admin.v1.SecurityService.GetEncryption:input_type -> kvstore.admin.v1.GetEncryptionRequest
+	1,   // 152: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
+	4,   // 153: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
+	8,   // 154: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
+	12,  // 155: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
+	15,  // 156: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
+	17,  // 157: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
+	19,  // 158: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
+	22,  // 159: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
+	24,  // 160: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
+	26,  // 161: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
+	28,  // 162: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
+	30,  // 163: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
+	49,  // 164: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
+	53,  // 165: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
+	32,  // 166: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
+	47,  // 167: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
+	37,  // 168: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
+	40,  // 169: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
+	42,  // 170: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
+	44,  // 171: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
+	55,  // 172: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
+	57,  // 173: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
+	59,  // 174: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
+	62,  // 175: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
+	64,  // 176: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
+	69,  // 177: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
+	71,  // 178: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
+	75,  // 179: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
+	77,  // 180: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
+	79,  // 181: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
+	81,  // 182: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
+	86,  // 183: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
+	89,  // 184: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
+	91,  // 185: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
+	93,  // 186: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
+	95,  // 187: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
+	99,  // 188: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
+	101, // 189: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
+	103, // 190: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
+	105, // 191: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
+	111, // 192: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
+	113, // 193: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
+	116, // 194: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
+	118, // 195: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
+	120, // 196: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
+	122, // 197: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
+	124, // 198: kvstore.admin.v1.MaintenanceService.GetClusterHealth:output_type -> kvstore.admin.v1.GetClusterHealthResponse
+	130, // 199: kvstore.admin.v1.MaintenanceService.CordonNode:output_type -> kvstore.admin.v1.CordonNodeResponse
+	132, // 200: kvstore.admin.v1.MaintenanceService.UncordonNode:output_type -> kvstore.admin.v1.UncordonNodeResponse
+	134, // 201: kvstore.admin.v1.MaintenanceService.CancelSplit:output_type -> kvstore.admin.v1.CancelSplitResponse
+	136, // 202: kvstore.admin.v1.MaintenanceService.RevokeLeases:output_type -> kvstore.admin.v1.RevokeLeasesResponse
+	139, // 203: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:output_type -> kvstore.admin.v1.GetContinuousBackupResponse
+	143, // 204: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:output_type -> kvstore.admin.v1.SetContinuousBackupResponse
+	145, // 205: kvstore.admin.v1.MaintenanceService.ListEvents:output_type -> kvstore.admin.v1.ListEventsResponse
+	148, // 206: kvstore.admin.v1.MaintenanceService.RecordRestore:output_type -> kvstore.admin.v1.RecordRestoreResponse
+	151, // 207: kvstore.admin.v1.MaintenanceService.PostponeSplit:output_type -> kvstore.admin.v1.PostponeSplitResponse
+	153, // 208: kvstore.admin.v1.MaintenanceService.PredictSplit:output_type -> kvstore.admin.v1.PredictSplitResponse
+	157, // 209: kvstore.admin.v1.MaintenanceService.GetEtcdMode:output_type -> kvstore.admin.v1.GetEtcdModeResponse
+	160, // 210: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:output_type -> kvstore.admin.v1.LoadEtcdRowsResponse
+	162, // 211: kvstore.admin.v1.MaintenanceService.VerifyMigration:output_type -> kvstore.admin.v1.VerifyMigrationResponse
+	164, // 212: kvstore.admin.v1.MaintenanceService.EndMigration:output_type -> kvstore.admin.v1.EndMigrationResponse
+	167, // 213: kvstore.admin.v1.EtcdAdminService.SetPassword:output_type -> kvstore.admin.v1.SetPasswordResponse
+	169, // 214: kvstore.admin.v1.EtcdAdminService.DeletePassword:output_type -> kvstore.admin.v1.DeletePasswordResponse
+	171, // 215: kvstore.admin.v1.EtcdAdminService.ListPasswords:output_type -> kvstore.admin.v1.ListPasswordsResponse
+	173, // 216: kvstore.admin.v1.EtcdAdminService.GetKeyspace:output_type -> kvstore.admin.v1.GetKeyspaceResponse
+	175, // 217: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:output_type -> kvstore.admin.v1.GetKeyHistoryResponse
+	183, // 218: kvstore.admin.v1.SecurityService.RevokeCertificate:output_type -> kvstore.admin.v1.RevokeCertificateResponse
+	185, // 219: kvstore.admin.v1.SecurityService.ReinstateCertificate:output_type -> kvstore.admin.v1.ReinstateCertificateResponse
+	187, // 220: kvstore.admin.v1.SecurityService.AllowCertificates:output_type -> kvstore.admin.v1.AllowCertificatesResponse
+	189, // 221: kvstore.admin.v1.SecurityService.ListCertificateRules:output_type -> kvstore.admin.v1.ListCertificateRulesResponse
+	178, // 222: kvstore.admin.v1.SecurityService.GetEncryption:output_type -> kvstore.admin.v1.GetEncryptionResponse
+	152, // [152:223] is the sub-list for method output_type
+	81,  // [81:152] is the sub-list for method input_type
+	81,  // [81:81] is the sub-list for extension type_name
+	81,  // [81:81] is the sub-list for extension extendee
+	0,   // [0:81] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_admin_v1_admin_proto_init() }
@@ -12526,9 +13547,9 @@ func file_kvstore_admin_v1_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_admin_v1_admin_proto_rawDesc), len(file_kvstore_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   179,
+			NumMessages:   194,
 			NumExtensions: 0,
-			NumServices:   3,
+			NumServices:   4,
 		},
 		GoTypes:           file_kvstore_admin_v1_admin_proto_goTypes,
 		DependencyIndexes: file_kvstore_admin_v1_admin_proto_depIdxs,

@@ -2985,3 +2985,283 @@ var EtcdAdminService_ServiceDesc = grpc.ServiceDesc{
 	Streams:  []grpc.StreamDesc{},
 	Metadata: "kvstore/admin/v1/admin.proto",
 }
+
+const (
+	SecurityService_RevokeCertificate_FullMethodName    = "/kvstore.admin.v1.SecurityService/RevokeCertificate"
+	SecurityService_ReinstateCertificate_FullMethodName = "/kvstore.admin.v1.SecurityService/ReinstateCertificate"
+	SecurityService_AllowCertificates_FullMethodName    = "/kvstore.admin.v1.SecurityService/AllowCertificates"
+	SecurityService_ListCertificateRules_FullMethodName = "/kvstore.admin.v1.SecurityService/ListCertificateRules"
+	SecurityService_GetEncryption_FullMethodName        = "/kvstore.admin.v1.SecurityService/GetEncryption"
+)
+
+// SecurityServiceClient is the client API for SecurityService service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Revokes and allows single client certificates, without the CA's key, and reports on encryption at
+// rest. Release 0.5.0 lacks this service. `kvstore cert show` and the audit log print the id of a
+// certificate.
+type SecurityServiceClient interface {
+	// Revokes one client certificate. All nodes then reject it, also on open streams and together
+	// with a token or password. Idempotent. FAILED_PRECONDITION below cluster version 6, and if 1,000
+	// certificates that have not expired are already revoked.
+	RevokeCertificate(ctx context.Context, in *RevokeCertificateRequest, opts ...grpc.CallOption) (*RevokeCertificateResponse, error)
+	// Undoes the revocation of one certificate.
+	ReinstateCertificate(ctx context.Context, in *ReinstateCertificateRequest, opts ...grpc.CallOption) (*ReinstateCertificateResponse, error)
+	// Exempts one certificate from a user's cutoff, or removes the cutoff. Revoked certificates stay
+	// revoked. Idempotent. An exemption needs cluster version 6, and ends with the next cutoff.
+	AllowCertificates(ctx context.Context, in *AllowCertificatesRequest, opts ...grpc.CallOption) (*AllowCertificatesResponse, error)
+	// Lists the revoked certificates, and the users' cutoffs with their exemptions.
+	ListCertificateRules(ctx context.Context, in *ListCertificateRulesRequest, opts ...grpc.CallOption) (*ListCertificateRulesResponse, error)
+	// Returns each node's state of encryption at rest, and which keys can be removed. Needs the observe
+	// permission, but no quorum. Waits for about a second for a node that has just stopped responding.
+	GetEncryption(ctx context.Context, in *GetEncryptionRequest, opts ...grpc.CallOption) (*GetEncryptionResponse, error)
+}
+
+type securityServiceClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewSecurityServiceClient(cc grpc.ClientConnInterface) SecurityServiceClient {
+	return &securityServiceClient{cc}
+}
+
+func (c *securityServiceClient) RevokeCertificate(ctx context.Context, in *RevokeCertificateRequest, opts ...grpc.CallOption) (*RevokeCertificateResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RevokeCertificateResponse)
+	err := c.cc.Invoke(ctx, SecurityService_RevokeCertificate_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *securityServiceClient) ReinstateCertificate(ctx context.Context, in *ReinstateCertificateRequest, opts ...grpc.CallOption) (*ReinstateCertificateResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReinstateCertificateResponse)
+	err := c.cc.Invoke(ctx, SecurityService_ReinstateCertificate_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *securityServiceClient) AllowCertificates(ctx context.Context, in *AllowCertificatesRequest, opts ...grpc.CallOption) (*AllowCertificatesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AllowCertificatesResponse)
+	err := c.cc.Invoke(ctx, SecurityService_AllowCertificates_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *securityServiceClient) ListCertificateRules(ctx context.Context, in *ListCertificateRulesRequest, opts ...grpc.CallOption) (*ListCertificateRulesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListCertificateRulesResponse)
+	err := c.cc.Invoke(ctx, SecurityService_ListCertificateRules_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *securityServiceClient) GetEncryption(ctx context.Context, in *GetEncryptionRequest, opts ...grpc.CallOption) (*GetEncryptionResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetEncryptionResponse)
+	err := c.cc.Invoke(ctx, SecurityService_GetEncryption_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// SecurityServiceServer is the server API for SecurityService service.
+// All implementations must embed UnimplementedSecurityServiceServer
+// for forward compatibility.
+//
+// Revokes and allows single client certificates, without the CA's key, and reports on encryption at
+// rest. Release 0.5.0 lacks this service. `kvstore cert show` and the audit log print the id of a
+// certificate.
+type SecurityServiceServer interface {
+	// Revokes one client certificate. All nodes then reject it, also on open streams and together
+	// with a token or password. Idempotent. FAILED_PRECONDITION below cluster version 6, and if 1,000
+	// certificates that have not expired are already revoked.
+	RevokeCertificate(context.Context, *RevokeCertificateRequest) (*RevokeCertificateResponse, error)
+	// Undoes the revocation of one certificate.
+	ReinstateCertificate(context.Context, *ReinstateCertificateRequest) (*ReinstateCertificateResponse, error)
+	// Exempts one certificate from a user's cutoff, or removes the cutoff. Revoked certificates stay
+	// revoked. Idempotent. An exemption needs cluster version 6, and ends with the next cutoff.
+	AllowCertificates(context.Context, *AllowCertificatesRequest) (*AllowCertificatesResponse, error)
+	// Lists the revoked certificates, and the users' cutoffs with their exemptions.
+	ListCertificateRules(context.Context, *ListCertificateRulesRequest) (*ListCertificateRulesResponse, error)
+	// Returns each node's state of encryption at rest, and which keys can be removed. Needs the observe
+	// permission, but no quorum. Waits for about a second for a node that has just stopped responding.
+	GetEncryption(context.Context, *GetEncryptionRequest) (*GetEncryptionResponse, error)
+	mustEmbedUnimplementedSecurityServiceServer()
+}
+
+// UnimplementedSecurityServiceServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedSecurityServiceServer struct{}
+
+func (UnimplementedSecurityServiceServer) RevokeCertificate(context.Context, *RevokeCertificateRequest) (*RevokeCertificateResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method RevokeCertificate not implemented")
+}
+func (UnimplementedSecurityServiceServer) ReinstateCertificate(context.Context, *ReinstateCertificateRequest) (*ReinstateCertificateResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ReinstateCertificate not implemented")
+}
+func (UnimplementedSecurityServiceServer) AllowCertificates(context.Context, *AllowCertificatesRequest) (*AllowCertificatesResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method AllowCertificates not implemented")
+}
+func (UnimplementedSecurityServiceServer) ListCertificateRules(context.Context, *ListCertificateRulesRequest) (*ListCertificateRulesResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ListCertificateRules not implemented")
+}
+func (UnimplementedSecurityServiceServer) GetEncryption(context.Context, *GetEncryptionRequest) (*GetEncryptionResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method GetEncryption not implemented")
+}
+func (UnimplementedSecurityServiceServer) mustEmbedUnimplementedSecurityServiceServer() {}
+func (UnimplementedSecurityServiceServer) testEmbeddedByValue()                         {}
+
+// UnsafeSecurityServiceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to SecurityServiceServer will
+// result in compilation errors.
+type UnsafeSecurityServiceServer interface {
+	mustEmbedUnimplementedSecurityServiceServer()
+}
+
+func RegisterSecurityServiceServer(s grpc.ServiceRegistrar, srv SecurityServiceServer) {
+	// If the following call pancis, it indicates UnimplementedSecurityServiceServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&SecurityService_ServiceDesc, srv)
+}
+
+func _SecurityService_RevokeCertificate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RevokeCertificateRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SecurityServiceServer).RevokeCertificate(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SecurityService_RevokeCertificate_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SecurityServiceServer).RevokeCertificate(ctx, req.(*RevokeCertificateRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _SecurityService_ReinstateCertificate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReinstateCertificateRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SecurityServiceServer).ReinstateCertificate(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SecurityService_ReinstateCertificate_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SecurityServiceServer).ReinstateCertificate(ctx, req.(*ReinstateCertificateRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _SecurityService_AllowCertificates_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AllowCertificatesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SecurityServiceServer).AllowCertificates(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SecurityService_AllowCertificates_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SecurityServiceServer).AllowCertificates(ctx, req.(*AllowCertificatesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _SecurityService_ListCertificateRules_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListCertificateRulesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SecurityServiceServer).ListCertificateRules(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SecurityService_ListCertificateRules_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SecurityServiceServer).ListCertificateRules(ctx, req.(*ListCertificateRulesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _SecurityService_GetEncryption_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetEncryptionRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SecurityServiceServer).GetEncryption(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SecurityService_GetEncryption_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SecurityServiceServer).GetEncryption(ctx, req.(*GetEncryptionRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// SecurityService_ServiceDesc is the grpc.ServiceDesc for SecurityService service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var SecurityService_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "kvstore.admin.v1.SecurityService",
+	HandlerType: (*SecurityServiceServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "RevokeCertificate",
+			Handler:    _SecurityService_RevokeCertificate_Handler,
+		},
+		{
+			MethodName: "ReinstateCertificate",
+			Handler:    _SecurityService_ReinstateCertificate_Handler,
+		},
+		{
+			MethodName: "AllowCertificates",
+			Handler:    _SecurityService_AllowCertificates_Handler,
+		},
+		{
+			MethodName: "ListCertificateRules",
+			Handler:    _SecurityService_ListCertificateRules_Handler,
+		},
+		{
+			MethodName: "GetEncryption",
+			Handler:    _SecurityService_GetEncryption_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "kvstore/admin/v1/admin.proto",
+}

@@ -148,7 +148,8 @@ class Alarm(google.protobuf.message.Message):
     damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
     certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded,
     many_leases, restore_point_late, index_mismatch, commits_stalled, replica_stalled, bad_link,
-    backup_target_shared or other_cluster. Later releases may add more.
+    backup_target_shared, other_cluster, unfit_issuer, stale_crl or security_reload_failed. Later
+    releases may add more.
     """
     severity: builtins.str
     """"page" (act now) or "warn" (act within days)."""
@@ -4956,3 +4957,402 @@ class KeyChange(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["lease", b"lease", "revision", b"revision", "value", b"value", "writes", b"writes"]) -> None: ...
 
 global___KeyChange = KeyChange
+
+@typing.final
+class GetEncryptionRequest(google.protobuf.message.Message):
+    """Requests the state of encryption at rest."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___GetEncryptionRequest = GetEncryptionRequest
+
+@typing.final
+class GetEncryptionResponse(google.protobuf.message.Message):
+    """The state of encryption at rest on all nodes."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NODES_FIELD_NUMBER: builtins.int
+    SILENT_FIELD_NUMBER: builtins.int
+    KEYS_FIELD_NUMBER: builtins.int
+    @property
+    def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NodeEncryption]:
+        """The nodes that responded, ordered by id."""
+
+    @property
+    def silent(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SilentNode]:
+        """The nodes that did not respond, or that run a release before 0.6.0, ordered by id."""
+
+    @property
+    def keys(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KeySummary]:
+        """The keys of the responding nodes, active keys first. Empty if none of those nodes has a key."""
+
+    def __init__(
+        self,
+        *,
+        nodes: collections.abc.Iterable[global___NodeEncryption] | None = ...,
+        silent: collections.abc.Iterable[global___SilentNode] | None = ...,
+        keys: collections.abc.Iterable[global___KeySummary] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["keys", b"keys", "nodes", b"nodes", "silent", b"silent"]) -> None: ...
+
+global___GetEncryptionResponse = GetEncryptionResponse
+
+@typing.final
+class NodeEncryption(google.protobuf.message.Message):
+    """The state of encryption at rest on one node."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: builtins.int
+    KEYS_FIELD_NUMBER: builtins.int
+    CONVERTING_FIELD_NUMBER: builtins.int
+    CONVERSION_ERROR_FIELD_NUMBER: builtins.int
+    TLS_REQUIRED_FIELD_NUMBER: builtins.int
+    HAS_UNENCRYPTED_BACKUP_TARGET_FIELD_NUMBER: builtins.int
+    node: builtins.str
+    """The node's id."""
+    converting: builtins.bool
+    """Whether the node is converting old files to its active key."""
+    conversion_error: builtins.str
+    """A human-readable reason why the conversion fails. Empty if there is no known problem."""
+    tls_required: builtins.bool
+    """Whether the node accepts only TLS connections."""
+    has_unencrypted_backup_target: builtins.bool
+    """Whether the node has a `kvstore.backup.url` without a `kvstore.backup.key-file`."""
+    @property
+    def keys(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KeyUsage]:
+        """The keys that the node is configured with, or that its files use. Empty if encryption is off."""
+
+    def __init__(
+        self,
+        *,
+        node: builtins.str = ...,
+        keys: collections.abc.Iterable[global___KeyUsage] | None = ...,
+        converting: builtins.bool = ...,
+        conversion_error: builtins.str = ...,
+        tls_required: builtins.bool = ...,
+        has_unencrypted_backup_target: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["conversion_error", b"conversion_error", "converting", b"converting", "has_unencrypted_backup_target", b"has_unencrypted_backup_target", "keys", b"keys", "node", b"node", "tls_required", b"tls_required"]) -> None: ...
+
+global___NodeEncryption = NodeEncryption
+
+@typing.final
+class KeyUsage(google.protobuf.message.Message):
+    """The use of one encryption key on one node."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    FILE_FIELD_NUMBER: builtins.int
+    ACTIVE_FIELD_NUMBER: builtins.int
+    DATA_BYTES_FIELD_NUMBER: builtins.int
+    COPY_BYTES_FIELD_NUMBER: builtins.int
+    REMOVABLE_FIELD_NUMBER: builtins.int
+    id: builtins.str
+    """The key's id of 16 hexadecimal digits, or "plaintext" for unencrypted files."""
+    file: builtins.str
+    """The key's file. Empty for plaintext, and for a key that is not configured."""
+    active: builtins.bool
+    """Whether new files use the key."""
+    data_bytes: builtins.int
+    """The bytes in the data directory that use the key."""
+    copy_bytes: builtins.int
+    """The bytes in node copies that use the key."""
+    removable: builtins.bool
+    """Whether the key is configured, and this node needs it for nothing."""
+    def __init__(
+        self,
+        *,
+        id: builtins.str = ...,
+        file: builtins.str = ...,
+        active: builtins.bool = ...,
+        data_bytes: builtins.int = ...,
+        copy_bytes: builtins.int = ...,
+        removable: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["active", b"active", "copy_bytes", b"copy_bytes", "data_bytes", b"data_bytes", "file", b"file", "id", b"id", "removable", b"removable"]) -> None: ...
+
+global___KeyUsage = KeyUsage
+
+@typing.final
+class KeySummary(google.protobuf.message.Message):
+    """The use of one encryption key on all responding nodes."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    FILES_FIELD_NUMBER: builtins.int
+    DATA_BYTES_FIELD_NUMBER: builtins.int
+    COPY_BYTES_FIELD_NUMBER: builtins.int
+    STATE_FIELD_NUMBER: builtins.int
+    NODES_FIELD_NUMBER: builtins.int
+    id: builtins.str
+    """The key's id, as in KeyUsage."""
+    data_bytes: builtins.int
+    """The bytes in data directories that use the key."""
+    copy_bytes: builtins.int
+    """The bytes in node copies that use the key."""
+    state: builtins.str
+    """The first state that applies: active (new files use the key), in_data (a data directory needs
+    it), in_copies (a node copy needs it), unknown (not all nodes responded) or removable.
+    """
+    @property
+    def files(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The distinct paths from which nodes have read the key."""
+
+    @property
+    def nodes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The nodes that cause the state active, in_data or in_copies, ordered by id."""
+
+    def __init__(
+        self,
+        *,
+        id: builtins.str = ...,
+        files: collections.abc.Iterable[builtins.str] | None = ...,
+        data_bytes: builtins.int = ...,
+        copy_bytes: builtins.int = ...,
+        state: builtins.str = ...,
+        nodes: collections.abc.Iterable[builtins.str] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["copy_bytes", b"copy_bytes", "data_bytes", b"data_bytes", "files", b"files", "id", b"id", "nodes", b"nodes", "state", b"state"]) -> None: ...
+
+global___KeySummary = KeySummary
+
+@typing.final
+class RevokeCertificateRequest(google.protobuf.message.Message):
+    """Identifies a certificate to revoke."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    COMMENT_FIELD_NUMBER: builtins.int
+    FORCE_FIELD_NUMBER: builtins.int
+    id: builtins.str
+    """The certificate's id: the first 32 hexadecimal digits of the SHA-256 of its TBSCertificate, a
+    hyphen, and its expiry date in UTC as YYYYMMDD.
+    """
+    comment: builtins.str
+    """A note for the listing, of at most 128 bytes. Replaces the previous note, unless it is empty."""
+    force: builtins.bool
+    """Revoke the certificate even if this request is sent with it."""
+    def __init__(
+        self,
+        *,
+        id: builtins.str = ...,
+        comment: builtins.str = ...,
+        force: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["comment", b"comment", "force", b"force", "id", b"id"]) -> None: ...
+
+global___RevokeCertificateRequest = RevokeCertificateRequest
+
+@typing.final
+class RevokeCertificateResponse(google.protobuf.message.Message):
+    """The certificate is revoked."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PENDING_FIELD_NUMBER: builtins.int
+    @property
+    def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
+
+    def __init__(
+        self,
+        *,
+        pending: collections.abc.Iterable[builtins.str] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["pending", b"pending"]) -> None: ...
+
+global___RevokeCertificateResponse = RevokeCertificateResponse
+
+@typing.final
+class ReinstateCertificateRequest(google.protobuf.message.Message):
+    """Identifies a revoked certificate."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    id: builtins.str
+    """The certificate's id."""
+    def __init__(
+        self,
+        *,
+        id: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["id", b"id"]) -> None: ...
+
+global___ReinstateCertificateRequest = ReinstateCertificateRequest
+
+@typing.final
+class ReinstateCertificateResponse(google.protobuf.message.Message):
+    """The certificate is not revoked."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    REINSTATED_FIELD_NUMBER: builtins.int
+    PENDING_FIELD_NUMBER: builtins.int
+    reinstated: builtins.bool
+    """Whether the certificate was revoked."""
+    @property
+    def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
+
+    def __init__(
+        self,
+        *,
+        reinstated: builtins.bool = ...,
+        pending: collections.abc.Iterable[builtins.str] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["pending", b"pending", "reinstated", b"reinstated"]) -> None: ...
+
+global___ReinstateCertificateResponse = ReinstateCertificateResponse
+
+@typing.final
+class AllowCertificatesRequest(google.protobuf.message.Message):
+    """Selects the certificates to accept despite a user's cutoff. Set either `id` or `all`."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    USER_FIELD_NUMBER: builtins.int
+    ID_FIELD_NUMBER: builtins.int
+    ALL_FIELD_NUMBER: builtins.int
+    user: builtins.str
+    """The user's name."""
+    id: builtins.str
+    """The id of the certificate to exempt."""
+    all: builtins.bool
+    """Remove the cutoff, which makes the user's older certificates valid again."""
+    def __init__(
+        self,
+        *,
+        user: builtins.str = ...,
+        id: builtins.str = ...,
+        all: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["all", b"all", "id", b"id", "user", b"user"]) -> None: ...
+
+global___AllowCertificatesRequest = AllowCertificatesRequest
+
+@typing.final
+class AllowCertificatesResponse(google.protobuf.message.Message):
+    """No cutoff rejects the selected certificates."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PENDING_FIELD_NUMBER: builtins.int
+    @property
+    def pending(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Nodes that have not confirmed the change, including nodes that are down. Usually empty."""
+
+    def __init__(
+        self,
+        *,
+        pending: collections.abc.Iterable[builtins.str] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["pending", b"pending"]) -> None: ...
+
+global___AllowCertificatesResponse = AllowCertificatesResponse
+
+@typing.final
+class ListCertificateRulesRequest(google.protobuf.message.Message):
+    """Requests the rules for client certificates."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___ListCertificateRulesRequest = ListCertificateRulesRequest
+
+@typing.final
+class ListCertificateRulesResponse(google.protobuf.message.Message):
+    """The rules for client certificates. Does not include the nodes' revocation list files."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    REVOKED_FIELD_NUMBER: builtins.int
+    CUTOFFS_FIELD_NUMBER: builtins.int
+    @property
+    def revoked(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RevokedCertificate]:
+        """The revoked certificates, ordered by expiry date."""
+
+    @property
+    def cutoffs(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___CertificateCutoff]:
+        """The cutoffs, ordered by user."""
+
+    def __init__(
+        self,
+        *,
+        revoked: collections.abc.Iterable[global___RevokedCertificate] | None = ...,
+        cutoffs: collections.abc.Iterable[global___CertificateCutoff] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["cutoffs", b"cutoffs", "revoked", b"revoked"]) -> None: ...
+
+global___ListCertificateRulesResponse = ListCertificateRulesResponse
+
+@typing.final
+class RevokedCertificate(google.protobuf.message.Message):
+    """A revoked certificate."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    COMMENT_FIELD_NUMBER: builtins.int
+    CHANGED_FIELD_NUMBER: builtins.int
+    id: builtins.str
+    """The certificate's id."""
+    comment: builtins.str
+    """The note that was given with the revocation."""
+    @property
+    def changed(self) -> global___Change:
+        """When it was revoked, and by whom."""
+
+    def __init__(
+        self,
+        *,
+        id: builtins.str = ...,
+        comment: builtins.str = ...,
+        changed: global___Change | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["changed", b"changed"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["changed", b"changed", "comment", b"comment", "id", b"id"]) -> None: ...
+
+global___RevokedCertificate = RevokedCertificate
+
+@typing.final
+class CertificateCutoff(google.protobuf.message.Message):
+    """Rejects a user's older certificates. Set by SetUser with `new_certificates`, and by DeleteUser."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    USER_FIELD_NUMBER: builtins.int
+    CUTOFF_MS_FIELD_NUMBER: builtins.int
+    ALLOWED_FIELD_NUMBER: builtins.int
+    user: builtins.str
+    """The user's name."""
+    cutoff_ms: builtins.int
+    """Certificates that start at or before this time are rejected. In milliseconds since the Unix
+    epoch.
+    """
+    @property
+    def allowed(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The ids of the exempt certificates."""
+
+    def __init__(
+        self,
+        *,
+        user: builtins.str = ...,
+        cutoff_ms: builtins.int = ...,
+        allowed: collections.abc.Iterable[builtins.str] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["allowed", b"allowed", "cutoff_ms", b"cutoff_ms", "user", b"user"]) -> None: ...
+
+global___CertificateCutoff = CertificateCutoff

@@ -2402,3 +2402,214 @@ class EtcdAdminService(object):
             kvstore_dot_admin_dot_v1_dot_admin__pb2.GetKeyHistoryResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+
+class SecurityServiceStub(object):
+    """Revokes and allows single client certificates, without the CA's key, and reports on encryption at
+    rest. Release 0.5.0 lacks this service. `kvstore cert show` and the audit log print the id of a
+    certificate.
+    """
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.RevokeCertificate = channel.unary_unary(
+                '/kvstore.admin.v1.SecurityService/RevokeCertificate',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.RevokeCertificateRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.RevokeCertificateResponse.FromString,
+                )
+        self.ReinstateCertificate = channel.unary_unary(
+                '/kvstore.admin.v1.SecurityService/ReinstateCertificate',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ReinstateCertificateRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ReinstateCertificateResponse.FromString,
+                )
+        self.AllowCertificates = channel.unary_unary(
+                '/kvstore.admin.v1.SecurityService/AllowCertificates',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.AllowCertificatesRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.AllowCertificatesResponse.FromString,
+                )
+        self.ListCertificateRules = channel.unary_unary(
+                '/kvstore.admin.v1.SecurityService/ListCertificateRules',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListCertificateRulesRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListCertificateRulesResponse.FromString,
+                )
+        self.GetEncryption = channel.unary_unary(
+                '/kvstore.admin.v1.SecurityService/GetEncryption',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetEncryptionRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetEncryptionResponse.FromString,
+                )
+
+
+class SecurityServiceServicer(object):
+    """Revokes and allows single client certificates, without the CA's key, and reports on encryption at
+    rest. Release 0.5.0 lacks this service. `kvstore cert show` and the audit log print the id of a
+    certificate.
+    """
+
+    def RevokeCertificate(self, request, context):
+        """Revokes one client certificate. All nodes then reject it, also on open streams and together
+        with a token or password. Idempotent. FAILED_PRECONDITION below cluster version 6, and if 1,000
+        certificates that have not expired are already revoked.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReinstateCertificate(self, request, context):
+        """Undoes the revocation of one certificate.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AllowCertificates(self, request, context):
+        """Exempts one certificate from a user's cutoff, or removes the cutoff. Revoked certificates stay
+        revoked. Idempotent. An exemption needs cluster version 6, and ends with the next cutoff.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListCertificateRules(self, request, context):
+        """Lists the revoked certificates, and the users' cutoffs with their exemptions.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetEncryption(self, request, context):
+        """Returns each node's state of encryption at rest, and which keys can be removed. Needs the observe
+        permission, but no quorum. Waits for about a second for a node that has just stopped responding.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_SecurityServiceServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'RevokeCertificate': grpc.unary_unary_rpc_method_handler(
+                    servicer.RevokeCertificate,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.RevokeCertificateRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.RevokeCertificateResponse.SerializeToString,
+            ),
+            'ReinstateCertificate': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReinstateCertificate,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ReinstateCertificateRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ReinstateCertificateResponse.SerializeToString,
+            ),
+            'AllowCertificates': grpc.unary_unary_rpc_method_handler(
+                    servicer.AllowCertificates,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.AllowCertificatesRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.AllowCertificatesResponse.SerializeToString,
+            ),
+            'ListCertificateRules': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListCertificateRules,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListCertificateRulesRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.ListCertificateRulesResponse.SerializeToString,
+            ),
+            'GetEncryption': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetEncryption,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetEncryptionRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.GetEncryptionResponse.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'kvstore.admin.v1.SecurityService', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+
+
+ # This class is part of an EXPERIMENTAL API.
+class SecurityService(object):
+    """Revokes and allows single client certificates, without the CA's key, and reports on encryption at
+    rest. Release 0.5.0 lacks this service. `kvstore cert show` and the audit log print the id of a
+    certificate.
+    """
+
+    @staticmethod
+    def RevokeCertificate(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.SecurityService/RevokeCertificate',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.RevokeCertificateRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.RevokeCertificateResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ReinstateCertificate(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.SecurityService/ReinstateCertificate',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.ReinstateCertificateRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.ReinstateCertificateResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def AllowCertificates(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.SecurityService/AllowCertificates',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.AllowCertificatesRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.AllowCertificatesResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListCertificateRules(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.SecurityService/ListCertificateRules',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.ListCertificateRulesRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.ListCertificateRulesResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def GetEncryption(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.SecurityService/GetEncryption',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.GetEncryptionRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.GetEncryptionResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

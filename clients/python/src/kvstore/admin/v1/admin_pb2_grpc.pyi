@@ -1678,3 +1678,145 @@ class EtcdAdminServiceServicer(metaclass=abc.ABCMeta):
         """
 
 def add_EtcdAdminServiceServicer_to_server(servicer: EtcdAdminServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+
+class SecurityServiceStub:
+    """Revokes and allows single client certificates, without the CA's key, and reports on encryption at
+    rest. Release 0.5.0 lacks this service. `kvstore cert show` and the audit log print the id of a
+    certificate.
+    """
+
+    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
+    RevokeCertificate: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.RevokeCertificateRequest,
+        kvstore.admin.v1.admin_pb2.RevokeCertificateResponse,
+    ]
+    """Revokes one client certificate. All nodes then reject it, also on open streams and together
+    with a token or password. Idempotent. FAILED_PRECONDITION below cluster version 6, and if 1,000
+    certificates that have not expired are already revoked.
+    """
+
+    ReinstateCertificate: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.ReinstateCertificateRequest,
+        kvstore.admin.v1.admin_pb2.ReinstateCertificateResponse,
+    ]
+    """Undoes the revocation of one certificate."""
+
+    AllowCertificates: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.AllowCertificatesRequest,
+        kvstore.admin.v1.admin_pb2.AllowCertificatesResponse,
+    ]
+    """Exempts one certificate from a user's cutoff, or removes the cutoff. Revoked certificates stay
+    revoked. Idempotent. An exemption needs cluster version 6, and ends with the next cutoff.
+    """
+
+    ListCertificateRules: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.ListCertificateRulesRequest,
+        kvstore.admin.v1.admin_pb2.ListCertificateRulesResponse,
+    ]
+    """Lists the revoked certificates, and the users' cutoffs with their exemptions."""
+
+    GetEncryption: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.GetEncryptionRequest,
+        kvstore.admin.v1.admin_pb2.GetEncryptionResponse,
+    ]
+    """Returns each node's state of encryption at rest, and which keys can be removed. Needs the observe
+    permission, but no quorum. Waits for about a second for a node that has just stopped responding.
+    """
+
+class SecurityServiceAsyncStub:
+    """Revokes and allows single client certificates, without the CA's key, and reports on encryption at
+    rest. Release 0.5.0 lacks this service. `kvstore cert show` and the audit log print the id of a
+    certificate.
+    """
+
+    RevokeCertificate: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.RevokeCertificateRequest,
+        kvstore.admin.v1.admin_pb2.RevokeCertificateResponse,
+    ]
+    """Revokes one client certificate. All nodes then reject it, also on open streams and together
+    with a token or password. Idempotent. FAILED_PRECONDITION below cluster version 6, and if 1,000
+    certificates that have not expired are already revoked.
+    """
+
+    ReinstateCertificate: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.ReinstateCertificateRequest,
+        kvstore.admin.v1.admin_pb2.ReinstateCertificateResponse,
+    ]
+    """Undoes the revocation of one certificate."""
+
+    AllowCertificates: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.AllowCertificatesRequest,
+        kvstore.admin.v1.admin_pb2.AllowCertificatesResponse,
+    ]
+    """Exempts one certificate from a user's cutoff, or removes the cutoff. Revoked certificates stay
+    revoked. Idempotent. An exemption needs cluster version 6, and ends with the next cutoff.
+    """
+
+    ListCertificateRules: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.ListCertificateRulesRequest,
+        kvstore.admin.v1.admin_pb2.ListCertificateRulesResponse,
+    ]
+    """Lists the revoked certificates, and the users' cutoffs with their exemptions."""
+
+    GetEncryption: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.GetEncryptionRequest,
+        kvstore.admin.v1.admin_pb2.GetEncryptionResponse,
+    ]
+    """Returns each node's state of encryption at rest, and which keys can be removed. Needs the observe
+    permission, but no quorum. Waits for about a second for a node that has just stopped responding.
+    """
+
+class SecurityServiceServicer(metaclass=abc.ABCMeta):
+    """Revokes and allows single client certificates, without the CA's key, and reports on encryption at
+    rest. Release 0.5.0 lacks this service. `kvstore cert show` and the audit log print the id of a
+    certificate.
+    """
+
+    @abc.abstractmethod
+    def RevokeCertificate(
+        self,
+        request: kvstore.admin.v1.admin_pb2.RevokeCertificateRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.RevokeCertificateResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.RevokeCertificateResponse]]:
+        """Revokes one client certificate. All nodes then reject it, also on open streams and together
+        with a token or password. Idempotent. FAILED_PRECONDITION below cluster version 6, and if 1,000
+        certificates that have not expired are already revoked.
+        """
+
+    @abc.abstractmethod
+    def ReinstateCertificate(
+        self,
+        request: kvstore.admin.v1.admin_pb2.ReinstateCertificateRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.ReinstateCertificateResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.ReinstateCertificateResponse]]:
+        """Undoes the revocation of one certificate."""
+
+    @abc.abstractmethod
+    def AllowCertificates(
+        self,
+        request: kvstore.admin.v1.admin_pb2.AllowCertificatesRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.AllowCertificatesResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.AllowCertificatesResponse]]:
+        """Exempts one certificate from a user's cutoff, or removes the cutoff. Revoked certificates stay
+        revoked. Idempotent. An exemption needs cluster version 6, and ends with the next cutoff.
+        """
+
+    @abc.abstractmethod
+    def ListCertificateRules(
+        self,
+        request: kvstore.admin.v1.admin_pb2.ListCertificateRulesRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.ListCertificateRulesResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.ListCertificateRulesResponse]]:
+        """Lists the revoked certificates, and the users' cutoffs with their exemptions."""
+
+    @abc.abstractmethod
+    def GetEncryption(
+        self,
+        request: kvstore.admin.v1.admin_pb2.GetEncryptionRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.GetEncryptionResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.GetEncryptionResponse]]:
+        """Returns each node's state of encryption at rest, and which keys can be removed. Needs the observe
+        permission, but no quorum. Waits for about a second for a node that has just stopped responding.
+        """
+
+def add_SecurityServiceServicer_to_server(servicer: SecurityServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

@@ -19,7 +19,7 @@ const KNOWN: &str = "PROWA";
 const WRITERS: &str = "PWA";
 
 /// The callers allowed to use each gRPC method. Key operations use a key in the prefix.
-pub(super) const METHODS: [(&str, &str); 100] = [
+pub(super) const METHODS: [(&str, &str); 105] = [
     ("/kvstore.v1.KvService/Get", "RA"),
     ("/kvstore.v1.KvService/BatchGet", "RA"),
     ("/kvstore.v1.KvService/Range", "RA"),
@@ -112,6 +112,11 @@ pub(super) const METHODS: [(&str, &str); 100] = [
     ("/kvstore.admin.v1.EtcdAdminService/ListPasswords", "A"),
     ("/kvstore.admin.v1.EtcdAdminService/GetKeyspace", KNOWN),
     ("/kvstore.admin.v1.EtcdAdminService/GetKeyHistory", "RA"),
+    ("/kvstore.admin.v1.SecurityService/RevokeCertificate", "A"),
+    ("/kvstore.admin.v1.SecurityService/ReinstateCertificate", "A"),
+    ("/kvstore.admin.v1.SecurityService/AllowCertificates", "A"),
+    ("/kvstore.admin.v1.SecurityService/ListCertificateRules", "A"),
+    ("/kvstore.admin.v1.SecurityService/GetEncryption", "OA"),
     ("/kvstore.raft.v1.RaftService/Handshake", ""),
     ("/kvstore.raft.v1.RaftService/Exchange", ""),
     ("/kvstore.raft.v1.RaftService/SendFiles", ""),
@@ -126,7 +131,7 @@ pub(super) const METHODS: [(&str, &str); 100] = [
 const TXN: &str = r#"{"conditions": [{"key": "a/1", "version": "0"}], "operations": [{"delete": {"key": "a/1"}}]}"#;
 
 /// The callers allowed to use each HTTP path, with a sample request for a key in the prefix.
-pub(super) const PATHS: [(&str, &str, &str, &str, &str); 70] = [
+pub(super) const PATHS: [(&str, &str, &str, &str, &str); 74] = [
     ("GET", "/api/v1/kv/{key}", "/api/v1/kv/a/1", "", "RA"),
     ("PUT", "/api/v1/kv/{key}", "/api/v1/kv/a/1", r#"{"value": "1"}"#, "WA"),
     ("DELETE", "/api/v1/kv/{key}", "/api/v1/kv/a/2", "", "WA"),
@@ -171,6 +176,28 @@ pub(super) const PATHS: [(&str, &str, &str, &str, &str); 70] = [
     ("DELETE", "/api/v1/access/roles/{name}", "/api/v1/access/roles/x", "", "A"),
     ("PATCH", "/api/v1/access/users/{name}", "/api/v1/access/users/x", "{}", "A"),
     ("POST", "/api/v1/access/users/{user}/tokens", "/api/v1/access/users/x/tokens", "{}", "A"),
+    (
+        "PUT",
+        "/api/v1/access/revoked-certificates/{id}",
+        "/api/v1/access/revoked-certificates/0",
+        "{}",
+        "A",
+    ),
+    (
+        "DELETE",
+        "/api/v1/access/revoked-certificates/{id}",
+        "/api/v1/access/revoked-certificates/0",
+        "",
+        "A",
+    ),
+    (
+        "POST",
+        "/api/v1/access/users/{user}/allowed-certificates",
+        "/api/v1/access/users/x/allowed-certificates",
+        "{}",
+        "A",
+    ),
+    ("GET", "/api/v1/access/certificate-rules", "/api/v1/access/certificate-rules", "", "A"),
     ("DELETE", "/api/v1/access/tokens/{id}", "/api/v1/access/tokens/0", "", "A"),
     ("DELETE", "/api/v1/access/users/{name}", "/api/v1/access/users/x", "", "A"),
     ("GET", "/api/v1/access/tomorrow", "/api/v1/access/tomorrow", "", "A"),
