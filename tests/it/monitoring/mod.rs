@@ -3,6 +3,7 @@
 mod alarms;
 mod console;
 mod disk;
+mod encryption;
 mod events;
 mod health;
 mod metrics;

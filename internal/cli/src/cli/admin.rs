@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use futures::future::try_join;
 use serde_json::{Map, Value, json};
 use tonic::Code;
 
@@ -9,11 +10,12 @@ use super::args::{Connection, OutputArgs};
 use super::error::{Error, Result};
 use super::findings::Finding;
 use super::output::{Output, age, count, print_message, size, time, to_count, visible};
-use super::{pending_split, shard_count};
+use super::{encryption, pending_split, shard_count};
 use crate::net::{Client, Failure};
 use crate::proto::admin::{
     CompactRequest, FlushRequest, GetClusterHealthRequest, GetClusterHealthResponse,
-    ListSlowRequest, ListSlowResponse, SlowCall, StatusRequest, StatusResponse, WriteStages,
+    GetEncryptionResponse, ListSlowRequest, ListSlowResponse, SlowCall, StatusRequest,
+    StatusResponse, WriteStages,
 };
 use crate::proto::v1::{StatsRequest, StatsResponse};
 use crate::util::time::{Clock as _, SystemClock, Timestamp};
@@ -136,10 +138,13 @@ pub(super) struct Status {
 impl Status {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let look = async |client: &Client| {
-            Ok((client.status(StatusRequest {}).await?, cluster_health(client).await?))
+            let status = client.status(StatusRequest {}).await?;
+            let (health, keys) =
+                try_join(cluster_health(client), encryption::request(client)).await?;
+            Ok((status, health, keys))
         };
-        let show = |output: &mut Output, (status, health), json| {
-            show_status(output, status, &health, json, self.counters)
+        let show = |output: &mut Output, (status, health, keys), json| {
+            show_status(output, status, &health, keys, json, self.counters)
         };
         self.look.each(output, look, show).await
     }
@@ -271,6 +276,7 @@ fn show_status(
     output: &mut Output,
     status: StatusResponse,
     health: &GetClusterHealthResponse,
+    keys: Option<GetEncryptionResponse>,
     json: bool,
     counters: bool,
 ) -> Result<()> {
@@ -282,7 +288,7 @@ fn show_status(
     if json {
         let figures: Map<String, Value> =
             figures.into_iter().map(|(name, figure)| (name, figure.into())).collect();
-        return output.json(&json!({
+        let mut object = json!({
             "node": status.node,
             "version": status.version,
             "engine": status.engine,
@@ -306,7 +312,11 @@ fn show_status(
             "backupSeconds": status.backup_seconds,
             "backupTrouble": status.backup_trouble,
             "alarms": alarms.iter().map(Finding::to_json).collect::<Vec<_>>(),
-        }));
+        });
+        if let Some(keys) = keys {
+            object["encryption"] = encryption::to_json(&keys);
+        }
+        return output.json(&object);
     }
 
     let ready = match status.not_ready_reason {
@@ -338,6 +348,7 @@ fn show_status(
     rows.extend(health.pending_split.iter().map(|it| pair("split", pending_split::notice(it))));
     rows.extend(shard_count::resharding_notice(health).map(|notice| pair("resharding", notice)));
     rows.extend(shard_count::empty_node_rows(health));
+    rows.extend(keys.iter().flat_map(encryption::rows));
     rows.extend(status.damage.into_iter().map(|damage| pair("damage", damage)));
 
     if status.backup_seconds > 0.0 {

@@ -57,6 +57,7 @@ impl Args {
             found.values.into_iter().map(ConfigRow::from).collect()
         } else {
             let settings = crate::server::resolve_etcd_mode(&self.config.load()?)?;
+            crate::server::read_keyring(&settings)?;
             for warning in settings.warnings {
                 // Ignore a closed pipe.
                 let _ = writeln!(std::io::stderr(), "kvstore: {warning}");

@@ -1,8 +1,12 @@
 //! `doctor`: diagnoses a cluster. Collects the nodes' alarms and adds problems that only a client
 //! can detect: nodes that are unreachable from this machine, host names that resolve to the wrong
 //! node, clock skew, and problems with a local data directory (`local`, `modes`). Also reports
-//! quorums that depend on a single zone (`zones`), and bad links between nodes (`network`).
+//! quorums that depend on a single zone (`zones`), bad links between nodes (`network`), and gaps in
+//! encryption at rest (`encryption`, `key_files`).
 
+mod encryption;
+mod issuers;
+mod key_files;
 mod local;
 mod modes;
 mod network;
@@ -11,7 +15,7 @@ mod zones;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use futures::future::{join, join_all};
+use futures::future::{join_all, join3};
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -85,6 +89,7 @@ impl Doctor {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let Self { look, config } = self;
         let Diagnosis { mut findings, answered, health } = check_cluster(&look.connection).await?;
+        findings.extend(issuers::check(&look.connection));
         findings.extend(check_machine(config));
 
         if look.form.is_json() {
@@ -161,8 +166,10 @@ async fn check_cluster(connection: &Connection) -> Result<Diagnosis> {
     }
 
     let probes = join_all(nodes.iter().map(|node| probe_node(connection, node)));
-    let (health, probes) = join(request_health(&client, request), probes).await;
+    let keys = super::encryption::request(&client);
+    let (health, probes, keys) = join3(request_health(&client, request), probes, keys).await;
     let health = health?;
+    let exposures = keys?.map(|keys| encryption::check(&keys, &observed.silent));
 
     let answered = observed.nodes.len();
     let responds =
@@ -171,6 +178,7 @@ async fn check_cluster(connection: &Connection) -> Result<Diagnosis> {
 
     let mut findings = check_nodes(observed, &health.nodes, nodes.iter().zip(probes));
     findings.extend(lagging);
+    findings.extend(exposures.unwrap_or_default());
     if let Some(split) = &health.pending_split {
         let members: Vec<_> = nodes.iter().map(|node| node.id.as_str()).collect();
         findings.push(pending_split::finding(split, &members));

@@ -41,14 +41,7 @@ impl Finding {
 
     /// Returns two lines: the problem and the remedy.
     pub(super) fn lines(&self) -> [String; 2] {
-        let nodes = match self.nodes.len() {
-            0 => "here".to_owned(),
-            1..=NODES_SHOWN => self.nodes.join(", "),
-            all => {
-                let shown = self.nodes[..NODES_SHOWN].join(", ");
-                format!("{shown} and {} more", all - NODES_SHOWN)
-            }
-        };
+        let nodes = if self.nodes.is_empty() { "here".to_owned() } else { list_nodes(&self.nodes) };
         [
             format!("{}  {nodes}: {}", self.severity, self.text),
             format!("{:width$}  {}", "", self.remedy, width = self.severity.len()),
@@ -63,6 +56,14 @@ impl Finding {
             "text": self.text,
             "remedy": self.remedy,
         })
+    }
+}
+
+/// Names the first nodes, and counts the rest.
+pub(super) fn list_nodes(nodes: &[String]) -> String {
+    match nodes.len() {
+        0..=NODES_SHOWN => nodes.join(", "),
+        all => format!("{} and {} more", nodes[..NODES_SHOWN].join(", "), all - NODES_SHOWN),
     }
 }
 

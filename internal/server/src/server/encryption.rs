@@ -109,7 +109,12 @@ fn encrypting(keyring: Keyring, staging: Vec<PathBuf>) -> EncryptedFileSystem {
     EncryptedFileSystem::new(Arc::new(RealFileSystem), keyring, exemptions)
 }
 
-fn read_keyring(settings: &NodeSettings) -> Result<Keyring, Error> {
+/// Reads the configured keys.
+///
+/// # Errors
+///
+/// Names a key file that is missing or invalid.
+pub fn read_keyring(settings: &NodeSettings) -> Result<Keyring, Error> {
     let keyring = Keyring::read(&settings.encryption_key_files);
     keyring.map_err(|cause| Error::Unsupported(format!("{SETTING}: {cause}")))
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::{Resource, getrlimit};
 
-use super::{ConfigArgs, modes};
+use super::{ConfigArgs, key_files, modes};
 use crate::cli::findings::Finding;
 use crate::config::{Config, Engine};
 use crate::server::{FILES_BESIDE_TABLES, IDENTITY, resolve_etcd_mode};
@@ -21,8 +21,8 @@ const REMOTE: [&str; 8] = ["nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "gluster
 
 /// Returns the findings for this machine. Skips the checks if it has no data directory.
 pub(super) fn check_machine(config: ConfigArgs) -> Vec<Finding> {
-    let config = match config.load().and_then(|settings| Ok(resolve_etcd_mode(&settings)?)) {
-        Ok(settings) => settings.base,
+    let settings = match config.load().and_then(|settings| Ok(resolve_etcd_mode(&settings)?)) {
+        Ok(settings) => settings,
         Err(error) => {
             let text = format!("kvstore serve would not start: {error}").replace('\n', "; ");
             return vec![Finding::warn(
@@ -34,6 +34,7 @@ pub(super) fn check_machine(config: ConfigArgs) -> Vec<Finding> {
         }
     };
 
+    let config = settings.base;
     let data = &config.storage.data_dir;
     if config.storage.engine == Engine::Memory {
         return modes::check(&config);
@@ -54,7 +55,8 @@ pub(super) fn check_machine(config: ConfigArgs) -> Vec<Finding> {
     let place = file_system(&mounts, &full).and_then(|kind| check_file_system(&full, &kind));
     let limit = getrlimit(Resource::Nofile).maximum;
     let limit = limit.and_then(|limit| few_files(&config, limit));
-    place.into_iter().chain(limit).chain(modes::check(&config)).collect()
+    let keys = key_files::check(&settings.encryption_key_files, &full);
+    place.into_iter().chain(limit).chain(modes::check(&config)).chain(keys).collect()
 }
 
 /// Returns a finding if a file system of type `kind` is unsuitable for data.

@@ -75,7 +75,7 @@ fn check_location(name: &str, path: &Path, skipped: &[PathBuf]) -> Option<Findin
 
 /// Returns the mode of `file` if it is a regular file that other users can access. Group access
 /// is accepted in a setgid directory, because that is how Kubernetes applies a pod's `fsGroup`.
-fn exposed_mode(file: &Path) -> Option<u32> {
+pub(super) fn exposed_mode(file: &Path) -> Option<u32> {
     let mode = fs::symlink_metadata(file).ok().filter(Metadata::is_file)?.mode() & 0o777;
     let is_for_group = || file.parent().and_then(mode_of).is_some_and(|mode| mode & SETGID != 0);
     (mode & OTHERS != 0 || mode & GROUP != 0 && !is_for_group()).then_some(mode)

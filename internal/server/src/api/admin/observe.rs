@@ -28,7 +28,7 @@ use crate::cluster::NodeName;
 use crate::node::Node;
 use crate::peers::RequestHandler;
 use crate::prelude::*;
-use crate::proto::admin::{Alarm, NodeFigures, ObserveResponse, SilentNode};
+use crate::proto::admin::{Alarm, NodeEncryption, NodeFigures, ObserveResponse, SilentNode};
 use crate::raft::ask::AskKind;
 use crate::telemetry::{self, Observation};
 
@@ -132,6 +132,12 @@ impl Observer {
     /// Replaces this node's latest observation.
     pub fn note(&self, observed: Observation) {
         self.here.newest.store(Arc::new(observed));
+    }
+
+    /// Replaces this node's state of encryption at rest, and fills in the node's id.
+    pub(crate) fn note_encryption(&self, mut state: NodeEncryption) {
+        state.node.clone_from(&self.here.node);
+        self.inspector.encryption.store(Some(Arc::new(state)));
     }
 
     /// Returns this node's latest observation.

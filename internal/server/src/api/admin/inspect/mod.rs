@@ -1,13 +1,15 @@
 //! The RPCs with which any node reports on any other: `GetMetricsHistory`, `InspectNode`,
-//! `GetNodeConfig` and `ListClusterSlow`.
+//! `GetNodeConfig`, `ListClusterSlow` and `GetEncryption`.
 //!
 //! The receiving node authorizes the client and queries its peers directly (scatter-gather), so no
 //! quorum is needed.
 //!
+//! * `encryption`: adds up the use of each encryption key.
 //! * `history`: this node's samples of the last hour.
 //! * `series`: merges the histories of many nodes into aligned time series.
 //! * `peer`: serves a query about this node.
 
+mod encryption;
 pub(in crate::api) mod history;
 pub(super) mod peer;
 mod series;

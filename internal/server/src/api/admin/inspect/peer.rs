@@ -5,6 +5,7 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
+use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::Semaphore;
@@ -15,7 +16,7 @@ use crate::access::{Caller, Permission, allow};
 use crate::api::admin::disk_reads::DiskReads;
 use crate::api::{AdminApi, Api, Inner, Operations};
 use crate::error::{Error, Reason, Result};
-use crate::proto::admin::{GetNodeConfigResponse, InspectNodeResponse};
+use crate::proto::admin::{GetNodeConfigResponse, InspectNodeResponse, NodeEncryption};
 use crate::proto::raft::inspect_request::Query;
 use crate::proto::raft::inspect_response::Outcome;
 use crate::proto::raft::{InspectRequest, InspectResponse};
@@ -33,6 +34,8 @@ pub(in crate::api::admin) struct Inspector {
     /// Limits concurrent client calls.
     pub(super) calls: Semaphore,
     pub(in crate::api::admin) disk_reads: DiskReads,
+    /// `None` until the node has reported its state, which is not the same as having no keys.
+    pub(in crate::api::admin) encryption: ArcSwapOption<NodeEncryption>,
     /// The admin service. Weak, to break the reference cycle Node -> handler -> service -> Node.
     service: OnceLock<(Weak<Inner>, Weak<Operations>)>,
 }
@@ -43,6 +46,7 @@ impl Default for Inspector {
             history: MetricsHistory::default(),
             calls: Semaphore::new(CALLS_MAX),
             disk_reads: DiskReads::default(),
+            encryption: ArcSwapOption::empty(),
             service: OnceLock::new(),
         }
     }
@@ -66,6 +70,11 @@ impl Inspector {
         let query = request.query.ok_or("the node does not support this query")?;
         let admin = self.admin().ok_or("the node is starting or stopping")?;
         admin.serve_query(query).await.map_err(|error| error.to_string())
+    }
+
+    fn encryption(&self) -> Result<Arc<NodeEncryption>> {
+        let state = self.encryption.load_full();
+        state.ok_or_else(|| Error::new(Reason::NotServing, "the node is starting"))
     }
 
     fn admin(&self) -> Option<AdminApi> {
@@ -100,6 +109,7 @@ impl AdminApi {
                     GetNodeConfigResponse { values: config.clone() }.encode_to_vec()
                 }
                 Query::SlowCalls(_) => self.api.slow_calls().encode_to_vec(),
+                Query::Encryption(_) => observer.inspector().encryption()?.encode_to_vec(),
             }))
         })
         .await
