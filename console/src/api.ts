@@ -10,6 +10,7 @@ import {
   AdminService,
   EtcdAdminService,
   MaintenanceService,
+  SecurityService,
 } from "../gen/kvstore/admin/v1/admin_pb.js";
 import { sendToken } from "./credential.js";
 
@@ -32,6 +33,9 @@ export const maintenance = createClient(MaintenanceService, transport);
 
 /** The client for the mode, the revisions and key histories. It does not retry. */
 export const etcdAdmin = createClient(EtcdAdminService, transport);
+
+/** The client for the state of encryption at rest. It does not retry. */
+export const security = createClient(SecurityService, transport);
 
 /** The generated stubs behind `kv`, for single pages and streams. They do not retry. */
 export const kvService = createClient(KvService, transport);

@@ -14,6 +14,7 @@ import { SplitCountdown } from "../topology/split.js";
 import { CliHint, Failure, Loading, PageHeader, type PageProps } from "../ui/index.js";
 import { isAway, withAlarms, withSlowNodes } from "../verdict.js";
 import { Banner, Warnings } from "./banner.js";
+import { Encryption } from "./encryption.js";
 import { EtcdMode } from "./etcd.js";
 import { NodeTable } from "./nodes.js";
 import { evidenceOf, outliersOf } from "./outliers.js";
@@ -73,6 +74,7 @@ export function OverviewPage({ view, session }: PageProps) {
         figures={observed?.nodes ?? []}
         outliers={outliers}
       />
+      <Encryption />
       <Moves shards={cluster.shards} />
       <CliHint command="node list" />
     </>
