@@ -12,10 +12,6 @@
 //! The `testing` feature adds helpers for other crates' tests: the simulated file system, an engine
 //! whose syncs block or fail, and the fuzz targets. Released binaries do not enable it.
 
-// The encrypting file system refers to this crate by name; see `util::fs::mount`.
-#[cfg(test)]
-extern crate self as kvstore_storage;
-
 mod compat;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]

@@ -16,6 +16,8 @@ mod scratch;
 #[cfg(test)]
 mod tests;
 
+use kvstore_storage::util::fs::{DirLock, File, FileSystem, Space};
+
 pub use self::converter::Converter;
 pub use self::fs::{
     EncryptedFileSystem, Exemptions, Header, KEY_BYTES, KeyId, Keyring, KeystreamAudit, PLAINTEXT,

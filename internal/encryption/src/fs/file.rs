@@ -3,8 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use kvstore_storage::util::fs::File;
-
+use super::File;
 use super::audit::AuditedFile;
 use super::header::HEADER_BYTES;
 use super::keystream::Keystream;

@@ -14,8 +14,7 @@
 
 use std::io;
 
-use kvstore_storage::util::fs::File;
-
+use super::File;
 use super::keys::KeyId;
 
 /// The offset of the content.

@@ -1,7 +1,8 @@
 //! The encrypting file system. Each file's header names its key, so there is no registry of files
 //! that could diverge from the disk.
 //!
-//! The storage crate compiles this module into its crash tests, so it must not use `crate::`.
+//! The storage crate compiles this module into its crash tests, so it takes the storage types from
+//! its parent, and must not use `crate::`.
 
 mod audit;
 mod file;
@@ -16,7 +17,6 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use kvstore_storage::util::fs::{DirLock, File, FileSystem, Space};
 use parking_lot::{Mutex, MutexGuard};
 
 pub use self::audit::KeystreamAudit;
@@ -25,6 +25,7 @@ pub use self::header::Header;
 pub use self::keys::{KEY_BYTES, KeyId, Keyring, PLAINTEXT, read_key_file};
 pub(crate) use self::keystream::Keystream;
 pub(crate) use self::stale::StaleFile;
+use super::{DirLock, File, FileSystem, Space};
 
 /// The open handles of stale files, by their current path.
 type StaleHandles = BTreeMap<PathBuf, Vec<Weak<StaleFile>>>;

@@ -7,7 +7,8 @@ use std::io;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use kvstore_storage::util::fs::File;
+
+use super::File;
 
 #[derive(Debug)]
 pub(crate) struct StaleFile(ArcSwap<Arc<dyn File>>);

@@ -91,7 +91,7 @@ fn conversion_resumes_after_a_power_loss_at_any_step() {
             let disk = disk.restart(step);
             let fs = mount(&disk, to, &[]);
             let keys = Inventory::scan(&disk, &["/".into()]).bytes_by_key();
-            assert_eq!(Vec::from_iter(keys.into_keys()), [fs.keyring().active()]);
+            assert_eq!(keys.into_keys().collect::<Vec<_>>(), [fs.keyring().active()]);
             assert_eq!(has_marker(&disk), to.is_none());
 
             let fs: Arc<dyn FileSystem> = if to.is_some() { Arc::new(fs) } else { Arc::new(disk) };

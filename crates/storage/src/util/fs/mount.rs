@@ -2,15 +2,15 @@
 
 // A dependency would implement the traits of another build of this crate.
 #[path = "../../../../../internal/encryption/src/fs/mod.rs"]
-#[expect(dead_code, unused_imports, unreachable_pub, reason = "the tests use only a part")]
+#[allow(dead_code, unused_imports, unreachable_pub, reason = "the tests use only a part")]
 mod encryption;
 
 use std::cell::RefCell;
 use std::sync::Arc;
 
 use self::encryption::{EncryptedFileSystem, Exemptions, Keyring, KeystreamAudit};
-use super::FileSystem;
 use super::sim::SimFileSystem;
+use super::{DirLock, File, FileSystem, Space};
 
 thread_local! {
     static AUDIT: RefCell<Option<Arc<KeystreamAudit>>> = const { RefCell::new(None) };

@@ -601,9 +601,7 @@ impl Cluster {
         process.enter(|| node.start_tasks());
         let inbound = Arc::new(Inbound(Arc::clone(&node)));
         self.network.connect(index, inbound, shared, process.clone(), number);
-        if let Some(converter) = converter {
-            tokio::spawn(key_rotation::convert(converter, fs.clone()));
-        }
+        key_rotation::start(converter, &fs);
         let (ended, log_of_ended) = (crashed.clone(), Arc::clone(&log));
         tokio::spawn(async move {
             ended.cancelled().await;

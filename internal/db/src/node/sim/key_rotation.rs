@@ -26,8 +26,14 @@ pub(super) fn mount(disk: &SimFileSystem, start: u64, audit: &Arc<KeystreamAudit
     Converter::new(fs.audited_by(Arc::clone(audit)), roots(), 0)
 }
 
-/// Runs the conversion until it ends or the disk crashes.
-pub(super) async fn convert(mut converter: Converter, disk: SimFileSystem) {
+/// Starts the conversion, which runs until it ends or the disk crashes.
+pub(super) fn start(converter: Option<Converter>, disk: &SimFileSystem) {
+    if let Some(converter) = converter {
+        tokio::spawn(convert(converter, disk.clone()));
+    }
+}
+
+async fn convert(mut converter: Converter, disk: SimFileSystem) {
     while !disk.crashed() && !matches!(converter.step(), Ok(None)) {
         sleep(STEP_INTERVAL).await;
     }

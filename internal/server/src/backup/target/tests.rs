@@ -94,7 +94,7 @@ async fn claim_written_in_place_is_listed_and_renewed_in_an_encrypted_target() {
     let claim = "running/prune-1";
 
     directory.write_empty(&target.path(claim)).expect("creates");
-    let file = File::open(target.show(claim)).expect("exists");
+    let file = std::fs::File::open(target.show(claim)).expect("exists");
     file.set_modified(SystemTime::UNIX_EPOCH).expect("sets the time");
     directory.write_empty(&target.path(claim)).expect("renews");
 

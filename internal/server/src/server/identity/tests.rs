@@ -99,7 +99,8 @@ fn directory_keeps_its_identity_and_refuses_other_settings() {
 
 /// Writes a row directly to an engine, as standalone nodes did before Raft groups existed.
 fn store(world: &World) {
-    let environment = open_environment(&world.config).expect("it opens");
+    let environment = open_environment(&world.config, &(std::sync::Arc::new(RealFileSystem) as _))
+        .expect("it opens");
     let engine = environment.open("shard-3").expect("it opens");
     let mut batch = WriteBatch::new();
     batch.put(&[&record::LAST_VERSION], &[&1u64.to_le_bytes()], None);
