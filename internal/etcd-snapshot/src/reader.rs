@@ -1,6 +1,7 @@
 //! Validates and reads a snapshot, or a copy of an etcd member's `member/snap/db`.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
 use encryption::UnnamedFile;
@@ -10,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 use crate::CHECKSUM_BYTES;
 use crate::bolt::{Cursor, Database, Entry, HEADER_BYTES, MAGIC};
 use crate::failure::{Error, Result};
-use crate::schema::{self, KeyValue, Lease, RevisionKey, Role, User};
+use crate::schema::{self, ExportReport, KeyValue, Lease, RevisionKey, Role, User};
 use crate::scratch::Scratch;
 use crate::sort::Sorter;
 use crate::source::Source;
@@ -20,7 +21,7 @@ const SECTOR_BYTES: u64 = 512;
 
 const HASH_CHUNK_BYTES: usize = 1 << 20;
 
-/// Maximum size of a user or role. Decoding their lists can take 36 times as much memory.
+/// Maximum size of a user, role or report. Decoding their lists can take 36 times as much memory.
 const AUTH_RECORD_BYTES_MAX: usize = 4 << 20;
 
 /// The formats in which backup jobs store snapshots, each with its signature's offset and bytes.
@@ -59,6 +60,7 @@ pub struct Snapshot {
     revision: i64,
     compacted_revision: i64,
     auth_enabled: bool,
+    report: Arc<ExportReport>,
     // The cursors stay at the start of their buckets.
     writes: Cursor,
     leases: Cursor,
@@ -102,6 +104,7 @@ impl Snapshot {
             revision: last_revision(writes.clone())?.max(compacted_revision),
             compacted_revision,
             auth_enabled: read_auth_enabled(bucket(schema::AUTH)?)?,
+            report: Arc::new(read_report(&database)?),
             writes,
             leases: bucket(schema::LEASES)?,
             users: bucket(schema::USERS)?,
@@ -133,6 +136,11 @@ impl Snapshot {
     /// True if etcd enforced its users and roles.
     pub const fn auth_enabled(&self) -> bool {
         self.auth_enabled
+    }
+
+    /// Returns kvstore's report, which is empty in a file that etcd has written.
+    pub fn report(&self) -> &ExportReport {
+        &self.report
     }
 
     /// Returns the keys that exist at the store's revision, in key order. Sorts the keys of all
@@ -257,6 +265,20 @@ fn read_auth_enabled(mut bucket: Cursor) -> Result<bool> {
         }
     }
     Ok(is_enabled)
+}
+
+/// A restored etcd copies the report into its own snapshots, where the report is outdated. Only
+/// those snapshots have members.
+fn read_report(database: &Database) -> Result<ExportReport> {
+    let first_entry = |name| database.bucket(name)?.map_or(Ok(None), |mut bucket| bucket.next());
+
+    match first_entry(schema::KVSTORE)? {
+        Some(entry) if entry.value.len() > AUTH_RECORD_BYTES_MAX => Err(entry.malformed()),
+        Some(entry) if first_entry(schema::MEMBERS)?.is_none() => {
+            decode(&entry, |_: &ExportReport| entry.key == schema::REPORT)
+        }
+        _ => Ok(ExportReport::default()),
+    }
 }
 
 /// Validates all writes, and returns the revision of the last write.

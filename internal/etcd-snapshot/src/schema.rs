@@ -11,9 +11,12 @@ pub(crate) const META: &str = "meta";
 pub(crate) const AUTH: &str = "auth";
 pub(crate) const USERS: &str = "authUsers";
 pub(crate) const ROLES: &str = "authRoles";
+pub(crate) const MEMBERS: &str = "members";
+/// kvstore's own bucket, which etcd ignores.
+pub(crate) const KVSTORE: &str = "kvstore";
 
 /// The buckets that describe the etcd cluster rather than its data.
-pub(crate) const CLUSTER_BUCKETS: [&str; 4] = ["alarm", "cluster", "members", "members_removed"];
+pub(crate) const CLUSTER_BUCKETS: [&str; 4] = ["alarm", "cluster", MEMBERS, "members_removed"];
 
 /// The entries of [`META`] that hold the last finished and the last started compaction.
 pub(crate) const COMPACTIONS: [&str; 2] = ["finishedCompactRev", "scheduledCompactRev"];
@@ -21,6 +24,14 @@ pub(crate) const COMPACTIONS: [&str; 2] = ["finishedCompactRev", "scheduledCompa
 pub(crate) const STORAGE_VERSION: &str = "storageVersion";
 /// An entry of [`AUTH`].
 pub(crate) const AUTH_ENABLED: &str = "authEnabled";
+/// The entry of [`AUTH`] that counts the changes to users and roles.
+pub(crate) const AUTH_REVISION: &str = "authRevision";
+/// The entry of [`KVSTORE`] that holds an [`ExportReport`].
+pub(crate) const REPORT: &str = "report";
+
+/// etcd's role with all permissions, whatever its list of permissions contains, and the user who
+/// must have that role.
+pub const ROOT: &str = "root";
 
 /// Identifies one write. Encoded as both numbers in big-endian order, joined by `_`, and followed by
 /// `t` for a delete.
@@ -116,6 +127,13 @@ pub struct User {
     pub options: Option<UserOptions>,
 }
 
+impl User {
+    /// True if the user can log in with a password.
+    pub fn has_password(&self) -> bool {
+        !self.password.is_empty() && !self.options.as_ref().is_some_and(|it| it.no_password)
+    }
+}
+
 /// The options of a [`User`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct UserOptions {
@@ -138,7 +156,7 @@ pub struct Role {
 /// Access to a key or a range.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Permission {
-    /// 0 allows reads, 1 allows writes, and 2 allows both.
+    /// [`Self::READ`], [`Self::WRITE`] or [`Self::READ_WRITE`].
     #[prost(int32, tag = "1")]
     pub kind: i32,
     /// The key, or the start of the range.
@@ -147,4 +165,24 @@ pub struct Permission {
     /// The exclusive end of the range. Empty for a single key, and `\0` for no upper bound.
     #[prost(bytes = "bytes", tag = "3")]
     pub range_end: Bytes,
+}
+
+impl Permission {
+    /// Allows reads.
+    pub const READ: i32 = 0;
+    /// Allows writes.
+    pub const WRITE: i32 = 1;
+    /// Allows reads and writes.
+    pub const READ_WRITE: i32 = 2;
+}
+
+/// How the users of a snapshot differ from those of the kvstore cluster that wrote it.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct ExportReport {
+    /// Messages for the operator.
+    #[prost(string, repeated, tag = "1")]
+    pub warnings: Vec<String>,
+    /// True if the user [`ROOT`] exists only because etcd needs it.
+    #[prost(bool, tag = "2")]
+    pub has_placeholder_root: bool,
 }

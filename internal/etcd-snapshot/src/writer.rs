@@ -11,6 +11,7 @@ use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
 use crate::CHECKSUM_BYTES;
+use crate::auth::AuthState;
 use crate::bolt::{LoadedDatabase, Loader};
 use crate::schema::{self, KeyValue, Lease, RevisionKey};
 use crate::scratch::Scratch;
@@ -72,7 +73,7 @@ impl SnapshotWriter {
     }
 
     /// Builds the snapshot of a store at `revision`.
-    pub fn finish(mut self, revision: i64) -> io::Result<SnapshotFile> {
+    pub fn finish(mut self, revision: i64, auth: AuthState) -> io::Result<SnapshotFile> {
         let last = self.last_revision;
         if revision < last {
             let message =
@@ -90,6 +91,7 @@ impl SnapshotWriter {
         load_leases(&mut loader, self.leases.finish()?)?;
         load_writes(&mut loader, self.writes.finish()?)?;
         load_metadata(&mut loader, revision)?;
+        auth.load(&mut loader)?;
 
         Ok(SnapshotFile { database: loader.finish()?, hasher: Sha256::new(), checksum_position: 0 })
     }
@@ -134,8 +136,7 @@ fn load_metadata(loader: &mut Loader, revision: i64) -> io::Result<()> {
     }
     loader.finish_bucket(schema::META)?;
 
-    let empty = [schema::AUTH, schema::USERS, schema::ROLES].into_iter();
-    empty.chain(schema::CLUSTER_BUCKETS).try_for_each(|name| loader.finish_bucket(name))
+    schema::CLUSTER_BUCKETS.into_iter().try_for_each(|name| loader.finish_bucket(name))
 }
 
 fn invalid_input(message: String) -> io::Error {

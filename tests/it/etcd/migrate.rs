@@ -104,7 +104,9 @@ async fn migration_under_writes_continues_at_the_final_revision() {
     source.kv().await.delete_range(delete("paged/1", "paged/3")).await.expect("a delete");
     let (records, revision) = contents(&source).await;
 
-    let summary = migration.cut_over().await.expect("a migration");
+    assert!(migration.read("err").contains("--client-crl-file"), "named before the cut-over");
+    let mut summary = migration.cut_over().await.expect("a migration");
+    summary.as_object_mut().and_then(|it| it.remove("protections")).expect("a list");
 
     assert_eq!(summary, json!({ "revision": revision, "keys": records.len(), "leases": 1 }));
     assert_eq!(contents(&source).await, (records.clone(), revision));
@@ -153,8 +155,9 @@ async fn dry_run_lists_all_oversized_keys_and_changes_nothing() {
     let mut kv = source.kv().await;
     kv.put(put([b'k'; 64], [0; 2_048])).await.expect("a put");
 
-    let summary = migrate(&source, &target.node, "--dry-run").done();
-    assert_eq!(summary, "would migrate 1 key and 0 leases at revision 2\n");
+    let summary = migrate(&source, &target.node, "--dry-run");
+    assert_eq!(summary.code, 0, "{}", summary.err);
+    assert_eq!(summary.out, b"would migrate 1 key and 0 leases at revision 2\n");
 
     kv.put(put("large", [0; 2_049])).await.expect("a put");
     kv.put(put([0xff; 33], "")).await.expect("a put");

@@ -15,7 +15,10 @@ use rand::{Rng as _, SeedableRng as _};
 
 use crate::bolt::Loader;
 use crate::scratch::Scratch;
-use crate::{CHECKSUM_BYTES, Change, KeyValue, Lease, Records, Snapshot, SnapshotWriter};
+use crate::{
+    AuthState, CHECKSUM_BYTES, Change, ExportReport, KeyValue, Lease, ROOT, Records, Snapshot,
+    SnapshotWriter, User,
+};
 
 const PAGE_BYTES: usize = 4096;
 
@@ -56,7 +59,7 @@ fn record(key: u32, revision: i64, value_bytes: usize) -> KeyValue {
 
 fn finish(writer: SnapshotWriter, revision: i64) -> io::Result<Vec<u8>> {
     let mut data = Vec::new();
-    writer.finish(revision)?.read_to_end(&mut data)?;
+    writer.finish(revision, AuthState::default())?.read_to_end(&mut data)?;
     Ok(data)
 }
 
@@ -113,6 +116,35 @@ fn trees_of_every_shape_round_trip() {
     for count in 0..180 {
         let data = filled(SnapshotWriter::new(&temp_dir()), count).expect("written");
         assert_eq!(keys(&open(&data)).len(), count as usize);
+    }
+}
+
+#[test]
+fn random_users_and_their_report_round_trip() {
+    for seed in 0..20 {
+        let mut random = SmallRng::seed_from_u64(seed);
+        let names = (0..seed * 10).map(|id| format!("{id:03}").repeat(random.random_range(1..170)));
+        let names: Vec<_> = names.chain([ROOT.to_owned()]).collect();
+        let user = |name: &String| User {
+            name: name.clone().into(),
+            roles: vec![ROOT.to_owned()],
+            ..User::default()
+        };
+        let expected: Vec<_> = names.iter().map(user).collect();
+        let report = ExportReport { warnings: names, has_placeholder_root: random.random() };
+
+        let mut users = expected.clone();
+        users.shuffle(&mut random);
+        let is_enabled = random.random();
+        let auth = AuthState { is_enabled, users, roles: Vec::new(), report: report.clone() };
+        let mut file = SnapshotWriter::new(&temp_dir()).finish(1, auth).expect("written");
+        let mut data = Vec::new();
+        file.read_to_end(&mut data).expect("read");
+
+        let snapshot = open(&data);
+        assert_eq!(snapshot.auth_enabled(), is_enabled, "seed {seed}");
+        assert_eq!(all(snapshot.users()), expected, "seed {seed}");
+        assert_eq!(*snapshot.report(), report, "seed {seed}");
     }
 }
 

@@ -311,6 +311,8 @@ class Drill:
         copy.expect_copy_of(source)
         require(copy.revision > source.revision, f"etcd's revision {copy.revision} is not above kvstore's {source.revision}")
 
+        expect_failure(client(self.page.current, ETCD_PORT, "etcd/peer").command("get", "any key"), "permission denied")
+        self.page.run("grant-role")
         self.page.run("--etcd-servers")
         self.kubernetes.expect_objects(objects)
         self.check_stage("back-on-etcd", self.etcd)

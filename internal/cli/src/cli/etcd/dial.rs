@@ -1,21 +1,19 @@
 //! Opens connections to etcd, with its TLS and its password authentication.
 
 use std::env;
-use std::fmt::Display;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+use super::tls::{SourceTls, TlsFiles, unusable};
 use crate::cli::error::{Error, Result};
-use crate::net::tls::{CallerSecurity, connect_secured, plaintext_hint, provider};
+use crate::net::tls::{connect_secured, plaintext_hint};
 use crate::net::{self, Endpoint, KeepAlive};
 use crate::proto::etcd::etcdserverpb::AuthenticateRequest;
 use crate::proto::etcd::etcdserverpb::auth_client::AuthClient;
@@ -57,7 +55,7 @@ pub(super) struct SourceArgs {
 pub(super) struct Dialer {
     pub(super) endpoints: Vec<Endpoint>,
     /// Present if an endpoint uses TLS.
-    tls: Option<Arc<ClientConfig>>,
+    tls: Option<SourceTls>,
     login: Option<AuthenticateRequest>,
 }
 
@@ -83,34 +81,10 @@ impl SourceArgs {
         Ok(Dialer { endpoints: self.from.clone(), tls, login })
     }
 
-    fn tls(&self) -> Result<Arc<ClientConfig>> {
-        let Some(authorities) = &self.authorities else {
-            let system = CallerSecurity::of_system()
-                .map_err(|cause| Error::Usage(format!("--from-cacert {cause}")))?;
-            return Ok(Arc::clone(system.client()));
-        };
-
-        let mut roots = RootCertStore::empty();
-        for certificate in certificates(authorities)? {
-            roots.add(certificate).map_err(|error| unusable(authorities, error))?;
-        }
-        let builder = ClientConfig::builder_with_provider(Arc::clone(provider()))
-            .with_safe_default_protocol_versions()
-            .expect("the crypto provider has cipher suites for TLS 1.2 and 1.3")
-            .with_root_certificates(roots);
-
-        let mut config = match self.certificate.as_deref().zip(self.key.as_deref()) {
-            None => builder.with_no_client_auth(),
-            Some((certificate, key_file)) => {
-                // A parse error could quote a line of the key.
-                let key = PrivateKeyDer::from_pem_slice(&read(key_file)?)
-                    .map_err(|_| unusable(key_file, "it has no unencrypted PEM private key"))?;
-                let config = builder.with_client_auth_cert(certificates(certificate)?, key);
-                config.map_err(|error| unusable(key_file, error))?
-            }
-        };
-        config.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Arc::new(config))
+    fn tls(&self) -> Result<SourceTls> {
+        let Self { authorities, certificate, key, .. } = self;
+        let files = TlsFiles::open(authorities.as_deref(), certificate.as_deref(), key.as_deref())?;
+        SourceTls::new(files)
     }
 
     fn login(&self, user: &str) -> Result<AuthenticateRequest> {
@@ -132,6 +106,11 @@ impl SourceArgs {
 }
 
 impl Dialer {
+    /// Returns the configuration for a new connection, if an endpoint uses TLS.
+    pub(super) fn tls_config(&self) -> Option<Arc<ClientConfig>> {
+        self.tls.as_ref().map(SourceTls::current)
+    }
+
     /// Connects to `endpoint`, and obtains a token if there is a user.
     pub(super) async fn dial(&self, endpoint: &Endpoint) -> Result<Session, Status> {
         let channel = self.open(endpoint).await.map_err(Status::unavailable)?;
@@ -143,11 +122,11 @@ impl Dialer {
     }
 
     async fn open(&self, endpoint: &Endpoint) -> Result<Channel, String> {
-        let Some(tls) = self.tls.as_ref().filter(|_| endpoint.is_secure()) else {
+        let Some(tls) = self.tls_config().filter(|_| endpoint.is_secure()) else {
             return net::open(endpoint, KEEP_ALIVE).await;
         };
 
-        let stream = connect_secured(endpoint, tls).await.map_err(|error| {
+        let stream = connect_secured(endpoint, &tls).await.map_err(|error| {
             plaintext_hint(&error).map_or_else(|| error.to_string(), str::to_owned)
         })?;
         net::open_over(endpoint, KEEP_ALIVE, stream).await
@@ -155,6 +134,13 @@ impl Dialer {
 }
 
 impl Session {
+    /// Returns whether etcd has issued a JWT, or `None` without a login.
+    pub(super) fn has_signed_token(&self) -> Option<bool> {
+        // A JWT starts with `{"` in Base64.
+        let token = self.token.as_ref()?.to_str().ok()?;
+        Some(token.starts_with("eyJ") && token.split('.').count() == 3)
+    }
+
     /// Wraps a message. The request fails on a member without a leader, instead of waiting there.
     pub(super) fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
@@ -164,18 +150,4 @@ impl Session {
         }
         request
     }
-}
-
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(file)?).collect();
-    let certificates = certificates.ok().filter(|certificates| !certificates.is_empty());
-    certificates.ok_or_else(|| unusable(file, "it has no PEM certificates"))
-}
-
-fn read(file: &Path) -> Result<Vec<u8>> {
-    fs::read(file).map_err(|error| unusable(file, error))
-}
-
-fn unusable(file: &Path, cause: impl Display) -> Error {
-    Error::Usage(format!("cannot use {}: {cause}", file.display()))
 }

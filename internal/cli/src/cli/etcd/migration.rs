@@ -322,5 +322,5 @@ impl Follower<'_> {
 
 fn summary_of(revision: Revision, keys: u64, leases: &[LeaseTimeToLiveResponse]) -> Summary {
     let omitted = leases.iter().filter_map(Omission::of_lease).collect();
-    Summary { revision, keys, leases: leases.len() as u64, access: None, omitted }
+    Summary { revision, keys, leases: leases.len() as u64, omitted, ..Summary::default() }
 }

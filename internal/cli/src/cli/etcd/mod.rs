@@ -1,26 +1,31 @@
 //! `etcd migrate`, which moves the contents of etcd into an empty cluster in etcd mode, and the
-//! commands for that mode's keys (`keys`).
+//! commands for that mode's keys (`keys`) and snapshots (`inspect`).
 //!
 //! * `migration`, `survey`, `cut_over`: the steps for a running etcd.
 //! * `offline`: the steps for a snapshot file.
-//! * `dial`, `source`, `feed`, `snapshot`: connect to etcd, and read it.
+//! * `dial`, `tls`, `source`, `feed`, `snapshot`: connect to etcd, and read it.
 //! * `target`, `loader`, `history`, `users`: check the cluster, and write to it.
+//! * `protections`, `handshakes`: report the security settings that do not carry over.
 //! * `digest`, `summary`: verify and report the result.
 
 mod cut_over;
 mod dial;
 mod digest;
 mod feed;
+mod handshakes;
 mod history;
+mod inspect;
 mod keys;
 mod loader;
 mod migration;
 mod offline;
+mod protections;
 mod snapshot;
 mod source;
 mod summary;
 mod survey;
 mod target;
+mod tls;
 mod users;
 
 use std::path::PathBuf;
@@ -30,9 +35,11 @@ use serde_json::json;
 
 use self::cut_over::CutOver;
 use self::dial::SourceArgs;
+use self::inspect::Inspect;
 use self::offline::OfflineMigration;
+use self::protections::{Observations, Protection, print_protections};
 use self::source::Source;
-use self::summary::print_omissions;
+use self::summary::{Summary, print_omissions};
 use self::target::{Oversized, Target};
 use self::users::{AccessPlan, UserArgs};
 use super::args::{Connection, OutputArgs};
@@ -43,6 +50,8 @@ const MIGRATE_HELP: &str =
     "The cluster must be empty and in etcd mode (`kvstore serve --etcd`). It rejects client requests until
 the migration ends. The command never writes to etcd. It copies keys, history, leases, users and roles,
 and verifies all values before the cluster opens. After an interruption, run it again to start over.
+
+etcd's flags, such as --client-crl-file, do not carry over. Use --dry-run to list their equivalents first.
 
 With --from, the command follows etcd's changes. When it has caught up, disconnect the applications from
 etcd and confirm. The cluster then opens at etcd's final revision. TMPDIR needs space for a snapshot.
@@ -56,6 +65,8 @@ pub(super) enum Command {
     /// Copy a running etcd or its snapshot into this cluster, with revisions, leases and users
     #[command(after_help = MIGRATE_HELP)]
     Migrate(Box<Migrate>),
+    /// List the users in a snapshot file, and the access rules that would not carry over to etcd
+    Inspect(Inspect),
     #[command(flatten)]
     Keys(Box<keys::Command>),
 }
@@ -98,6 +109,7 @@ impl Command {
             Self::Migrate(command) if command.give_up => command.give_up(output).await,
             Self::Migrate(command) if command.dry_run => Box::pin(command.dry_run(output)).await,
             Self::Migrate(command) => Box::pin(command.migrate(output)).await,
+            Self::Inspect(command) => command.run(output).await,
             Self::Keys(command) => command.run(output).await,
         }
     }
@@ -113,10 +125,18 @@ impl Migrate {
         } else {
             let cut_over = CutOver::new(self.yes, self.cut_over_file.clone())?;
             let (source, target) = self.connect().await?;
-            Box::pin(migration::migrate(&source, &target, self.users, cut_over)).await?
+            let protections = Box::pin(check_protections(&source, &target)).await?;
+            // The operator can still act on the list before confirming the cut-over.
+            if !self.yes {
+                print_protections(&protections);
+            }
+
+            let migration = Box::pin(migration::migrate(&source, &target, self.users, cut_over));
+            Summary { protections, ..migration.await? }
         };
 
         print_omissions(&summary.omitted);
+        print_protections(&summary.protections);
         if let Err(error) = users::remove_marker(&self.connection.client()).await {
             print_message(&format!("warning: migrated users may keep an empty role: {error}"));
         }
@@ -137,9 +157,12 @@ impl Migrate {
             file.await?.dry_run()?
         } else {
             let (source, target) = self.connect().await?;
-            Box::pin(migration::dry_run(&source, &target, self.users, list)).await?
+            let protections = Box::pin(check_protections(&source, &target)).await?;
+            let dry_run = Box::pin(migration::dry_run(&source, &target, self.users, list));
+            Summary { protections, ..dry_run.await? }
         };
         print_omissions(&summary.omitted);
+        print_protections(&summary.protections);
 
         if oversized > 0 {
             output.finish()?;
@@ -178,4 +201,8 @@ impl Migrate {
         target.check_empty()?;
         Ok(target)
     }
+}
+
+async fn check_protections(source: &Source, target: &Target) -> Result<Vec<Protection>> {
+    Observations::of_source(source).await.compare(target).await
 }

@@ -9,6 +9,7 @@ use std::path::Path;
 use super::digest::SourceDigest;
 use super::history::HistoryFilter;
 use super::loader::Loader;
+use super::protections::Observations;
 use super::snapshot::SourceSnapshot;
 use super::summary::{Omission, Summary};
 use super::target::{Oversized, Target, left_closed, precondition};
@@ -77,7 +78,10 @@ impl<'a> OfflineMigration<'a> {
             ));
         }
 
-        let access = AccessPlan::new(&snapshot.access()?, target, users).await?;
+        let source = snapshot.access()?;
+        summary.protections = Observations::of_file(source.is_enabled).compare(target).await?;
+
+        let access = AccessPlan::new(&source, target, users).await?;
         access.describe(&mut summary);
         Ok(Self { target, snapshot, is_final, digest, leases, access, summary })
     }

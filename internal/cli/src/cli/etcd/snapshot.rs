@@ -112,7 +112,9 @@ impl SourceSnapshot {
             self.read(self.snapshot.roles()).take(NAMES_MAX).collect::<Result<_>>()?;
 
         let is_truncated = users.len().max(roles.len()) == NAMES_MAX;
-        Ok(SourceAccess { is_enabled: self.snapshot.auth_enabled(), is_truncated, users, roles })
+        let is_enabled = self.snapshot.auth_enabled();
+        let report = self.snapshot.report().clone();
+        Ok(SourceAccess { is_enabled, is_truncated, users, roles, report })
     }
 
     /// Passes all stored changes to `loader`.

@@ -83,6 +83,10 @@ impl Source {
         Self { dialer, turn: Cell::new(0), session: Mutex::new(None), cluster: Cell::new(None) }
     }
 
+    pub(super) const fn dialer(&self) -> &Dialer {
+        &self.dialer
+    }
+
     /// Returns the current revision, with a linearizable read.
     pub(super) async fn revision(&self) -> Result<Revision, AttemptError> {
         let request = RangeRequest { key: UNBOUNDED, count_only: true, ..RangeRequest::default() };

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use super::protections::Protection;
 use crate::cli::output::{count, print_message};
 use crate::command::etcd::Revision;
 use crate::proto::etcd::etcdserverpb::LeaseTimeToLiveResponse;
@@ -19,6 +20,7 @@ pub(super) struct Summary {
     pub(super) access: Option<AccessCounts>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) omitted: Vec<Omission>,
+    pub(super) protections: Vec<Protection>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize)]

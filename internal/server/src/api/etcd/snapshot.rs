@@ -3,6 +3,13 @@
 //! The file is built in temporary files before the response starts, because its first page describes
 //! the finished tree. A slow client therefore retains neither a view nor history. The checksum is
 //! the last message, so etcd's tools reject the result of an interrupted call.
+//!
+//! `users` reads the access document, which `accounts`, `revocations` and `roles` translate for etcd.
+
+mod accounts;
+mod revocations;
+mod roles;
+mod users;
 
 use std::io::{self, Read as _};
 use std::sync::Arc;
@@ -11,7 +18,8 @@ use std::time::Duration;
 use etcd_snapshot::{
     CHECKSUM_BYTES, KeyValue, Lease, SORT_BUFFER_BYTES, SnapshotFile, SnapshotWriter,
 };
-use futures::{FutureExt as _, StreamExt as _, stream};
+use futures::future::try_join;
+use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _, stream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -21,7 +29,7 @@ use super::convert::{key_bytes, key_value};
 use super::errors::to_status;
 use super::maintenance::VERSION;
 use super::{EtcdService, Reply};
-use crate::access::Permission;
+use crate::access::{Connection, Permission};
 use crate::api::call::Call;
 use crate::api::grpc::STREAM_BUFFER_BYTES;
 use crate::api::grpc::buffers::{ResponseStream, streaming};
@@ -69,10 +77,12 @@ impl EtcdService {
         request: Request<SnapshotRequest>,
     ) -> Reply<ResponseStream<SnapshotResponse>> {
         let mut interruption = self.interruption(&request).boxed();
+        let connection = request.extensions().get::<Arc<Connection>>();
+        let is_guarded = connection.is_some_and(|connection| connection.is_guarded);
         let (_, mut call) = self.call(request)?;
         let snapshot = tokio::select! {
             status = &mut interruption => return Err(status),
-            built = self.build_snapshot(&mut call).boxed() => built?,
+            built = self.build_snapshot(&mut call, is_guarded).boxed() => built?,
         };
 
         // A task sends the file, because a stream is not polled while its client does not read.
@@ -97,7 +107,11 @@ impl EtcdService {
         self.authorize(&call.caller, Permission::Admin)
     }
 
-    async fn build_snapshot(&self, call: &mut Call) -> Result<BuiltSnapshot, Status> {
+    async fn build_snapshot(
+        &self,
+        call: &mut Call,
+        is_guarded: bool,
+    ) -> Result<BuiltSnapshot, Status> {
         let router = self.authorize_snapshot(call)?;
         let permit = Arc::clone(&self.snapshots.0).acquire_owned().await;
         let permit = Arc::new(permit.expect("the semaphore is never closed"));
@@ -111,13 +125,15 @@ impl EtcdService {
         let _cancel = cancellation.drop_guard();
 
         let timeout = self.api.limits().deadline_default;
-        let mut export = EtcdExport::start(router, timeout).boxed().await.map_err(to_status)?;
+        let start = EtcdExport::start(router, timeout).map_err(to_status).boxed();
+        let users = self.export_users(&call.caller, is_guarded).boxed();
+        let (mut export, auth) = try_join(start, users).await?;
         let revision = export.revision();
         while let Some(items) = export.next(self.deadline()).boxed().await.map_err(read_status)? {
             writer = offload(move || add_items(writer, items, revision)).await?;
         }
 
-        let file = offload(move || writer.finish(revision.cast_signed())).await?;
+        let file = offload(move || writer.finish(revision.cast_signed(), auth)).await?;
         logging::info!(revision, bytes = file.remaining_bytes(), "built an etcd snapshot");
         Ok(BuiltSnapshot { file, revision, permit })
     }

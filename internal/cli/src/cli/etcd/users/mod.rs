@@ -42,6 +42,7 @@ pub(super) struct SourceAccess {
     pub(super) is_truncated: bool,
     pub(super) users: Vec<etcd_snapshot::User>,
     pub(super) roles: Vec<etcd_snapshot::Role>,
+    pub(super) report: etcd_snapshot::ExportReport,
 }
 
 /// The users and roles to create.

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use etcd_snapshot::Permission;
+use etcd_snapshot::{Permission, ROOT};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::loader::native_key;
@@ -18,14 +18,6 @@ use crate::access::{
 };
 use crate::proto::admin::GetAccessResponse;
 use crate::types::KEY_BYTES_MAX;
-
-/// etcd's role with all permissions, whatever its list of permissions contains.
-const ROOT: &[u8] = b"root";
-
-/// etcd's kinds of permissions.
-const READ: i32 = 0;
-const WRITE: i32 = 1;
-const READ_WRITE: i32 = 2;
 
 struct Translation<'a> {
     source: &'a SourceAccess,
@@ -46,13 +38,15 @@ pub(super) fn translate(
         source,
         binds_common_names,
         document: document_of(existing),
-        role_names: BTreeMap::from([(ROOT, ADMIN.to_owned())]),
+        role_names: BTreeMap::from([(ROOT.as_bytes(), ADMIN.to_owned())]),
         plan: AccessPlan::default(),
     };
     for role in source.roles.iter().filter(|role| role.name != ROOT) {
         translation.add_role(role);
     }
-    for user in &source.users {
+    for user in
+        source.users.iter().filter(|it| it.name != ROOT || !source.report.has_placeholder_root)
+    {
         if let Err(reason) = translation.add_user(user) {
             translation.omit(format!("user {}", quoted(&user.name)), reason);
         }
@@ -67,14 +61,20 @@ pub(super) fn translate(
             "authentication is disabled in etcd, so the users are disabled; review them, and run `kvstore user set NAME --enable`",
         );
     }
+    if !source.report.warnings.is_empty() {
+        translation.omit(
+            "the access rules of the kvstore cluster that etcd's format cannot hold".to_owned(),
+            "`kvstore etcd inspect` lists them for a snapshot file, and `kvstore backup` keeps all users",
+        );
+    }
     translation.plan
 }
 
 impl<'a> Translation<'a> {
     /// Adds a role, under another name if its own is invalid or has another meaning in the cluster.
     fn add_role(&mut self, source: &'a etcd_snapshot::Role) {
-        let read = self.prefixes(source, READ, "read");
-        let write = self.prefixes(source, WRITE, "write");
+        let read = self.prefixes(source, Permission::READ, "read");
+        let write = self.prefixes(source, Permission::WRITE, "write");
         let original = native_key(&source.name);
         let hash = xxh3_64(format!("{original:?}{read:?}{write:?}").as_bytes());
         let role = Role { read, write, ..Role::default() };
@@ -98,8 +98,8 @@ impl<'a> Translation<'a> {
     /// Returns the prefixes on which `role` has the permission `kind`.
     fn prefixes(&mut self, role: &etcd_snapshot::Role, kind: i32, verb: &str) -> Vec<String> {
         let mut prefixes = Vec::new();
-        for permission in role.permissions.iter().filter(|it| [kind, READ_WRITE].contains(&it.kind))
-        {
+        let kinds = [kind, Permission::READ_WRITE];
+        for permission in role.permissions.iter().filter(|it| kinds.contains(&it.kind)) {
             let Permission { key, range_end, .. } = permission;
             let exact = exact_prefixes(key, range_end);
             let exact: Option<Vec<_>> =
@@ -145,8 +145,7 @@ impl<'a> Translation<'a> {
         let roles: BTreeSet<_> = roles.cloned().chain([MARKER_ROLE.to_owned()]).collect();
         self.set_user(&name, UserChange { roles: Some(roles.clone()), ..UserChange::default() })?;
 
-        let has_password = !source.password.is_empty()
-            && !source.options.as_ref().is_some_and(|options| options.no_password);
+        let has_password = source.has_password();
         let password_hash =
             if has_password { self.password(&name, &source.password) } else { None };
         let certificate = self.certificate(&name, has_password);
