@@ -43,6 +43,8 @@ type Options struct {
 	ProgressInterval time.Duration
 	// Settings are KEY=VALUE pairs that apply only to kvstore.
 	Settings []string
+	// Flags apply only to etcd, and override its other flags.
+	Flags []string
 	// Security is a security directory, with which both systems also serve TLS and verify client certificates.
 	Security string
 }
@@ -87,6 +89,9 @@ func Start(t testing.TB, system System, options Options) []*Node {
 		node.command = append([]string{binary}, arguments(nodes, options)...)
 		if options.Security != "" {
 			node.secure(system, options.Security)
+		}
+		if system == Etcd {
+			node.command = append(node.command, options.Flags...)
 		}
 		node.Start()
 		t.Cleanup(node.finish)

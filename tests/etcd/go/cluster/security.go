@@ -21,11 +21,17 @@ func (n *Node) secure(system System, directory string) {
 		"--trusted-ca-file="+directory+"/ca.crt", "--client-cert-auth", "--bcrypt-cost=4")
 }
 
+// Command prepares kvstore's command line for a secured node. The process ends with the test.
+func (n *Node) Command(directory string, arguments ...string) *exec.Cmd {
+	command := exec.CommandContext(n.t.Context(), n.command[0], arguments...)
+	command.Env = []string{"KVSTORE_SECURITY_DIR=" + directory, "KVSTORE_ENDPOINTS=https://" + n.NativeAddress(), "KVSTORE_TIMEOUT=30s"}
+	return command
+}
+
 // Operate runs kvstore's command line against a secured node, and returns its output.
 func (n *Node) Operate(directory, input string, arguments ...string) string {
 	n.t.Helper()
-	command := exec.Command(n.command[0], arguments...)
-	command.Env = []string{"KVSTORE_SECURITY_DIR=" + directory, fmt.Sprint("KVSTORE_ENDPOINTS=https://127.0.0.1:", n.peerPort)}
+	command := n.Command(directory, arguments...)
 	command.Stdin = strings.NewReader(input)
 
 	output, err := command.CombinedOutput()

@@ -28,21 +28,25 @@ func RunTool(t testing.TB, name string, arguments ...string) []byte {
 }
 
 // SaveSnapshot runs `etcdctl snapshot save`, and returns the file's path.
-func SaveSnapshot(t testing.TB, address string) string {
+func SaveSnapshot(t testing.TB, address string, options ...string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "snapshot.db")
-	RunTool(t, "etcdctl", "--endpoints="+address, "--dial-timeout=20s", "snapshot", "save", path)
+	RunTool(t, "etcdctl", append(options, "--endpoints="+address, "--dial-timeout=20s", "snapshot", "save", path)...)
 	return path
 }
 
 // Restore returns a healthy etcd that was restored from a snapshot.
-func Restore(t testing.TB, snapshot string) *Node {
+func Restore(t testing.TB, snapshot string, options Options) *Node {
 	t.Helper()
 	node := &Node{Name: "default", t: t, directory: t.TempDir(), port: freePort(t), peerPort: freePort(t)}
 	node.Address = fmt.Sprint("127.0.0.1:", node.port)
 	RunTool(t, "etcdutl", "snapshot", "restore", snapshot, "--data-dir="+filepath.Join(node.directory, "data"))
 
-	node.command = append([]string{os.Getenv(string(Etcd))}, node.etcdArguments([]*Node{node}, Options{})...)
+	node.command = append([]string{os.Getenv(string(Etcd))}, node.etcdArguments([]*Node{node}, options)...)
+	if options.Security != "" {
+		node.secure(Etcd, options.Security)
+	}
+	node.command = append(node.command, options.Flags...)
 	node.Start()
 	t.Cleanup(node.finish)
 	node.WaitHealthy()

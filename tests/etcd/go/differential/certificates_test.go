@@ -44,8 +44,12 @@ func certificateTemplate(name string) *x509.Certificate {
 }
 
 func newAuthority() authority {
+	return newAuthorityFrom(certificateTemplate("etcd-ca"))
+}
+
+func newAuthorityFrom(template *x509.Certificate) authority {
 	key := required(rsa.GenerateKey(rand.Reader, 2048))
-	template := certificateTemplate("etcd-ca")
+	template.KeyUsage = x509.KeyUsageCertSign | x509.KeyUsageCRLSign
 	template.IsCA = true
 	template.BasicConstraintsValid = true
 	return authority{key, required(x509.ParseCertificate(authority{key, template}.issue(template, key)))}
@@ -91,16 +95,19 @@ func (a authority) nodeDirectory(t *testing.T) string {
 	return directory
 }
 
-// withCertificate returns a session whose client presents a certificate.
-func (p *securedPair) withCertificate(version uint16, certificate []byte, key crypto.Signer) *session {
+// withCertificate returns a session whose client presents a certificate, unless that is nil.
+func (p *securedPair) withCertificate(version uint16, certificate []byte, key crypto.Signer, options ...grpc.DialOption) *session {
 	config := &tls.Config{RootCAs: x509.NewCertPool(), MaxVersion: version}
 	config.RootCAs.AddCert(p.ca.certificate)
 	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		if certificate == nil {
+			return &tls.Certificate{}, nil
+		}
 		return &tls.Certificate{Certificate: [][]byte{certificate}, PrivateKey: key}, nil
 	}
 
-	transport := grpc.WithTransportCredentials(credentials.NewTLS(config))
-	return &session{t: p.t, connections: [2]connection{p.dial(p.etcd.TLSAddress, transport), p.dial(p.nodes[0].TLSAddress, transport)}}
+	options = append(options, grpc.WithTransportCredentials(credentials.NewTLS(config)))
+	return &session{t: p.t, connections: [2]connection{p.dial(p.etcd.TLSAddress, options...), p.dial(p.nodes[0].TLSAddress, options...)}}
 }
 
 func TestSecurityCertificates(t *testing.T) {

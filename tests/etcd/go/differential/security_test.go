@@ -43,15 +43,26 @@ func (a authToken) GetRequestMetadata(context.Context, ...string) (map[string]st
 func (authToken) RequireTransportSecurity() bool { return false }
 
 func newSecuredPair(t *testing.T, size int) *securedPair {
+	p := newSecurityFiles(t)
+	p.start(cluster.Options{Size: size})
+	return p
+}
+
+// newSecurityFiles returns a pair whose servers are not started yet.
+func newSecurityFiles(t *testing.T) *securedPair {
 	if cluster.Subject() != cluster.Kvstore {
 		t.Skip("the users are set up with kvstore's command line")
 	}
 
 	p := &securedPair{t: t, ca: newAuthority()}
 	p.directory = p.ca.nodeDirectory(t)
-	p.etcd = cluster.Start(t, cluster.Etcd, cluster.Options{Security: p.directory})[0]
-	p.nodes = cluster.Start(t, cluster.Kvstore, cluster.Options{Security: p.directory, Size: size})
 	return p
+}
+
+func (p *securedPair) start(options cluster.Options) {
+	options.Security = p.directory
+	p.etcd = cluster.Start(p.t, cluster.Etcd, cluster.Options{Security: p.directory, Flags: options.Flags})[0]
+	p.nodes = cluster.Start(p.t, cluster.Kvstore, options)
 }
 
 func (p *securedPair) dial(address string, options ...grpc.DialOption) connection {
@@ -134,12 +145,16 @@ func (p *securedPair) expectCode(what string, err error, code codes.Code) {
 
 func (p *securedPair) awaitLog(texts ...string) {
 	p.t.Helper()
-	deadline := time.Now().Add(requestTimeout)
 	for _, text := range texts {
-		for ; !p.nodes[0].HasLogged(text); time.Sleep(20 * time.Millisecond) {
-			if time.Now().After(deadline) {
-				p.t.Fatalf("the log lacks %q", text)
-			}
+		eventually(p.t, "the log has "+text, func() bool { return p.nodes[0].HasLogged(text) })
+	}
+}
+
+func eventually(t *testing.T, what string, holds func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(time.Minute); !holds(); time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("timed out waiting until %s", what)
 		}
 	}
 }

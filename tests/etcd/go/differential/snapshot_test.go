@@ -28,7 +28,7 @@ func dialNode(t *testing.T, node *cluster.Node) connection {
 // restoredSession compares a node with an etcd that was restored from the node's snapshot.
 func restoredSession(t *testing.T, node *cluster.Node) *session {
 	snapshot := cluster.SaveSnapshot(t, node.Address)
-	s := &session{t: t, connections: [2]connection{dialNode(t, cluster.Restore(t, snapshot)), dialNode(t, node)}}
+	s := &session{t: t, connections: [2]connection{dialNode(t, cluster.Restore(t, snapshot, cluster.Options{})), dialNode(t, node)}}
 
 	count := s.get(&pb.RangeRequest{Key: everything, RangeEnd: everything, CountOnly: true}).Count
 	requireSnapshotStatus(t, snapshot, s.revision(), count)
