@@ -11,7 +11,8 @@ import type { Channel } from "./calls.js";
 import { Connection } from "./connection.js";
 import { login, mayGo, type Token } from "./login.js";
 import { ConnectionPool } from "./pool.js";
-import type { Certificates } from "./security.js";
+import { RenewingConnection } from "./renewal.js";
+import { CERTIFICATES_KEPT_MS, type Certificates, type Security } from "./security.js";
 
 const KEEP_ALIVE_MS = 20_000;
 
@@ -27,14 +28,16 @@ const SERVING = Buffer.of(0x08, 0x01);
 /** The client's credentials. Both are read each time they are needed, because they may change. */
 export interface Access {
   readonly token: Token | undefined;
-  certificates(): Certificates;
+  readonly security: Security | undefined;
 }
 
-const OPEN: Access = { token: undefined, certificates: () => ({}) };
+const OPEN: Access = { token: undefined, security: undefined };
 
 /** gRPC over HTTP/2. Connections open at first use, and do not keep the process running while they are idle. */
 export function grpc(endpoint: string, access = OPEN): Channel {
-  const pool = new ConnectionPool(() => new Connection(endpoint, (url) => createConnection(url, access)));
+  const { security } = access;
+  const open = (): Connection => new Connection(endpoint, (url) => createConnection(url, security));
+  const pool = new ConnectionPool(security ? () => new RenewingConnection(open, () => security.certificates(CERTIFICATES_KEPT_MS)) : open);
   const interceptors = login(endpoint, access.token);
   return {
     transport: createGrpcTransport({ baseUrl: endpoint, sessionManager: pool, interceptors }),
@@ -67,11 +70,21 @@ export function grpcWeb(endpoint: string, access = OPEN): Channel {
   // A resumed TLS session would keep using an old certificate.
   const options = { keepAlive: true, keepAliveMsecs: KEEP_ALIVE_MS, ...(secure && { maxCachedSessions: 0 }) };
   const agent = new (secure ? https : http).Agent(options);
+  const security = secure ? access.security : undefined;
+  const presented = new WeakMap<object, Certificates | undefined>();
+
   const connect = agent.createConnection;
   agent.createConnection = (given, ...more) => {
-    const complete = secure ? { ...given, ...access.certificates() } : given;
-    return bounded(connect.call(agent, complete, ...more) as net.Socket, CONNECT_TIMEOUT_MS, new URL(endpoint).host);
+    const certificates = security?.certificates();
+    const socket = connect.call(agent, { ...given, ...certificates }, ...more) as net.Socket;
+    presented.set(socket, certificates);
+    return bounded(socket, CONNECT_TIMEOUT_MS, new URL(endpoint).host, security);
   };
+
+  // A connection with outdated certificates closes after its response.
+  const keepAlive = agent.keepSocketAlive;
+  agent.keepSocketAlive = (socket) => presented.get(socket) === security?.certificates(CERTIFICATES_KEPT_MS) && keepAlive.call(agent, socket);
+
   const interceptors = login(endpoint, access.token);
   return {
     transport: createGrpcWebTransport({ baseUrl: endpoint, httpVersion: "1.1", nodeOptions: { agent }, interceptors }),
@@ -79,14 +92,14 @@ export function grpcWeb(endpoint: string, access = OPEN): Channel {
   };
 }
 
-function createConnection({ protocol, host: node, hostname, port }: URL, access: Access): net.Socket {
+function createConnection({ protocol, host: node, hostname, port }: URL, security: Security | undefined): net.Socket {
   const host = hostname.replace(/^\[|\]$/g, "");
   if (protocol === "http:") {
     return bounded(net.connect(Number(port || 80), host));
   }
   const servername = net.isIP(host) === 0 ? { servername: host } : {};
   const options = { host, port: Number(port || 443), ALPNProtocols: ["h2"], ...servername };
-  return bounded(tls.connect({ ...options, ...access.certificates() }), CONNECT_TIMEOUT_MS, node);
+  return bounded(tls.connect({ ...options, ...security?.certificates() }), CONNECT_TIMEOUT_MS, node, security);
 }
 
 const FOREIGN = "the node's certificate was not issued by a trusted CA: use the ca.crt of this cluster";
@@ -111,7 +124,7 @@ const CERTIFICATE_REFUSED = /^ERR_SSL_.*_ALERT_.*(CERTIFICATE|UNKNOWN_CA)/;
  * Destroys a socket that does not connect in time. Marks every error before the connection is established as a connect
  * failure, for `errors.ts`. `node` identifies the peer in messages.
  */
-export function bounded(socket: net.Socket, timeoutMs = CONNECT_TIMEOUT_MS, node = ""): net.Socket {
+export function bounded(socket: net.Socket, timeoutMs = CONNECT_TIMEOUT_MS, node = "", security?: Security): net.Socket {
   const late = (): void => {
     socket.destroy(Object.assign(new Error(`no connection within ${timeoutMs} ms`), { code: "ETIMEDOUT" }));
   };
@@ -120,11 +133,12 @@ export function bounded(socket: net.Socket, timeoutMs = CONNECT_TIMEOUT_MS, node
   const failed = (error: NodeJS.ErrnoException): void => {
     const code = error.code ?? "";
     const isRefused = CERTIFICATE_REFUSED.test(code);
-    if (isConnected && !isRefused) {
-      return;
+    const isUnsent = !isConnected || isRefused;
+    if (isUnsent) {
+      error.syscall ??= "connect";
     }
-    error.syscall ??= "connect";
-    const advice = isRefused ? "the node requires a certificate of this cluster in tls.crt" : ADVICE[code];
+
+    const advice = ADVICE[code] ?? security?.expiry() ?? (isRefused ? "the node requires a certificate of this cluster in tls.crt" : undefined);
     if (advice !== undefined) {
       error.message = `${node}: ${error.message.trim()}; ${advice}`;
     }

@@ -22,7 +22,7 @@ export class Client extends BaseClient {
     const security = securityOf(options);
     const endpoints = process.env["KVSTORE_ENDPOINTS"] || (security === undefined ? ENDPOINT : SECURED_ENDPOINT);
     const token = tokenOf(options.token) ?? (security && (() => security.token()));
-    const access = { token, certificates: () => security?.certificates() ?? {} };
+    const access = { token, security };
     if (options.transport === "grpc-web") {
       super(options, endpoints, (url) => grpcWeb(url, access), undefined, undefined, token); // The ring names gRPC ports.
     } else {

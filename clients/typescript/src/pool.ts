@@ -8,7 +8,9 @@ import type { ClientHttp2Stream, Http2Session } from "node:http2";
 
 import { Code, ConnectError } from "@connectrpc/connect";
 
-import type { Connection } from "./connection.js";
+import type { Connection as SingleConnection } from "./connection.js";
+
+type Connection = Pick<SingleConnection, "authority" | "request" | "abort">;
 
 /** The lowest stream limit that RFC 9113 recommends, and the default of many proxies. */
 const STREAMS_PER_CONNECTION = 100;

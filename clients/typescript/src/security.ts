@@ -5,12 +5,14 @@
 // | `ca.crt` | the CAs that verify nodes; defaults to Node's CAs |
 // | `token` | the client's access token |
 // | `tls.crt`, `tls.key` | the client certificate, presented if there is no token |
+// | `present-certificate` | if it exists, the certificate also accompanies a token |
 //
 // `kvstore cert create` creates such directories. Error messages never include the contents of a key or token.
 
 import { createPrivateKey, type KeyObject, X509Certificate } from "node:crypto";
 import { readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
+import { isDeepStrictEqual } from "node:util";
 
 import { invalid, type KvError } from "./errors.js";
 
@@ -20,6 +22,8 @@ export const IGNORE_ENVIRONMENT = Symbol("ignoreEnvironment");
 const FILE_BYTES_MAX = 1 << 20;
 /** How long a token is cached before its file is read again. */
 const TOKEN_KEPT_MS = 1_000;
+/** How often requests check for a renewed certificate. */
+export const CERTIFICATES_KEPT_MS = 500;
 
 /** The part of the options of `tls.connect` that comes from a directory. */
 export interface Certificates {
@@ -29,14 +33,15 @@ export interface Certificates {
 }
 
 /**
- * The certificates are reloaded for each connection, and the token about once a second. If a new file is invalid, the
- * last valid one stays in use, because the files may be in the middle of being replaced.
+ * The certificates are reloaded for each connection and twice a second, and the token once a second. If a new file is
+ * invalid, the last valid one stays in use, because the files may be in the middle of being replaced.
  */
 export class Security {
   readonly #directory: string;
   #token: string | undefined;
   #readAt = performance.now();
   #certificates: Certificates;
+  #certificatesReadAt = performance.now();
 
   constructor(
     directory: string,
@@ -58,22 +63,60 @@ export class Security {
     return this.#token;
   }
 
-  certificates(): Certificates {
-    this.#certificates = orLast(() => this.#readCertificates(), this.#certificates);
+  /** Returns the same object until the files change. Reads them unless the last read is more recent than `keptMs`. */
+  certificates(keptMs = 0): Certificates {
+    if (performance.now() - this.#certificatesReadAt >= keptMs) {
+      this.#certificatesReadAt = performance.now();
+      const next = orLast(() => this.#readCertificates(), this.#certificates);
+      if (!isDeepStrictEqual(next, this.#certificates) && this.#mayAdopt(next)) {
+        this.#certificates = next;
+      }
+    }
     return this.#certificates;
   }
 
-  /** A client with a token presents no certificate. */
+  /** Returns a message that names the certificate's file if the certificate in use has expired. */
+  expiry(): string | undefined {
+    const { cert } = this.#certificates;
+    const end = cert && new Date(new X509Certificate(cert).validTo);
+    if (end === undefined || end.getTime() >= Date.now()) {
+      return undefined;
+    }
+    const remedy = "replace it and tls.key with a valid pair, for example from kvstore cert create --renew";
+    return `${join(this.#directory, "tls.crt")} expired at ${end.toISOString()}; ${remedy}`;
+  }
+
+  /**
+   * Files can be missing while they are replaced, which must not select Node's CAs or the anonymous user. A valid
+   * certificate also stays until its successor is valid.
+   */
+  #mayAdopt({ ca, cert }: Certificates): boolean {
+    if (ca === undefined && this.#certificates.ca !== undefined) {
+      return false;
+    }
+    if (this.#certificates.cert === undefined) {
+      return true;
+    }
+    if (cert === undefined) {
+      return this.#token !== undefined;
+    }
+    return Date.parse(new X509Certificate(cert).validFrom) <= Date.now() || this.expiry() !== undefined;
+  }
+
   #readCertificates(): Certificates {
     const ca = this.#read("ca.crt");
     if (ca !== undefined) {
       this.#certificate("ca.crt", ca);
     }
     const authorities = ca === undefined ? {} : { ca };
-    if (this.#token !== undefined) {
+    const isRequired = this.#read("present-certificate") !== undefined;
+    if (this.#token !== undefined && !isRequired) {
       return authorities;
     }
     const [cert, key] = [this.#read("tls.crt"), this.#read("tls.key")];
+    if (cert === undefined && isRequired) {
+      throw this.#unfit("tls.crt", "is missing, but present-certificate exists");
+    }
     if (cert === undefined && key === undefined) {
       return authorities;
     }

@@ -73,6 +73,39 @@ for (const transport of ["grpc", "grpc-web"] as const) {
   });
 }
 
+test("only a complete pair replaces the certificate", (t) => {
+  const path = directory(t, { "tls.crt": VALID, "tls.key": VALID });
+  const security = new Security(path);
+  const first = security.certificates();
+  assert.equal(security.certificates(), first);
+
+  rmSync(join(path, "tls.crt"));
+  rmSync(join(path, "tls.key"));
+  for (const files of [{}, { "tls.crt": `${VALID}\n` }, { "tls.key": ENDED }]) {
+    fill(path, files);
+    assert.equal(security.certificates(), first);
+  }
+  fill(path, { "tls.key": VALID });
+  assert.notEqual(security.certificates(), first);
+});
+
+for (const transport of ["grpc", "grpc-web"] as const) {
+  test(`changed certificates replace an open connection over ${transport}`, async (t) => {
+    const [server] = await node(true, transport, true);
+    await using _ = server;
+    const security = directory(t, { "ca.crt": VALID, "tls.crt": VALID, "tls.key": VALID, token: TOKEN, "present-certificate": "" });
+    using client = new Client({ endpoints: server.url, security, transport, routing: false });
+    await client.get("a");
+
+    fill(security, { "ca.crt": ENDED });
+    await assert.rejects(async () => {
+      for (const deadline = Date.now() + 30_000; Date.now() < deadline; ) {
+        await client.get("a");
+      }
+    }, /use the ca\.crt of this cluster/);
+  });
+}
+
 test("token goes to the leader, over TLS as to the endpoint", async (t) => {
   const [leader, seen] = await node(true);
   await using _ = leader;
