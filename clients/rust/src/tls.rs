@@ -6,6 +6,7 @@
 //! | `token` | A bearer token |
 //! | `cluster-secret` | Authenticates as the operator if there is no token |
 //! | `tls.crt`, `tls.key` | The user's certificate and key, used if there is no other credential |
+//! | `present-certificate` | If it exists, the certificate also accompanies another credential |
 //!
 //! Error messages never include any part of a key, secret or token.
 
@@ -17,6 +18,7 @@ pub mod dial;
 #[doc(hidden)]
 pub mod files;
 mod source;
+mod validity;
 
 use std::sync::{Arc, LazyLock};
 

@@ -51,7 +51,7 @@ impl OpenSession {
         if self.window == 0 {
             return Err(Error::invalid("INVALID_LIMIT", "the window must be at least 1"));
         }
-        Ok(Session(raw::Session::open(self.client.raw, self.window.into()).await?))
+        Ok(Session(raw::Session::open(self.client.raw, self.window).await?))
     }
 }
 

@@ -20,7 +20,7 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::either::Either;
 use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
@@ -40,6 +40,9 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval and the timeout of pings. Idle connections are not pinged, so they put no load on a
 /// node.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
+
+/// How often a new connection is checked for the server's settings, which hyper does not signal.
+pub(super) const SETTINGS_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 const AGENT: &str = concat!("kvstore-rust/", env!("CARGO_PKG_VERSION"));
 
@@ -78,6 +81,24 @@ pub(super) struct Connection {
 impl Dialer<'_> {
     /// Opens a connection, which allows `initial_streams` until the server's settings arrive.
     pub(super) async fn connect(&self, initial_streams: usize) -> Result<Arc<Connection>, Failure> {
+        let security = self.security.as_deref().filter(|_| self.endpoint.is_secure());
+        let Some(expired) = security.and_then(CallerSecurity::expiry_error) else {
+            return self.open(initial_streams).await;
+        };
+
+        // The node decides, because the local clock may be wrong. With TLS 1.3, its rejection
+        // arrives after the handshake, so only its settings show that it accepted the certificate.
+        let connection = self.open(0).await.map_err(|failure| Failure {
+            message: format!("{}; {expired}", failure.message),
+            ..failure
+        })?;
+        match timeout(CONNECT_TIMEOUT, connection.receives_settings()).await {
+            Ok(true) => Ok(connection),
+            _ => Err(Failure::refused_tls(self.endpoint, std::io::Error::other(expired))),
+        }
+    }
+
+    async fn open(&self, initial_streams: usize) -> Result<Arc<Connection>, Failure> {
         let endpoint = self.endpoint;
         let origin =
             endpoint.url().parse::<Uri>().map_err(|error| Failure::unconnected(endpoint, error))?;
@@ -131,6 +152,15 @@ impl Dialer<'_> {
 impl Connection {
     pub(super) fn is_closed(&self) -> bool {
         self.sender.is_closed()
+    }
+
+    /// Waits for the server's settings on a connection that was opened with a stream limit of 0.
+    /// Returns false if the connection closes first.
+    async fn receives_settings(&self) -> bool {
+        while self.stream_limit() == Some(0) && !self.is_closed() {
+            sleep(SETTINGS_POLL_INTERVAL).await;
+        }
+        self.stream_limit().is_some_and(|limit| limit > 0)
     }
 
     /// Excludes the connection from new calls. Calls in flight continue.

@@ -167,8 +167,18 @@ impl Client {
     /// a certificate signed by one of its CAs. The result shares nothing with earlier clones.
     #[must_use]
     pub fn secured(self, security: &CallerSecurity) -> Self {
+        self.with_security(SecuritySource::Fixed(Some(Arc::new(security.clone()))))
+    }
+
+    /// Like [`Self::secured`], but also reloads the directory from which `security` was read, so
+    /// that a renewed certificate or token takes effect within a second.
+    #[must_use]
+    pub fn secured_with_reload(self, security: &CallerSecurity) -> Self {
+        self.with_security(SecuritySource::reloading(Arc::new(security.clone())))
+    }
+
+    fn with_security(self, security: SecuritySource) -> Self {
         let endpoints = self.shared.peers.iter().map(|peer| peer.endpoint.clone()).collect();
-        let security = SecuritySource::Fixed(Some(Arc::new(security.clone())));
         Self { shared: Shared::new(endpoints, security, self.shared.router.is_some()), ..self }
     }
 

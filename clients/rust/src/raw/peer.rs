@@ -16,7 +16,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Failure;
-use super::channel::{Connection, Dialer};
+use super::channel::{Connection, Dialer, SETTINGS_POLL_INTERVAL};
 use crate::Endpoint;
 
 /// The lowest stream limit that RFC 9113 recommends, and the default of many proxies.
@@ -24,9 +24,6 @@ const STREAMS_PER_CONNECTION: usize = 100;
 
 /// How long a connection for streams stays open without a stream.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How often a new connection is checked for the server's settings, which hyper does not signal.
-const SETTINGS_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A node and the connections to it.
 pub(super) struct Peer {

@@ -12,14 +12,17 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hmac::{Hmac, Mac as _};
+use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, RootCertStore};
 use sha2::Sha256;
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 use tokio_util::either::Either;
 
 use super::dial::{Stream, connect_secured, key_of};
 use super::files::{CA, CERTIFICATE, CommonFiles, SecurityDirError, TOKEN};
 use super::provider;
+use super::validity::Validity;
 use crate::endpoint::{Endpoint, connect};
 
 /// The ALPN protocol id of the public API.
@@ -67,9 +70,25 @@ pub fn operator_proof(secret: &str, channel: &[u8; 32]) -> String {
 #[derive(Debug, Clone)]
 pub struct CallerSecurity {
     client: Arc<ClientConfig>,
-    /// The text of `ca.crt`, if there is one.
-    authorities: Option<Arc<[u8]>>,
+    /// `None` without a security directory.
+    pub(super) loaded: Option<Arc<LoadedFiles>>,
     credential: Option<Credential>,
+}
+
+/// The files from which a configuration was created.
+pub(super) struct LoadedFiles {
+    pub(super) files: CommonFiles,
+    pub(super) read_at: Instant,
+    /// The certificate that the client presents, if any.
+    certificate: Option<CertificateDer<'static>>,
+}
+
+impl fmt::Debug for LoadedFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LoadedFiles")
+            .field("directory", &self.files.directory)
+            .finish_non_exhaustive()
+    }
 }
 
 impl CallerSecurity {
@@ -94,18 +113,61 @@ impl CallerSecurity {
         } else {
             Some(Credential::Token(token.to_owned()))
         };
-        let builder = builder(roots);
-        let client = match files.key_pair()? {
-            // Present the client certificate only if there is no other credential, because a node
-            // rejects a client with an invalid certificate even if its other credential is valid.
-            Some(identity) if credential.is_none() => {
-                builder.with_client_auth_cert(identity.chain, identity.key)
-            }
-            _ => Ok(builder.with_no_client_auth()),
+
+        // The certificate accompanies another credential only on request, because a node
+        // rejects a client with an invalid certificate even if its other credential is valid.
+        let identity =
+            files.key_pair()?.filter(|_| credential.is_none() || files.presents_certificate);
+        if files.presents_certificate && identity.is_none() {
+            return Err(files.file_error(CERTIFICATE, "is missing beside present-certificate"));
+        }
+        let certificate = identity.as_ref().map(|identity| identity.chain[0].clone());
+
+        // Each configuration has its own TLS session cache, so a renewed certificate never resumes
+        // a session of its predecessor.
+        let client = match identity {
+            Some(identity) => builder(roots).with_client_auth_cert(identity.chain, identity.key),
+            None => Ok(builder(roots).with_no_client_auth()),
         };
         let client = client.map_err(|error| files.file_error(CERTIFICATE, error))?;
-        let authorities = files.ca.as_deref().map(Arc::from);
-        Ok(Self { client: with_alpn(client), authorities, credential })
+
+        let loaded = LoadedFiles { files: files.clone(), read_at: Instant::now(), certificate };
+        Ok(Self { client: with_alpn(client), loaded: Some(Arc::new(loaded)), credential })
+    }
+
+    /// Returns the certificate that the client presents, if any.
+    pub(crate) fn certificate(&self) -> Option<&CertificateDer<'static>> {
+        self.loaded.as_ref()?.certificate.as_ref()
+    }
+
+    /// Returns an error that names the certificate's file if the certificate has expired.
+    pub(crate) fn expiry_error(&self) -> Option<SecurityDirError> {
+        let Validity::Expired { seconds_ago } = Validity::of(self.certificate()?) else {
+            return None;
+        };
+        let why = format!(
+            "expired {seconds_ago} s ago; replace it and tls.key with a valid pair, for example from `kvstore cert create --renew`"
+        );
+        Some(self.loaded.as_ref()?.files.file_error(CERTIFICATE, why))
+    }
+
+    /// True if a reload may replace `previous` with this configuration. A file that is being
+    /// replaced can be briefly empty or missing, and the client must not fall back to another
+    /// identity or to the system CAs then. A valid certificate also stays until its successor is valid.
+    pub(super) fn may_replace(&self, previous: &Self) -> bool {
+        let is_valid = |certificate| Validity::of(certificate) == Validity::Valid;
+        let keeps_certificate = match (previous.certificate(), self.certificate()) {
+            (Some(old), Some(new)) => is_valid(new) || !is_valid(old),
+            (Some(_), None) => self.credential.is_some(),
+            (None, _) => true,
+        };
+        let loses_credential = matches!(
+            (&previous.credential, &self.credential),
+            (Some(Credential::Token(_)), Some(Credential::Operator(_))) | (Some(_), None)
+        );
+        let loses_authorities = previous.authorities().is_some() && self.authorities().is_none();
+
+        keeps_certificate && !loses_credential && !loses_authorities
     }
 
     /// Creates the configuration for a client without a security directory. The client trusts the
@@ -116,7 +178,7 @@ impl CallerSecurity {
     /// Fails if the system has no CA certificates.
     pub fn of_system() -> Result<Self, String> {
         let client = builder(system_authorities()?).with_no_client_auth();
-        Ok(Self { client: with_alpn(client), authorities: None, credential: None })
+        Ok(Self { client: with_alpn(client), loaded: None, credential: None })
     }
 
     /// Creates the configuration for a client that has at most a token. Loads the system CAs only
@@ -124,7 +186,7 @@ impl CallerSecurity {
     pub(crate) fn of_token(token: Option<String>, uses_tls: bool) -> Result<Self, String> {
         let roots = if uses_tls { system_authorities()? } else { Arc::new(RootCertStore::empty()) };
         let client = with_alpn(builder(roots).with_no_client_auth());
-        Ok(Self { client, authorities: None, credential: token.map(Credential::Token) })
+        Ok(Self { client, loaded: None, credential: token.map(Credential::Token) })
     }
 
     /// True if the client has a token that it must not send to `endpoint`.
@@ -135,7 +197,7 @@ impl CallerSecurity {
 
     /// The contents of `ca.crt`, or `None` if the system CAs are used.
     pub fn authorities(&self) -> Option<&[u8]> {
-        self.authorities.as_deref()
+        self.loaded.as_ref()?.files.ca.as_deref()
     }
 
     /// The configuration of outgoing connections.

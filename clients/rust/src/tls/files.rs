@@ -27,6 +27,9 @@ pub const SECRET: &str = "cluster-secret";
 /// Name of the file with a bearer token.
 pub const TOKEN: &str = "token";
 
+/// Name of the file whose existence makes a client present its certificate beside a token.
+const PRESENT_CERTIFICATE: &str = "present-certificate";
+
 /// Maximum file size. A bundle of all public CAs is about a quarter of this.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -51,6 +54,7 @@ pub struct CommonFiles {
     key: Option<Vec<u8>>,
     secret: Option<Vec<u8>>,
     pub(super) token: Option<Vec<u8>>,
+    pub(super) presents_certificate: bool,
 }
 
 /// A certificate chain and its matching private key.
@@ -75,6 +79,7 @@ impl CommonFiles {
             key: read_file(directory, KEY)?,
             secret: read_file(directory, SECRET)?,
             token: read_file(directory, TOKEN)?,
+            presents_certificate: read_file(directory, PRESENT_CERTIFICATE)?.is_some(),
         })
     }
 

@@ -42,6 +42,18 @@ impl SecuritySource {
         Ok((Self::Directory(Arc::new(Mutex::new(directory))), security))
     }
 
+    /// Starts with `security`, and reloads the directory from which it was read, if any.
+    pub(crate) fn reloading(security: Arc<CallerSecurity>) -> Self {
+        let Some(loaded) = security.loaded.clone() else { return Self::Fixed(Some(security)) };
+        let directory = Directory {
+            files: loaded.files.clone(),
+            token: None,
+            security,
+            read_at: loaded.read_at,
+        };
+        Self::Directory(Arc::new(Mutex::new(directory)))
+    }
+
     /// Returns the current configuration, which is the same `Arc` until the files change.
     pub(crate) async fn current(&self) -> Option<Arc<CallerSecurity>> {
         let mut directory = match self {
@@ -66,16 +78,9 @@ impl Directory {
     /// Adopts the current files if they are valid.
     fn reload(&mut self) {
         let Ok(files) = read(&self.files.directory, self.token.as_deref()) else { return };
-        // A file that is being replaced can be briefly empty or missing. The client must not fall
-        // back to another identity or to the system CAs then.
-        let has_token = |files: &CommonFiles| {
-            files.token.as_ref().is_some_and(|token| !token.trim_ascii().is_empty())
-        };
-        let is_incomplete = (has_token(&self.files) && !has_token(&files))
-            || (self.files.ca.is_some() && files.ca.is_none());
         if files != self.files
-            && !is_incomplete
             && let Ok(security) = CallerSecurity::parse(&files)
+            && security.may_replace(&self.security)
         {
             (self.files, self.security) = (files, Arc::new(security));
         }

@@ -2,6 +2,7 @@
 
 mod cache;
 mod calls;
+mod certificates;
 mod frozen;
 mod locks;
 mod mistakes;

@@ -137,7 +137,7 @@ impl Connection {
                 .with_elastic_timeouts(),
         };
         match &self.security {
-            Some(security) => client.secured(security),
+            Some(security) => client.secured_with_reload(security),
             None => client,
         }
     }
