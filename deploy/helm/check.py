@@ -34,6 +34,8 @@ INVALID_VALUES = {
     "persistence.size=10GB": "size",
     "tls.enabled=true": "exactly one of",
     "tls.existingSecret=a": "TLS is off",
+    "tls.crlSecret=a": "TLS is off",
+    "tls.clientCertificates=required": "needs tls.enabled",
     "tls.certManager.extraDnsNames[0]=a": "needs tls.certManager.issuerRef",
     "encryption.existingSecret=a": "or neither",
     "encryption.keys={a}": "or neither",
@@ -250,10 +252,21 @@ def operator_objects_match_the_plain_configuration(plane: ControlPlane) -> None:
     assert endpoint["relabelings"][0]["replacement"] == job["job_name"]
 
 
+def certificate_values_reach_the_nodes_and_prometheus(plane: ControlPlane) -> None:
+    """Prometheus would lose its access without a certificate of its own."""
+    rendered = render(plane, f"{TLS},tls.crlSecret=lists,tls.clientCertificates=required,monitoring.prometheus=operator")
+    [endpoint] = specs(rendered)["PodMonitor/kvstore"]["podMetricsEndpoints"]
+
+    assert '{ name: "lists", items: [{ key: ca.crl, path: ca.crl }] }' in rendered
+    assert "KVSTORE_SECURITY_CLIENTCERTIFICATES" in rendered
+    assert endpoint["tlsConfig"]["keySecret"] == {"name": "kvstore-metrics-tls", "key": "tls.key"}
+
+
 def main() -> None:
     cases: list[tuple[Callable[..., None], tuple[str, ...]]] = [
         (defaults_match_the_manifests, ()),
         (invalid_values_are_rejected, ()),
+        (certificate_values_reach_the_nodes_and_prometheus, ()),
         (schedule_job_follows_node_affinity, ()),
         (schedule_job_sets_continuous_backup, ()),
         (examples_pass_validation, ()),

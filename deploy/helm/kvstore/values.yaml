@@ -39,6 +39,10 @@ tls:
   required: true
   # A Secret with the keys tls.crt, tls.key and ca.crt.
   existingSecret: ""
+  # A Secret with certificate revocation lists in the key ca.crl.
+  crlSecret: ""
+  # Set to `required` to reject a token or password that comes without a client certificate.
+  clientCertificates: optional
   certManager:
     # For example { kind: Issuer, name: kvstore-ca }.
     issuerRef: {}

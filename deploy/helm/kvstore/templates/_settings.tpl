@@ -89,6 +89,9 @@ kvstore:
 {{- if .Values.tls.enabled }}
 - { name: KVSTORE_SECURITY_DIR, value: /run/kvstore-security }
 - { name: KVSTORE_SECURITY_REQUIRED, value: {{ quote .Values.tls.required }} }
+{{- if eq (toString .Values.tls.clientCertificates) "required" }}
+- { name: KVSTORE_SECURITY_CLIENTCERTIFICATES, value: required }
+{{- end }}
 {{- end }}
 {{- if or $backup.url $backup.existingClaim }}
 - { name: KVSTORE_BACKUP_URL, value: {{ $backup.url | default (print "/mnt/backups/" $name) | quote }} }

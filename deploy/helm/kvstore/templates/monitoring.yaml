@@ -31,7 +31,7 @@ data:
         metrics_path: /actuator/prometheus
         {{- if .Values.tls.enabled }}
         scheme: https
-        tls_config: { ca_file: ca.crt, server_name: {{ $serverName }} }
+        tls_config: { ca_file: ca.crt, server_name: {{ $serverName }}{{ if eq (toString .Values.tls.clientCertificates) "required" }}, cert_file: tls.crt, key_file: tls.key{{ end }} }
         authorization: { credentials_file: token }
         {{- end }}
         kubernetes_sd_configs:
@@ -62,6 +62,10 @@ spec:
       tlsConfig:
         serverName: {{ $serverName }}
         ca: { secret: { name: {{ include "kvstore.tlsSecret" . }}, key: ca.crt } }
+        {{- if eq (toString .Values.tls.clientCertificates) "required" }}
+        cert: { secret: { name: {{ $name }}-metrics-tls, key: tls.crt } }
+        keySecret: { name: {{ $name }}-metrics-tls, key: tls.key }
+        {{- end }}
       authorization:
         credentials: { name: {{ $name }}-metrics, key: token }
       {{- end }}

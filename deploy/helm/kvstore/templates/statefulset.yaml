@@ -111,6 +111,9 @@ spec:
             sources:
               - secret: { name: {{ include "kvstore.tlsSecret" . }} }
               - secret: { name: {{ include "kvstore.clusterSecret" . }}, items: [{ key: secret, path: cluster-secret }] }
+              {{- with .Values.tls.crlSecret }}
+              - secret: { name: {{ quote . }}, items: [{ key: ca.crl, path: ca.crl }] }
+              {{- end }}
         {{- end }}
         {{- with $backup.existingClaim }}
         - name: backups

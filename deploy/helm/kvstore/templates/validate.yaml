@@ -8,8 +8,11 @@
   {{- if and .enabled (eq (empty .existingSecret) (empty .certManager.issuerRef)) }}
     {{- fail "tls.enabled needs exactly one of tls.existingSecret and tls.certManager.issuerRef" }}
   {{- end }}
-  {{- if and (not .enabled) (or .existingSecret .certManager.issuerRef (not .required)) }}
+  {{- if and (not .enabled) (or .existingSecret .crlSecret .certManager.issuerRef (not .required)) }}
     {{- fail "tls values are set, but TLS is off; set tls.enabled=true or remove them" }}
+  {{- end }}
+  {{- if and (eq (toString .clientCertificates) "required") (not (and .enabled .required)) }}
+    {{- fail "tls.clientCertificates=required needs tls.enabled and tls.required" }}
   {{- end }}
   {{- if and .certManager.extraDnsNames (not .certManager.issuerRef) }}
     {{- fail "tls.certManager.extraDnsNames needs tls.certManager.issuerRef" }}
@@ -101,7 +104,7 @@
   "kvstorecluster(members|join)|kvstorestoragedatadir" "remove it"
   "kvstoreetcd(enabled|port)" "use etcd.enabled, which opens port 2379"
   "kvstoreclustersecret(file)?" "use clusterSecret"
-  "kvstoresecurity(dir|required)" "use the tls values"
+  "kvstoresecurity(dir|required|clientcertificates)" "use the tls values"
   "kvstoresecuritypeercertificates" "remove it, because all pods share one certificate"
   "kvstorestorageencryptionkeyfiles.*" "use the encryption values"
   "kvstorebackup(url|keyfile)" "use the backup values"
