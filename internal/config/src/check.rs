@@ -148,6 +148,23 @@ const RULES: &[Rule] = &[
         "is true, but kvstore.security.dir, which holds the certificates, is not set",
     ),
     (
+        &[
+            "kvstore.security.client-certificates",
+            "kvstore.security.dir",
+            "kvstore.security.required",
+        ],
+        |s| {
+            s.client_certificates == crate::ClientCertificates::Required
+                && !s.base.security.keeps_out()
+        },
+        "is required, which needs kvstore.security.dir and kvstore.security.required: true",
+    ),
+    (
+        &["kvstore.security.unfit-issuers", "kvstore.security.dir"],
+        |s| s.unfit_issuers != crate::UnfitIssuers::Auto && s.base.security.dir.is_none(),
+        "is set, but kvstore.security.dir, which holds the certificates, is not set",
+    ),
+    (
         &["kvstore.security.jwt.issuer", "kvstore.security.dir"],
         |s| !s.base.security.jwt.issuer.is_empty() && s.base.security.dir.is_none(),
         "is set, but kvstore.security.dir, which enables authentication, is not set",

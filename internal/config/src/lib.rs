@@ -60,9 +60,9 @@ pub use memory::{DetectedMemory, Memory, memory};
 pub use names::environment_name;
 pub use problem::{ConfigError, Origin, Problem};
 pub use settings::{
-    Backup, Check, Cluster, Compaction, Config, Cors, Engine, Grpc, HashRing, Http2, InitialState,
-    Jwt, Limits, LogFormat, LogLevel, Logging, Member, Node, Raft, Renew, Sampler, Server,
-    Shutdown, SplitMode, Storage, SyncMode, TraceProtocol, Traces,
+    Backup, Check, ClientCertificates, Cluster, Compaction, Config, Cors, Engine, Grpc, HashRing,
+    Http2, InitialState, Jwt, Limits, LogFormat, LogLevel, Logging, Member, Node, Raft, Renew,
+    Sampler, Server, Shutdown, SplitMode, Storage, SyncMode, TraceProtocol, Traces, UnfitIssuers,
 };
 pub use table::{KEYS, REPLICATION_FACTOR_MAX};
 pub use value::{duration, endpoint, size};
@@ -143,6 +143,10 @@ pub struct NodeSettings {
     pub base: Config,
     /// `kvstore.cluster.initial-state`.
     pub initial_state: InitialState,
+    /// `kvstore.security.client-certificates`.
+    pub client_certificates: ClientCertificates,
+    /// `kvstore.security.unfit-issuers`.
+    pub unfit_issuers: UnfitIssuers,
     /// `kvstore.storage.encryption.key-files`.
     pub encryption_key_files: Vec<String>,
     /// `kvstore.storage.encryption.rate`, in bytes per second.
@@ -166,6 +170,8 @@ impl Default for NodeSettings {
         let mut settings = Self {
             base: Config::blank(),
             initial_state: InitialState::New,
+            client_certificates: ClientCertificates::Optional,
+            unfit_issuers: UnfitIssuers::Auto,
             encryption_key_files: Vec::new(),
             encryption_rate: 0,
             etcd: EtcdSettings::blank(),

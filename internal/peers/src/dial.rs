@@ -24,15 +24,19 @@ use super::tls_info::TlsInfo;
 use super::wire::{Io, Reader, Writer, greet};
 use super::{HANDSHAKE_BYTES_MAX, MESSAGE_BYTES_MAX, TOKEN_HEADER};
 use crate::cluster::NodeName;
-use crate::net::tls::{TrustWatch, connect_secured, speaks_no_tls};
+use crate::net::tls::{Trust, TrustWatch, connect_secured, drain_lead, speaks_no_tls};
 use crate::net::{Endpoint, KeepAlive, connect, open_over};
 use crate::proto::raft::raft_service_client::RaftServiceClient;
 use crate::proto::raft::{
     ExchangeResponse, HandshakeRequest, HandshakeResponse, handshake_request, handshake_response,
 };
+use crate::util::time::{Clock as _, SystemClock, Timestamp};
 
 /// The timeout for connecting and completing the handshake, and separately for opening a stream.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Prevents a reconnect loop if this node's certificate has expired, but not yet by the peer's clock.
+const STREAM_AGE_MIN: Duration = Duration::from_secs(1);
 
 /// The pause before each attempt at a peer's source address, as RFC 8305 recommends.
 const SOURCE_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -130,7 +134,8 @@ async fn dial_with(
     keep_alive: KeepAlive,
 ) -> Result<PeerConnection, DialError> {
     with_dial_timeout(async {
-        let (io, secured, address) = open(local, endpoint).await.map_err(DialError::Unreachable)?;
+        let Socket { io, secured, address, ends } =
+            open(local, endpoint).await.map_err(DialError::Unreachable)?;
         let channel = open_over(endpoint, keep_alive, io).await.map_err(DialError::Unreachable)?;
         let client = |bytes_max| {
             RaftServiceClient::new(channel.clone())
@@ -139,6 +144,7 @@ async fn dial_with(
         };
         let mut steps = GrpcSteps::new(client(HANDSHAKE_BYTES_MAX));
         let peer = handshake(local, node, endpoint, secured.as_ref(), &mut steps).await?;
+        let peer = limit_stream_age(peer, ends);
         Ok(PeerConnection { client: client(MESSAGE_BYTES_MAX), peer, address })
     })
     .await
@@ -152,12 +158,14 @@ pub(super) async fn dial_direct(
     endpoint: &Endpoint,
 ) -> Result<Option<DirectStream>, DialError> {
     let greeted = with_dial_timeout(async {
-        let (io, secured, address) = open(local, endpoint).await.map_err(DialError::Unreachable)?;
-        Ok((greet(io, SILENCE_MAX).await, secured, address))
+        let Socket { io, secured, address, ends } =
+            open(local, endpoint).await.map_err(DialError::Unreachable)?;
+        Ok((greet(io, SILENCE_MAX).await, secured, address, ends))
     });
-    let (Some(mut halves), secured, address) = greeted.await? else { return Ok(None) };
+    let (Some(mut halves), secured, address, ends) = greeted.await? else { return Ok(None) };
     with_dial_timeout(async move {
         let peer = handshake(local, Some(node), endpoint, secured.as_ref(), &mut halves).await?;
+        let peer = limit_stream_age(peer, ends);
         let (mut reader, writer) = halves;
         reader.mark_authenticated();
         let opened = reader.messages::<ExchangeResponse>().next().await;
@@ -185,20 +193,41 @@ pub(super) async fn dial_source(
     }
 }
 
+/// An open connection to a node, before the handshake.
+struct Socket {
+    io: Box<dyn Io>,
+    secured: Option<TlsInfo>,
+    address: SocketAddr,
+    /// When the first of the two nodes' certificates expires, if peers verify certificates.
+    ends: Option<Timestamp>,
+}
+
+/// Makes the lane drain and reconnect before a certificate expires at `ends`.
+fn limit_stream_age(mut peer: Peer, ends: Option<Timestamp>) -> Peer {
+    let Some(ends) = ends else { return peer };
+    let left = ends.saturating_since(SystemClock.now());
+    let age = left.saturating_sub(drain_lead(left)).max(STREAM_AGE_MIN);
+    peer.stream_age = Some(peer.stream_age.map_or(age, |limit| limit.min(age)));
+    peer
+}
+
 /// Opens a connection to a node, using TLS if both sides support it.
-async fn open(
-    local: &LocalPeer,
-    endpoint: &Endpoint,
-) -> Result<(Box<dyn Io>, Option<TlsInfo>, SocketAddr), String> {
+async fn open(local: &LocalPeer, endpoint: &Endpoint) -> Result<Socket, String> {
     let address_of = |socket: &TcpStream| socket.peer_addr().map_err(|error| error.to_string());
 
     if let Some(security) = local.security() {
         let trust = TrustWatch::new(security);
+        let files = security.current();
         match connect_secured(endpoint, &security.peer_client()).await {
             Ok(stream) => {
                 let secured = TlsInfo::of(&stream)?;
                 let address = address_of(stream.get_ref().0.get_ref())?;
-                return Ok((Box::new(trust.guard(*stream)), Some(secured), address));
+                let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+                let ends = security.expected().peer_certificates.then(|| {
+                    Trust::peer_connection_ends(&files, chain).unwrap_or(Timestamp::BEGINNING)
+                });
+                let io = Box::new(trust.guard(*stream));
+                return Ok(Socket { io, secured: Some(secured), address, ends });
             }
             Err(error) if !speaks_no_tls(&error) => return Err(error.to_string()),
             Err(_) if security.expected().is_required => {
@@ -210,7 +239,7 @@ async fn open(
     }
     let stream = connect(endpoint).await.map_err(|error| error.to_string())?;
     let address = address_of(&stream)?;
-    Ok((Box::new(stream), None, address))
+    Ok(Socket { io: Box::new(stream), secured: None, address, ends: None })
 }
 
 /// Runs one `step` of connecting with the dial timeout.

@@ -4,4 +4,5 @@ mod access;
 mod browsers;
 mod file_modes;
 mod identities;
+mod lifecycle;
 mod tls;

@@ -1,7 +1,8 @@
 //! Keys for TLS and authentication.
 
-use super::key;
+use super::{key, word};
 use crate::keys::{Key, Kind};
+use crate::{ClientCertificates, UnfitIssuers};
 
 /// The allowed format of the JWT settings.
 const CLAIM: &str = "at most 512 characters without spaces";
@@ -24,6 +25,20 @@ pub(super) const KEYS: &[Key] = &[
         "false",
         "require mutual TLS between nodes, with certificates issued by a CA in kvstore.security.dir",
         Kind::Switch(|s, v| s.base.security.peer_certificates = v),
+    ),
+    key(
+        "kvstore.security.client-certificates",
+        "optional",
+        "whether a token or password is enough (optional), or clients must also present a certificate of a CA in ca.crt (required); health probes, peers and the operator are exempt",
+        Kind::Word(ClientCertificates::WORDS, |s, v| {
+            s.client_certificates = word(ClientCertificates::from_word(v));
+        }),
+    ),
+    key(
+        "kvstore.security.unfit-issuers",
+        "auto",
+        "whether certificates are rejected (reject) or only raise an alarm (report) if their issuer has expired, is not valid yet or may not issue certificates; auto rejects them unless the cluster was created before release 0.6.0",
+        Kind::Word(UnfitIssuers::WORDS, |s, v| s.unfit_issuers = word(UnfitIssuers::from_word(v))),
     ),
     key(
         "kvstore.security.jwt.issuer",

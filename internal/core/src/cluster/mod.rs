@@ -52,6 +52,7 @@ pub use self::layout::{ShardGroups, ShardLayout, describe_key_groups};
 pub use self::members::{Member, Members, Weight, Zone};
 pub use self::placement::{Epoch, Placement, Topology};
 pub use self::ring::{key_hash, slice_of};
+pub use self::state::InitialVersionExt;
 #[doc(hidden)]
 pub use self::state::{
     BackupJob, BackupJobs, CheckOutcome, ClusterStateReshardingExt, ContinuousBackup, FailedBackup,

@@ -90,6 +90,7 @@ pub use self::split_plan::{SplitPreference, SplitRequest};
 #[doc(hidden)]
 pub use self::split_postponement::SplitPostponement;
 pub use self::unsplit::UnsplitShard;
+pub use self::version::InitialVersionExt;
 use self::wiped::Absence;
 pub use self::wiped::needs_renewal;
 pub use self::zone_diversity::check_zone_diversity;
@@ -133,6 +134,9 @@ pub struct ClusterState {
     /// The cluster version, which all nodes support. See the `version` module.
     #[serde(default = "version::first")]
     pub version: u32,
+    /// The version with which the cluster was created. `None` if that was below version 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    initial_version: Option<u32>,
     /// The revision of the member list. It starts at 0 and increases whenever a node joins or
     /// leaves.
     pub revision: u64,
@@ -385,6 +389,7 @@ impl ClusterState {
             split_cancellation: None,
             split_postponement: None,
             resharding: Resharding::default(),
+            initial_version: None,
             etcd: None,
             indexes: IndexCatalog::default(),
             last_replica: 0,

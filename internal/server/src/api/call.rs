@@ -9,6 +9,7 @@ use http::{Extensions, HeaderMap};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
+use super::CertificateExpiry;
 use super::kv::validate;
 use super::memory::CallMemory;
 use super::middleware::audit::AuditedCall;
@@ -67,6 +68,8 @@ pub(super) struct Call {
     pub(super) memory: CallMemory,
     /// The request's details for the audit log. Only set for a range delete.
     pub(super) origin: Option<Arc<AuditedCall>>,
+    /// The expiry of the client certificate, which ends streams.
+    pub(super) expiry: Option<Arc<CertificateExpiry>>,
 }
 
 impl Call {
@@ -85,6 +88,7 @@ impl Call {
             caller,
             memory: CallMemory::default(),
             origin: None,
+            expiry: None,
         }
     }
 
@@ -96,6 +100,11 @@ impl Call {
     /// Attaches the audit details that the authentication layer has added to a range delete.
     pub(super) fn audited(self, extensions: &Extensions) -> Self {
         Self { origin: extensions.get().cloned(), ..self }
+    }
+
+    /// Attaches the expiry of the connection's client certificate.
+    pub(super) fn expiring(self, extensions: &Extensions) -> Self {
+        Self { expiry: CertificateExpiry::of(extensions), ..self }
     }
 
     /// Validates the request id of a write and scopes it to the user.

@@ -6,6 +6,8 @@
 //!   advertises. HTTP/2 connections are probed with pings.
 //! * At `kvstore.http2.connection-age` the client is asked to reconnect. Running calls continue,
 //!   and sessions end gracefully.
+//! * The same happens shortly before the client certificate expires, and all streams end at the
+//!   expiry (`retirement`).
 //! * A connection is closed if its client stops reading while memory is short (`backlog`), or if its
 //!   user has too many connections.
 //! * When the node becomes degraded, it closes the connections of gRPC clients after
@@ -18,6 +20,7 @@ mod backlog;
 mod failover;
 mod linger;
 mod resets;
+mod retirement;
 #[cfg(test)]
 mod tests;
 
@@ -50,8 +53,12 @@ use self::linger::Linger;
 use self::resets::Resets;
 #[cfg(any(test, feature = "testing"))]
 pub use self::resets::http2_frames;
+pub(super) use self::retirement::grace_ended;
+use self::retirement::{Retirement, Step};
 use crate::access::Connection;
-use crate::api::{self, ClientConnection, ConnectionDraining, StreamSlots, TrafficGate};
+use crate::api::{
+    self, ClientCertificate, ClientConnection, ConnectionDraining, StreamSlots, TrafficGate,
+};
 use crate::config::{Config, Http2};
 
 /// Timeout for the first bytes of a connection. For HTTP/2, this covers the whole preface.
@@ -215,6 +222,8 @@ where
     let state = Arc::new(State::default());
     let idle = format!("timeout={}", protocol.idle_timeout.as_secs());
     let client = Arc::clone(&backlog.client);
+    let retirement = Retirement::new(client.certificate.get().and_then(ClientCertificate::expiry))
+        .or_revocation(caller.as_deref());
     let service = ConnectionService {
         inner: service,
         client: Arc::clone(&client),
@@ -237,6 +246,7 @@ where
     let mut degraded = pin!(state.interrupted_by(&protocol.traffic, stopping));
     let mut failover = pin!(state.failover.notified());
     let mut check = pin!(sleep(backlog::CHECK_INTERVAL));
+    let mut retiring = pin!(retirement.reach(Step::Drain));
 
     let mut stage = Stage::Silent;
     loop {
@@ -271,6 +281,15 @@ where
                 stage = Stage::Old;
                 connection.as_mut().graceful_shutdown();
                 look.as_mut().reset(Instant::now() + protocol.http2.connection_age_grace);
+            }
+            step = &mut retiring => {
+                let Some(next) = step.next() else { return End::Closed };
+                retiring.set(retirement.reach(next));
+                // As at the maximum age, a busy HTTP/1.1 connection closes with its next response.
+                state.old.cancel();
+                if step == Step::EndStreams || !state.is_http1() {
+                    connection.as_mut().graceful_shutdown();
+                }
             }
             () = &mut check => {
                 if backlog.check(state.sent.load(Ordering::Relaxed)) {
@@ -340,7 +359,7 @@ struct State {
     http1: AtomicBool,
     /// HTTP/2 calls whose responses have not been fully sent.
     calls: AtomicUsize,
-    /// Cancelled when the connection reaches its maximum age.
+    /// Cancelled when the connection reaches its maximum age, or its certificate is expiring.
     old: CancellationToken,
     leaving: AtomicBool,
     /// True once the connection has carried a key/value call over gRPC.

@@ -24,7 +24,7 @@ use super::connection::{self, Backlog, End, Protocol};
 use super::peer_streams::{PeerStreamAcceptor, is_peer_stream};
 use super::tls::{AcceptedStream, Stream, Tls};
 use super::workers::Workers;
-use crate::api::{ClientConnection, InFlight};
+use crate::api::{ClientCertificate, ClientConnection, InFlight};
 use crate::budget::{Budget, Charge, ClientId, Share};
 use crate::tasks::spawn;
 use crate::telemetry::{Episode, EpisodeSummary, OpenResources};
@@ -181,7 +181,12 @@ async fn work<M, S>(
                 match shared.stopping.run_until_cancelled(looked).await {
                     Some(Ok(Ok(false))) => {}
                     Some(Ok(Ok(true))) => {
-                        return shared.lanes.serve(stream, arrived.kind, peer.ip()).await;
+                        let expiry =
+                            arrived.certificate.as_ref().and_then(ClientCertificate::expiry);
+                        return tokio::select! {
+                            () = shared.lanes.serve(stream, arrived.kind, peer.ip()) => {}
+                            () = connection::grace_ended(expiry) => {}
+                        };
                     }
                     _ => return,
                 }
@@ -191,6 +196,9 @@ async fn work<M, S>(
             // A node without security does not need the client's identity.
             let caller = shared.tls.is_some().then_some(arrived.connection);
             let client = ClientConnection::new(ClientId::of_address(peer.ip()), slot);
+            if let Some(certificate) = arrived.certificate {
+                client.certificate.set(certificate).expect("the connection is new");
+            }
             let backlog = Backlog::new(client, Arc::clone(&shared.in_flight));
             let end =
                 connection::serve(stream, caller, backlog, service, &protocol, &shared.stopping)

@@ -57,7 +57,7 @@ use tower::util::Either;
 use self::connection::Protocol;
 #[cfg(any(test, feature = "testing"))]
 pub use self::connection::http2_frames;
-pub use self::encryption::{encrypted_paths, open_offline};
+pub use self::encryption::{encrypted_paths, open_offline, read_keyring};
 pub use self::etcd::resolve_etcd_mode;
 use self::etcd::{EtcdHandle, EtcdServer};
 pub use self::identity::FILE as IDENTITY;
@@ -184,7 +184,7 @@ impl Server {
         let settings = &Arc::new(resolve_etcd_mode(settings)?);
         ports::check(settings)?;
         let config = settings.base.clone();
-        let tls = Tls::open(&config, &metrics)?;
+        let tls = Tls::open(settings, &metrics)?;
         let (tracer, exporter) = traces::start(&config, &metrics)?;
 
         let stopping = CancellationToken::new();
@@ -373,6 +373,7 @@ fn secure(storage: &Storage, tls: &Tls, metrics: &Metrics) {
     let access = storage.cluster.access();
     checks::watch_users(metrics, Arc::clone(&access));
     tls.authenticate(access);
+    tls.follow(&storage.cluster);
 }
 
 /// Returns a function that selects the gRPC services for a connection. With TLS, a peer reaches

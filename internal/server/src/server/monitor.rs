@@ -40,7 +40,6 @@ use super::tls::Tls;
 use crate::api::Observer;
 use crate::cluster::NodeName;
 use crate::config::Config;
-use crate::net::tls::NodeSecurity;
 use crate::prelude::*;
 use crate::proto::raft::MetricsSample;
 use crate::storage::Environment;
@@ -69,7 +68,7 @@ pub(super) struct Monitor {
     cluster: Arc<Cluster>,
     environment: Arc<dyn Environment>,
     metrics: Arc<Metrics>,
-    security: Option<Arc<NodeSecurity>>,
+    tls: Option<Arc<Tls>>,
     /// The data directory; `None` for an engine that keeps nothing on disk.
     data: Option<PathBuf>,
     disk_reserve: u64,
@@ -107,7 +106,7 @@ impl Monitor {
             cluster: Arc::clone(&storage.cluster),
             environment: Arc::clone(&storage.environment),
             metrics: Arc::clone(metrics),
-            security: tls.map(|tls| Arc::clone(tls.security())),
+            tls: tls.cloned(),
             data: storage.data.clone(),
             disk_reserve: config.storage.disk_free_min,
             is_open: !config.server.address.is_loopback()
@@ -226,7 +225,6 @@ impl Monitor {
             made: backups.made(),
             trouble: backups.trouble,
         });
-        let certificates = self.security.as_ref().map(|it| it.current().overdue(SystemClock.now()));
         let offsets = self.cluster.clock_offsets().into_iter();
 
         let mut signals = AlarmSignals {
@@ -237,7 +235,6 @@ impl Monitor {
             disk_full_in: disk.and_then(|disk| self.trend.note(now, disk.available, reserve)),
             sync_p99: pace.sync_p99,
             backups,
-            certificates: certificates.unwrap_or_default(),
             clock_offsets: offsets.map(|(node, seconds)| (node.0, seconds)).collect(),
             handles: Handles::now(),
             is_open: self.is_open,
@@ -248,6 +245,9 @@ impl Monitor {
             other_cluster: self.cluster.conflict(),
             ..AlarmSignals::default()
         };
+        if let Some(tls) = &self.tls {
+            tls.describe(&mut signals);
+        }
 
         let Some(node) = self.cluster.node() else { return (signals, 0) };
         signals.damaged = node.damage();

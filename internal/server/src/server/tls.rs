@@ -6,12 +6,13 @@
 //! * Peers negotiate the ALPN protocol `kvstore-peer`, which gives access only to the peer service.
 //! * The directory is reloaded every few seconds and on SIGHUP. Changed files are validated
 //!   together and then used for new connections. If any file is invalid, the old ones stay in use.
-//! * Removing a CA also closes the open connections that presented one of its certificates.
+//! * Removing a CA or revoking a certificate also closes the open connections that depend on it.
 //!
 //! Readiness does not depend on certificates, because their expiry would take all nodes out of
 //! service at once.
 
 mod expiry;
+mod issuers;
 mod jwks;
 mod key_source;
 #[cfg(test)]
@@ -33,7 +34,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use prometheus::{IntGauge, IntGaugeVec};
-use rustls::ServerConfig;
+use rustls::{ServerConfig, ServerConnection};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::signal::unix::{SignalKind, signal};
@@ -45,16 +46,21 @@ use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
 use self::expiry::{ExpiryNotice, Urgency};
+use self::issuers::IssuerPolicy;
 use self::jwks::KeyFetcher;
 use self::key_source::KeySource;
 use self::rejections::RejectionLog;
 use super::Error;
 use super::metrics::{int_gauge, int_gauges};
-use crate::access::{Access, COMMON_NAME_PREFIX, Certificate, Connection, LastToken, Secrets};
-use crate::config::Config;
+use crate::access::{
+    Access, COMMON_NAME_PREFIX, Certificate, Connection, ConnectionExt as _, LastToken, Secrets,
+};
+use crate::api::{CertificateExpiry, ClientCertificate, certificate_id};
+use crate::config::{ClientCertificates, NodeSettings};
 use crate::net::tls::{
-    CERTIFICATE, Files, ISSUER_KEYS, KEY, NodeFiles, NodeRequirements, NodeSecurity, PEER_PROTOCOL,
-    Revocable, SECRET, SecurityDirError, TrustWatch, channel_key, common_name, facts,
+    CA, CERTIFICATE, ClientVerifier, Files, ISSUER_KEYS, KEY, NodeFiles, NodeRequirements,
+    NodeSecurity, PEER_PROTOCOL, Revocable, SECRET, SecurityDirError, Trust, TrustWatch,
+    channel_key, common_name, facts,
 };
 use crate::peers::TlsInfo;
 use crate::tasks::spawn_blocking;
@@ -71,6 +77,9 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay before invalid security files are read again. The files may have been invalid only because
 /// they were still being copied.
 const RELOAD_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// How long a peer connection may outlive its certificate. The peer normally replaces it earlier.
+const PEER_GRACE: Duration = Duration::from_secs(10);
 
 /// The first byte of a TLS connection: a handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -97,6 +106,8 @@ pub(super) struct AcceptedStream {
     pub(super) on_loopback: bool,
     pub(super) connection: Arc<Connection>,
     pub(super) kind: Kind,
+    /// `None` if the remote end has no certificate and needs none.
+    pub(super) certificate: Option<ClientCertificate>,
 }
 
 /// The kind of process at the other end.
@@ -122,6 +133,10 @@ pub(super) struct Tls {
     watched: Mutex<DirectoryWatch>,
     gauges: Gauges,
     rejections: RejectionLog,
+    issuers: IssuerPolicy,
+    requires_certificates: bool,
+    /// The longest time for which a call can run.
+    deadline_max: Duration,
 }
 
 /// The TLS configurations of both ports, built from one load of the security directory.
@@ -183,7 +198,12 @@ impl AcceptedStream {
             certificate: None,
             last_token: LastToken::default(),
         };
-        Self { on_loopback, connection: Arc::new(connection), kind: Kind::Anybody }
+        Self {
+            on_loopback,
+            connection: Arc::new(connection),
+            kind: Kind::Anybody,
+            certificate: None,
+        }
     }
 
     /// True if the remote end negotiated the peer protocol.
@@ -193,9 +213,13 @@ impl AcceptedStream {
 }
 
 impl Tls {
-    /// Loads the security directory of `config`, or returns `None` if none is configured. Performs
+    /// Loads the security directory of `settings`, or returns `None` if none is configured. Performs
     /// blocking I/O.
-    pub(super) fn open(config: &Config, metrics: &Metrics) -> Result<Option<Arc<Self>>, Error> {
+    pub(super) fn open(
+        settings: &NodeSettings,
+        metrics: &Metrics,
+    ) -> Result<Option<Arc<Self>>, Error> {
+        let config = &settings.base;
         let Some(directory) = config.security.dir.clone() else { return Ok(None) };
         let expected = NodeRequirements {
             node: config.node.id.clone(),
@@ -230,7 +254,16 @@ impl Tls {
             watched: Mutex::new(watched),
             gauges: Gauges::new(metrics),
             rejections: RejectionLog::default(),
+            issuers: IssuerPolicy::new(settings.unfit_issuers),
+            requires_certificates: settings.client_certificates == ClientCertificates::Required,
+            deadline_max: config.limits.deadline_max,
         };
+        if tls.requires_certificates && Trust::of(&tls.security.current()).is_empty() {
+            let why =
+                "is missing or empty; kvstore.security.client-certificates: required needs it";
+            return Err(refuse(format!("{}: {why}", tls.directory.join(CA).display())));
+        }
+        tls.apply_issuer_policy();
 
         tls.warn_world_readable();
         tls.report_expiry(SystemClock.now());
@@ -272,7 +305,7 @@ impl Tls {
         match greeted {
             Ok(Ok(arrived)) => arrived,
             Ok(Err(error)) => {
-                self.rejections.record(address, &error);
+                logging::debug!(%address, %error, "connection failed during setup");
                 None
             }
             Err(_) => {
@@ -295,37 +328,58 @@ impl Tls {
         }
 
         let is_required = self.security.expected().is_required;
-        let connection = |channel, certificate| {
-            Arc::new(Connection {
-                address,
-                is_guarded: is_required,
-                channel,
-                certificate,
-                last_token: LastToken::default(),
-            })
-        };
-
         if first[0] != TLS_HANDSHAKE {
             if is_required && !address.ip().to_canonical().is_loopback() {
                 refuse_plain(&mut stream).await?;
                 return Ok(None);
             }
             let kind = if is_required { Kind::Caller } else { Kind::Anybody };
-            let arrived = AcceptedStream { on_loopback, connection: connection(None, None), kind };
+            let connection = self.connection(address, None, None);
+            let certificate = self.requires_certificates.then_some(ClientCertificate::Missing);
+            let arrived = AcceptedStream { on_loopback, connection, kind, certificate };
             return Ok(Some((Either::Left(stream), arrived)));
         }
 
+        self.apply_issuer_policy();
         let trust = TrustWatch::new(&self.security);
+        let verifier = ClientVerifier::new(&self.security.current());
         let ports = self.ports.load_full();
-        let config = if http1 { &ports.http } else { &ports.grpc };
-        let stream = Box::pin(TlsAcceptor::from(Arc::clone(config)).accept(stream)).await?;
+        let config = verifier.configure(if http1 { &ports.http } else { &ports.grpc });
 
-        let session = stream.get_ref().1;
+        let record = |error: &io::Error| self.rejections.record(address, error, &verifier);
+        let stream =
+            Box::pin(TlsAcceptor::from(config).accept(stream)).await.inspect_err(record)?;
+        let arrived = self
+            .identify(stream.get_ref().1, &verifier, address, on_loopback)
+            .inspect_err(record)?;
+        Ok(Some((Either::Right(Box::new(trust.guard(stream))), arrived)))
+    }
+
+    fn connection(
+        &self,
+        address: SocketAddr,
+        channel: Option<[u8; 32]>,
+        certificate: Option<Certificate>,
+    ) -> Arc<Connection> {
+        let is_guarded = self.security.expected().is_required;
+        let last_token = LastToken::default();
+        Arc::new(Connection { address, is_guarded, channel, certificate, last_token })
+    }
+
+    /// Identifies the remote end of a completed handshake.
+    fn identify(
+        &self,
+        session: &ServerConnection,
+        verifier: &ClientVerifier,
+        address: SocketAddr,
+        on_loopback: bool,
+    ) -> io::Result<AcceptedStream> {
+        let is_peer = session.alpn_protocol() == Some(PEER_PROTOCOL);
         let channel = channel_key(session);
-        let shown = session.peer_certificates().and_then(<[_]>::first);
+        let shown = verifier.certificate();
         let subject = shown.and_then(common_name).map(|name| format!("{COMMON_NAME_PREFIX}{name}"));
         let shown = shown.map(facts).transpose().map_err(io::Error::other)?;
-        let kind = if session.alpn_protocol() == Some(PEER_PROTOCOL) {
+        let kind = if is_peer {
             let key =
                 channel.ok_or_else(|| io::Error::other("peer connections require TLS 1.3"))?;
             let names = shown.as_ref().map(|facts| facts.names.clone()).unwrap_or_default();
@@ -334,15 +388,28 @@ impl Tls {
             Kind::Caller
         };
 
-        let certificate = shown.map(|facts| Certificate {
+        let ends = verifier.result().and_then(Result::ok).map(|chain| chain.ends);
+        let certificate = shown.zip(ends).map(|(facts, ends)| Certificate {
             made: facts.made(),
-            ends: facts.ends,
+            ends,
             // The first name that is bound to a user counts, so alternative names take precedence.
             names: facts.names.into_iter().chain(subject).collect(),
         });
-        let arrived =
-            AcceptedStream { on_loopback, connection: connection(channel, certificate), kind };
-        Ok(Some((Either::Right(Box::new(trust.guard(stream))), arrived)))
+        let connection = self.connection(address, channel, certificate);
+        self.check_issuer(verifier, &connection, is_peer)?;
+        if let Some(leaf) = verifier.certificate() {
+            connection.set_certificate_id(certificate_id(leaf).map_err(io::Error::other)?);
+        }
+
+        let certificate = match ends {
+            Some(ends) => {
+                let grace = if is_peer { PEER_GRACE } else { self.deadline_max };
+                let expiry = CertificateExpiry { ends, grace, imminent: CancellationToken::new() };
+                Some(ClientCertificate::Verified(Arc::new(expiry)))
+            }
+            None => (self.requires_certificates && !is_peer).then_some(ClientCertificate::Missing),
+        };
+        Ok(AcceptedStream { on_loopback, connection, kind, certificate })
     }
 
     /// Keeps the files and the issuer's keys up to date, until `stopping` is cancelled.
@@ -471,13 +538,21 @@ impl Tls {
         if self.security.expected().peer_certificates && !checked.trusts_itself(now) {
             return Err(unfit("is not signed by a CA in ca.crt, so peers would reject this node"));
         }
+        // A list that revokes the certificate in use must load, so check only a new certificate.
+        if self.security.expected().peer_certificates && facts != self.security.current().facts() {
+            let rejected = |why: &str| unfit(&format!("would be rejected by peers: {why}"));
+            let own = Trust::verify_own(&checked).map_err(|why| rejected(&why.to_string()))?;
+            if let Some(defect) = own.unfit_issuer
+                && Trust::of(&self.security.current()).rejects_unfit()
+            {
+                return Err(rejected(&defect));
+            }
+        }
 
         let ports = Ports::new(&checked).map_err(|why| unfit(&why))?;
-        // Replace the ports' TLS configurations first. A connection whose handshake starts after
-        // the call to `exchange` is not verified again, so that handshake must already use the new
-        // CAs.
         self.ports.store(Arc::new(ports));
         self.security.exchange(checked);
+        *self.issuers.tolerated.lock() = None;
         Ok(())
     }
 

@@ -23,6 +23,19 @@ pub(super) const fn first() -> u32 {
     1
 }
 
+/// The first version at which a new cluster records its initial version.
+const RECORDED_SINCE: u32 = 6;
+
+/// Defaults that depend on the release that created the cluster. An upgrade never changes them.
+#[easy_ext::ext(InitialVersionExt)]
+pub impl ClusterState {
+    /// True if the cluster has never run a release that accepts the certificates of unfit issuers.
+    /// `None` until a new cluster's version is decided.
+    fn has_always_checked_issuers(&self) -> Option<bool> {
+        (!self.awaits_releases()).then_some(self.initial_version.is_some())
+    }
+}
+
 impl VersionGate for ClusterState {
     fn active_version(&self) -> Option<u32> {
         self.has_version().then_some(self.version)
@@ -94,6 +107,7 @@ impl ClusterState {
     pub(super) fn decide_version(&mut self) {
         if self.knows_all_releases() {
             self.version = self.supported_version();
+            self.initial_version = Some(self.version).filter(|version| *version >= RECORDED_SINCE);
         }
     }
 
@@ -138,6 +152,17 @@ mod tests {
         state.admit(speaking("n2", 2)).expect("it is a founder");
         assert_eq!(state.version, 2);
         assert!(state.has_capability(Capability::Transactions));
+    }
+
+    #[test]
+    fn upgrade_keeps_the_defaults_of_the_initial_version() {
+        assert_eq!(founded(&[speaking("n1", 6)]).has_always_checked_issuers(), Some(true));
+
+        let mut state = founded(&[speaking("n1", 5)]);
+        state.admit(speaking("n1", 6)).expect("it supports both");
+        assert_eq!(state.upgrade(), Ok(6));
+        state.admit(speaking("n2", 6)).expect("it supports the version");
+        assert_eq!(state.has_always_checked_issuers(), Some(false));
     }
 
     #[test]

@@ -100,6 +100,14 @@ pub struct AlarmSignals {
     pub stalled_replicas: Vec<String>,
     /// Running nodes to which this node has a bad link, each with the link's state.
     pub bad_links: Vec<String>,
+    /// Descriptions of the CAs that are unfit to issue certificates.
+    pub unfit_issuers: Vec<String>,
+    /// True if the node rejects the certificates of those CAs.
+    pub rejects_unfit_issuers: bool,
+    /// The CAs whose revocation lists are past their next update.
+    pub stale_lists: Vec<String>,
+    /// The reason why the files in the security directory cannot be loaded.
+    pub security_reload_error: Option<String>,
 }
 
 /// The status of scheduled backups.
@@ -327,7 +335,7 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
     },
     AlarmDefinition {
         name: "certificate_ends",
-        description: "A certificate of the node expires within 14 days, and within a sixth of its lifetime.",
+        description: "The node's certificate or a CA in ca.crt expires within 14 days, and within a sixth of its lifetime.",
         severity: Warn,
         after: Duration::ZERO,
         condition: |inputs, _| {
@@ -450,6 +458,37 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
         after: Duration::ZERO,
         condition: |inputs, _| inputs.other_cluster.clone(),
         remedy: "stop the nodes of the unwanted cluster, and start them with empty data directories, kvstore.cluster.initial-state: existing and kvstore.cluster.join; if the cluster that you keep has permanently lost its quorum, first run kvstore cluster recover; see docs/clusters.md, The initial members lost their data",
+    },
+    AlarmDefinition {
+        name: "unfit_issuer",
+        description: "A trusted CA has expired, is not valid yet, or may not issue certificates.",
+        severity: Warn,
+        after: Duration::ZERO,
+        condition: |inputs, _| {
+            let issuers = list_names(&inputs.unfit_issuers)?;
+            let effect = if inputs.rejects_unfit_issuers { "rejected" } else { "still accepted" };
+            Some(format!("{issuers}; certificates of unfit issuers are {effect}"))
+        },
+        remedy: "move the CA's clients and nodes to a valid CA, and remove it from ca.crt; if its certificates are still accepted, then set kvstore.security.unfit-issuers: reject",
+    },
+    AlarmDefinition {
+        name: "stale_crl",
+        description: "A revocation list is past its next update. It still applies, but may lack recent revocations.",
+        severity: Warn,
+        after: Duration::ZERO,
+        condition: |inputs, _| {
+            let issuers = list_names(&inputs.stale_lists)?;
+            Some(format!("ca.crl has an outdated list of {issuers}"))
+        },
+        remedy: "replace the list in ca.crl with the CA's current one; no restart is needed",
+    },
+    AlarmDefinition {
+        name: "security_reload_failed",
+        description: "The security directory has an invalid file, so renewals and revocations do not take effect.",
+        severity: Warn,
+        after: Duration::ZERO,
+        condition: |inputs, _| inputs.security_reload_error.clone(),
+        remedy: "correct the file before the node restarts; until then, the node uses all of its previous files",
     },
 ];
 

@@ -3,7 +3,7 @@
 //!
 //! [`NodeFiles`] is a validated snapshot of the security directory. [`NodeSecurity`] holds the
 //! current snapshot, which can be replaced while the node runs. A reload affects an existing
-//! connection only if it removes the CA of the remote certificate; see `revocable`.
+//! connection only if it revokes the remote certificate or removes its CA; see `revocable`.
 //!
 //! # Between nodes
 //!
@@ -23,17 +23,16 @@ use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, veri
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::server::danger::ClientCertVerifier;
 use rustls::{
     ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme, version,
 };
 use tokio_util::sync::CancellationToken;
 
 use super::certificate::usages;
-use super::version1::ClientVerifier;
+use super::trust::{Trust, Usage};
 use super::{
-    CA, CERTIFICATE, CertificateInfo, Files, ISSUER_CA, Identity, SECRET, SecurityDirError,
-    content, provider,
+    CA, CERTIFICATE, CertificateInfo, ClientVerifier, Files, ISSUER_CA, Identity, SECRET,
+    SecurityDirError, content, describe_certificate, provider,
 };
 use crate::util::time::Timestamp;
 
@@ -64,7 +63,8 @@ pub struct NodeRequirements {
 
 /// The validated contents of a node's security directory.
 pub struct NodeFiles {
-    identity: Identity,
+    pub(super) identity: Identity,
+    pub(super) trust: Arc<Trust>,
     authorities: Option<Arc<RootCertStore>>,
     secrets: Vec<String>,
     issuer_keys: Option<Vec<u8>>,
@@ -141,12 +141,14 @@ impl NodeFiles {
         let issuer_ca = files.issuer_ca.as_deref();
         let issuer_authorities =
             issuer_ca.map(|pem| files.common.roots(ISSUER_CA, pem)).transpose()?;
-        let roots = authorities.clone().filter(|_| expected.peer_certificates);
-        let peer_client = peer_client(&identity, roots);
+        let trust = Arc::new(Trust::read(files)?);
+        let peer_client =
+            peer_client(&identity, expected.peer_certificates.then(|| Arc::clone(&trust)));
         let peer_client = peer_client.map_err(|error| files.file_error(CERTIFICATE, error))?;
         let (issuer_keys, peer_client) = (files.issuer_keys.clone(), Arc::new(peer_client));
         Ok(Self {
             identity,
+            trust,
             authorities,
             secrets,
             issuer_keys,
@@ -193,33 +195,16 @@ impl NodeFiles {
     }
 
     /// True if peers with the same `ca.crt` would accept this node's certificate. The check ignores
-    /// the certificate's validity period.
+    /// the certificate's validity period, revocations and the fitness of the CA.
     #[doc(hidden)]
     pub fn trusts_itself(&self, now: Timestamp) -> bool {
         let CertificateInfo { begins, ends, .. } = self.identity.facts;
         let time = Duration::from_millis(now.min(ends).max(begins).as_millis());
-        self.trusts_server(&self.identity.chain, UnixTime::since_unix_epoch(time))
-    }
-
-    /// True if the client certificate `chain` is valid at `time` and signed by a CA in `ca.crt`.
-    pub(super) fn trusts_client(&self, chain: &[CertificateDer<'_>], time: UnixTime) -> bool {
-        let (Ok(Some(verifier)), [first, rest @ ..]) = (self.client_verifier(), chain) else {
+        let (Some(roots), [first, rest @ ..]) = (&self.authorities, &self.identity.chain[..])
+        else {
             return false;
         };
-        verifier.verify_client_cert(first, rest, time).is_ok()
-    }
-
-    /// True if a peer's server certificate `chain` is valid at `time` and signed by a CA in
-    /// `ca.crt`.
-    pub(super) fn trusts_server(&self, chain: &[CertificateDer<'_>], time: UnixTime) -> bool {
-        let (Some(roots), [first, rest @ ..]) = (&self.authorities, chain) else { return false };
-        verify_peer(roots, first, rest, time).is_ok()
-    }
-
-    /// Creates the verifier for client certificates. Returns `None` if no CA is trusted.
-    fn client_verifier(&self) -> Result<Option<Arc<dyn ClientCertVerifier>>, String> {
-        let Some(roots) = &self.authorities else { return Ok(None) };
-        Ok(Some(Arc::new(ClientVerifier::new(Arc::clone(roots))?)))
+        verify_peer(roots, first, rest, UnixTime::since_unix_epoch(time)).is_ok()
     }
 
     /// The secrets accepted from other nodes. This node authenticates itself with the first secret
@@ -244,15 +229,12 @@ impl NodeFiles {
     ///
     /// # Errors
     ///
-    /// Fails if `ca.crt` cannot be used to verify clients.
+    /// Fails if rustls cannot use the node's certificate or key.
     pub fn server(&self, protocols: &[&[u8]]) -> Result<ServerConfig, String> {
         let builder = ServerConfig::builder_with_provider(Arc::clone(provider()))
             .with_protocol_versions(&[&version::TLS13, &version::TLS12])
             .map_err(|error| error.to_string())?;
-        let builder = match self.client_verifier()? {
-            None => builder.with_no_client_auth(),
-            Some(verifier) => builder.with_client_cert_verifier(verifier),
-        };
+        let builder = builder.with_client_cert_verifier(ClientVerifier::new(self));
         let (chain, key) = (self.identity.chain.clone(), self.identity.key.clone_key());
         let mut config = builder.with_single_cert(chain, key).map_err(|error| error.to_string())?;
         config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
@@ -311,16 +293,16 @@ fn check_secrets(secrets: &[String]) -> Result<(), String> {
 }
 
 /// Creates the TLS configuration for connections to other nodes. Peer certificates are verified
-/// against `roots`, if given.
+/// against `trust`, if given.
 fn peer_client(
     identity: &Identity,
-    roots: Option<Arc<RootCertStore>>,
+    trust: Option<Arc<Trust>>,
 ) -> Result<ClientConfig, rustls::Error> {
-    let shows = roots.is_some();
+    let shows = trust.is_some();
     let builder = ClientConfig::builder_with_provider(Arc::clone(provider()))
         .with_protocol_versions(&[&version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(PeerVerifier { roots }));
+        .with_custom_certificate_verifier(Arc::new(PeerVerifier { trust }));
     let mut config = if shows {
         builder.with_client_auth_cert(identity.chain.clone(), identity.key.clone_key())?
     } else {
@@ -333,12 +315,12 @@ fn peer_client(
 }
 
 /// Verifies the peer's certificate on an outgoing connection. The certificate's name is checked
-/// later, against the node id that the peer authenticates as. Without `roots`, any certificate is
+/// later, against the node id that the peer authenticates as. Without `trust`, any certificate is
 /// accepted. That is safe because the peer must still prove knowledge of the cluster secret, and
 /// the proof is bound to this TLS connection.
 #[derive(Debug)]
 struct PeerVerifier {
-    roots: Option<Arc<RootCertStore>>,
+    trust: Option<Arc<Trust>>,
 }
 
 impl ServerCertVerifier for PeerVerifier {
@@ -350,8 +332,13 @@ impl ServerCertVerifier for PeerVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        if let Some(roots) = &self.roots {
-            verify_peer(roots, certificate, intermediates, now)?;
+        if let Some(trust) = &self.trust {
+            trust.verify(certificate, intermediates, Usage::Server, now).map_err(|why| {
+                let certificate = describe_certificate(certificate);
+                rustls::Error::General(format!(
+                    "rejected the peer's certificate {certificate}: {why}"
+                ))
+            })?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -437,14 +424,19 @@ impl NodeSecurity {
         self.authorities_replaced.load().child_token()
     }
 
-    /// Uses `files` for new connections, and closes open connections whose remote certificate was
-    /// signed by a CA that is no longer trusted.
+    /// Makes all open connections verify their remote certificates again.
+    pub(super) fn verify_connections(&self) {
+        self.authorities_replaced.swap(Arc::default()).cancel();
+    }
+
+    /// Uses `files` for new connections, and closes open connections whose remote certificate is no
+    /// longer trusted.
     pub fn exchange(&self, files: NodeFiles) {
         let files = Arc::new(files);
-        let before = self.current.swap(Arc::clone(&files));
-        let [old, new] = [&before, &files].map(|it| it.authorities.as_ref().map(|all| &all.roots));
-        if old != new {
-            self.authorities_replaced.swap(Arc::default()).cancel();
+        let has_changed = files.trust.succeed(&self.current.load().trust);
+        self.current.store(Arc::clone(&files));
+        if has_changed {
+            self.verify_connections();
         }
         if let Some(listener) = self.listener.get() {
             listener(&files);

@@ -1,8 +1,8 @@
-//! Closes open TLS connections whose remote certificate is no longer signed by a trusted CA.
+//! Closes open TLS connections whose remote certificate is no longer trusted.
 //!
 //! TLS verifies certificates only during the handshake. [`Revocable`] verifies the remote
-//! certificate again whenever `ca.crt` changes, and fails all reads and writes if its CA was
-//! removed. This ends everything on the connection at once, whatever the protocol, and makes a
+//! certificate again whenever `ca.crt` or `ca.crl` changes, and fails all reads and writes if it is
+//! rejected. This ends everything on the connection at once, whatever the protocol, and makes a
 //! legitimate client reconnect with its new certificate.
 
 use std::io;
@@ -16,6 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::{client, server};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
+use super::trust::{Trust, Usage};
 use super::{NodeFiles, NodeSecurity};
 
 /// A TLS stream whose remote certificate can be verified after the handshake.
@@ -33,7 +34,7 @@ impl<T> Certified for server::TlsStream<T> {
     }
 
     fn is_trusted(files: &NodeFiles, chain: &[CertificateDer<'_>], time: UnixTime) -> bool {
-        files.trusts_client(chain, time)
+        files.trust.verify_chain(chain, Usage::Client, time).is_ok()
     }
 }
 
@@ -43,7 +44,7 @@ impl<T> Certified for client::TlsStream<T> {
     }
 
     fn is_trusted(files: &NodeFiles, chain: &[CertificateDer<'_>], time: UnixTime) -> bool {
-        files.trusts_server(chain, time)
+        files.trust.verify_chain(chain, Usage::Server, time).is_ok()
     }
 }
 
@@ -53,13 +54,17 @@ pub struct TrustWatch {
     /// Cancelled when the trusted CAs change, which means that the remote certificate must be
     /// verified again.
     replaced: CancellationToken,
+    /// The CAs and lists with which the certificate was last verified.
+    trust: Arc<Trust>,
 }
 
 impl TrustWatch {
     /// Starts watching. Must be called before the TLS configuration for the handshake is loaded, so
     /// that a reload during the handshake is not missed.
     pub fn new(security: &Arc<NodeSecurity>) -> Self {
-        Self { security: Arc::clone(security), replaced: security.authorities_replaced() }
+        let replaced = security.authorities_replaced();
+        let trust = Arc::clone(&security.current().trust);
+        Self { security: Arc::clone(security), replaced, trust }
     }
 
     /// Wraps a stream that has completed its handshake.
@@ -78,29 +83,42 @@ struct Guard {
     /// Wakes the reader of an idle connection when the CAs are replaced.
     wakeup: Pin<Box<WaitForCancellationFutureOwned>>,
     /// The time at which the connection opened. The certificate is always verified as of this time,
-    /// so that removing its CA closes the connection, but its expiry does not.
+    /// because the connection's owner closes it gracefully when the certificate expires.
     opened: UnixTime,
 }
 
 impl Guard {
     /// Verifies the certificate of `stream` if the CAs have changed since the last verification.
     fn check<S: Certified>(&mut self, stream: &S) -> io::Result<()> {
-        let TrustWatch { security, replaced } = &mut self.watch;
+        let TrustWatch { security, replaced, trust } = &mut self.watch;
         if !replaced.is_cancelled() {
             return Ok(());
         }
         let next = security.authorities_replaced();
         let chain = stream.verified_chain(security).unwrap_or_default();
-        if !S::is_trusted(&security.current(), chain, self.opened) {
-            let message = "the CA of the remote certificate was removed from ca.crt";
-            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, message));
+        let files = security.current();
+        let aborted = |message| Err(io::Error::new(io::ErrorKind::ConnectionAborted, message));
+        if !S::is_trusted(&files, chain, self.opened) {
+            return aborted(
+                "the remote certificate was revoked, or its CA is unfit or was removed from ca.crt",
+            );
         }
+
+        // The owner would close the connection too late if the path now expires earlier.
+        let ends = |trust: &Trust| {
+            trust.verify_chain(chain, Usage::Client, self.opened).ok().map(|it| it.ends)
+        };
+        if ends(&files.trust) < ends(trust) {
+            return aborted("the CA of the remote certificate now expires earlier");
+        }
+
+        *trust = Arc::clone(&files.trust);
         *replaced = next;
         Ok(())
     }
 }
 
-/// A TLS stream that fails once the CA of its remote certificate is no longer trusted.
+/// A TLS stream that fails once its remote certificate is no longer trusted.
 pub struct Revocable<S> {
     stream: S,
     /// `None` if the connection does not depend on a remote certificate.

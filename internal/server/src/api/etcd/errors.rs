@@ -6,6 +6,7 @@
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
+use crate::api::client_certificate::REQUIRED_BY;
 use crate::api::status;
 use crate::command::etcd::EtcdError;
 use crate::error::{Error, Reason};
@@ -86,6 +87,8 @@ fn equivalent(details: &ErrorDetails) -> Option<(Code, &'static str)> {
         Reason::NotServing | Reason::ReadOnly => (Code::Unavailable, "server stopped"),
         Reason::Overloaded | Reason::Quota => TOO_MANY_REQUESTS,
         Reason::DiskFull => (Code::ResourceExhausted, "mvcc: database space exceeded"),
+        // etcd has no text for a missing certificate, because it fails the handshake.
+        Reason::LoginRequired if info.metadata.contains_key(REQUIRED_BY) => return None,
         Reason::LoginRequired => (Code::InvalidArgument, "user name is empty"),
         Reason::BadCredential => (Code::Unauthenticated, "invalid auth token"),
         Reason::NotAllowed => PERMISSION_DENIED,

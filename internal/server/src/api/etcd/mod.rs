@@ -57,7 +57,6 @@ use self::errors::to_status;
 use self::passwords::PasswordChecker;
 pub use self::passwords::hash_password;
 pub(crate) use self::port::EtcdPort;
-use super::Api;
 use super::call::{self, Call, ClientDeadline};
 use super::grpc::Reply;
 use super::grpc::buffers::RequestStream;
@@ -65,6 +64,7 @@ use super::kv::RunningCall;
 use super::memory::CallMemory;
 use super::middleware::audit::AuditedCall;
 use super::middleware::client::ClientConnection;
+use super::{Api, CertificateExpiry};
 use crate::access::{Caller, Connection, Permission, allow};
 use crate::command::etcd::Revision;
 use crate::error::{Error, Result};
@@ -136,7 +136,7 @@ impl EtcdService {
 
         let mut headers = metadata.into_headers();
         ClientDeadline::deduct_upload(&extensions, &mut headers);
-        let call = Call::new(caller, &headers, self.api.limits());
+        let call = Call::new(caller, &headers, self.api.limits()).expiring(&extensions);
         Ok((message, call.charged_to(CallMemory::of(&extensions))))
     }
 
@@ -156,20 +156,23 @@ impl EtcdService {
     }
 
     /// Returns a future that resolves to the error with which a long-running call must end: the
-    /// node stops or becomes degraded, or the request requires a leader and there is none. Call
-    /// this before [`Self::call`], so that no event is missed in between.
+    /// node stops or becomes degraded, the client certificate expires, or the request requires a
+    /// leader and there is none. Call this before [`Self::call`],
+    /// so that no event is missed in between.
     fn interruption<T>(
         &self,
         request: &Request<T>,
     ) -> impl Future<Output = Status> + Send + use<T> {
         let closing = self.api.0.traffic.next_closing();
         let requires_leader = requires_leader(request);
+        let expiry = CertificateExpiry::of(request.extensions());
         let service = self.clone();
 
         async move {
             let error = tokio::select! {
                 biased;
                 () = closing.cancelled() => service.api.0.traffic.rejection("continue on another node"),
+                error = CertificateExpiry::interrupted(expiry) => error,
                 error = service.leader_loss(), if requires_leader => error,
             };
             to_status(error)

@@ -50,7 +50,8 @@ impl Api {
         self.renew(&mut caller).map_err(to_status)?;
         let mut headers = metadata.into_headers();
         call::ClientDeadline::deduct_upload(&extensions, &mut headers);
-        let call = Call::new(caller, &headers, &self.0.limits).audited(&extensions);
+        let call =
+            Call::new(caller, &headers, &self.0.limits).audited(&extensions).expiring(&extensions);
         Ok((message, call.charged_to(CallMemory::of(&extensions))))
     }
 }

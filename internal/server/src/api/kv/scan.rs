@@ -3,6 +3,7 @@
 //! the scan.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use futures::Stream;
 use futures::stream;
@@ -11,6 +12,7 @@ use tokio::time::{Duration, Instant};
 
 use crate::access::{Caller, Permission, allow};
 use crate::api::Api;
+use crate::api::CertificateExpiry;
 use crate::api::call::Call;
 use crate::api::kv::RunningCall;
 use crate::api::kv::{selection, snapshots, validate};
@@ -33,6 +35,7 @@ const STEP_DEADLINE: Duration = Duration::from_secs(30);
 struct State {
     api: Api,
     caller: Caller,
+    expiry: Option<Arc<CertificateExpiry>>,
     memory: CallMemory,
     /// `None` after the last page was read.
     query: Option<Query>,
@@ -104,6 +107,7 @@ impl Api {
             _selection: selection::charge(query.selection(), &call.memory)?,
             api: self.clone(),
             caller: call.caller,
+            expiry: call.expiry,
             memory: call.memory,
             page: None,
             query: Some(query),
@@ -135,6 +139,9 @@ impl State {
         let Some(mut query) = self.query.take().filter(|_| self.left > 0) else { return Ok(()) };
         if self.api.0.stopping.is_cancelled() || self.api.0.traffic.is_closed() {
             return Err(self.api.0.traffic.rejection("continue the scan at another node"));
+        }
+        if let Some(error) = self.expiry.as_ref().and_then(|expiry| expiry.interruption()) {
+            return Err(error);
         }
         let deadline = self.deadline.unwrap_or_else(|| Instant::now() + STEP_DEADLINE);
         if Instant::now() >= deadline {

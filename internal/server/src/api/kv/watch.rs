@@ -22,11 +22,13 @@ use futures::{Stream, StreamExt as _, stream};
 use kvstore_internal_core::operations::Rpc;
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tokio_util::task::AbortOnDropHandle;
 
 pub(in crate::api) use self::cache::WatchCache;
 use self::events::EventFormat;
 use crate::access::{Caller, Grant, Permission, allow};
 use crate::api::Api;
+use crate::api::CertificateExpiry;
 use crate::api::call::Call;
 use crate::api::grpc::encoded::append_message;
 use crate::api::kv::RunningCall;
@@ -111,6 +113,9 @@ struct Subscription {
     /// Fires when the next permission check is due. Without authentication there is no timer,
     /// because no permission can be revoked.
     recheck: Option<Pin<Box<Sleep>>>,
+    expiry: Option<Arc<CertificateExpiry>>,
+    /// Cancels `ending` when the client certificate is about to expire.
+    _expiry_task: Option<AbortOnDropHandle<()>>,
     _permit: WatchPermit,
 }
 
@@ -195,8 +200,7 @@ impl Api {
         let format = EventFormat { keys_only, selection };
         let filter = self.filter(WatchedKeys { keys, prefixes, start_key, end_key })?;
 
-        let subscription =
-            self.subscribe(filter, &format, start, call.caller, &call.memory).await?;
+        let subscription = self.subscribe(filter, &format, start, &call).await?;
         Ok(State {
             api: self.clone(),
             until: call.has_client_deadline.then_some(call.deadline),
@@ -226,7 +230,7 @@ let selection = self.supported(selection, KeyRange::ALL, &call.caller)?;
             let format = EventFormat { keys_only, selection };
             let filter = self.filter(WatchedKeys { keys, prefixes, start_key, end_key })?;
             let mut subscription =
-                self.subscribe(filter, &format, start, call.caller, &call.memory).await?;
+                self.subscribe(filter, &format, start, &call).await?;
             loop {
                 let update = subscription.next(self, Some(until)).await?;
                 let mut parts = format.render(update, call.memory.account()).await?;
@@ -283,13 +287,13 @@ let selection = self.supported(selection, KeyRange::ALL, &call.caller)?;
         filter: Arc<Filter>,
         format: &EventFormat,
         start: Start<'_>,
-        caller: Caller,
-        memory: &CallMemory,
+        call: &Call,
     ) -> Result<Subscription> {
-        let router = self.router(allowed(&caller, &filter)?);
+        let Call { caller, memory, expiry, .. } = call;
+        let router = self.router(allowed(caller, &filter)?);
         let ending = self.0.traffic.next_closing();
         if ending.is_cancelled() || self.0.traffic.is_closed() {
-            return Err(ended(self));
+            return Err(ended(self, None));
         }
         self.0.cluster.check_capability(Capability::Watch)?;
 
@@ -305,9 +309,11 @@ let selection = self.supported(selection, KeyRange::ALL, &call.caller)?;
         Ok(Subscription {
             watcher: watcher.selecting(format.selection.clone()),
             stopped: Box::pin(ending.clone().cancelled_owned()),
+            _expiry_task: expiry.as_ref().map(|expiry| expiry.forward_to(ending.clone())),
+            expiry: expiry.clone(),
             ending,
             recheck: caller.name().map(|_| Box::pin(sleep(PERMISSION_RECHECK_INTERVAL))),
-            caller,
+            caller: caller.clone(),
             filter,
             _permit: permit,
         })
@@ -319,7 +325,7 @@ impl Subscription {
     /// If the watch is ending, returns the current token, because the change log may no longer
     /// reach back to the previous token of a quiet watch.
     async fn next(&mut self, api: &Api, until: Option<Instant>) -> Result<WatchUpdate> {
-        let Self { watcher, caller, filter, ending, stopped, recheck, .. } = self;
+        let Self { watcher, caller, filter, ending, stopped, recheck, expiry, .. } = self;
         let router = api.router(allowed(caller, filter)?);
         let mut reauthorize = || -> Result<()> {
             api.renew(caller)?;
@@ -349,7 +355,8 @@ impl Subscription {
             reauthorize()?;
         }
         let Some(update) = received.transpose()? else {
-            let token = watcher.current_token(router).ok_or_else(|| ended(api))?;
+            let token =
+                watcher.current_token(router).ok_or_else(|| ended(api, expiry.as_deref()))?;
             return Ok(WatchUpdate::Message(WatchMessage {
                 token: Some(token),
                 ..WatchMessage::default()
@@ -378,7 +385,7 @@ impl State {
             }
 
             if self.is_ending {
-                return Err(ended(&self.api));
+                return Err(ended(&self.api, self.subscription.expiry.as_deref()));
             }
             if self.until.is_some_and(|until| Instant::now() >= until) {
                 let message = "the deadline of the watch has passed; resume from the last token";
@@ -429,6 +436,7 @@ fn allowed(caller: &Caller, filter: &Filter) -> Result<Grant> {
     allow(caller, Permission::Known)
 }
 
-fn ended(api: &Api) -> Error {
-    api.0.traffic.rejection("resume from the last token at another node")
+fn ended(api: &Api, expiry: Option<&CertificateExpiry>) -> Error {
+    let expired = expiry.and_then(CertificateExpiry::interruption);
+    expired.unwrap_or_else(|| api.0.traffic.rejection("resume from the last token at another node"))
 }

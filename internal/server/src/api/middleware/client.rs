@@ -1,13 +1,14 @@
 //! The admission control state of each client connection: the client's resource usage, and the
 //! number of responses that have not been sent yet.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::admission::InFlight;
+use crate::api::ClientCertificate;
 use crate::budget::{Account, Budget, Charge, ClientId, Share};
 use crate::error::Result;
 
@@ -22,6 +23,8 @@ pub(super) struct Accounts {
 #[derive(Debug)]
 pub(crate) struct ClientConnection {
     address: ClientId,
+    /// Set before the first request, if the client has a certificate or should have one.
+    pub(crate) certificate: OnceLock<ClientCertificate>,
     /// Counts this connection against the limit `kvstore.http2.connections-max`.
     slot: Mutex<Option<Charge>>,
     /// Caches the budget accounts that the previous call used, because most connections have only
@@ -38,6 +41,7 @@ impl ClientConnection {
     pub(crate) fn new(address: ClientId, slot: Option<Charge>) -> Arc<Self> {
         Arc::new(Self {
             address,
+            certificate: OnceLock::new(),
             slot: Mutex::new(slot),
             accounts: Mutex::default(),
             closing: CancellationToken::new(),

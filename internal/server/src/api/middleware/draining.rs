@@ -23,8 +23,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// A busy session checks whether its connection is draining after this many consecutive frames.
 const FRAMES_IN_A_ROW: u32 = 256;
 
-/// Cancelled when a connection is about to close because it has reached its maximum age. Attached
-/// to requests that open a session.
+/// Cancelled when a connection is about to close because it has reached its maximum age, or
+/// because its certificate is expiring. Attached to requests that open a session.
 #[derive(Debug, Clone)]
 pub struct ConnectionDraining(pub CancellationToken);
 
@@ -118,7 +118,7 @@ impl<B> Operations<B> {
         self.leaving.as_mut().poll(context).map(|()| {
             BodyRejection::new(Error::new(
                 Reason::NotServing,
-                "the connection has reached kvstore.http2.connection-age; operations without a response were not started",
+                "the connection has reached kvstore.http2.connection-age, or its client certificate is expiring or revoked; operations without a response were not started",
             ))
         })
     }

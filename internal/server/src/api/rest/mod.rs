@@ -84,7 +84,7 @@ struct BufferedRequest<'a> {
 impl BufferedRequest<'_> {
     fn call(&self, api: &Api) -> Call {
         let call = Call::new(self.caller.clone(), self.headers, api.limits());
-        call.charged_to(self.memory.clone()).audited(self.extensions)
+        call.charged_to(self.memory.clone()).audited(self.extensions).expiring(self.extensions)
     }
 
     /// Returns a request field from the query or body. A body that is a plain JSON document is not

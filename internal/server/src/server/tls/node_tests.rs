@@ -84,7 +84,7 @@ impl Node {
         let local = LocalPeer::new(who, Secret::new("plain"), standing, BTreeMap::new(), None);
         let tls = how.and_then(|(required, peer_certificates)| {
             let mut config = config(directory.path(), required, peer_certificates);
-            name.clone_into(&mut config.node.id);
+            name.clone_into(&mut config.base.node.id);
             Tls::open(&config, &Metrics::new()).expect("it fits")
         });
         if let Some(tls) = &tls {
@@ -110,7 +110,7 @@ impl Node {
         };
         let listener = Listener::bind("gRPC", ([127, 0, 0, 1], 0).into()).await.expect("a port");
         let endpoint = listener.address.to_string().parse().expect("an address");
-        let http2 = Config::default().http2;
+        let http2 = NodeSettings::default().base.http2;
         let traffic = crate::api::TrafficGate::new(&CancellationToken::new());
         let stream_window = crate::server::connection::STREAM_WINDOW;
         let protocol = Protocol {
@@ -191,7 +191,7 @@ async fn peers_reject_foreign_certificates() {
     let n2 = Node::start("n2", &authority, CERTIFIED).await;
     let n1 = Node::start("n1", &foreign, CERTIFIED).await;
     let why = n1.call(&n2.endpoint).await.expect_err("another CA");
-    assert!(why.contains("UnknownIssuer"), "{why}");
+    assert!(why.contains("its issuer is unknown"), "{why}");
     // The node's new certificate is for a different node id.
     let n1 = Node::start("n1", &authority, CERTIFIED).await;
     fill(n2.directory.path(), &authority, &node("n3"), now());

@@ -1,49 +1,69 @@
-//! Logs why a client certificate was rejected, because the client receives only a TLS alert.
+//! Logs why a handshake was rejected, because the client receives only a TLS alert.
 
 use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rustls::CertificateError;
 
-/// The minimum time between two warnings, because anyone can cause one.
+use crate::net::tls::{ClientVerifier, describe_certificate};
+
+/// A message is logged once within this time, because anyone can cause one.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// A rate-limited log of failed handshakes.
+/// Maximum number of different messages of one kind within the interval.
+const MESSAGES_MAX: usize = 16;
+
+/// A rate-limited log of failed handshakes. A client that retries does not hide other clients.
 #[derive(Default)]
 pub(super) struct RejectionLog {
-    last_warning: Mutex<Option<Instant>>,
+    certificates: RateLimit,
+    others: RateLimit,
 }
 
 impl RejectionLog {
-    pub(super) fn record(&self, address: SocketAddr, error: &io::Error) {
-        let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
-        match cause {
-            Some(rustls::Error::InvalidCertificate(cause)) if self.is_due() => {
-                logging::warn!(%address, %error, "rejected a client certificate; {}", remedy(cause));
-            }
-            _ => logging::debug!(%address, %error, "TLS handshake failed"),
-        }
-    }
+    pub(super) fn record(&self, address: SocketAddr, error: &io::Error, verifier: &ClientVerifier) {
+        let Some(cause) = error.get_ref() else {
+            return logging::debug!(%address, %error, "connection closed during the TLS handshake");
+        };
+        let why = match verifier.result() {
+            Some(Err(rejection)) => rejection.to_string(),
+            _ => cause.to_string(),
+        };
 
-    fn is_due(&self) -> bool {
-        let mut last = self.last_warning.lock();
-        let is_due = last.is_none_or(|last| last.elapsed() >= INTERVAL);
-        if is_due {
-            *last = Some(Instant::now());
+        if let Some(certificate) = verifier.certificate().map(describe_certificate) {
+            if let Some(suppressed) = self.certificates.admit(format!("{certificate}{why}")) {
+                logging::warn!(%address, %certificate, %error, suppressed, "rejected a client certificate: {why}");
+            }
+        } else if cause.is::<rustls::Error>()
+            && let Some(suppressed) = self.others.admit(why)
+        {
+            logging::info!(%address, %error, suppressed, "TLS handshake failed");
         }
-        is_due
     }
 }
 
-fn remedy(cause: &CertificateError) -> &'static str {
-    match cause {
-        CertificateError::UnknownIssuer => {
-            "add its CA to ca.crt; X.509 version 1 needs its direct issuer there, without name constraints"
+/// Limits the messages of one kind.
+#[derive(Default)]
+pub(super) struct RateLimit(Mutex<Window>);
+
+#[derive(Default)]
+struct Window {
+    logged: Vec<(String, Instant)>,
+    suppressed: u64,
+}
+
+impl RateLimit {
+    /// If `message` may be logged, returns the number of messages suppressed since the last one.
+    pub(super) fn admit(&self, message: String) -> Option<u64> {
+        let mut window = self.0.lock();
+        window.logged.retain(|(_, time)| time.elapsed() < INTERVAL);
+        if window.logged.len() == MESSAGES_MAX || window.logged.iter().any(|it| it.0 == message) {
+            window.suppressed += 1;
+            return None;
         }
-        _ => {
-            "it must be within its validity period, allow client authentication, and be signed by a CA in ca.crt with SHA-256 or better"
-        }
+
+        window.logged.push((message, Instant::now()));
+        Some(std::mem::take(&mut window.suppressed))
     }
 }

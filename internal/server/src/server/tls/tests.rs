@@ -34,12 +34,12 @@ pub(super) fn node(name: &str) -> Subject {
     Subject::Node(name.to_owned(), Vec::new())
 }
 
-pub(super) fn config(directory: &Path, required: bool, peer_certificates: bool) -> Config {
-    let mut config = Config::default();
+pub(super) fn config(directory: &Path, required: bool, peer_certificates: bool) -> NodeSettings {
+    let mut config = crate::config::Config::default();
     config.security.dir = Some(directory.to_owned());
     config.security.required = required;
     config.security.peer_certificates = peer_certificates;
-    config
+    NodeSettings { base: config, ..NodeSettings::default() }
 }
 
 pub(super) fn open(directory: &Path) -> Result<Arc<Tls>, String> {

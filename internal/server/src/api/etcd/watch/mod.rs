@@ -4,6 +4,7 @@
 //! A stream runs until the client cancels it, even after its last request. It has no task of its
 //! own: the transport polls it whenever it can send, so a slow client delays only itself.
 
+mod handover;
 mod responses;
 mod single;
 
@@ -73,6 +74,8 @@ struct WatchStream {
     /// Charged for the current batch of requests.
     batch_memory: CallMemory,
     interruption: BoxFuture<'static, Status>,
+    /// The status with which the stream ends once `ready` is empty.
+    end: Option<Box<Status>>,
     requires_leader: bool,
     /// Created with the first watch.
     set: Option<WatchSet>,
@@ -94,6 +97,8 @@ struct OpenWatch {
     /// event at the compacted revision has none, and Kubernetes' tests expect that.
     previous_after: Option<Revision>,
     may_fragment: bool,
+    /// The revision at which the client would resume the watch. `None` once it is compacted.
+    resumes_at: Option<Revision>,
     _permit: WatchPermit,
 }
 
@@ -126,6 +131,7 @@ impl Watch for EtcdService {
             requests: requests.ready_chunks(REQUESTS_MAX).fuse(),
             waiting: None,
             interruption,
+            end: None,
             requires_leader,
             set: None,
             watches: BTreeMap::new(),
@@ -151,8 +157,20 @@ impl WatchStream {
                 return Ok(response);
             }
             self.ready.shrink_to(READY_KEPT);
+            if let Some(status) = self.end.take() {
+                return Err(*status);
+            }
 
-            let input = poll_fn(|context| self.poll_input(context)).await?;
+            let input = match poll_fn(|context| self.poll_input(context)).await {
+                Err(status)
+                    if self.call.expiry.as_ref().is_some_and(|it| it.imminent.is_cancelled()) =>
+                {
+                    self.end = Some(Box::new(status));
+                    Box::pin(self.hand_over()).await;
+                    continue;
+                }
+                input => input?,
+            };
             self.reauthorize()?;
             match input {
                 Input::Update(update) => self.respond_to_update(update),
@@ -309,6 +327,7 @@ impl WatchStream {
                 span,
                 previous_after: request.prev_kv.then(|| bounds.compacted.unwrap_or(0)),
                 may_fragment: request.fragment,
+                resumes_at: Some(if start > 0 { start } else { bounds.current }),
                 _permit: permit,
             },
         );
@@ -338,6 +357,7 @@ impl WatchStream {
     }
 
     fn respond_to_update(&mut self, update: WatchSetUpdate) {
+        self.track_position(&update);
         let response = |watch_id, revision| WatchResponse {
             header: self.service.header(revision),
             watch_id,

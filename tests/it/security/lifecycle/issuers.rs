@@ -1,0 +1,83 @@
+//! Tests CAs that are unfit to issue certificates.
+
+use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyUsagePurpose, date_time_ymd};
+
+use super::pki::{Holder, admin, authority, expiring};
+use super::site::{Site, await_log, can_write};
+use crate::support::node::eventually;
+
+fn flawed(change: fn(&mut CertificateParams)) -> Holder {
+    let mut parameters = authority("flawed");
+    change(&mut parameters);
+    Holder::self_signed(parameters)
+}
+
+fn expired() -> Holder {
+    flawed(|it| it.not_after = date_time_ymd(2020, 1, 1))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_cluster_rejects_unfit_issuers_and_logs_each_cause_once() {
+    let site = Site::start(&[]);
+    for (ca, cause) in [
+        (expired(), "has expired"),
+        (flawed(|it| it.not_before = date_time_ymd(3000, 1, 1)), "is not valid yet"),
+        (flawed(|it| it.is_ca = IsCa::NoCa), "is not a CA"),
+        (flawed(|it| it.is_ca = IsCa::ExplicitNoCa), "is not a CA"),
+        (flawed(|it| it.key_usages = vec![KeyUsagePurpose::CrlSign]), "keyCertSign"),
+    ] {
+        site.trust(&[&ca.pem]).await;
+        let holder = ca.issue(admin());
+        for _ in 0..5 {
+            assert!(!site.accepts(&holder).await, "{cause}");
+        }
+        await_log(&site.server, &["CN=admin", &holder.serial(), cause]).await;
+        assert!(site.server.log().matches(&holder.serial()).count() < 3, "the log is rate-limited");
+    }
+
+    let limited = flawed(|it| it.is_ca = IsCa::Ca(BasicConstraints::Constrained(0)));
+    let old = expired();
+    let renewed = authority("flawed").self_signed(&old.key).expect("signed").pem();
+    let pinned = Holder::self_signed(admin());
+    site.trust(&[&limited.pem, &old.pem, &renewed, &pinned.pem]).await;
+    assert!(!site.accepts(&limited.issue(authority("middle")).issue_chain(admin())).await);
+    for holder in [limited.issue(admin()), old.issue(admin()), pinned] {
+        assert!(site.accepts(&holder).await);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tolerated_issuer_is_reported() {
+    let site = Site::start(&["kvstore.security.unfit-issuers=report"]);
+    let mut unlisted = authority("middle");
+    unlisted.key_usages = vec![KeyUsagePurpose::CrlSign];
+    assert!(site.accepts(&site.ca.issue(unlisted).issue_chain(admin())).await);
+    site.await_alarm("unfit_issuer", true).await;
+
+    let ca = expired();
+    site.trust(&[&ca.pem]).await;
+
+    let holder = ca.issue(admin());
+    assert!(site.accepts(&holder).await);
+    await_log(&site.server, &["accepted a certificate although", &holder.serial()]).await;
+    site.await_alarm("certificate_ended", true).await;
+
+    let report = String::from_utf8(site.cli(&["doctor"]).out).expect("text");
+    assert!(report.contains("still accepted") && report.contains("command's ca.crt"), "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn ca_that_expires_raises_an_alarm_first_and_then_loses_its_connections() {
+    let site = Site::start(&[]);
+    let ca = Holder::self_signed(expiring(authority("short"), 12));
+    site.trust(&[&expired().pem, &ca.pem]).await;
+    let holder = ca.issue(admin());
+    let channel = site.open(&site.server.grpc, &holder).await;
+    assert!(can_write(&channel).await);
+    site.await_alarm("certificate_ends", true).await;
+
+    eventually("the expiry", async || ca.has_expired()).await;
+    assert!(!can_write(&channel).await);
+    assert!(!site.accepts(&holder).await);
+}

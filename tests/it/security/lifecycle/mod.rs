@@ -1,0 +1,9 @@
+//! The life of a certificate: its expiry, revocation lists, and the fitness of its issuer.
+
+mod expiry;
+mod issuers;
+mod peers;
+mod pki;
+mod required;
+mod revocation;
+mod site;

@@ -1,0 +1,141 @@
+//! Tests the revocation lists in `ca.crl`.
+
+use std::process::Command;
+
+use kvstore_internal_net::net::tls::count_revocation_lists;
+use rand::prelude::*;
+use rcgen::{DnType, DnValue};
+use rustix::process::Signal;
+
+use super::pki::{Holder, admin, authority};
+use super::site::{Site, await_log, can_write, reload};
+use crate::support::process::Program;
+
+/// Issues a certificate without extensions, and revokes it in lists of both versions.
+const OPENSSL: &str = r"
+    printf '[ca]\ndefault_ca=own\n[own]\ndatabase=index\ndefault_md=sha256\ndefault_crl_days=9\n' >config
+    ca='openssl ca -config config -cert ca.crt -keyfile ca.key'
+    touch index
+    openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=openssl -keyout ca.key -out ca.crt
+    openssl req -new -key tls.key -subj /CN=old | openssl x509 -req -CA ca.crt -CAkey ca.key -set_serial 200 -out tls.crt
+    $ca -gencrl -out none.pem
+    $ca -revoke tls.crt
+    $ca -gencrl -out version1.pem
+    echo crlnumber=number >>config
+    echo 01 >number
+    $ca -gencrl | openssl crl -text -out version2.pem
+    openssl crl -in version2.pem -outform DER -out version2.der
+    openssl base64 -A -in version2.der -out version2.base64
+";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lists_work_as_tools_and_editors_write_them() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut holder = Holder::self_signed(admin());
+    holder.save(directory.path());
+    let output = Command::new("sh").args(["-ec", OPENSSL]).current_dir(&directory).output();
+    assert!(output.as_ref().is_ok_and(|it| it.status.success()), "{output:?}");
+    let bytes = |name| std::fs::read(directory.path().join(name)).expect("a file");
+    let text = |name| String::from_utf8(bytes(name)).expect("text");
+    holder.pem = text("tls.crt");
+
+    let site = Site::start(&[]);
+    site.trust(&[&text("ca.crt")]).await;
+    site.cli(&["user", "set", "old", "--role", "admin", "--certificate", "CN:old"]).done();
+    let without_list = site.open(&site.server.grpc, &site.ca.issue(admin())).await;
+
+    let edited = format!("\u{feff}{}\u{feff}{}", text("none.pem"), text("version1.pem"))
+        .replace('\n', "\r\n");
+    let files = ["version1.pem", "version2.pem", "version2.der", "version2.base64"].map(bytes);
+    for file in files.into_iter().chain([edited.into_bytes()]) {
+        site.install("ca.crl", bytes("none.pem")).await;
+        let channel = site.open(&site.server.grpc, &holder).await;
+        assert!(can_write(&channel).await);
+
+        site.install("ca.crl", file).await;
+        assert!(!can_write(&channel).await);
+        assert!(!site.accepts(&holder).await);
+        assert!(can_write(&without_list).await);
+    }
+    await_log(&site.server, &["ca.crl revokes", "CN=old", "serial C8"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lists_cover_intermediates_and_apply_only_to_their_own_ca() {
+    let site = Site::start(&[]);
+    let middle = site.ca.issue(authority("middle"));
+    let first = middle.issue_chain(admin());
+    let second = middle.issue_chain(admin());
+
+    site.install("ca.crl", middle.revoke(&[&first], 3000) + &middle.pem).await;
+    assert!(!site.accepts(&first).await);
+    assert!(site.accepts(&second).await);
+    site.install("ca.crl", site.ca.revoke(&[&middle], 3000)).await;
+    assert!(!site.accepts(&second).await);
+
+    let lower = middle.issue(authority("lower"));
+    let mut namesake = Holder::self_signed(authority("root"));
+    site.trust(&[&lower.pem, &middle.pem, &namesake.pem]).await;
+    assert!(!site.accepts(&middle.issue(admin())).await);
+    assert!(!site.accepts(&lower.issue(admin())).await);
+    let mut same_serial = admin();
+    same_serial.serial_number.clone_from(&middle.parameters.serial_number);
+    let third = namesake.issue(same_serial);
+    assert!(site.accepts(&third).await);
+
+    // cfssl encodes the name as a PrintableString, although the certificate has a UTF8String.
+    let name = DnValue::PrintableString("root".try_into().expect("printable"));
+    namesake.parameters.distinguished_name.push(DnType::CommonName, name);
+    site.install("ca.crl", namesake.revoke(&[&third], 3000)).await;
+    assert!(!site.accepts(&third).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn stale_list_still_applies_and_an_unusable_one_is_an_error() {
+    let site = Site::start(&[]);
+    let holder = site.ca.issue(admin());
+    let list = site.ca.revoke(&[&holder], 2021);
+    site.install("ca.crl", &list).await;
+    site.await_alarm("stale_crl", true).await;
+    assert!(site.accepts(&site.ca.issue(admin())).await);
+
+    let foreign = |name| Holder::self_signed(authority(name)).revoke(&[], 3000);
+    for (file, cause) in [
+        (String::new(), "is empty"),
+        (list.clone() + &list[..90], "is not a complete revocation list"),
+        (foreign("other"), "which is not in ca.crt"),
+        (foreign("root"), "invalid signature"),
+    ] {
+        site.write("ca.crl", file);
+        site.server.signal(Signal::HUP);
+        await_log(&site.server, &["ca.crl", cause]).await;
+        assert!(!site.accepts(&holder).await, "{cause}");
+
+        let started = Program::try_start(site.directory.path(), &["kvstore.security.dir=."]);
+        assert!(started.err().expect("no start").contains(cause));
+    }
+    site.await_alarm("security_reload_failed", true).await;
+
+    let path = site.directory.path().join("ca.crl");
+    reload(&site.server, || std::fs::remove_file(path).expect("removed")).await;
+    assert!(site.accepts(&holder).await);
+    site.await_alarm("security_reload_failed", false).await;
+    site.await_alarm("stale_crl", false).await;
+}
+
+#[test]
+fn damaged_file_never_loses_a_list_silently() {
+    let ca = Holder::self_signed(authority("root"));
+    let file = [ca.revoke(&[&ca], 3000), ca.revoke(&[], 3000), ca.pem].concat().into_bytes();
+    assert_eq!(count_revocation_lists(&file), Ok(2));
+
+    for seed in 0..2_000 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut damaged = file.clone();
+        let start = random.random_range(0..file.len() - 8);
+        damaged.splice(start..start + random.random_range(0..8), [random.random_range(0..128)]);
+        let count = count_revocation_lists(&damaged);
+        assert!(matches!(count, Ok(2) | Err(_)), "seed {seed}: {}", damaged.escape_ascii());
+    }
+}
