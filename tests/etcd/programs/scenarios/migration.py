@@ -162,7 +162,7 @@ def run(bed: Testbed, etcd: Path | None = None) -> None:
     proxy.switch(None)
     last_write = source.etcdctl().json("put", "signal/missed", "meanwhile")["header"]["revision"]
     expect(migration.finish(), last_write, "the final revision")
-    require("again" not in migration.program.stderr.read_text(), "the cut-over read all keys of etcd")
+    require("reading all keys" not in migration.program.stderr.read_text(), "the cut-over read all keys of etcd")
     history = events(source, 2)
     source.kill()
     proxy.switch(target.members[0])
