@@ -91,6 +91,7 @@ const RARE_EVENTS: &[&str] = &[
     "causality: watch",
     "key group: watch from a snapshot",
     "disk-full notice",
+    "certificate revocation",
     "restore metadata: under load",
     "verify backup file: on a peer",
     "restore point",

@@ -33,6 +33,7 @@ mod registers;
 pub(super) mod requests;
 mod restore_points;
 mod retries;
+mod revocations;
 mod sessions;
 mod snapshots;
 mod ttl_updates;
@@ -98,6 +99,9 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
         Box::new(pages::Pages),
     ];
     workloads.extend(without_indexes(seed));
+
+    let clients = u32::from(seed % 4 == 3 && !crate::injected_bugs::is_any());
+    workloads.push(Box::new(revocations::Revocations::new(clients)));
     workloads
 }
 
