@@ -54,10 +54,14 @@ fn recover_and_continue(fs: &SimFileSystem, seed: u64, histories: &[History], wh
 #[test]
 #[ignore = "long"]
 fn power_loss_at_any_step_keeps_synced_writes_without_holes() {
+    lose_power_at_every(1);
+}
+
+fn lose_power_at_every(interval: usize) {
     for seed in 0..SEEDS {
         let steps = steps_of(seed);
         assert!(steps > 100, "the workload of seed {seed} takes only {steps} steps");
-        for step in 0..steps {
+        for step in (0..steps).step_by(interval) {
             let fs = SimFileSystem::new(seed);
             let histories = run_until(&fs, seed, step);
             for survival in 0..2 {
@@ -148,8 +152,15 @@ fn killed_process_loses_only_its_unwritten_buffer() {
 #[test]
 #[ignore = "long"]
 fn crash_tests_pass_with_encryption() {
-    encrypted(power_loss_at_any_step_keeps_synced_writes_without_holes);
+    encrypted(|| lose_power_at_every(13));
     encrypted(power_loss_among_threads_keeps_synced_writes_without_holes);
-    encrypted(second_power_loss_while_recovering_loses_nothing_more);
     encrypted(killed_process_loses_only_its_unwritten_buffer);
+}
+
+/// CI leaves this test to the soak.
+#[test]
+#[ignore = "long"]
+fn full_crash_tests_pass_with_encryption() {
+    encrypted(power_loss_at_any_step_keeps_synced_writes_without_holes);
+    encrypted(second_power_loss_while_recovering_loses_nothing_more);
 }
