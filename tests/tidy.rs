@@ -43,7 +43,6 @@ const SINGLE_MODULE_CRATES: [&str; 8] = [
 /// `lib.rs`, `prelude` and `compat` are exempt.
 const RANKS: [(&str, u32); 36] = [
     ("build_stamp", 0),
-    ("encryption", 0),
     ("etcd-snapshot", 0),
     ("histogram", 0),
     ("logging", 0),
@@ -58,6 +57,7 @@ const RANKS: [(&str, u32); 36] = [
     ("wal", 1),
     ("injected_bugs", 1),
     ("storage", 2),
+    ("encryption", 3),
     ("fuzzing", 3),
     ("command", 3),
     ("cluster", 2),
@@ -101,7 +101,7 @@ const BYPASSES_ENCRYPTION: [&str; 6] = [
 ];
 
 /// The paths in `internal/` that may bypass it.
-const MAY_BYPASS_ENCRYPTION: [&str; 8] = [
+const MAY_BYPASS_ENCRYPTION: [&str; 9] = [
     // The encryption itself.
     "encryption/",
     "server/src/server/encryption",
@@ -114,6 +114,7 @@ const MAY_BYPASS_ENCRYPTION: [&str; 8] = [
     // These write the user's own input, and logs.
     "cli/src/cli/batch/input.rs",
     "cli/src/cli/dev.rs",
+    "cli/src/cli/test_server.rs",
 ];
 
 #[test]
