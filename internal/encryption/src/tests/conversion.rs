@@ -6,6 +6,7 @@ use kvstore_storage::storage::lsm::{LsmEnvironment, LsmOptions};
 use kvstore_storage::storage::testing::{put, rows};
 use kvstore_storage::storage::{self, Durability, Environment as _, StorageEngine};
 use kvstore_storage::util::fs::replace_file;
+use kvstore_storage::util::fs::sim::{Effect, Fault, Operation, Trigger};
 
 use super::*;
 
@@ -151,6 +152,21 @@ fn full_disk_pauses_the_conversion() {
     disk.set_capacity(u64::MAX);
     finish(&mut converter);
     assert!(read(&disk, "/data/file").starts_with(b"kvs-encr"));
+}
+
+#[test]
+fn full_disk_does_not_extend_a_reopened_manifest() {
+    let disk = populated(|disk| mount(disk, Some(NEW), &[]));
+    let engine = open(Arc::new(mount(&disk, Some(NEW), &[])), 2).expect("opens");
+    let path = ".manifest".to_owned();
+    let trigger = Trigger::Calls { operation: Operation::Create, path, skip: 0, times: u64::MAX };
+    disk.inject(Fault { trigger, effect: Effect::DiskFull });
+
+    let error = engine.flush().expect_err("the edit needs a new manifest");
+    assert!(matches!(error, storage::Error::DiskFull { .. }), "{error}");
+
+    disk.clear_faults();
+    engine.flush().expect("flushes");
 }
 
 #[test]
