@@ -50,6 +50,7 @@ use tower::util::{Oneshot, ServiceExt as _};
 pub(super) use self::backlog::Backlog;
 use self::failover::Failover;
 use self::linger::Linger;
+pub(super) use self::linger::close_lingering;
 use self::resets::Resets;
 #[cfg(any(test, feature = "testing"))]
 pub use self::resets::http2_frames;

@@ -51,6 +51,7 @@ use self::jwks::KeyFetcher;
 use self::key_source::KeySource;
 use self::rejections::RejectionLog;
 use super::Error;
+use super::connection::close_lingering;
 use super::metrics::{int_gauge, int_gauges};
 use crate::access::{
     Access, COMMON_NAME_PREFIX, Certificate, Connection, ConnectionExt as _, LastToken, Secrets,
@@ -347,8 +348,19 @@ impl Tls {
         let config = verifier.configure(if http1 { &ports.http } else { &ports.grpc });
 
         let record = |error: &io::Error| self.rejections.record(address, error, &verifier);
-        let stream =
-            Box::pin(TlsAcceptor::from(config).accept(stream)).await.inspect_err(record)?;
+        let stream = match Box::pin(TlsAcceptor::from(config).accept(stream).into_fallible()).await
+        {
+            Ok(stream) => stream,
+            Err((error, socket)) => {
+                record(&error);
+                // A TLS 1.3 client sends requests before it learns that its certificate is rejected.
+                if verifier.certificate().is_some() {
+                    close_lingering(socket).await;
+                }
+                return Err(error);
+            }
+        };
+
         let arrived = self
             .identify(stream.get_ref().1, &verifier, address, on_loopback)
             .inspect_err(record)?;

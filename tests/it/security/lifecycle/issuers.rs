@@ -1,9 +1,11 @@
 //! Tests CAs that are unfit to issue certificates.
 
+use kvstore::net::tls::connect_secured;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyUsagePurpose, date_time_ymd};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::pki::{Holder, admin, authority, expiring};
-use super::site::{Site, await_log, can_write};
+use super::site::{Site, await_log, can_write, endpoint};
 use crate::support::node::eventually;
 
 fn flawed(change: fn(&mut CertificateParams)) -> Holder {
@@ -80,4 +82,16 @@ async fn ca_that_expires_raises_an_alarm_first_and_then_loses_its_connections() 
     eventually("the expiry", async || ca.has_expired()).await;
     assert!(!can_write(&channel).await);
     assert!(!site.accepts(&holder).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rejected_client_that_is_already_writing_receives_the_alert() {
+    let site = Site::start(&[]);
+    let config = site.config(Some(&expired().issue(admin())));
+    let mut stream = connect_secured(&endpoint(&site.server.grpc), &config).await.expect("TLS 1.3");
+
+    // This exceeds the socket buffers, so the write fails unless the node keeps reading.
+    stream.write_all(&vec![0; 8 << 20]).await.expect("the connection is not reset");
+    let error = stream.read_u8().await.expect_err("an alert");
+    assert!(error.to_string().contains("UnknownCA"), "{error}");
 }
