@@ -2,7 +2,7 @@
 //!
 //! TLS verifies certificates only during the handshake. [`Revocable`] verifies the remote
 //! certificate again whenever `ca.crt` or `ca.crl` changes, and fails all reads and writes if it is
-//! rejected. This ends everything on the connection at once, whatever the protocol, and makes a
+//! rejected. This ends everything on the connection, whatever the protocol, and makes a
 //! legitimate client reconnect with its new certificate.
 
 use std::io;

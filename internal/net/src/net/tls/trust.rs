@@ -155,7 +155,7 @@ impl Trust {
         &self.subjects
     }
 
-    /// Describes the unfit CAs in `ca.crt`, except for those that also have a fit certificate there.
+    /// Describes the unfit CAs in `ca.crt`, omitting a CA that also has a fit certificate there.
     pub fn unfit_issuers(&self, now: Timestamp) -> Vec<String> {
         let describe = |authority: &PathCertificate| {
             let defect = authority.issuer_defect(0, now)?;
