@@ -107,6 +107,10 @@ pub enum Capability {
     VerifiedCopies,
     /// The access document can revoke and allow single certificates.
     CertificateRules,
+    /// The change logs of a resharding's sources stay readable after the switch.
+    RetiredLogs,
+    /// An interrupted resharding resumes its copy from a checkpoint.
+    ResumableCopies,
 }
 
 impl Capability {
@@ -153,7 +157,10 @@ impl Capability {
             | Self::FastFailover
             | Self::Resharding
             | Self::HistoryReplay => 5,
-            Self::VerifiedCopies | Self::CertificateRules => 6,
+            Self::VerifiedCopies
+            | Self::CertificateRules
+            | Self::RetiredLogs
+            | Self::ResumableCopies => 6,
         }
     }
 
@@ -202,6 +209,8 @@ impl Capability {
             Self::Resharding => "changes of the shard count",
             Self::VerifiedCopies => "verified reshardings",
             Self::CertificateRules => "rules for single certificates",
+            Self::RetiredLogs => "change logs that outlast a resharding",
+            Self::ResumableCopies => "resumable reshardings",
         }
     }
 }
