@@ -34,6 +34,8 @@ pub(super) enum Extent {
     EtcdUntilFive,
     /// The cluster is resharded four times, each time with these faults or with random faults.
     Resharding(Option<&'static [AimedFault]>),
+    /// Like `Resharding`, but watchers and restore points must continue across every switch.
+    Continuity(Option<&'static [AimedFault]>),
 }
 
 impl Extent {
@@ -99,7 +101,7 @@ impl<'a> Operator<'a> {
         use Phase::{
             GrayFailure, GrowToFive, GrowToThree, Renew, Shrink, Split, Standalone, Upgrade,
         };
-        if let Extent::Resharding(script) = extent {
+        if let Extent::Resharding(script) | Extent::Continuity(script) = extent {
             return Box::pin(self.reshard_repeatedly(script)).await;
         }
         if extent.is_etcd() {

@@ -69,6 +69,9 @@ pub(super) fn run_with(
         world.workloads = select();
         let deployment = match extent {
             Extent::Resharding(script) => resharding::deploy(&world, seed, script.is_some()),
+            Extent::Continuity(script) => {
+                resharding::continuity::deploy(&world, seed, script.is_some())
+            }
             _ if extent.is_etcd() => deploy_etcd(&world, seed),
             _ => deploy(&world, seed, extent),
         };

@@ -87,6 +87,9 @@ pub(super) struct World {
     pub(super) slowdown: Cell<u64>,
     /// Load bursts shorten only one in this many pauses.
     pub(super) burst_rarity: Cell<u32>,
+    /// True if the history covers the whole run, so that no watch may reset and no chain of restore
+    /// points may break.
+    pub(super) expects_continuity: Cell<bool>,
     random: RefCell<StdRng>,
     start: Instant,
     counter: Cell<u64>,
@@ -109,6 +112,7 @@ impl World {
             phase: Cell::new("start"),
             slowdown: Cell::new(1),
             burst_rarity: Cell::new(1),
+            expects_continuity: Cell::new(false),
             random: RefCell::new(StdRng::seed_from_u64(seed)),
             start: Instant::now(),
             counter: Cell::new(0),

@@ -8,9 +8,11 @@
 //! |---|---|
 //! | `stages` | starts, cancels and observes one resharding |
 //! | `faults` | the faults, each of which is aimed at a stage |
+//! | `continuity` | the same sequence, which watchers and restore points must not notice |
 //! | `corruption` | a wrong value on a source's leader, which must not reach the targets |
 //! | `pause` | a separate scenario without faults, which measures the pause at the switch |
 
+pub(super) mod continuity;
 mod corruption;
 mod faults;
 mod pause;

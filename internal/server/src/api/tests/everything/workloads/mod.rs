@@ -223,6 +223,13 @@ pub(super) fn of_indexes() -> Vec<Box<dyn Workload>> {
     ]
 }
 
+/// Like [`of_leases`], for watchers and restore points across reshardings.
+pub(super) fn of_continuity() -> Vec<Box<dyn Workload>> {
+    let mut workloads = of_restore_points();
+    workloads.push(Box::new(watch::Watch::default()));
+    workloads
+}
+
 /// Like [`of_leases`], for continuous backup under transfers, touches and leases.
 pub(super) fn of_restore_points() -> Vec<Box<dyn Workload>> {
     vec![
