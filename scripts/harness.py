@@ -142,10 +142,14 @@ class Node:
 
     def metric(self, name: str) -> float:
         """Returns the sum of a kvstore metric over its labels. Fails if the node does not report the metric."""
-        text = self.request(METRICS_PATH)[1].decode()
-        values = re.findall(rf"^{name}(?:{{.*}})? (\S+)$", text, re.MULTILINE)
-        require(values, f"{self.name} does not report {name}")
-        return sum(map(float, values))
+        return sum_metric(self.request(METRICS_PATH)[1].decode(), name, self.name)
+
+
+def sum_metric(scrape: str, name: str, node_name: str) -> float:
+    """Like Node.metric, for a scrape that the caller has fetched, for example over TLS."""
+    values = re.findall(rf"^{name}(?:{{.*}})? (\S+)$", scrape, re.MULTILINE)
+    require(values, f"{node_name} does not report {name}")
+    return sum(map(float, values))
 
 
 def serve_command(binary: str, node: Node, members: Sequence[Node], settings: Sequence[str] = ()) -> list[str]:
