@@ -228,6 +228,16 @@ pub enum Bug {
     MergedBatchWithoutFingerprint,
     /// A closed source reopens before the meta group has fenced the switch.
     ReopenWithoutFence,
+    /// A closed source keeps expiring keys, which its targets expire again.
+    ExpiryInClosedSource,
+    /// A receiving target drops the keys that are due on its own clock, without an event.
+    ExpiryInReceivingTarget,
+    /// A copier does not forward its source's expiries, so the targets log them again.
+    UnforwardedExpiry,
+    /// A watcher continues in the next layout before it has finished the retired change logs.
+    SkippedRetiredLog,
+    /// A watcher enters the next layout at the ends of its change logs instead of their starts.
+    SkippedTargetHead,
 }
 
 #[cfg(any(test, feature = "simulation"))]

@@ -14,6 +14,7 @@
 //! number (8), total bytes of all rows ever written (8), and flags (1). Bit 0 is set once the expiry
 //! index includes the keys from before the change log started, and bit 1 once touches are recorded.
 //! Bit 2 marks etcd mode, in which the compacted revision plus 1 follows (8), or 0 if there is none.
+//! Bit 3 marks a continuous change log (`held_expiry.rs`).
 
 use std::collections::BTreeMap;
 
@@ -59,6 +60,8 @@ pub struct ChangeLogBounds {
     /// True if touches are recorded. The flag is stored, because a leader that has not yet learned
     /// of cluster version 4 must not cause a touch to be missing from a continuous backup.
     pub(crate) has_touches: bool,
+    /// True if readers can follow this change log across the switch of a resharding.
+    pub(crate) is_continuous: bool,
     /// True if the shard is in etcd mode, where a change's number is its revision.
     is_etcd: bool,
     /// The oldest revision that clients may read, if a revision was ever compacted.
@@ -66,7 +69,7 @@ pub struct ChangeLogBounds {
     /// Total bytes of all changes so far, including trimmed changes.
     bytes: u64,
     /// The time at which the next key expires.
-    due: Timestamp,
+    pub(super) due: Timestamp,
 }
 
 /// The change log state of a batch under construction.
@@ -74,10 +77,10 @@ pub(super) struct ChangeLogWriter {
     /// The encoded events of the current command.
     pub(super) events: Vec<u8>,
     /// Expiry index rows that this batch has written or has read from the engine.
-    expiring: BTreeMap<RowKey, Version>,
+    pub(super) expiring: BTreeMap<RowKey, Version>,
     /// The expiry time at which the next scan of the engine's expiry index starts. This batch needs
     /// no more index rows with earlier times.
-    unread: Timestamp,
+    pub(super) unread: Timestamp,
 }
 
 impl ChangeLogBounds {
@@ -121,12 +124,13 @@ impl ChangeLogBounds {
         self.is_whole.then_some(self.due)
     }
 
-    const fn new() -> Self {
+    pub(super) const fn new() -> Self {
         Self {
             next: 1,
             first: 1,
             is_whole: false,
             has_touches: false,
+            is_continuous: false,
             is_etcd: false,
             compacted: None,
             bytes: 0,
@@ -139,7 +143,10 @@ impl ChangeLogBounds {
             [self.next, self.first, self.bytes].map(u64::to_le_bytes).as_flattened(),
         );
         row.push(
-            u8::from(self.is_whole) | u8::from(self.has_touches) << 1 | u8::from(self.is_etcd) << 2,
+            u8::from(self.is_whole)
+                | u8::from(self.has_touches) << 1
+                | u8::from(self.is_etcd) << 2
+                | u8::from(self.is_continuous) << 3,
         );
         if self.is_etcd {
             row.extend_from_slice(&self.compacted.map_or(0, |revision| revision + 1).to_le_bytes());
@@ -228,6 +235,7 @@ where
         let is_whole = flags & 1 != 0;
         let has_touches = flags & 2 != 0;
         let is_etcd = flags & 4 != 0;
+        let is_continuous = flags & 8 != 0;
         let compacted = if is_etcd { cursor.u64()?.checked_sub(1) } else { None };
         let due = Timestamp::NEVER;
         cursor.is_empty().then_some(Self {
@@ -235,6 +243,7 @@ where
             first,
             is_whole,
             has_touches,
+            is_continuous,
             is_etcd,
             compacted,
             bytes,
@@ -337,18 +346,19 @@ impl CommandBatch<'_> {
         }
     }
 
-    /// Clears the expiry index, for use when all keys are removed.
+    /// Clears the expiry index, for use when all keys are removed. That also ends the continuity.
     pub(super) fn forget_expiries(&mut self) {
         let Some(marks) = &mut self.head.history else { return };
         marks.due = Timestamp::NEVER;
+        marks.is_continuous = false;
         self.batch.delete_range(&EXPIRY, &EXPIRIES_END);
         self.writing.expiring.clear();
         self.writing.unread = Timestamp::NEVER;
     }
 
     /// Advances the shard's clock directly to `time`, without producing watch events for the keys
-    /// that expire in between. Use this only on a shard that is receiving copied data: its watchers
-    /// need no events, because they reread the whole state once the shard starts serving.
+    /// that expire in between. Use this only on a receiving shard whose change log is not
+    /// continuous, because its watchers reread the whole state once the shard starts serving.
     pub(super) fn skip_to(&mut self, time: Timestamp) {
         if time <= self.clock {
             return;
@@ -401,6 +411,9 @@ impl CommandBatch<'_> {
         if self.head.history.is_none_or(|marks| marks.due > upto) {
             return Ok(upto);
         }
+        if self.head.holds_expiry() {
+            return self.hold_clock(upto);
+        }
 
         self.read_expiries(upto)?;
         let mut reached = None;
@@ -412,13 +425,11 @@ impl CommandBatch<'_> {
             }
 
             let (row, version) = row.remove_entry();
-            let name = row.get(EXPIRY.len() + 8..).unwrap_or_default();
-            let key = std::str::from_utf8(name).ok().and_then(|name| Key::new(name.into()).ok());
+            let key = key_of(&row).ok_or_else(malformed)?;
             // The index row may be stale: a later write, with its own index row, may have replaced
             // the value, a touch may have moved its expiry, or a lock may have suspended it.
-            if self.version_and_expiry(&key.ok_or_else(malformed)?)? == Some((version, Some(time)))
-            {
-                put_gone(&mut self.writing.events, name, version, true);
+            if self.version_and_expiry(&key)? == Some((version, Some(time))) {
+                put_gone(&mut self.writing.events, key.as_bytes(), version, true);
             }
 
             reached = Some(time);
@@ -534,7 +545,7 @@ pub(super) fn change_key(number: u64) -> [u8; 10] {
     key
 }
 
-fn expiry_key(time: Timestamp, key: &[u8]) -> RowKey {
+pub(super) fn expiry_key(time: Timestamp, key: &[u8]) -> RowKey {
     let mut row = RowKey::from_slice(&EXPIRY);
     row.extend_from_slice(&time.as_millis().to_be_bytes());
     row.extend_from_slice(key);
@@ -542,15 +553,21 @@ fn expiry_key(time: Timestamp, key: &[u8]) -> RowKey {
 }
 
 /// Returns the time in the key of an expiry index row.
-fn time_of(row: &[u8]) -> Option<Timestamp> {
+pub(super) fn time_of(row: &[u8]) -> Option<Timestamp> {
     let time = row.get(EXPIRY.len()..)?.first_chunk()?;
     Some(Timestamp::from_millis(u64::from_be_bytes(*time)))
 }
 
-const fn after(time: Timestamp) -> Timestamp {
+/// Returns the document's key in the key of an expiry index row.
+pub(super) fn key_of(row: &[u8]) -> Option<Key> {
+    let name = std::str::from_utf8(row.get(EXPIRY.len() + 8..)?).ok()?;
+    Key::new(name.into()).ok()
+}
+
+pub(super) const fn after(time: Timestamp) -> Timestamp {
     Timestamp::from_millis(time.as_millis().saturating_add(1))
 }
 
-fn malformed() -> Error {
+pub(super) fn malformed() -> Error {
     Error::new(Reason::Corruption, "a change log record is malformed")
 }

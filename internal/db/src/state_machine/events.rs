@@ -296,6 +296,13 @@ pub(crate) fn changed_keys(row: &[u8]) -> Option<Vec<&str>> {
     Some(keys)
 }
 
+/// Returns the keys of the expiry events of a change row.
+pub(super) fn expired_keys(row: &[u8]) -> impl Iterator<Item = &str> {
+    let mut cursor = Cursor::new(row.get(HEADER_BYTES..).unwrap_or_default());
+    let events = std::iter::from_fn(move || EncodedEvent::read(&mut cursor));
+    events.filter(|event| event.tag == EXPIRED).map(|event| event.key)
+}
+
 /// What trimming needs of an event in etcd mode.
 pub(super) struct EventSummary<'a> {
     pub(super) key: &'a str,

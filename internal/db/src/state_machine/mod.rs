@@ -19,6 +19,7 @@ mod entry_limit;
 pub mod etcd;
 mod events;
 mod fingerprint;
+mod held_expiry;
 pub mod indexes;
 pub mod leases;
 pub mod locks;
@@ -47,6 +48,7 @@ pub(crate) use self::entry_limit::write_too_large;
 pub use self::events::{Event, EventKind, decode_events};
 pub(crate) use self::events::{changed_keys, is_resync_marker};
 pub(crate) use self::fingerprint::Fingerprint;
+pub(crate) use self::held_expiry::expired_rows;
 pub use self::record::StoredRow;
 pub(crate) use self::split::{CopyProgress, ShardHeader};
 
@@ -219,16 +221,21 @@ impl<'a> CommandBatch<'a> {
     ///
     /// Engine read errors, after which the batch must be discarded.
     fn begin(&mut self, stamp: Timestamp) -> Result<()> {
-        self.now = self.clock.max(stamp);
+        self.advance_to(stamp)?;
+        if self.rules.is_etcd() {
+            self.enter_etcd_mode();
+        }
+        Ok(())
+    }
+
+    /// Advances the shard's clock towards `time`, as far as its keys can expire now.
+    fn advance_to(&mut self, time: Timestamp) -> Result<()> {
+        self.now = self.now.max(time);
         let reached = self.expire(self.now)?;
         debug_assert!(reached >= self.clock, "the shard's clock never moves backwards");
 
         self.clock = reached;
         self.batch.advance_clock(self.clock);
-
-        if self.rules.is_etcd() {
-            self.enter_etcd_mode();
-        }
         Ok(())
     }
 

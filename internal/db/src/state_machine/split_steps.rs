@@ -28,8 +28,10 @@ impl CommandBatch<'_> {
 
         if let Split::AlignClock { elapsed_ms, .. } = step {
             let origin = *mark.origin.get_or_insert(self.now);
-            self.skip_to(origin.saturating_add(Duration::from_millis(*elapsed_ms)));
+            self.align_clock(origin.saturating_add(Duration::from_millis(*elapsed_ms)))?;
         }
+
+        let held_expiry = self.head.holds_expiry();
 
         // A duplicate step leaves the state unchanged, and must not be applied twice.
         let previous = self.head.mark.replace(mark);
@@ -56,9 +58,15 @@ impl CommandBatch<'_> {
             Split::Serve { last_version, .. } if is_etcd => self.open_history(last_version.0)?,
             Split::Serve { last_version, .. } => {
                 self.head.last_version = self.head.last_version.max(*last_version);
-                self.write_resync_marker();
+                if !self.head.has_continuous_log() {
+                    self.write_resync_marker();
+                }
             }
             Split::Begin { .. } | Split::Close { .. } | Split::AlignClock { .. } => {}
+        }
+
+        if held_expiry && self.head.is_open() {
+            self.advance_to(self.now)?;
         }
         Ok(true)
     }
@@ -138,6 +146,7 @@ impl CommandBatch<'_> {
 
         let expires_at = row.lives_ms.map(|ms| origin.saturating_add(Duration::from_millis(ms)));
         if let Some((&record::DOCUMENT, key)) = row.key.split_first() {
+            let expires_at = expires_at.map(|at| self.held_expiry(at));
             return self.copy_document(key, row.value.as_deref(), expires_at);
         }
 

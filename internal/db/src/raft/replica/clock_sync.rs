@@ -176,6 +176,7 @@ impl Replica {
         let has_old_intents = !reading.is_certain && self.state.has_locks();
         while (has_old_intents || self.next_expiry().is_some_and(|expiry| expiry <= time))
             && self.state.with_engine(Reader::clock) < time
+            && !self.state.holds_expiry()
         {
             timeout(self.settings.patience(), self.propose_tick()).await.ok()??;
             still_leads()?;

@@ -410,6 +410,10 @@ impl Replica {
     /// index is preferred, because an engine may know only the range of its expiry times.
     fn next_expiry(&self) -> Option<Timestamp> {
         let of_engine = self.state.with_engine(StorageEngine::next_expiry)?;
+        if self.state.holds_expiry() {
+            return None;
+        }
+
         let indexed = self.state.history().and_then(|log| log.next_expiry());
         Some(indexed.unwrap_or(of_engine))
     }

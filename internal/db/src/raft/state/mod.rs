@@ -423,6 +423,11 @@ impl ReplicaState {
         self.head().copy_origin()
     }
 
+    /// True if a resharding keeps the shard's keys from expiring, so that a tick has no effect.
+    pub(crate) fn holds_expiry(&self) -> bool {
+        self.is_closed() && self.head().holds_expiry()
+    }
+
     /// Returns true if a split or restore is still copying data into the shard, as of the last
     /// applied entry.
     pub fn is_receiving(&self) -> bool {
