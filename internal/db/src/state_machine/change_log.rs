@@ -50,6 +50,7 @@ static OMITTED: Value = Value::Raw(Bytes::new());
 
 /// The range of changes that a shard's change log retains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent stored flags")]
 pub struct ChangeLogBounds {
     /// The sequence number that the next change will get.
     pub next: u64,

@@ -15,6 +15,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
@@ -22,7 +23,7 @@ use super::ShardRoute;
 use super::append_only::{AppendOnlyMap, PerGeneration};
 use super::pacer::Pacers;
 use super::redirect::{Handover, Redirect};
-use crate::cluster::{Capability, ClusterState, ShardGroups, VersionGate as _};
+use crate::cluster::{Capability, ClusterState, ShardGroups, SwitchRecord, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::prelude::*;
@@ -44,6 +45,8 @@ struct LayoutHistory {
     /// Numbered from 1.
     versions: AppendOnlyMap<Layouts>,
     latest: AtomicU32,
+    /// The switches that lead to the latest layout. They are stored before that layout is published.
+    switches: ArcSwap<Vec<Arc<SwitchRecord>>>,
 }
 
 impl LayoutHistory {
@@ -171,6 +174,8 @@ impl RouteTable {
         }
 
         if self.history.latest() != Some(&layouts) {
+            let switches = state.switches().iter().cloned().map(Arc::new).collect();
+            self.history.switches.store(Arc::new(switches));
             self.change_layouts(layouts, state.unsplit_id());
         }
 
@@ -278,6 +283,14 @@ impl ShardRoute {
     #[inline]
     fn layouts(&self) -> Option<&Layouts> {
         self.table.get()?.history.latest()
+    }
+
+    /// Returns the layouts and positions of a past switch. The record's age is not kept up to date.
+    pub(crate) fn find_switch(
+        &self,
+        is_wanted: impl Fn(&SwitchRecord) -> bool,
+    ) -> Option<Arc<SwitchRecord>> {
+        self.table.get()?.history.switches.load().iter().find(|record| is_wanted(record)).cloned()
     }
 
     /// True if the shard belongs to the next layout, and therefore serves no clients yet.

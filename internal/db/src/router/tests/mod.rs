@@ -17,7 +17,9 @@
 //! * partially failed batches (`torn`)
 //! * the split of a cluster's only shard while nodes crash, join and leave (`split`), and requests
 //!   that race with it (`split_races`)
-//! * requests, watches and snapshots across later switches of the layout (`resharding_races`)
+//! * requests, watches and snapshots across later switches of the layout (`resharding_races`,
+//!   `watch_switches`)
+//! * the change logs of earlier layouts (`retired_logs`)
 //! * automatic splits for size and load, and the recommended count (`shard_count`)
 //! * responses that do not match the request (`invalid_responses`)
 //! * corrupt replicas (`corruption`)
@@ -48,6 +50,7 @@ mod quiescence;
 mod remote_server;
 mod remote_shards;
 mod resharding_races;
+mod retired_logs;
 mod scatter_gather;
 mod selections;
 mod shard_count;
@@ -64,6 +67,7 @@ mod txn_clusters;
 mod txn_scenarios;
 mod watch;
 mod watch_mirror;
+mod watch_switches;
 
 use std::sync::Arc;
 use std::time::Duration;

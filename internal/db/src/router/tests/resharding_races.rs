@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use futures::future::{Either, join, join_all, select};
+use futures::future::{join, join_all};
 use tokio::time::{sleep, timeout};
 
 use super::harness::{always, seeds};
@@ -28,14 +28,25 @@ const FRESH: Freshness = Freshness::Linearizable;
 const ALL: PageLimits = PageLimits { items: 1_000, bytes: 1 << 20 };
 
 /// A cluster of three nodes that starts with three shards.
-struct Race(Arc<Play>);
+pub(super) struct Race(pub(super) Arc<Play>);
 
 impl Race {
-    fn run(scenario: impl AsyncFn(&Self)) {
+    pub(super) fn run(scenario: impl AsyncFn(&Self)) {
+        Self::run_at(None, scenario);
+    }
+
+    /// As [`Self::run`], with a limit on the cluster version.
+    pub(super) fn run_at(version_max: Option<u32>, scenario: impl AsyncFn(&Self)) {
         for seed in seeds(1) {
             println!("KVSTORE_SIM_FIRST={seed} repeats this run");
             simulate(seed, async || {
-                let shape = Shape { groups: 3, large_memtables: true, log_keep: 1_000, ..shape() };
+                let shape = Shape {
+                    groups: 3,
+                    large_memtables: true,
+                    log_keep: 1_000,
+                    version_max,
+                    ..shape()
+                };
                 let race = Self(Play::start(shape, seed).await);
                 let cluster = &race.0.cluster;
                 for (node, running) in cluster.all_running() {
@@ -59,20 +70,23 @@ impl Race {
         }
     }
 
-    fn router(&self, node: usize) -> Router {
+    pub(super) fn router(&self, node: usize) -> Router {
         self.0.routers.lock()[&(node % 3)].clone()
     }
 
     /// Reshards, and waits until `node` has switched.
-    async fn reshard(&self, node: usize, shards: u32) {
+    pub(super) async fn reshard(&self, node: usize, shards: u32) {
+        self.reshard_to(node, ShardLayout::ungrouped(shards)).await;
+    }
+
+    pub(super) async fn reshard_to(&self, node: usize, layout: ShardLayout) {
         let cluster = &self.0.cluster;
         let names: BTreeSet<_> = (0..3).map(|node| cluster.name(node).clone()).collect();
         let running = cluster.running(node % 3).expect("up");
-        let layout = ShardLayout::ungrouped(shards);
 
         let begun = running.node.meta().change(|state| state.begin_resharding(layout, &names));
         begun.await.expect("the resharding begins");
-        wait("the layout switches", || self.router(node).shard_count() == shards).await;
+        wait("the layout switches", || self.router(node).shard_count() == layout.shards).await;
     }
 
     /// Repeats `client` on every node through a merge, a split of one shard, and a change in which the
@@ -94,13 +108,13 @@ impl Race {
         join(operator, join_all((0..3).map(repeat))).await;
     }
 
-    async fn store(&self, keys: &[Key]) {
+    pub(super) async fn store(&self, keys: &[Key]) {
         let stored = self.router(0).batch_put(entries(keys), None, None, within(PATIENCE));
         stored.expect("proposed").await.expect("stored");
     }
 
     /// Returns `count` keys of the current shard at `position`.
-    fn keys_in(&self, position: usize, prefix: &str, count: usize) -> Vec<Key> {
+    pub(super) fn keys_in(&self, position: usize, prefix: &str, count: usize) -> Vec<Key> {
         let slices = self.router(0).slices();
         let keys = (0..).map(|number| key(&format!("{prefix}{number}")));
         keys.filter(|key| slices.position(key.as_bytes()) == position).take(count).collect()
@@ -115,7 +129,7 @@ impl Race {
     }
 }
 
-fn keys(prefix: &str, count: usize) -> Vec<Key> {
+pub(super) fn keys(prefix: &str, count: usize) -> Vec<Key> {
     (0..count).map(|number| key(&format!("{prefix}{number}"))).collect()
 }
 
@@ -142,20 +156,6 @@ async fn create(router: &Router, keys: &[Key], id: Option<RequestId>) -> Result<
 #[track_caller]
 fn assert_done(outcome: &Result<TxnOutcome>) {
     assert!(matches!(outcome, Ok(TxnOutcome::Done { succeeded: true, .. })), "{outcome:?}");
-}
-
-/// Reads until the watch has caught up. Returns the number of resets and of keys, and the token.
-async fn catch_up(watcher: &mut Watcher, router: &Router) -> (usize, usize, String) {
-    let mut resets = 0;
-    let mut keys = 0;
-    loop {
-        let message = watcher.next(router, None).await.expect("the watch continues");
-        resets += usize::from(message.reset);
-        keys += message.state.len() + message.events.len();
-        if let Some(token) = message.token {
-            return (resets, keys, token);
-        }
-    }
 }
 
 #[test]
@@ -355,43 +355,6 @@ fn range_deletion_keeps_the_version_bound_of_each_source() {
 
         assert_eq!(deletion.await.expect("deleted"), 600);
         assert_eq!(list(&router, "d/").await.len(), 18);
-    });
-}
-
-#[test]
-fn watches_reset_once_for_each_switch() {
-    Race::run(async |race| {
-        let router = race.router(1);
-        let filter = Arc::new(Filter::new(Vec::new(), &[], "", "").expect("a filter"));
-        let resume = async |start: Start<'_>| {
-            router.watch(Arc::clone(&filter), false, start, within(PATIENCE)).await.expect("starts")
-        };
-        race.store(&keys("k", 8)).await;
-        let mut watcher = resume(Start::State).await;
-        let (_, _, oldest) = catch_up(&mut watcher, &router).await;
-
-        for shards in [2, 3] {
-            let mut caught_up = pin!(catch_up(&mut watcher, &router));
-            let (resets, keys, token) =
-                match select(pin!(race.reshard(1, shards)), &mut caught_up).await {
-                    Either::Left(((), rest)) => {
-                        timeout(Duration::from_secs(1), rest).await.expect("no long poll delays it")
-                    }
-                    Either::Right((result, _)) => result,
-                };
-            assert_eq!((resets, keys), (1, 8));
-
-            let mut resumed = resume(Start::Token(&token)).await;
-            assert_eq!(catch_up(&mut resumed, &router).await.0, 0);
-        }
-
-        race.store(&keys("later", 1)).await;
-        let (resets, keys, _) = catch_up(&mut watcher, &router).await;
-        assert_eq!((resets, keys), (0, 1));
-
-        let mut resumed = resume(Start::Token(&oldest)).await;
-        let (resets, keys, _) = catch_up(&mut resumed, &router).await;
-        assert_eq!((resets, keys), (1, 9), "the token has the same count, but another layout");
     });
 }
 

@@ -7,6 +7,9 @@
 //! A change wakes only the watchers whose filter matches it ([`Index`]). Slow watchers do not block
 //! the feed. They catch up from the shard's change log.
 //!
+//! After a resharding, a source's feed reads the rest of its retired log, and a target's feed starts
+//! at its first change, so the watchers share those reads too.
+//!
 //! A partitioned node receives no changes, so its feeds report an error, which makes clients
 //! reconnect to another node.
 
@@ -52,7 +55,7 @@ const RESPONSE_BYTES_MIN: usize = 32 << 20;
 const FEED_BYTES_MIN: usize = 256 << 10;
 
 /// Maximum bytes of changes that a feed fetches per request.
-const READ_BYTES: usize = 1 << 20;
+pub(super) const READ_BYTES: usize = 1 << 20;
 
 /// Timeout of a long poll. A replica with no new changes responds after half of this time.
 const FOLLOW_WITHIN: Duration = Duration::from_secs(4);
@@ -60,12 +63,20 @@ const FOLLOW_WITHIN: Duration = Duration::from_secs(4);
 /// Pause after a failed request.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// How long after a switch the feeds buffer the changes around it.
+const CROSSING_TIME: Duration = Duration::from_secs(5);
+
+/// A retired shard's buffer shrinks by this factor, because the next layout's buffers are filling.
+const RETIRED_BUFFER_DIVISOR: usize = 4;
+
 /// Maximum concurrent initial-scan and catch-up reads. Further watchers queue.
 const READERS_MAX: usize = 16;
 
 /// The state that all watchers on a node share, including each shard's buffer of recent changes.
 pub(in crate::router) struct Hub {
     feeds: Mutex<BTreeMap<ShardId, Weak<Feed>>>,
+    /// When a feed last saw its layout retire.
+    switched_at: Mutex<Option<Instant>>,
     /// All watchers.
     pub(super) index: RwLock<Index>,
     /// Limits concurrent initial-scan and catch-up reads.
@@ -133,6 +144,7 @@ impl Default for Hub {
     fn default() -> Self {
         Self {
             feeds: Mutex::default(),
+            switched_at: Mutex::default(),
             index: RwLock::default(),
             turns: Semaphore::new(READERS_MAX),
             cache_bytes: AtomicUsize::new(RECENT_BYTES),
@@ -158,9 +170,9 @@ impl Hub {
         self.lookups.limit_reads(readers);
     }
 
-    /// Removes the feeds and positions of other layouts.
+    /// Removes the stopped feeds, and the positions of other layouts.
     pub(in crate::router) fn retain(&self, slices: ShardMap) {
-        self.feeds.lock().retain(|shard, _| slices.contains(*shard));
+        self.feeds.lock().retain(|_, feed| feed.strong_count() > 0);
         self.lookups.retain(slices);
     }
 
@@ -170,7 +182,7 @@ impl Hub {
     }
 
     /// Returns the feed that tails the change log of `shard`, starting the feed if needed. `end` is
-    /// the end of the change log, which a quorum has just confirmed.
+    /// the latest position that the change log is known to have reached.
     pub(super) fn feed(
         &self,
         router: &Router,
@@ -183,30 +195,89 @@ impl Hub {
             *feed.failure.lock() = None;
             return feed;
         }
+
+        // Just after a switch, other watchers are about to need the shard's first changes.
+        let is_crossing = self.switched_at.lock().is_some_and(|at| at.elapsed() < CROSSING_TIME);
+        let first = router.first_position(slices, shard);
+        let start = first.filter(|_| is_crossing && !router.is_outdated(slices)).unwrap_or(end);
+
         let bytes_max = (self.cache_bytes.load(Ordering::Relaxed) / slices.count.max(1) as usize)
             .max(FEED_BYTES_MIN);
-        let feed = Arc::new(Feed::new(end, bytes_max));
+        let feed = Arc::new(Feed::new(start, bytes_max));
         feeds.retain(|_, feed| feed.strong_count() > 0);
         feeds.insert(shard, Arc::downgrade(&feed));
-        tokio::spawn(follow(router.charging(None), slices, shard, Arc::downgrade(&feed)));
+
+        if router.final_position(slices, shard) != Some(start) {
+            tokio::spawn(follow(router.charging(None), slices, shard, Arc::downgrade(&feed)));
+        }
         feed
     }
 }
 
-/// Runs a feed until it is dropped or its shard is retired.
+/// Runs a feed until it is dropped, or has read all changes of a retired shard.
 async fn follow(router: Router, slices: ShardMap, shard: ShardId, feed: Weak<Feed>) {
-    tokio::select! {
-        biased;
-        () = router.until_outdated(slices) => {}
-        () = tail(&router, slices, shard, &feed) => return,
+    // This node may have no routes for a retired layout.
+    if !router.is_outdated(slices) {
+        tokio::select! {
+            biased;
+            () = router.until_outdated(slices) => {}
+            () = tail(&router, slices, shard, &feed) => return,
+        }
+        *router.hub.switched_at.lock() = Some(Instant::now());
     }
 
-    // Free the buffer now, because a watcher whose client has stalled keeps the feed.
-    if let Some(feed) = feed.upgrade() {
-        feed.restart(feed.next());
+    if let Some(end) = router.final_position(slices, shard) {
+        Box::pin(finish(&router, shard, end.next, &feed)).await;
+        drop(router);
+        sleep(CROSSING_TIME).await;
+    } else {
+        // The watchers reset, and scan the new layout.
+        router.hub.index.read().notify_all(shard, 0);
     }
-    // The watchers reset, and scan the new layout.
-    router.hub.index.read().notify_all(shard, 0);
+
+    // Free the buffer, because a watcher whose client has stalled keeps the feed.
+    if let Some(feed) = feed.upgrade() {
+        feed.recent.write().limit_to(0);
+    }
+}
+
+/// Reads a retired shard's change log up to its `end`, and then wakes the watchers so that they
+/// continue in the next layout.
+async fn finish(router: &Router, shard: ShardId, end: u64, feed: &Weak<Feed>) {
+    let index = &router.hub.index;
+    if let Some(feed) = feed.upgrade() {
+        *feed.failure.lock() = None;
+        let mut recent = feed.recent.write();
+        let bytes_max = recent.bytes_max / RETIRED_BUFFER_DIVISOR;
+        recent.limit_to(bytes_max);
+    }
+
+    while let Some(next) = feed.upgrade().map(|feed| feed.next()).filter(|next| *next < end) {
+        let read = router.retired_changes(shard, next).await;
+        let Some(feed) = feed.upgrade() else { return };
+        *feed.failure.lock() = read.as_ref().err().cloned();
+
+        match read {
+            Ok(Some(changes)) => {
+                let added = feed.add(&changes);
+                index.read().notify(shard, next, &added);
+            }
+            Ok(None) => {
+                feed.restart(end);
+                index.read().notify_all(shard, next);
+            }
+            Err(_) => {
+                index.read().notify_all(shard, next);
+                sleep(PAUSE).await;
+            }
+        }
+        feed.told.store(feed.next(), Ordering::Release);
+    }
+
+    // A dropped feed may have a successor, whose watchers have not seen all changes.
+    if let Some(_running) = feed.upgrade() {
+        index.read().notify_all(shard, end);
+    }
 }
 
 /// Tails a shard's change log until the feed is dropped.
@@ -322,13 +393,7 @@ impl Feed {
         let mut recent = self.recent.write();
         recent.bytes += added.iter().map(|change| change.bytes).sum::<usize>();
         recent.changes.extend(added.iter().cloned());
-        while recent.bytes > recent.bytes_max
-            && let Some(oldest) = recent.changes.pop_front()
-        {
-            recent.bytes -= oldest.bytes;
-            recent.first += 1;
-            recent.preceding = Some(oldest.checksum);
-        }
+        recent.evict();
         added
     }
 
@@ -345,6 +410,23 @@ impl Feed {
 impl RecentChanges {
     fn next(&self) -> u64 {
         self.first + self.changes.len() as u64
+    }
+
+    fn limit_to(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max;
+        self.evict();
+        self.changes.shrink_to_fit();
+    }
+
+    /// Removes the oldest changes until the buffer is within its limit.
+    fn evict(&mut self) {
+        while self.bytes > self.bytes_max
+            && let Some(oldest) = self.changes.pop_front()
+        {
+            self.bytes -= oldest.bytes;
+            self.first += 1;
+            self.preceding = Some(oldest.checksum);
+        }
     }
 }
 

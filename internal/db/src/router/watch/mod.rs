@@ -2,7 +2,11 @@
 //!
 //! | topic | module |
 //! |---|---|
-//! | a watcher: its filter, and its cursor in each shard | this file |
+//! | a watcher and its messages | this file |
+//! | starting and resuming a watcher | `start` |
+//! | the initial scan, and resets | `scan` |
+//! | a watcher's position in one shard | `cursor` |
+//! | following the change logs across a resharding | `switches` |
 //! | the watches of an etcd stream, which use revisions instead of tokens | `etcd` |
 //! | recent changes, fetched once for all watchers on a node | `feed` |
 //! | the watched keys | `filter` |
@@ -22,9 +26,10 @@
 //! * The initial state is scanned page by page while writes continue, so changes that the scan
 //!   already reflects may be delivered again. The state is complete at the next token.
 //! * If the needed changes are no longer retained, the watcher sends a reset, which makes the
-//!   client discard its state, and then rescans. This also happens after a resharding, a restore
-//!   or a rollback of the data.
+//!   client discard its state, and then rescans. This also happens after a restore, a rollback of
+//!   the data, or a resharding below cluster version 6.
 
+mod cursor;
 pub(crate) mod etcd;
 mod feed;
 pub(crate) mod filter;
@@ -33,6 +38,9 @@ pub(super) mod fuzzing;
 mod index;
 mod large_changes;
 mod position;
+mod scan;
+mod start;
+mod switches;
 mod token;
 mod update;
 
@@ -42,38 +50,30 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{select, try_join_all};
+use futures::future::select;
 use smallvec::SmallVec;
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, Sleep};
 
+use self::cursor::{Cursor, Milestone};
 pub use self::etcd::{EventBatch, WatchId, WatchOptions, WatchSet, WatchSetUpdate, is_transient};
 pub(super) use self::feed::Hub;
-use self::feed::{ChangeList, Feed};
 pub use self::filter::Filter;
 use self::index::Registration;
 pub(super) use self::position::Position;
 use self::token::{Format, Token};
 pub use self::update::{BatchKey, ChangeBatch, WatchUpdate};
 use super::Router;
-use super::merge::{ReadItem, ReadPage};
-use super::query::{PageLimits, Query};
-use super::remote::ShardChanges;
+use super::merge::ReadItem;
+use super::query::Query;
 use super::selection::Selection;
 use super::shard_map::ShardMap;
 use crate::budget::Account;
-use crate::error::{Error, Reason, Result};
-use crate::injected_bugs::{self, Bug};
+use crate::error::Result;
 use crate::prelude::*;
-use crate::shard::Freshness;
 use crate::state_machine::Event;
-use crate::storage::Direction;
-use crate::types::ShardId;
 
 /// Target size of the changes in a message. A single change may exceed it.
 const MESSAGE_BYTES: usize = 1 << 20;
-
-/// Page limits of the initial scan.
-const PAGE: PageLimits = PageLimits { items: 1_000, bytes: 256 << 10 };
 
 /// Maximum interval between resume tokens, so that an idle watcher's latest token does not point to
 /// changes that the change log has already dropped.
@@ -121,8 +121,14 @@ pub struct Watcher {
     keys_only: bool,
     /// The field tests and the projection of the state scan.
     selection: Option<Arc<Selection>>,
+    /// The layout of the cursors, which may be retired.
     slices: ShardMap,
     cursors: SmallVec<[Cursor; 1]>,
+    /// The ends of the change logs after the state scan. No resume token is issued before them,
+    /// because the scan ran concurrently with earlier changes and may reflect only some of them.
+    scan_end: Option<Box<Milestone>>,
+    /// The ends of the change logs when the watch was resumed.
+    initial_end: Option<Box<Milestone>>,
     /// The shard to read first. It rotates so that a busy shard cannot starve the others.
     turn: usize,
     /// The key ranges whose current values have yet to be scanned.
@@ -140,190 +146,7 @@ pub struct Watcher {
     is_reading: bool,
 }
 
-/// A watcher's position in one shard's change log.
-struct Cursor {
-    shard: ShardId,
-    /// The sequence number of the next change to deliver.
-    next: u64,
-    /// True if there may be matching changes to read. If false, the watcher index reports the next
-    /// matching change.
-    is_unread: bool,
-    /// No resume token is issued until the cursor reaches this sequence number, because the initial
-    /// scan ran concurrently with earlier changes and may reflect only some of them.
-    token_safe_from: u64,
-    /// The end of the change log when the watch started.
-    initial_end: u64,
-    /// The position for resume tokens. It can be before `next`, but no change between the two
-    /// matches the filter.
-    resume_at: Position,
-    feed: Arc<Feed>,
-}
-
-impl Router {
-    /// Starts watching the keys of `filter`.
-    ///
-    /// # Errors
-    ///
-    /// INVALID_TOKEN; FAILED_PRECONDITION if the cluster keeps no change log; any read error.
-    pub async fn watch(
-        &self,
-        filter: Arc<Filter>,
-        keys_only: bool,
-        start: Start<'_>,
-        deadline: Instant,
-    ) -> Result<Watcher> {
-        let fingerprint = filter.fingerprint();
-        let token = match start {
-            Start::Token(text) => Some(Token::decode(text, fingerprint)?),
-            Start::Now | Start::State => None,
-        };
-
-        let mut watcher = Watcher {
-            listed: Registration::new(&self.hub, &filter),
-            filter,
-            fingerprint,
-            keys_only,
-            selection: None,
-            slices: self.slices(),
-            cursors: SmallVec::new(),
-            turn: 0,
-            state: VecDeque::new(),
-            token_due: Instant::now(),
-            timer: Box::pin(sleep(TOKEN_EVERY)),
-            account: self.account.clone(),
-            is_reading: false,
-        };
-
-        watcher.seek_to_end(self, deadline).await?;
-        if let Some(token) = token {
-            watcher.seek_to_token(self, token, deadline).await?;
-        } else if start == Start::State {
-            watcher.begin_state();
-        }
-        Ok(watcher)
-    }
-}
-
 impl Watcher {
-    /// Moves each cursor to the end of its shard's change log. Waits for shards whose change log
-    /// has not started yet.
-    async fn seek_to_end(&mut self, router: &Router, deadline: Instant) -> Result<()> {
-        loop {
-            let slices = router.slices();
-            let shards: Vec<_> = self.filter.shards(slices).into_iter().collect();
-            let ends = async {
-                let next = router.next_changes(slices, &shards, deadline).await?;
-                let ends = shards.iter().copied().zip(next).collect();
-                router.end_positions(slices, ends, deadline).await
-            };
-
-            let ends = ends.await;
-            match ends {
-                Ok(ends) if !ends.contains(&Position::INVALID) => {
-                    let cursor = |(shard, end): (ShardId, Position)| Cursor {
-                        shard,
-                        next: end.next,
-                        is_unread: true,
-                        token_safe_from: end.next,
-                        initial_end: end.next,
-                        resume_at: end,
-                        feed: router.hub.feed(router, slices, shard, end),
-                    };
-                    self.cursors = shards.into_iter().zip(ends).map(cursor).collect();
-                    self.slices = slices;
-                    return Ok(());
-                }
-                // A watch that has cursors was already running, so the change logs are enabled.
-                Ok(_) if Instant::now() >= deadline && !self.cursors.is_empty() => {
-                    let message =
-                        "not all shards have started their change logs yet; resume the watch";
-                    return Err(Error::new(Reason::NotServing, message));
-                }
-                Ok(_) if Instant::now() >= deadline => {
-                    let message = "watches are not available yet; check that kvstore.watch.history-time is above 0, and run `kvstore cluster upgrade` to find outdated nodes";
-                    return Err(Error::new(Reason::FailedPrecondition, message));
-                }
-                Ok(_) => sleep(BEGIN_POLL).await,
-                Err(_) if router.is_outdated(slices) => {}
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
-    /// Moves the cursors back to the positions in the resume token. If a position is invalid, the
-    /// next message makes the client discard its state, and a new scan follows.
-    async fn seek_to_token(
-        &mut self,
-        router: &Router,
-        token: Token,
-        deadline: Instant,
-    ) -> Result<()> {
-        // A different cluster id is not an error, because a restored cluster has a new id.
-        let fits = token.cluster == router.base_route().cluster()?
-            && token.slices == ShardMap::ungrouped(self.slices.first, self.slices.count)
-            && token.positions.len() == self.cursors.len();
-        let mut verified: Option<Vec<Position>> = None;
-        if fits {
-            let checks = self.cursors.iter().zip(token.positions).map(|(cursor, claimed)| {
-                router.verify_position(self.slices, (cursor.shard, cursor.next), claimed, deadline)
-            });
-            let checked = try_join_all(checks).await;
-            if !router.raced_with_switch(self.slices, &checked) {
-                verified = checked?.into_iter().collect();
-            }
-        }
-
-        let positions = verified.unwrap_or_else(|| vec![Position::INVALID; self.cursors.len()]);
-        for (cursor, position) in self.cursors.iter_mut().zip(positions) {
-            cursor.next = position.next;
-            cursor.resume_at = position;
-            cursor.token_safe_from = 0;
-        }
-        Ok(())
-    }
-
-    fn begin_state(&mut self) {
-        let query = |range: crate::storage::KeyRange<'_>| {
-            let end = range.end.map(<[u8]>::to_vec);
-            Query::of_bounds(range.start.to_vec(), end, Direction::Forward, self.keys_only)
-        };
-        self.state = self.filter.ranges().map(query).collect();
-    }
-
-    /// Restarts the watch with a new state scan.
-    async fn reset(&mut self, router: &Router) -> Result<WatchMessage> {
-        self.seek_to_end(router, Instant::now() + READ_WITHIN).await?;
-        self.begin_state();
-        Ok(WatchMessage { reset: true, ..WatchMessage::default() })
-    }
-
-    /// Reads the next page of the state scan. `query` is the first key range in `self.state`, which
-    /// holds the ranges that remain to be scanned. On error the watcher is unchanged.
-    async fn read_state(&mut self, router: &Router, query: Query) -> Result<WatchMessage> {
-        let asked = query.clone().selecting(self.selection.clone());
-        let page = router.with_read_permit(self.account.as_ref(), |router| async move {
-            router.read_page_per_key(&asked, PAGE, Instant::now() + READ_WITHIN).await
-        });
-        let ReadPage { items, resume_after, .. } = page.await?;
-        let deadline = Instant::now() + READ_WITHIN;
-        let rest = resume_after.map(|last| query.after(last.as_bytes()));
-
-        if rest.is_none() && self.state.len() == 1 && !injected_bugs::is(Bug::EarlyToken) {
-            let shards: Vec<_> = self.cursors.iter().map(|cursor| cursor.shard).collect();
-            let next = router.next_changes(self.slices, &shards, deadline).await?;
-            for (cursor, next) in self.cursors.iter_mut().zip(next) {
-                cursor.token_safe_from = next;
-            }
-        }
-
-        self.token_due = Instant::now();
-        self.state.pop_front();
-        if let Some(rest) = rest {
-            self.state.push_front(rest);
-        }
-        Ok(WatchMessage { state: items, ..WatchMessage::default() })
-    }
-
     /// Takes the pending notifications from the watcher index, and marks the cursor of each
     /// notified shard as having unread changes.
     fn collect_notifications(&mut self) {
@@ -395,14 +218,13 @@ impl Watcher {
     /// changes made during it.
     fn can_issue_token(&mut self) -> bool {
         self.skip_unmatched();
-        self.state.is_empty()
-            && self.cursors.iter().all(|cursor| cursor.next >= cursor.token_safe_from)
+        self.state.is_empty() && Milestone::pass(&mut self.scan_end, self.slices, &self.cursors)
     }
 
     /// True if all changes from before the start of the watch were delivered. A resumed watch delays
     /// its first empty message until then, because clients take that message to mean "up to date".
-    fn has_caught_up(&self) -> bool {
-        self.cursors.iter().all(|cursor| cursor.next >= cursor.initial_end)
+    fn has_caught_up(&mut self) -> bool {
+        Milestone::pass(&mut self.initial_end, self.slices, &self.cursors)
     }
 
     fn token(&mut self, router: &Router, now: Instant) -> Result<Token> {
@@ -439,14 +261,11 @@ pub impl Watcher {
 
             // Large and rarely needed futures are boxed, because they would otherwise enlarge this
             // function's future, which is created for every event.
-            if router.is_outdated(self.slices) {
+            if self.is_stranded(router) {
                 return Box::pin(self.reset(router)).await.map(WatchUpdate::Message);
             }
             if let Some(query) = self.state.front().cloned() {
-                match Box::pin(self.read_state(router, query)).await {
-                    Err(_) if router.is_outdated(self.slices) => continue,
-                    page => return page.map(WatchUpdate::Message),
-                }
+                return Box::pin(self.read_state(router, query)).await.map(WatchUpdate::Message);
             }
 
             if let Some(account) = &self.account
@@ -463,13 +282,18 @@ pub impl Watcher {
 
             self.is_reading = true;
             let changes = match self.read_changes(router).await {
-                Err(_) if router.is_outdated(self.slices) => None,
+                Err(_) if self.is_stranded(router) => None,
                 changes => changes?,
             };
             let Some(mut batch) = changes else {
                 return Box::pin(self.reset(router)).await.map(WatchUpdate::Message);
             };
             self.is_reading = false;
+
+            // Crossing before the batch is returned keeps its token independent of the retired logs.
+            if self.cross_switch(router) && batch.events == 0 {
+                continue;
+            }
 
             let now = Instant::now();
             let is_over = until.is_some_and(|until| now >= until);
@@ -522,59 +346,4 @@ fn token_at(
     let route = router.base_route();
     let format = if route.allows_token_checksums() { Format::WithChecksums } else { Format::Plain };
     Ok(Token { format, cluster: route.cluster()?, fingerprint, slices, positions })
-}
-
-impl Cursor {
-    /// Advances `resume_at` past the skipped changes if the feed has the checksum, and returns it.
-    fn resume_position(&mut self) -> Position {
-        if self.resume_at.next != self.next
-            && let Some(position) = self.feed.position(self.next)
-        {
-            self.resume_at = position;
-        }
-        self.resume_at
-    }
-
-    /// Returns the next changes, at least one if any exist, or `None` if they are not retained.
-    async fn read(
-        &self,
-        router: &Router,
-        account: Option<&Arc<Account>>,
-        slices: ShardMap,
-        bytes_max: usize,
-    ) -> Result<Option<ChangeList>> {
-        if self.next == 0 {
-            return Ok(None);
-        }
-        if let Some(changes) = self.feed.read(self.next, bytes_max) {
-            if changes.is_empty() {
-                self.feed.check()?;
-            }
-            return Ok(Some(changes));
-        }
-
-        let shard = self.shard;
-        let next = self.next;
-        let read = Box::pin(router.with_read_permit(account, move |router| async move {
-            if let Some(changes) = router.hub.large_changes.get(shard, next) {
-                return Ok(Some(changes));
-            }
-
-            let read = |freshness| router.changes_of(slices, shard, next, freshness, READ_WITHIN);
-            let stale = read(Freshness::Stale).await?;
-
-            // The feed is past this change, so a replica that has not reached it is lagging.
-            let is_lagging = match &stale.changes {
-                Some(changes) => changes.rows.is_empty(),
-                None => stale.next <= next,
-            };
-            let ShardChanges { changes, .. } =
-                if is_lagging { read(Freshness::Linearizable).await? } else { stale };
-
-            // An empty list would mark the cursor as caught up, and it would skip to the feed's position.
-            let changes = changes.filter(|changes| !changes.rows.is_empty());
-            Ok(changes.map(|changes| router.hub.large_changes.decode(shard, &changes)))
-        }));
-        read.await
-    }
 }

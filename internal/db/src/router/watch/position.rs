@@ -16,9 +16,11 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
 use crate::router::shard_map::ShardMap;
 use crate::router::typed_read::Read;
 use crate::router::{Freshness, Router};
+use crate::state_machine::Changes;
 use crate::types::ShardId;
 
 /// Maximum number of rows that a node reads concurrently to compute their checksums.
@@ -45,6 +47,14 @@ impl Position {
 /// Returns the checksum of a change log row. Tokens store it, so the algorithm must not change.
 pub(super) fn checksum(row: &[u8]) -> NonZeroU32 {
     NonZeroU32::new(crc32c::crc32c(row)).unwrap_or(NonZeroU32::MIN)
+}
+
+/// Where a shard's change log is stored.
+#[derive(Clone, Copy)]
+enum Log {
+    /// In the replicas of this layout. A read fails if the layout is outdated.
+    Live(ShardMap),
+    Retired,
 }
 
 /// A node's shared state for position lookups.
@@ -82,36 +92,45 @@ impl Router {
         deadline: Instant,
     ) -> Result<Vec<Position>> {
         let positions = ends.into_iter().map(|(shard, next)| async move {
-            let position = self.position(slices, shard, next, deadline).await?;
+            let position = self.position(Log::Live(slices), shard, next, deadline).await?;
             self.hub.lookups.ends.lock().insert(shard, position);
             Ok(position)
         });
         try_join_all(positions).await
     }
 
-    /// Checks a position from a token against the change log of `shard`, whose next sequence number
-    /// is `end`. Returns the position to resume from, or `None` if the watcher must reset.
+    /// Checks a position from a token against the change log of `shard`, which may be retired and
+    /// ends at `end`. Returns the position to resume from, or `None` if the watcher must reset.
     pub(super) async fn verify_position(
         &self,
         slices: ShardMap,
-        (shard, end): (ShardId, u64),
+        (shard, end): (ShardId, Position),
         claimed: Position,
         deadline: Instant,
     ) -> Result<Option<Position>> {
-        if !(1..=end).contains(&claimed.next) {
+        if !(1..=end.next).contains(&claimed.next) {
             return Ok(None);
         }
-        let actual = self.position(slices, shard, claimed.next, deadline).await?;
+
+        let mut actual = Ok(end);
+        if claimed.next < end.next {
+            actual = self.position(Log::Live(slices), shard, claimed.next, deadline).await;
+        }
+        if self.raced_with_switch(slices, &actual) {
+            actual = self.position(Log::Retired, shard, claimed.next, deadline).await;
+        }
+        let actual = actual?;
+
         // Only release 0.2.0 trims the last row. It can do so during a rolling upgrade, after an
         // upgraded node has cached the row's checksum.
-        let is_log_empty = actual == Position { next: end, checksum: None };
+        let is_log_empty = actual == Position { checksum: None, ..end };
         Ok((claimed == actual || claimed.checksum.is_none() || is_log_empty).then_some(actual))
     }
 
     /// Returns the position before change `next`, which must not be past the end of the log.
     async fn position(
         &self,
-        slices: ShardMap,
+        log: Log,
         shard: ShardId,
         next: u64,
         deadline: Instant,
@@ -128,10 +147,16 @@ impl Router {
                 |_| Error::overloaded("too many watches or snapshots are starting", RETRY_AFTER);
             let permit = timeout_at(deadline, router.hub.lookups.permits.acquire());
             let _permit = permit.await.map_err(busy)?;
-            match router.cached_position(shard, next) {
-                Some(position) => Ok(position),
-                None => router.read_position(slices, shard, next, deadline).await,
+            if let Some(position) = router.cached_position(shard, next) {
+                return Ok(position);
             }
+
+            let changes = match log {
+                Log::Live(slices) => router.read_row_before(slices, shard, next, deadline).await?,
+                Log::Retired => router.read_retired_log(shard, next - 1, 1, deadline).await?,
+            };
+            let checksum = changes.and_then(|changes| Some(checksum(changes.rows.first()?)));
+            Ok(Position { next, checksum })
         });
 
         let stopping = |_| Err(Error::new(Reason::NotServing, "the node is stopping"));
@@ -146,21 +171,19 @@ impl Router {
         end.filter(|end| end.next == next).or_else(|| self.hub.running_feed(shard)?.position(next))
     }
 
-    async fn read_position(
+    async fn read_row_before(
         &self,
         slices: ShardMap,
         shard: ShardId,
         next: u64,
         deadline: Instant,
-    ) -> Result<Position> {
+    ) -> Result<Option<Changes>> {
         // Rows never change, so a local replica that has applied the row needs no read barrier.
         let local = self.shard_of_id(shard)?.read_handle(Freshness::Stale);
         let is_applied = local.is_some_and(|replica| replica.next_change() >= next);
         let freshness = if is_applied { Freshness::Stale } else { Freshness::Linearizable };
         let one_row = Read::changes(Some(next - 1), 1);
         let found = self.gather(&one_row, (slices, [shard].into()), freshness, deadline).await?;
-        let changes = found.into_complete()?.into_iter().flatten().find_map(|it| it.changes);
-        let checksum = changes.and_then(|changes| Some(checksum(changes.rows.first()?)));
-        Ok(Position { next, checksum })
+        Ok(found.into_complete()?.into_iter().flatten().find_map(|it| it.changes))
     }
 }

@@ -1,6 +1,8 @@
 //! Tests resharding on the state machines alone, with a manual clock.
 
+mod held_expiry;
 mod records;
+mod resumption;
 mod retries;
 mod steps;
 

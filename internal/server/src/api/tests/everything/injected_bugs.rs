@@ -259,9 +259,15 @@ fn run_busy_drains(seed: u64) -> Report {
     run_with(seed, Resharding(Some(faults)), workloads::of_transactions)
 }
 
+const LATE_STEPS: &[(Stage, Fault)] =
+    &[(Stage::Copying, Fault::LateTargets), (Stage::Draining, Fault::LateSource)];
+
 fn run_late_steps(seed: u64) -> Report {
-    let faults = &[(Stage::Copying, Fault::LateTargets), (Stage::Draining, Fault::LateSource)];
-    run_with(seed, Resharding(Some(faults)), workloads::of_expiry_at_switch)
+    run_with(seed, Extent::WithoutHistory(Some(LATE_STEPS)), workloads::of_expiry_at_switch)
+}
+
+fn run_watched_late_steps(seed: u64) -> Report {
+    run_with(seed, Extent::Continuity(Some(LATE_STEPS)), workloads::of_watch_continuity)
 }
 
 fn run_stalled_switches(seed: u64) -> Report {
@@ -279,7 +285,7 @@ fn run_corrupt_leaders(seed: u64) -> Report {
 #[ignore = "long"]
 fn resharding_scenarios_pass_without_a_bug() {
     for seed in selected(1, &[]) {
-        for run in [run_busy_drains, run_late_steps, run_stalled_switches] {
+        for run in [run_busy_drains, run_late_steps, run_watched_late_steps, run_stalled_switches] {
             assert_eq!(run(seed).violation, None, "seed {seed}");
         }
     }
@@ -310,6 +316,15 @@ fn resharding_that_spreads_corruption_is_found() {
 fn resharding_with_the_last_version_of_one_source_is_found() {
     let run = |seed| run_with(seed, Resharding(Some(&[])), workloads::of_versions);
     assert_found_by(Bug::OneSourceVersion, run, 0, &["got version"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn resharding_that_repeats_or_loses_watch_events_is_found() {
+    let symptoms = ["twice or out of order", "missed an event", "the watch event", "in the mirror"];
+    for bug in [Bug::UnforwardedExpiry, Bug::SkippedTargetHead] {
+        assert_found_by(bug, run_watched_late_steps, 0, &symptoms);
+    }
 }
 
 #[test]

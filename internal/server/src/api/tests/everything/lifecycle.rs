@@ -36,6 +36,8 @@ pub(super) enum Extent {
     Resharding(Option<&'static [AimedFault]>),
     /// Like `Resharding`, but watchers and restore points must continue across every switch.
     Continuity(Option<&'static [AimedFault]>),
+    /// Like `Resharding`, but without change logs, so that only aligned clocks keep expired keys away.
+    WithoutHistory(Option<&'static [AimedFault]>),
 }
 
 impl Extent {
@@ -101,7 +103,10 @@ impl<'a> Operator<'a> {
         use Phase::{
             GrayFailure, GrowToFive, GrowToThree, Renew, Shrink, Split, Standalone, Upgrade,
         };
-        if let Extent::Resharding(script) | Extent::Continuity(script) = extent {
+        if let Extent::Resharding(script)
+        | Extent::Continuity(script)
+        | Extent::WithoutHistory(script) = extent
+        {
             return Box::pin(self.reshard_repeatedly(script)).await;
         }
         if extent.is_etcd() {

@@ -69,6 +69,7 @@ pub(super) fn run_with(
         world.workloads = select();
         let deployment = match extent {
             Extent::Resharding(script) => resharding::deploy(&world, seed, script.is_some()),
+            Extent::WithoutHistory(_) => resharding::deploy_without_history(&world, seed),
             Extent::Continuity(script) => {
                 resharding::continuity::deploy(&world, seed, script.is_some())
             }

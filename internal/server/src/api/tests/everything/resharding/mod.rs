@@ -19,6 +19,7 @@ mod pause;
 mod stages;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::try_join;
 
@@ -53,6 +54,7 @@ const RARE_EVENTS: &[&str] = &[
     "resharding: fault with open targets",
     "resharding: fault after the switch",
     "resharding: cancelled",
+    "resharding: resumed",
     "resharding: a node missed one switch",
     "resharding: a node missed two switches",
     "fault: narrow links",
@@ -79,6 +81,12 @@ pub(super) fn deploy(world: &World, seed: u64, is_scripted: bool) -> Arc<Deploym
     let version_max = is_old.then_some(4);
     let shape = Shape { founders, spares: 2, groups, version_max, ..random_shape(world) };
     deploy_manual(shape, random_history(world), seed)
+}
+
+/// Creates a cluster of five nodes whose shards have no change logs.
+pub(super) fn deploy_without_history(world: &World, seed: u64) -> Arc<Deployment> {
+    let shape = Shape { founders: 5, spares: 2, ..random_shape(world) };
+    deploy_manual(shape, ChangeLogLimits { time: Duration::ZERO, bytes: 0 }, seed)
 }
 
 /// A single node does not split its initial shard, so it starts with the first of the [`COUNTS`].

@@ -14,6 +14,7 @@ mod counts;
 mod delete_range;
 pub(super) mod etcd;
 mod events;
+mod exactly_once;
 mod expiry;
 mod expiry_at_switch;
 mod fenced_lock;
@@ -226,8 +227,13 @@ pub(super) fn of_indexes() -> Vec<Box<dyn Workload>> {
 /// Like [`of_leases`], for watchers and restore points across reshardings.
 pub(super) fn of_continuity() -> Vec<Box<dyn Workload>> {
     let mut workloads = of_restore_points();
-    workloads.push(Box::new(watch::Watch::default()));
+    workloads.extend(of_watch_continuity());
     workloads
+}
+
+/// The part of [`of_continuity`] that checks watches.
+pub(super) fn of_watch_continuity() -> Vec<Box<dyn Workload>> {
+    vec![Box::new(watch::Watch::default()), Box::new(exactly_once::ExactlyOnce::default())]
 }
 
 /// Like [`of_leases`], for continuous backup under transfers, touches and leases.

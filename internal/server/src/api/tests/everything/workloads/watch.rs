@@ -38,6 +38,9 @@ impl Mirror {
         // The initial scan may overlap with the events that follow it.
         let mut is_scanning = self.token.is_empty();
         for WatchResponse { reset, events, token } in responses {
+            if reset && world.expects_continuity.get() {
+                return Err("the mirror's watch was reset".to_owned());
+            }
             if reset {
                 world.count("watch: reset");
                 (is_scanning, pending) = (true, BTreeMap::new());
