@@ -224,10 +224,38 @@ pub enum Bug {
     UnmatchedOrigin,
     /// A resharding copies one replica's rows without comparing them with the other replicas.
     UnverifiedCopy,
+    /// A resumed copy skips the changes that the source logged after the checkpoint.
+    ResumeWithoutReplay,
+    /// A copy resumes although the change log was trimmed beyond the checkpoint.
+    ResumeAfterTrim,
+    /// A resumed copy assumes that the targets have no rows beyond the checkpoint's cursor.
+    ResumeKeepsLateRows,
+    /// A resumed copy keeps the leases that the targets have.
+    ResumeKeepsLeases,
+    /// A resumed copy skips the request ids that were recorded after the checkpoint.
+    ResumeWithoutRequestIds,
+    /// A source does not log that an unlocked key has its TTL again.
+    UnloggedUnlock,
+    /// The move rate also applies to the rows that were written during the scan.
+    ThrottledAppends,
     /// A resharding drops the fingerprint of a batch whose parts it merges into one target.
     MergedBatchWithoutFingerprint,
     /// A closed source reopens before the meta group has fenced the switch.
     ReopenWithoutFence,
+    /// A node erases a retired source before it has copied the source's change log.
+    EraseBeforeLogCopy,
+    /// A copy of a retired log counts as complete before it is flushed.
+    UnflushedLogCopy,
+    /// A retired log counts as gone while its holders are unreachable.
+    UnreachableLogIsGone,
+    /// A node leaves the cluster before other nodes have copied its retired logs.
+    LeaveWithoutLogHandover,
+    /// A resharding copies until the disk rejects the clients' puts too.
+    CopyTakesClientSpace,
+    /// The disk space that a resharding needs is estimated without the index rows.
+    EstimateWithoutIndexes,
+    /// Each new attempt of a resharding restarts the timer that detects a stall.
+    RetryCountsAsProgress,
     /// A closed source keeps expiring keys, which its targets expire again.
     ExpiryInClosedSource,
     /// A receiving target drops the keys that are due on its own clock, without an event.

@@ -23,7 +23,7 @@
 //! | put many | number of entries (varint), then each as of a put |
 //! | delete many | number of keys (varint), each a slice |
 //! | split | step (1), attempt (varint); steps: `1` begin, `2` close, `3` receive, `4` rows, `5` serve, `6` align clock |
-//! | reshard | step (1), attempt (varint); steps: `1` drain, `2` the source's position (varint) and rows |
+//! | reshard | see `encoding/reshard.rs` |
 //! | rows | batch number (varint), row count (varint), each: key (slice), flags (1): bit 0 it has a value, bit 1 it expires; value (slice), remaining lifetime in milliseconds (varint) |
 //! | serve | last version (varint) |
 //! | align clock | elapsed milliseconds (varint) |
@@ -47,6 +47,8 @@
 //! something else. Decoding never panics on invalid input, and never allocates more memory than the
 //! input justifies.
 
+mod reshard;
+
 use std::fmt;
 
 use bytes::Bytes;
@@ -55,9 +57,9 @@ use super::etcd::{EtcdCommand, EtcdOutcome};
 use super::fields::{put_value, read_bool, read_key, read_many, read_text, read_value};
 use super::{
     Change, ChangeLogUpdate, Command, CopiedRow, IndexCommand, LeaseCommand, LeaseOutcome, Outcome,
-    Reshard, Split, TtlSeconds, Txn, TxnOutcome, TxnStep, TxnStepResult,
+    Split, TtlSeconds, Txn, TxnOutcome, TxnStep, TxnStepResult,
 };
-use crate::types::{Key, RequestId, SHARDS_MAX, Value, Version};
+use crate::types::{Key, RequestId, Value, Version};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 use crate::util::time::Timestamp;
 
@@ -90,9 +92,6 @@ const RECEIVE: u8 = 3;
 const ROWS: u8 = 4;
 const SERVE: u8 = 5;
 const ALIGN_CLOCK: u8 = 6;
-
-const DRAIN: u8 = 1;
-const SOURCE_ROWS: u8 = 2;
 
 const WITH_VALUE: u8 = 1;
 const WITH_LIFE: u8 = 2;
@@ -257,21 +256,6 @@ impl Proposal {
         })
     }
 
-    fn reshard(&self, cursor: &mut Cursor<'_>) -> Option<Reshard> {
-        let step = cursor.u8()?;
-        let attempt = cursor.varint()?;
-        Some(match step {
-            DRAIN => Reshard::Drain { attempt },
-            SOURCE_ROWS => {
-                let source = u32::try_from(cursor.varint()?).ok().filter(|it| *it < SHARDS_MAX)?;
-                let number = cursor.varint()?;
-                let rows = read_many(cursor, |cursor| self.row(cursor))?;
-                Reshard::Rows { attempt, source, number, rows }
-            }
-            _ => return None,
-        })
-    }
-
     fn row(&self, cursor: &mut Cursor<'_>) -> Option<CopiedRow> {
         let key = self.0.slice_ref(cursor.slice()?);
         let flags = cursor.u8()?;
@@ -396,7 +380,7 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
         Change::Tick => {}
         Change::Check { id } => put_varint(buffer, *id),
         Change::Split(step) => put_split(buffer, step),
-        Change::Reshard(step) => put_reshard(buffer, step),
+        Change::Reshard(step) => reshard::put(buffer, step),
         Change::Lease(command) => command.put(buffer),
         Change::Etcd(command) => {
             buffer.push(SUBTAG_ETCD);
@@ -440,22 +424,6 @@ fn put_split(buffer: &mut Vec<u8>, step: &Split) {
         Split::AlignClock { elapsed_ms, .. } => put_varint(buffer, *elapsed_ms),
         Split::Serve { last_version, .. } => put_varint(buffer, last_version.0),
         Split::Begin { .. } | Split::Close { .. } | Split::Receive { .. } => {}
-    }
-}
-
-fn put_reshard(buffer: &mut Vec<u8>, step: &Reshard) {
-    match step {
-        Reshard::Drain { attempt } => {
-            buffer.push(DRAIN);
-            put_varint(buffer, *attempt);
-        }
-        Reshard::Rows { attempt, source, number, rows } => {
-            assert!(*source < SHARDS_MAX, "a source is named by its position, not by its group id");
-            buffer.push(SOURCE_ROWS);
-            put_varint(buffer, *attempt);
-            put_varint(buffer, (*source).into());
-            put_rows(buffer, *number, rows);
-        }
     }
 }
 
@@ -608,8 +576,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::command::Reshard;
     use crate::command::txn::tests::{outcomes as txn_outcomes, transactions};
     use crate::command::txn_step::tests::{answers, steps};
+    use crate::types::SHARDS_MAX;
 
     fn keys() -> impl Strategy<Value = Key> {
         "\\PC{1,20}".prop_map(|text| Key::new(text).expect("1 to 80 bytes"))
@@ -641,7 +611,7 @@ mod tests {
         let row = (part(), proptest::option::of(part()), any::<Option<u64>>());
         let row = row.prop_map(|(key, value, lives_ms)| CopiedRow { key, value, lives_ms });
         let rows = proptest::collection::vec(row, 0..4);
-        let step = (0..8, any::<u64>(), 0..SHARDS_MAX, any::<u64>(), rows);
+        let step = (0..12, any::<u64>(), 0..SHARDS_MAX, any::<u64>(), rows);
         let step = step.prop_map(|(step, attempt, source, number, rows)| match step {
             0 => Change::Split(Split::Begin { attempt }),
             1 => Change::Split(Split::Close { attempt }),
@@ -650,6 +620,13 @@ mod tests {
             4 => Change::Split(Split::AlignClock { attempt, elapsed_ms: number }),
             5 => Change::Split(Split::Serve { attempt, last_version: Version(number) }),
             6 => Change::Reshard(Reshard::Drain { attempt }),
+            7 => Change::Reshard(Reshard::ContinueLog { attempt }),
+            8 => Change::Reshard(Reshard::Resume { attempt, copy: number }),
+            9 => Change::Reshard(Reshard::DropLeases { attempt }),
+            10 => {
+                let state = rows.first().map(|row| row.key.clone()).unwrap_or_default();
+                Change::Reshard(Reshard::Checkpoint { attempt, sequence: number, state })
+            }
             _ => Change::Reshard(Reshard::Rows { attempt, source, number, rows }),
         });
         prop_oneof![
@@ -733,6 +710,13 @@ mod tests {
         };
         for (step, stored) in [
             (Reshard::Drain { attempt: 3 }, proposal(&[12, 0, 1, 3])),
+            (Reshard::ContinueLog { attempt: 3 }, proposal(&[12, 0, 3, 3])),
+            (
+                Reshard::Checkpoint { attempt: 3, sequence: 7, state: "s".into() },
+                proposal(&[12, 0, 4, 3, 7, 1, b's']),
+            ),
+            (Reshard::Resume { attempt: 3, copy: 2 }, proposal(&[12, 0, 5, 3, 2])),
+            (Reshard::DropLeases { attempt: 3 }, proposal(&[12, 0, 6, 3])),
             (rows, proposal(&[12, 0, 2, 3, 0xff, 0x1f, 7, 1, 1, b'k', 3, 1, b'v', 9])),
         ] {
             let commands = vec![Command::from(Change::Reshard(step))];

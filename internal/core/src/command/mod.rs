@@ -255,10 +255,8 @@ impl Change {
             Self::DeleteMany { keys, .. } => keys.iter().map(|key| key.as_bytes().len()).sum(),
             Self::Txn(txn) => txn.size_bytes(),
             Self::TxnStep(step) => step.size_bytes(),
-            Self::Tick | Self::Check { .. } | Self::Reshard(Reshard::Drain { .. }) => 0,
-            Self::Reshard(Reshard::Rows { rows, .. }) => {
-                rows.iter().map(CopiedRow::size_bytes).sum()
-            }
+            Self::Tick | Self::Check { .. } => 0,
+            Self::Reshard(step) => step.size_bytes(),
             Self::Split(step) => step.size_bytes(),
             Self::History(step) => step.size_bytes(),
             Self::Lease(command) => command.size_bytes(),

@@ -62,7 +62,8 @@ pub enum Split {
     },
 }
 
-/// The steps that only a resharding with several sources needs. Needs cluster version 5.
+/// The steps that a restore never uses. `Drain` and `Rows` need cluster version 5, and the other
+/// steps need version 6.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reshard {
     /// A source rejects new Prepare steps, so that it can close without any lock. It serves all
@@ -73,7 +74,7 @@ pub enum Reshard {
     },
     /// A target receives a batch of rows from one of its sources.
     Rows {
-        /// The number of the target's last [`Split::Receive`].
+        /// The number of the target's last [`Split::Receive`] or [`Reshard::Resume`].
         attempt: u64,
         /// The position of the source in its layout.
         source: u32,
@@ -82,6 +83,57 @@ pub enum Reshard {
         /// The key/value pairs copied from the source's storage engine.
         rows: Vec<CopiedRow>,
     },
+    /// A source or a target prepares its change log for readers that continue across the switch.
+    ContinueLog {
+        /// The number of the shard's last [`Split::Begin`] or [`Split::Receive`].
+        attempt: u64,
+    },
+    /// A source stores how far it has been copied, unless it has a later checkpoint.
+    Checkpoint {
+        /// The copier's attempt.
+        attempt: u64,
+        /// Orders the checkpoints of one attempt.
+        sequence: u64,
+        /// The copier's state, which the state machine does not interpret.
+        state: Bytes,
+    },
+    /// A target keeps the rows and the clock origin of `copy`, and receives the rows of `attempt`.
+    /// If both numbers are equal, the target records that later attempts may do so.
+    Resume {
+        /// The attempt that sends the next rows.
+        attempt: u64,
+        /// The number of the target's last [`Split::Receive`].
+        copy: u64,
+    },
+    /// A resumed target removes some of its leases, before it receives any row. The step counts as
+    /// rejected while leases remain.
+    DropLeases {
+        /// The number of the target's last [`Reshard::Resume`].
+        attempt: u64,
+    },
+}
+
+impl Reshard {
+    /// Returns the step's fencing token.
+    pub const fn attempt(&self) -> u64 {
+        match *self {
+            Self::Drain { attempt }
+            | Self::Rows { attempt, .. }
+            | Self::ContinueLog { attempt }
+            | Self::Checkpoint { attempt, .. }
+            | Self::Resume { attempt, .. }
+            | Self::DropLeases { attempt } => attempt,
+        }
+    }
+
+    /// Returns the size in bytes of the data that this step carries.
+    pub fn size_bytes(&self) -> usize {
+        match self {
+            Self::Rows { rows, .. } => rows.iter().map(CopiedRow::size_bytes).sum(),
+            Self::Checkpoint { state, .. } => state.len(),
+            _ => 0,
+        }
+    }
 }
 
 /// A raw key/value pair copied from the storage engine of the shard that is being split.

@@ -76,7 +76,7 @@ pub(crate) fn estimate(command: &Command) -> usize {
         | Change::Tick
         | Change::Check { .. }
         | Change::Split(_)
-        | Change::Reshard(Reshard::Drain { .. }) => 0,
+        | Change::Reshard(_) => 0,
     };
 
     // Keys and values are stored in their rows, and again in the change log.
@@ -122,7 +122,7 @@ pub(crate) fn may_rewrite(command: &Command, rules: EntryRules) -> bool {
         }
         Change::Tick
         | Change::Split(_)
-        | Change::Reshard(Reshard::Drain { .. })
+        | Change::Reshard(_)
         | Change::History(_)
         | Change::Check { .. }
         | Change::Lease(_)

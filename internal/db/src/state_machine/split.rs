@@ -4,10 +4,12 @@
 //! |---|---|---|
 //! | [`SplitState`] | `00 73` | stage (1), attempt (8), parts received (8), optionally the clock origin (8) |
 //! | parts of one source, while merging | `00 73`, the source's position (4, big-endian) | parts received (8) |
+//! | the rows of a resumable copy | `00 73 63`, `00 73 72` | see `resumption.rs` |
 //!
 //! Stages: `1` open, `2` closed, `3` receiving, and from cluster version 5 `4` draining and `5`
 //! merging (receiving from several sources). A shard without a state is open.
 
+use std::cmp::Ordering::{Equal, Greater, Less};
 use std::sync::Arc;
 
 use super::change_log::ChangeLogBounds;
@@ -125,6 +127,9 @@ impl ShardHeader {
 /// Adds the deletion of the shard's split state to `batch`.
 pub(crate) fn forget(batch: &mut WriteBatch) {
     batch.delete(&[&SPLIT]);
+    for key in super::resumption::ROWS {
+        batch.delete(&[&key]);
+    }
     forget_parts(batch);
 }
 
@@ -142,7 +147,7 @@ pub(super) fn decode_parts(row: &[u8]) -> Result<u64> {
     row.try_into().map(u64::from_le_bytes).map_err(|_| malformed())
 }
 
-fn malformed() -> Error {
+pub(super) fn malformed() -> Error {
     Error::new(Reason::Corruption, "the record that stores the shard's split state is malformed")
 }
 
@@ -201,14 +206,23 @@ impl SplitState {
 
     /// As [`Self::after`]. The caller checks the number of a part, which is counted per source.
     pub(super) fn after_reshard(self, step: &Reshard) -> Option<Self> {
-        let (Reshard::Drain { attempt } | Reshard::Rows { attempt, .. }) = *step;
-        if attempt != self.attempt {
-            return None;
+        match (step, step.attempt().cmp(&self.attempt), self.stage) {
+            // A failed switch raises the source's number, but does not end the attempt.
+            (Reshard::Checkpoint { .. }, Less | Equal, OPEN | DRAINING | CLOSED) => {
+                return Some(self);
+            }
+            (&Reshard::Resume { attempt, .. }, Greater, OPEN | RECEIVING | MERGING) => {
+                return Some(Self { stage: RECEIVING, attempt, parts: 0, ..self });
+            }
+            (_, Less | Greater, _) => return None,
+            (_, Equal, _) => {}
         }
 
         match (step, self.stage, self.parts) {
             (Reshard::Drain { .. }, OPEN, _) => Some(Self { stage: DRAINING, ..self }),
-            (Reshard::Drain { .. }, DRAINING | CLOSED, _) => Some(self),
+            (Reshard::Drain { .. }, DRAINING | CLOSED, _)
+            | (Reshard::ContinueLog { .. }, ..)
+            | (Reshard::Resume { .. } | Reshard::DropLeases { .. }, RECEIVING, 0) => Some(self),
             (Reshard::Rows { .. }, RECEIVING, 0) | (Reshard::Rows { .. }, MERGING, _) => {
                 Some(Self { stage: MERGING, parts: self.parts + 1, ..self })
             }

@@ -47,7 +47,10 @@ impl CommandBatch<'_> {
         self.etcd.has_copied |=
             is_etcd && matches!(step, Split::Receive { .. } | Split::Rows { .. });
         match step {
-            Split::Receive { .. } => self.discard_data(),
+            Split::Receive { .. } => {
+                self.forget_resumption()?;
+                self.discard_data();
+            }
             Split::Rows { rows, .. } if is_etcd && etcd::replay::is_replay(rows) => {
                 // A replay would not see the entry's earlier steps. Its sender checks the progress.
                 if !had_copied {
@@ -71,7 +74,7 @@ impl CommandBatch<'_> {
         Ok(true)
     }
 
-    /// Applies a step of a resharding with several sources. Returns false if the step is rejected.
+    /// Applies a step that only a resharding uses. Returns false if the step is rejected.
     pub(super) fn reshard(&mut self, step: &Reshard) -> Result<bool> {
         // A cluster in etcd mode always has one shard.
         let known = self.head.mark.filter(|_| !self.is_etcd());
@@ -79,6 +82,15 @@ impl CommandBatch<'_> {
 
         match step {
             Reshard::Drain { .. } => {}
+            Reshard::ContinueLog { .. } => self.continue_change_log(),
+            Reshard::Checkpoint { attempt, sequence, state } => {
+                return self.store_checkpoint(*attempt, *sequence, state);
+            }
+            Reshard::Resume { attempt, copy } if attempt == copy => {
+                return Ok(known == Some(mark) && self.make_resumable(*copy, mark));
+            }
+            Reshard::Resume { copy, .. } => return self.resume_copy(*copy, mark),
+            Reshard::DropLeases { .. } => return self.drop_leases(),
             Reshard::Rows { source, number, rows, .. } => {
                 let key = split::parts_key(*source);
                 let received = self.row(&key)?.map_or(Ok(0), |row| split::decode_parts(&row))?;

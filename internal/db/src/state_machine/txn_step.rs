@@ -451,6 +451,7 @@ impl CommandBatch<'_> {
     fn resume_expiry(&mut self, key: &Key, at: Timestamp) -> Result<()> {
         let Some(LiveDocument { value, version, .. }) = self.current(key)? else { return Ok(()) };
         if at > self.clock {
+            self.note_resumed_expiry(key, version)?;
             self.with_same_value(key, |batch| batch.set_expiry(key, &value, version, Some(at)))
         } else {
             self.remove(key, version, Removal::Expired)

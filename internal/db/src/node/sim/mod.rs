@@ -20,6 +20,10 @@ mod check;
 mod clients;
 mod cluster;
 #[cfg(test)]
+mod copy_space;
+#[cfg(test)]
+mod copy_stalls;
+#[cfg(test)]
 mod corruption;
 mod defaults;
 #[cfg(test)]
@@ -62,6 +66,8 @@ mod quiescence;
 mod record;
 #[cfg(test)]
 mod resharding;
+#[cfg(test)]
+mod resumed_copies;
 #[cfg(test)]
 mod route_table;
 #[cfg(test)]

@@ -27,11 +27,11 @@ fn node(cluster: &Cluster, index: NodeIndex) -> Arc<Node> {
     cluster.running(index).expect("up").node
 }
 
-fn state(cluster: &Cluster) -> Arc<ClusterState> {
+pub(super) fn state(cluster: &Cluster) -> Arc<ClusterState> {
     cluster.state().expect("a node is running")
 }
 
-fn owner(groups: ShardGroups, key: &str) -> GroupId {
+pub(super) fn owner(groups: ShardGroups, key: &str) -> GroupId {
     GroupId(groups.id(groups.layout.slice_of(key.as_bytes())).0)
 }
 
@@ -64,7 +64,7 @@ fn throttle(cluster: &Cluster) {
     }
 }
 
-async fn begin(cluster: &Cluster) -> ShardGroups {
+pub(super) async fn begin(cluster: &Cluster) -> ShardGroups {
     let reached = state(cluster).members.keys().cloned().collect();
     let begin =
         |state: &mut ClusterState| state.begin_resharding(ShardLayout::ungrouped(3), &reached);
@@ -73,7 +73,7 @@ async fn begin(cluster: &Cluster) -> ShardGroups {
 }
 
 /// Waits until a coordinator's progress meets `condition`, and returns that node and its progress.
-async fn reach(
+pub(super) async fn reach(
     cluster: &Cluster,
     condition: impl Fn(&ReshardingProgress) -> bool,
 ) -> (NodeIndex, ReshardingProgress) {
@@ -124,11 +124,14 @@ fn throttled_copy_survives_elections_and_reports_progress_on_every_node() {
             let leader = node(&cluster, cluster.leader(group).expect("a leader"));
             leader.replica(group).expect("a replica").step_down().await;
         }
-        put_all(&cluster, 2).await;
         for (_, running) in cluster.all_running() {
             let progress = running.node.resharding_progress().await.expect("a response");
             assert_eq!(progress.phase, ReshardingPhase::Copying);
         }
+
+        // Rewritten keys are not throttled, so they are written only after the scan has read them.
+        reach(&cluster, |it| it.copied_keys == KEYS).await;
+        put_all(&cluster, 2).await;
 
         let progress = finish(&cluster, 2).await;
         assert_eq!((progress.restarts, progress.copied_keys, progress.total_keys), (0, KEYS, KEYS));

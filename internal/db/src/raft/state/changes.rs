@@ -12,15 +12,16 @@ use parking_lot::Mutex;
 
 use super::{ReplicaState, rows};
 use crate::error::{Error, Reason, Result};
+use crate::state_machine::expired_rows;
 use crate::state_machine::split::is_copied;
 use crate::storage::{KeyRange, Operation, Reader, WriteBatch};
 
 /// Maximum memory for the changed keys of all replicas of a node. If the limit is exceeded, the
-/// copy must restart.
+/// attempt fails.
 const BYTES_MAX: usize = 96 << 20;
 
 /// Memory overhead per tracked key.
-const NOTE_BYTES: usize = 64;
+pub(crate) const NOTE_BYTES: usize = 64;
 
 /// Counts the memory of the changed keys of several replicas.
 #[derive(Default)]
@@ -66,12 +67,18 @@ impl ChangeTracker {
         let mut slot = self.noted.lock();
         let Some(noted) = &mut *slot else { return };
         let mut added = 0;
-        for operation in batch.operations() {
-            if let Operation::Put { key, .. } | Operation::Delete { key } = operation
-                && is_copied(key)
-                && noted.keys.insert(key.to_vec())
-            {
+        let mut track = |key: &[u8]| {
+            if is_copied(key) && noted.keys.insert(key.to_vec()) {
                 added += key.len() + NOTE_BYTES;
+            }
+        };
+        for operation in batch.operations() {
+            if let Operation::Put { key, .. } | Operation::Delete { key } = operation {
+                track(key);
+            }
+            // An expiry writes only its event.
+            if let Operation::Put { key, value, .. } = operation {
+                expired_rows(key, value).for_each(|key| track(&key));
             }
         }
 

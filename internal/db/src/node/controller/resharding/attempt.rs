@@ -11,14 +11,16 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::clocks::FastestClock;
-use super::messages::{CopyReport, Goal, Request, Response, TargetsReport};
+use super::messages::{
+    CopyReport, Goal, LogCoverage, Request, Response, ResumableCopy, TargetsReport,
+};
 use super::progress::ReshardingPhase;
 use super::source_checks::{self, Verification};
 use super::survey::{self, Survey};
 use super::switch::Switch;
 use super::{FAN_OUT_MAX, Plan, rpc, run_all, superseded, until_state};
 use crate::cluster::{Capability, ClusterState, NodeName, ShardGroups, VersionGate as _};
-use crate::command::{Change, Command, IndexCommand, Split};
+use crate::command::{Change, Command, IndexCommand, Reshard, Split};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
@@ -39,7 +41,9 @@ pub(super) struct Attempt<'a> {
     pub(super) is_recorded: bool,
     /// How far apart the sources' origins were sampled. `None` below cluster version 3.
     pub(super) origin_spread: Option<Duration>,
-    copier_nodes: Vec<NodeName>,
+    /// Set if a later attempt can resume the copy.
+    pub(super) copy: Option<ResumableCopy>,
+    pub(super) copier_nodes: Vec<NodeName>,
     /// The node that copies each source, by position.
     copiers: BTreeMap<u32, NodeName>,
     verification: Verification,
@@ -50,8 +54,8 @@ pub(super) struct Attempt<'a> {
 
 impl<'a> Attempt<'a> {
     /// Obtains the next attempt number, which fences off all earlier attempts.
-    pub(super) async fn claim(node: &'a Node, plan: Plan) -> Result<Self> {
-        let newest = Survey::newest_number(node, plan).await?;
+    pub(super) async fn claim(node: &'a Node, plan: Plan, survey: &Survey) -> Result<Self> {
+        let newest = survey.newest_number();
         let claim = |state: &mut ClusterState| {
             Ok((state.claim_attempt(node.name(), newest)?, state.copy_attempt().is_some()))
         };
@@ -63,6 +67,7 @@ impl<'a> Attempt<'a> {
             number,
             is_recorded,
             origin_spread: None,
+            copy: None,
             copier_nodes: Vec::new(),
             copiers: BTreeMap::new(),
             verification: Verification::choose(node),
@@ -71,12 +76,12 @@ impl<'a> Attempt<'a> {
         })
     }
 
-    /// Runs the attempt until the layout has switched.
-    pub(super) async fn run(mut self) -> Result<()> {
+    /// Runs the attempt until the layout has switched. Without a `resumed` copy, it begins a new one.
+    pub(super) async fn run(mut self, resumed: Option<ResumableCopy>) -> Result<()> {
         let started = tokio::select! {
             biased;
             error = self.until_superseded() => Err(error),
-            started = self.start() => started,
+            started = self.start(resumed) => started,
         };
         let result = match started {
             Ok(()) => Box::pin(self.copy_and_switch()).await,
@@ -99,13 +104,15 @@ impl<'a> Attempt<'a> {
         self.step_targets(Split::Receive { attempt: self.number }).await
     }
 
-    async fn start(&mut self) -> Result<()> {
+    /// Empties the targets, and fixes the origins.
+    async fn begin_copy(&mut self) -> Result<Survey> {
         let Self { node, number: attempt, .. } = *self;
         self.reset().await?;
         Box::pin(source_checks::resolve_mismatches(node, self.plan)).await;
         self.verification.warn_if_incomplete();
+        let has_logs = self.continue_logs().await?;
 
-        let survey = Survey::sample_origins(node, self.plan).await?;
+        let survey = Survey::sample_clocks(node, self.plan, None).await?;
         *self.fastest_clock.lock() = FastestClock::starting_at(0);
         if node.has_capability(Capability::SplitClock)
             && !injected_bugs::is(Bug::RelativeExpiryAtSplit)
@@ -118,9 +125,63 @@ impl<'a> Attempt<'a> {
         }
         self.align_clocks(0).await?;
 
+        if has_logs
+            && node.has_capability(Capability::ResumableCopies)
+            && self.verification != Verification::AfterScan
+            && let Some(origin_spread) = self.origin_spread
+        {
+            let copy = ResumableCopy { number: attempt, origin_spread };
+            self.resume_targets(copy).await?;
+            self.copy = Some(copy);
+        }
+        Ok(survey)
+    }
+
+    /// Prepares the change logs for readers that cross the switch. Returns false if a source has no
+    /// change log, and below cluster version 6.
+    async fn continue_logs(&self) -> Result<bool> {
+        let Self { node, plan, number: attempt, .. } = *self;
+        if !node.has_capability(Capability::RetiredLogs) {
+            return Ok(false);
+        }
+
+        loop {
+            match Survey::confirmed(node, plan).await?.log_coverage() {
+                LogCoverage::Absent => return Ok(false),
+                LogCoverage::Partial => sleep(node.settings.heartbeat_interval).await,
+                LogCoverage::Complete => break,
+            }
+        }
+
+        let step = Change::Reshard(Reshard::ContinueLog { attempt });
+        self.commit_to_all(plan.sources, step.clone()).await?;
+        self.commit_to_all(plan.targets, step).await?;
+        Ok(true)
+    }
+
+    /// Takes over the targets, and recovers the fastest clock.
+    async fn resume_copy(&mut self, copy: ResumableCopy) -> Result<Survey> {
+        self.take_over(copy).await?;
+        self.copy = Some(copy);
+        self.origin_spread = Some(copy.origin_spread);
+
+        let survey = Survey::sample_clocks(self.node, self.plan, Some(self.number)).await?;
+        let elapsed_ms = survey.elapsed_ms().expect("the survey includes the targets");
+        *self.fastest_clock.lock() = FastestClock::starting_at(elapsed_ms);
+        Ok(survey)
+    }
+
+    async fn start(&mut self, resumed: Option<ResumableCopy>) -> Result<()> {
+        let Self { node, number: attempt, .. } = *self;
+        let survey = match resumed {
+            Some(copy) => Box::pin(self.resume_copy(copy)).await?,
+            None => Box::pin(self.begin_copy()).await?,
+        };
+
         let verifies_chunks = self.verification == Verification::EachChunk;
         let mut starts = Vec::new();
-        for (peer, assignment) in survey.assignments(self.origin_spread.is_some(), verifies_chunks)
+        for (peer, assignment) in
+            survey.assignments(self.origin_spread.is_some(), verifies_chunks, self.copy)
         {
             self.copiers
                 .extend(assignment.origins.keys().map(|position| (*position, peer.clone())));
@@ -148,6 +209,7 @@ impl<'a> Attempt<'a> {
             error = self.until_superseded() => Err(error),
             closed = copy => closed,
             error = self.monitor_copiers() => Err(error),
+            error = self.until_copier_disconnects() => Err(error),
             never = self.monitor_target_clocks() => match never {},
         };
         let result = match closed {
@@ -199,10 +261,13 @@ impl<'a> Attempt<'a> {
     fn publish(&self, report: CopyReport) {
         self.node.resharder.update_status(|status| {
             let progress = &mut status.progress;
-            if report.copied_bytes >= progress.copied_bytes {
+            // Reports can overtake each other, and omit a copier that has yet to load its checkpoint.
+            if (report.copied_keys, report.copied_bytes)
+                >= (progress.copied_keys, progress.copied_bytes)
+            {
                 progress.copied_keys = report.copied_keys;
                 progress.total_keys = report.total_keys;
-                progress.copied_bytes = report.copied_bytes;
+                progress.copied_bytes = report.copied_bytes.max(progress.copied_bytes);
             }
         });
     }
@@ -285,6 +350,11 @@ impl<'a> Attempt<'a> {
         self.commit_to_all(self.plan.targets, command.change).await?;
         self.catalog_generation.store(generation, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Returns the time since its origin on the fastest clock.
+    pub(super) fn elapsed_ms(&self) -> u64 {
+        self.fastest_clock.lock().elapsed_ms()
     }
 
     /// Returns how long the fastest clock still needs until `elapsed_ms` after its origin.

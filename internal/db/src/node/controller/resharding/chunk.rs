@@ -5,25 +5,23 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::checkpoint::{SCAN_END, Watermark};
 use super::clocks::millis_between;
 use super::verification::ReadSet;
 use crate::cluster::IndexCatalog;
 use crate::command::CopiedRow;
 use crate::error::{Error, Result};
+use crate::injected_bugs::{self, Bug};
 use crate::state_machine::copied_leases;
 use crate::state_machine::indexes::cost::copy_surcharge;
-use crate::state_machine::indexes::rows as index_rows;
 use crate::state_machine::record::DOCUMENT;
 use crate::state_machine::row_router::RowRouter;
-use crate::state_machine::split::is_copied;
-use crate::storage::{Direction, KeyRange, StorageEngine};
+use crate::state_machine::split::COPIED_PREFIXES;
+use crate::storage::{Direction, EntryRef, KeyRange, StorageEngine};
 use crate::util::time::Timestamp;
 
 /// Maximum number of rows in a chunk, which bounds the index rows that a target writes for it.
 const ROWS_MAX: usize = 10_000;
-
-/// A chunk ends after skipping this many bytes, such as a part of the change log.
-const SKIPPED_BYTES_MAX: usize = 16 << 20;
 
 /// The rows that a copier sends at a time.
 #[derive(Default)]
@@ -32,6 +30,10 @@ pub(super) struct Chunk {
     pub(super) parts: BTreeMap<u32, Vec<CopiedRow>>,
     pub(super) documents: u64,
     pub(super) bytes: usize,
+    /// The part of `bytes` to which the move rate applies.
+    pub(super) throttled_bytes: usize,
+    /// The rows that a scan has read, including those that it does not send.
+    pub(super) scanned_rows: usize,
     /// The bytes plus an allowance for index rows.
     pub(super) weight: usize,
     pub(super) reads: ReadSet,
@@ -50,46 +52,81 @@ pub(super) struct ChunkReader {
     pub(super) origin: Option<Timestamp>,
     pub(super) now: Timestamp,
     pub(super) weight_max: usize,
+    pub(super) throttled_bytes_max: usize,
 }
 
 impl ChunkReader {
-    /// Reads the rows from `start`, and returns the start of the next chunk.
-    pub(super) fn scan(&self, start: &[u8]) -> Result<(Chunk, Option<Vec<u8>>)> {
-        let mut chunk = Chunk::default();
-        let mut skipped_bytes = 0;
-        let mut next = None;
-
-        let mut scan = self.engine.scan(KeyRange::new(start, None), Direction::Forward)?;
-        while let Some(entry) = scan.next()? {
-            if self.is_full(&chunk) || skipped_bytes >= SKIPPED_BYTES_MAX {
-                next = Some(entry.key.to_vec());
-                break;
+    /// Reads the rows from `start`, and returns the start of the next chunk. Rows that were written
+    /// after the scan `started` are not throttled, because clients could add them faster than the rate.
+    pub(super) fn scan(&self, start: &[u8], started: Watermark) -> Result<(Chunk, Vec<u8>)> {
+        self.scan_with(start, &SCAN_END, |chunk, key, row| {
+            let bytes_before = chunk.bytes;
+            self.add(chunk, &key, Some(row.value), row.expires_at);
+            if !started.precedes(row) || injected_bugs::is(Bug::ThrottledAppends) {
+                chunk.throttled_bytes += chunk.bytes - bytes_before;
             }
-            // The targets index the rows that they receive.
-            if entry.key == index_rows::CATALOG {
-                next = Some(index_rows::END.to_vec());
-                break;
-            }
+        })
+    }
 
-            if is_copied(entry.key) {
-                let key = Bytes::copy_from_slice(entry.key);
-                self.add(&mut chunk, &key, Some(entry.value), entry.expires_at);
+    /// As [`Self::scan`] up to `end`, but only verifies the request ids from before `synced`.
+    pub(super) fn rescan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        synced: Watermark,
+    ) -> Result<(Chunk, Vec<u8>)> {
+        self.scan_with(start, end, |chunk, key, row| {
+            if synced.follows_request(row) {
+                chunk.reads.add_row(key, row.value, row.expires_at);
             } else {
-                skipped_bytes += entry.key.len() + entry.value.len();
+                self.add(chunk, &key, Some(row.value), row.expires_at);
+            }
+        })
+    }
+
+    fn scan_with(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        add: impl Fn(&mut Chunk, Bytes, EntryRef<'_>),
+    ) -> Result<(Chunk, Vec<u8>)> {
+        let mut chunk = Chunk::default();
+        let mut next = end.to_vec();
+
+        'prefixes: for prefix in COPIED_PREFIXES {
+            let from = prefix.max(start);
+            if !from.starts_with(prefix) || from >= end {
+                continue;
+            }
+
+            let mut scan = self.engine.scan(KeyRange::new(from, Some(end)), Direction::Forward)?;
+            while let Some(row) = scan.next()?.filter(|row| row.key.starts_with(prefix)) {
+                if self.is_full(&chunk) {
+                    next = row.key.to_vec();
+                    break 'prefixes;
+                }
+                chunk.scanned_rows += 1;
+                add(&mut chunk, Bytes::copy_from_slice(row.key), row);
             }
         }
 
-        chunk.reads.select_range(start, next.as_deref());
+        chunk.reads.select_range(start, Some(&next));
         Ok((chunk, next))
     }
 
-    /// Removes the first of `keys` and reads their rows. A missing row becomes a deletion.
-    pub(super) fn look_up(&self, keys: &mut BTreeSet<Vec<u8>>) -> Result<Chunk> {
+    /// Removes the first of `keys` and reads their rows. A missing row becomes a deletion, and so does
+    /// a row from `cursor` on, which the scan has yet to copy.
+    pub(super) fn look_up(&self, keys: &mut BTreeSet<Vec<u8>>, cursor: &[u8]) -> Result<Chunk> {
         let mut chunk = Chunk::default();
         while !self.is_full(&chunk)
             && let Some(key) = keys.pop_first()
         {
             let key = Bytes::from(key);
+            if &key[..] >= cursor {
+                self.add(&mut chunk, &key, None, None);
+                continue;
+            }
+
             chunk.reads.select_key(key.clone());
             match self.engine.get(&key)? {
                 Some(entry) => self.add(&mut chunk, &key, Some(&entry.value), entry.expires_at),
@@ -101,6 +138,8 @@ impl ChunkReader {
 
     const fn is_full(&self, chunk: &Chunk) -> bool {
         chunk.weight >= self.weight_max
+            || chunk.throttled_bytes >= self.throttled_bytes_max
+            || chunk.scanned_rows >= ROWS_MAX
             || chunk.rows >= ROWS_MAX
             || chunk.reads.selected_keys() >= ROWS_MAX
     }

@@ -13,9 +13,14 @@
 //!   Before each chunk, a slower source therefore moves its origin back to match the
 //!   [`FastestClock`], so a row suffers only the drift since it was last copied. An outdated reading of
 //!   a new leader's clock moves the origin too far, so the coordinator also waits for that excess.
+//!
+//! A resumed copy keeps all origins. Its coordinator recovers the fastest clock from the sources and the
+//! targets, to within the time that reading them took. The copiers assume the upper end of that range
+//! and the coordinator the lower end, so the error lengthens the wait and never shortens a TTL.
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::util::time::Timestamp;
@@ -49,38 +54,56 @@ impl FastestClock {
     }
 }
 
-/// The origin of one source.
+/// The origin of one source, in milliseconds on its clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SourceOrigin {
-    sampled: Timestamp,
-    adjusted: Timestamp,
+    sampled: u64,
+    adjusted: u64,
+    /// Moved back only by time that the clock has certainly lost, unlike `adjusted`.
+    certain: u64,
 }
 
 impl SourceOrigin {
     pub(super) const fn new(sampled: Timestamp) -> Self {
-        Self { sampled, adjusted: sampled }
+        let sampled = sampled.as_millis();
+        Self { sampled, adjusted: sampled, certain: sampled }
+    }
+
+    /// Returns the origin for a later attempt. Every shard may have lost time by then, so the sampled
+    /// origins would underestimate the fastest clock, and writes would pause for the difference.
+    pub(super) const fn resumed(self) -> Self {
+        Self { sampled: self.certain, ..self }
+    }
+
+    pub(super) const fn sampled_ms(&self) -> u64 {
+        self.sampled
     }
 
     /// The time from which the lifetimes of rows are measured now. It never increases.
     pub(super) const fn adjusted(&self) -> Timestamp {
-        self.adjusted
+        Timestamp::from_millis(self.adjusted)
     }
 
     /// Returns the time since the sampled origin. Reporting the time since the adjusted origin would
     /// let errors accumulate.
     pub(super) const fn elapsed_ms(&self, now: Timestamp) -> u64 {
-        millis_between(self.sampled, now)
+        now.as_millis().saturating_sub(self.sampled)
     }
 
     /// Returns by how much less than `fastest_ms` have elapsed at `now`.
     pub(super) const fn behind_ms(&self, fastest_ms: u64, now: Timestamp) -> u64 {
-        self.adjusted.as_millis().saturating_add(fastest_ms).saturating_sub(now.as_millis())
+        self.adjusted.saturating_add(fastest_ms).saturating_sub(now.as_millis())
     }
 
     /// Moves the origin back so that `fastest_ms` have elapsed at `now`, which must be the leader's
     /// time. A follower would mistake its lag for drift.
     pub(super) const fn follow(&mut self, fastest_ms: u64, now: Timestamp) {
-        let adjusted = self.adjusted.as_millis().saturating_sub(self.behind_ms(fastest_ms, now));
-        self.adjusted = Timestamp::from_millis(adjusted);
+        self.adjusted = self.adjusted.saturating_sub(self.behind_ms(fastest_ms, now));
+    }
+
+    /// Records that at least `elapsed_ms` had elapsed before the leader's clock showed `now`.
+    pub(super) fn confirm(&mut self, elapsed_ms: u64, now: Timestamp) {
+        self.certain = self.certain.min(now.as_millis().saturating_sub(elapsed_ms));
     }
 }
 

@@ -10,16 +10,18 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::attempt::Attempt;
+use super::checkpoint::CopyCounts;
 use super::messages::{Request, Response};
-use super::progress::{CoordinatorStatus, ReshardingProgress};
-use super::{Plan, rpc, until_state};
+use super::progress::{CoordinatorStatus, ReshardingPhase, ReshardingProgress};
+use super::survey::Survey;
+use super::{Plan, resumption, rpc, until_state};
 use crate::cluster::{Capability, ClusterState, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::prelude::*;
 use crate::raft::replica::Replica;
 
-/// Bounds on the backoff between two attempts, which doubles each time.
+/// Bounds on the backoff between two attempts, which doubles until the copy advances.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
@@ -48,6 +50,7 @@ pub(super) async fn run(node: &Node) {
             if coordinator.is_responsible(&state).await {
                 coordinator.attempt(&state).await;
             } else {
+                coordinator.backoff = Duration::ZERO;
                 coordinator.pause(node.settings.election_timeout / 4).await;
             }
         }
@@ -91,7 +94,6 @@ impl Coordinator<'_> {
         }
 
         if self.last_claim.replace(number) != Some(number) {
-            self.history.restarts += 1;
             self.history.last_error = Some(format!("node {coordinator} stopped coordinating"));
         }
         leads_first_source(node, plan)
@@ -101,21 +103,13 @@ impl Coordinator<'_> {
     /// Runs one attempt. If it fails, backs off or gives up.
     async fn attempt(&mut self, state: &ClusterState) {
         let Self { node, plan, .. } = *self;
-        self.reset_status();
 
-        let result = match Box::pin(Attempt::claim(node, plan)).await {
-            Ok(attempt) => {
-                self.log_start();
-                self.last_claim = Some(attempt.number);
-                let result = Box::pin(attempt.run()).await;
-                self.history = node.coordinated_resharding().unwrap_or_default();
-                self.history.restarts += 1;
-                result
-            }
-            Err(error) => Err(error),
-        };
+        // A successor reports nothing until it has read the checkpoints, or progress would regress.
+        if state.copy_attempt().is_none() || !self.backoff.is_zero() {
+            self.reset_status();
+        }
 
-        match result {
+        match Box::pin(self.claim_and_run()).await {
             // A degraded node may apply its own change late.
             Ok(()) => until_state(node, |state| !plan.runs_in(state)).await,
             Err(error) => {
@@ -133,6 +127,49 @@ impl Coordinator<'_> {
         *node.resharder.status.lock() = None;
     }
 
+    async fn claim_and_run(&mut self) -> Result<()> {
+        let Self { node, plan, .. } = *self;
+        let survey = Survey::confirmed(node, plan).await?;
+        let found = resumption::find_copy(node, plan, &survey);
+
+        let CopyCounts { copied_keys, total_keys, copied_bytes } =
+            found.as_ref().map(|(_, counts)| *counts).unwrap_or_default();
+        self.history.copied_keys = copied_keys;
+        self.history.total_keys = total_keys;
+        self.history.copied_bytes = copied_bytes;
+        self.reset_status();
+
+        let attempt = Box::pin(Attempt::claim(node, plan, &survey)).await?;
+        match (&found, self.last_claim.replace(attempt.number)) {
+            (Ok(_), _) => {
+                logging::info!(copied_keys, total_keys, "resuming the copy");
+                self.history.resumptions += 1;
+            }
+            (Err(cause), Some(_)) => self.note_restart(cause),
+            (Err(_), None) => self.log_start(),
+        }
+        self.reset_status();
+
+        let result = Box::pin(attempt.run(found.as_ref().ok().map(|(copy, _)| *copy))).await;
+        self.history = node.coordinated_resharding().unwrap_or_default();
+        if found.is_ok() && self.history.copied_keys > copied_keys {
+            self.backoff = Duration::ZERO;
+        }
+        result
+    }
+
+    fn note_restart(&mut self, cause: &str) {
+        let message = format!("the copy starts again, because {cause}");
+        logging::warn!("{message}");
+        self.log_start();
+
+        self.history.restarts += 1;
+        self.history.last_error = Some(match &self.history.last_error {
+            Some(failure) => format!("{failure}; {message}"),
+            None => message,
+        });
+    }
+
     fn log_start(&self) {
         let layout = self.plan.targets.layout;
         let effects = layout.split_effects().join("; ");
@@ -142,14 +179,10 @@ impl Coordinator<'_> {
         }
     }
 
-    /// Publishes the earlier failures, and that nothing is copied yet.
+    /// Publishes the progress and the failures of the earlier attempts.
     fn reset_status(&self) {
-        let progress = ReshardingProgress {
-            restarts: self.history.restarts,
-            failed_switches: self.history.failed_switches,
-            last_error: self.history.last_error.clone(),
-            ..ReshardingProgress::default()
-        };
+        let progress =
+            ReshardingProgress { phase: ReshardingPhase::Preparing, ..self.history.clone() };
         *self.node.resharder.status.lock() = Some(CoordinatorStatus { progress, switch: None });
     }
 
@@ -181,7 +214,8 @@ impl Coordinator<'_> {
             return plan.change(node, cancel).await.map(drop);
         }
 
-        Attempt::claim(node, plan).await?.reset().await?;
+        let survey = Survey::confirmed(node, plan).await?;
+        Attempt::claim(node, plan, &survey).await?.reset().await?;
         logging::error!(
             "discarded the split's copies because a disk is full; retrying in {FULL_DISK_PAUSE:?}, or after `kvstore cluster upgrade`"
         );

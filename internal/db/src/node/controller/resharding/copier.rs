@@ -4,19 +4,25 @@
 //! is throttled, because the rounds must keep up with the clients. If they cannot, the source's writes
 //! are slowed down. On a narrow link, chunks shrink.
 
+mod checkpoints;
+mod replay;
+mod scan;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::future::try_join;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use self::checkpoints::CheckpointWriter;
+use super::checkpoint::{SCAN_END, ScanPosition, Watermark};
 use super::chunk::{Chunk, ChunkReader};
 use super::clocks::{millis, millis_between};
 use super::job::{Job, Source};
 use super::messages::{Goal, Stage};
-use super::verification::{ReadSet, Verifier};
+use super::verification::{ReadSet, Verifier, wait_for_index};
 use super::{FAN_OUT_MAX, rpc, run_all, superseded, survey};
 use crate::command::{Change, Reshard, Split};
 use crate::error::{Error, Reason, Result};
@@ -25,10 +31,10 @@ use crate::node::Node;
 use crate::prelude::*;
 use crate::raft::blocking::offload;
 use crate::raft::replica::Replica;
-use crate::raft::state::changes::TrackingGuard;
+use crate::raft::state::changes::{TrackingGuard, written_index};
 use crate::raft::types::LeaderId;
+use crate::state_machine::record::DOCUMENT;
 use crate::state_machine::row_router::RowRouter;
-use crate::util::caching::without_caching;
 use crate::util::time::Timestamp;
 
 /// Bounds on the weight of a chunk, which follows the measured throughput.
@@ -66,24 +72,37 @@ const ROUNDS_MAX: u32 = 20;
 
 /// Copies `source` until an error occurs.
 pub(super) async fn run(node: &Node, job: &Job, source: &Source) -> Result<Infallible> {
-    let total_keys = local_replica(source)?.state().engine().status().keys;
-    source.report.lock().total_keys = total_keys;
+    let (checkpoints, resumed) = Box::pin(CheckpointWriter::open(node, job, source)).await?;
+    let is_resumed = resumed.is_some();
+    let permit = if is_resumed { None } else { job.scans.acquire().await.ok() };
 
-    let permit = job.scans.acquire().await;
+    let state = Arc::clone(local_replica(source)?.state());
+    let changes = state.track_changes(&job.tracking);
+    let tracked_since = read(move || Watermark::read(&*state.engine())).await?;
+    let start = ScanPosition { cursor: Vec::new(), started: tracked_since, synced: tracked_since };
+
     let mut copier = Copier {
         node,
         job,
         source,
-        changes: local_replica(source)?.state().track_changes(&job.tracking),
+        changes,
+        checkpoints,
+        position: resumed.unwrap_or(start),
+        is_resumed,
+        synced_at: Instant::now(),
+        skipped_keys: 0,
         parts: BTreeMap::new(),
         chunk_bytes: CHUNK_BYTES_MIN,
         slowest_chunk: Duration::ZERO,
         long_rounds: 0,
         matched_leader: None,
     };
-    Box::pin(copier.scan()).await?;
-    drop(permit);
-
+    if is_resumed {
+        Box::pin(copier.replay(tracked_since)).await?;
+    }
+    if copier.position.cursor != SCAN_END {
+        Box::pin(copier.scan(permit)).await?;
+    }
     Box::pin(copier.follow()).await
 }
 
@@ -102,6 +121,14 @@ struct Copier<'a> {
     job: &'a Job,
     source: &'a Source,
     changes: TrackingGuard,
+    checkpoints: CheckpointWriter<'a>,
+    position: ScanPosition,
+    /// True if an earlier copier may have sent rows beyond the cursor.
+    is_resumed: bool,
+    /// The end of the last round that could advance [`ScanPosition::synced`].
+    synced_at: Instant,
+    /// The changed keys that were left to the scan, until the scan resets the count.
+    skipped_keys: usize,
     /// The number of parts sent to each target.
     parts: BTreeMap<u32, u64>,
     /// The weight of the next chunk.
@@ -116,51 +143,6 @@ struct Copier<'a> {
 }
 
 impl Copier<'_> {
-    /// Copies every row once.
-    async fn scan(&mut self) -> Result<()> {
-        let rate = self.job.rate.and_then(|rate| usize::try_from(rate.get()).ok());
-        let mut cursor = Some(Vec::new());
-        let mut due = Instant::now();
-
-        while let Some(start) = cursor {
-            self.copy_changes_until(due, &start).await?;
-            self.match_origin().await?;
-
-            let started = Instant::now();
-            let reader = self.reader(self.chunk_bytes.min(rate.unwrap_or(usize::MAX)))?;
-            let (chunk, next) = read(move || without_caching(|| reader.scan(&start))).await?;
-            let documents = chunk.documents;
-            due = self.job.throttle(chunk.bytes, started);
-            cursor = next;
-            self.send(chunk).await?;
-
-            let mut report = self.source.report.lock();
-            report.copied_keys += documents;
-            let estimate = if cursor.is_some() { report.total_keys } else { 0 };
-            report.total_keys = estimate.max(report.copied_keys);
-        }
-
-        // Without this wait, the rate would not apply to sources that fit into one chunk.
-        self.copy_changes_until(due, &[u8::MAX]).await
-    }
-
-    /// Limits the backlog of changed keys until `due`. Drops the keys that the scan has yet to read,
-    /// which start at `cursor`.
-    async fn copy_changes_until(&mut self, due: Instant, cursor: &[u8]) -> Result<()> {
-        loop {
-            if self.changes.bytes()? > ROUND_BYTES {
-                let mut keys = self.changes.take()?;
-                keys.retain(|key| key.as_slice() < cursor);
-                self.copy_keys(keys).await?;
-            }
-
-            if Instant::now() >= due {
-                return Ok(());
-            }
-            sleep_until(due.min(Instant::now() + IDLE_ROUND_INTERVAL)).await;
-        }
-    }
-
     /// Keeps copying the changed rows, and pursues the coordinator's goals.
     async fn follow(&mut self) -> Result<Infallible> {
         let job = self.job;
@@ -197,7 +179,7 @@ impl Copier<'_> {
                     {
                         return Err(unusable(self.source, "lags behind or has no leader"));
                     }
-                    self.copy_keys(self.changes.take()?).await?;
+                    self.copy_changes().await?;
                 }
             }
         }
@@ -205,7 +187,12 @@ impl Copier<'_> {
 
     /// Returns true once the replica has applied what a pending `goal` needs, or false when the next
     /// round is due.
-    async fn wait_for_source(&self, goal: Goal) -> Result<bool> {
+    async fn wait_for_source(&mut self, goal: Goal) -> Result<bool> {
+        // A later goal interrupts this function, so clients never wait for a checkpoint.
+        if goal.stage <= Stage::CaughtUp {
+            self.checkpoints.save_if_advanced(&self.position).await?;
+        }
+
         let replica = self.replica()?;
         if self.has_reached(goal) {
             let is_idle = goal.stage == Stage::Scanned;
@@ -237,7 +224,7 @@ impl Copier<'_> {
     /// was short. A round of one chunk is as short as the network and the disks allow.
     async fn catch_up(&mut self, goal: Goal) -> Result<()> {
         let started = Instant::now();
-        let chunks = self.copy_keys(self.changes.take()?).await?;
+        let chunks = self.copy_changes().await?;
         let elapsed = started.elapsed();
 
         let limit = if chunks > 1 { SHORT_ROUND } else { self.node.settings.election_timeout };
@@ -281,8 +268,48 @@ impl Copier<'_> {
         self.job.progressed.notify_waiters();
     }
 
+    fn is_sync_due(&self) -> bool {
+        self.synced_at.elapsed() >= self.node.settings.election_timeout
+    }
+
+    /// Runs a round, and returns the number of chunks. Once per election timeout, the round also
+    /// advances the position, so that trimming does not overtake the checkpoint.
+    async fn copy_changes(&mut self) -> Result<usize> {
+        if !self.is_sync_due() || self.job.goal().stage > Stage::CaughtUp {
+            return self.copy_keys(self.changes.take()?).await;
+        }
+
+        // A write reaches the engine before its keys are tracked.
+        let replica = self.replica()?;
+        let engine = replica.state().engine();
+        let (now, index) =
+            read(move || Ok((Watermark::read(&*engine)?, written_index(&*engine)?))).await?;
+        let is_tracked = wait_for_index(self.node, &replica, index).await.is_ok();
+        let chunks = self.copy_keys(self.changes.take()?).await?;
+
+        // Each checkpoint advances the clock, which alone must not cause the next checkpoint.
+        if is_tracked && (chunks > 0 || now.next_change > self.position.synced.next_change) {
+            self.position.synced = now;
+        }
+        self.synced_at = Instant::now();
+        Ok(chunks)
+    }
+
+    /// Leaves the keys from the cursor on to the scan. After a resumption, the targets delete those
+    /// documents first, because the scan would not replace a copy whose original is gone.
+    fn skip_unscanned(&mut self, keys: &mut BTreeSet<Vec<u8>>) {
+        let unscanned = keys.split_off(&self.position.cursor);
+        self.skipped_keys += unscanned.len();
+
+        if self.is_resumed && !injected_bugs::is(Bug::ResumeKeepsLateRows) {
+            keys.extend(unscanned.into_iter().filter(|key| key.starts_with(&[DOCUMENT])));
+        }
+    }
+
     /// Copies the current rows of `keys`, and returns the number of chunks.
     async fn copy_keys(&mut self, mut keys: BTreeSet<Vec<u8>>) -> Result<usize> {
+        self.skip_unscanned(&mut keys);
+
         let Self { job, source, long_rounds, .. } = *self;
         let copy = async {
             let mut chunks = 0;
@@ -306,8 +333,9 @@ impl Copier<'_> {
     /// Copies the first of `keys`, and returns the rest.
     async fn copy_chunk(&mut self, mut keys: BTreeSet<Vec<u8>>) -> Result<BTreeSet<Vec<u8>>> {
         self.match_origin().await?;
-        let reader = self.reader(self.chunk_bytes)?;
-        let (chunk, rest) = read(move || Ok((reader.look_up(&mut keys)?, keys))).await?;
+        let reader = self.reader()?;
+        let cursor = self.position.cursor.clone();
+        let (chunk, rest) = read(move || Ok((reader.look_up(&mut keys, &cursor)?, keys))).await?;
         self.send(chunk).await?;
         Ok(rest)
     }
@@ -327,15 +355,19 @@ impl Copier<'_> {
         let Self { node, job, source, .. } = *self;
         let origin = source.origin.as_ref().filter(|_| !injected_bugs::is(Bug::UnmatchedOrigin));
         let Some(origin) = origin else { return Ok(()) };
-        let fastest_ms = || job.fastest_clock.lock().elapsed_ms();
 
         let replica = self.replica()?;
+        let leader_time = || async {
+            let before_ms = job.fastest_clock.lock().elapsed_ms();
+            replica.leader_time().await.inspect(|now| origin.lock().confirm(before_ms, *now))
+        };
+
         let leader = replica.state().applied().map(|applied| applied.leader_id);
         if self.matched_leader == leader {
             // Drift is slow, so a correction may fail or fall short.
-            let before_ms = fastest_ms();
+            let before_ms = job.assumed_elapsed_ms();
             let is_behind = origin.lock().behind_ms(before_ms, replica.now()) > 0;
-            if is_behind && let Some(now) = replica.leader_time().await {
+            if is_behind && let Some(now) = leader_time().await {
                 origin.lock().follow(before_ms, now);
             }
             return Ok(());
@@ -346,10 +378,10 @@ impl Copier<'_> {
         while Instant::now() < deadline {
             // Writes pause for as long as the reading is outdated, so a slow response is discarded.
             let started = Instant::now();
-            if let Some(now) = replica.leader_time().await
+            if let Some(now) = leader_time().await
                 && started.elapsed() <= round_trip_max
             {
-                origin.lock().follow(fastest_ms(), now);
+                origin.lock().follow(job.assumed_elapsed_ms(), now);
                 self.matched_leader = leader;
                 return Ok(());
             }
@@ -362,22 +394,30 @@ impl Copier<'_> {
         self.source.origin.as_ref().map(|origin| origin.lock().adjusted())
     }
 
-    fn reader(&self, weight_max: usize) -> Result<ChunkReader> {
+    fn reader(&self) -> Result<ChunkReader> {
         let replica = self.replica()?;
         let plan = self.job.plan;
+        let rate = self.job.rate.and_then(|rate| usize::try_from(rate.get()).ok());
         Ok(ChunkReader {
             engine: replica.state().engine(),
             router: RowRouter::new(self.source.position, plan.sources.layout, plan.targets.layout),
             indexes: self.source.route.indexes(),
             origin: self.origin(),
             now: replica.now(),
-            weight_max,
+            weight_max: self.chunk_bytes,
+            throttled_bytes_max: rate.unwrap_or(usize::MAX),
         })
     }
 
-    /// Sends a chunk to the targets, and waits until it is applied and verified. Both happen at once,
-    /// which keeps the pause at the switch short. After a failure, the next attempt discards the rows.
+    /// Verifies a chunk, sends it, and waits until the targets have applied it. The verification comes
+    /// first, because a later attempt keeps whatever the targets have received.
     async fn send(&mut self, chunk: Chunk) -> Result<()> {
+        let started = Instant::now();
+        Box::pin(self.verify(&chunk.reads)).await?;
+        if let Some(error) = chunk.malformed {
+            return Err(error);
+        }
+
         let Job { plan, attempt, .. } = *self.job;
         let targets = self.node.routes_of(plan.targets);
         let patience = self.node.settings.patience();
@@ -398,19 +438,16 @@ impl Copier<'_> {
             steps.push(route.commit_persistently(step, patience, chunk.bytes));
         }
 
-        let started = Instant::now();
-        try_join(run_all(steps, FAN_OUT_MAX), Box::pin(self.verify(&chunk.reads))).await?;
-        if let Some(error) = chunk.malformed {
-            return Err(error);
-        }
+        self.node.resharder.sent_bytes.fetch_add(chunk.bytes as u64, Ordering::Relaxed);
+        run_all(steps, FAN_OUT_MAX).await?;
 
         self.resize_chunks(chunk.weight, started.elapsed());
-        self.source.report.lock().copied_bytes += chunk.bytes as u64;
+        self.checkpoints.count_bytes(chunk.bytes);
         Ok(())
     }
 
     async fn verify(&self, reads: &ReadSet) -> Result<()> {
-        if !self.job.verifies_chunks {
+        if !self.job.verifies_chunks || reads.is_empty() {
             return Ok(());
         }
 

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::clocks::{FastestClock, SourceOrigin, millis};
-use super::messages::{Assignment, CopyReport, Goal};
+use super::messages::{Assignment, CopyReport, Goal, ResumableCopy};
 use super::{Plan, copier, rpc, run_all, superseded, until_state};
 use crate::error::{Error, Reason, Result};
 use crate::node::{Node, ShardRoute};
@@ -67,11 +67,14 @@ pub(super) struct Job {
     pub(super) attempt: u64,
     pub(super) sources: Vec<Source>,
     pub(super) verifies_chunks: bool,
+    pub(super) copy: Option<ResumableCopy>,
     pub(super) scans: Semaphore,
     pub(super) chunks: Semaphore,
     pub(super) tracking: Arc<TrackingBudget>,
     /// This node's estimate, which keeps running if the coordinator's polls are late.
     pub(super) fastest_clock: Mutex<FastestClock>,
+    /// An upper bound on the fastest clock, as of the start of the job.
+    initial_clock: FastestClock,
     pub(super) rate: Option<NonZeroU64>,
     /// The time by which the rate allows all bytes that were scanned so far.
     throttled_until: Mutex<Instant>,
@@ -149,16 +152,20 @@ impl Job {
             Some(Source { position, route, origin, report: Mutex::default() })
         };
         let sources: Option<Vec<_>> = assignment.origins.into_iter().map(source).collect();
+        let [earliest, latest] =
+            assignment.elapsed_ms.map(|it| FastestClock::starting_at(it.saturating_add(age_ms)));
 
         Ok(Self {
             plan,
             attempt,
             sources: sources.ok_or_else(superseded)?,
             verifies_chunks: assignment.verifies_chunks,
+            copy: assignment.copy,
             scans: Semaphore::new(SCANS_MAX),
             chunks: Semaphore::new(CHUNKS_MAX),
             tracking: Arc::default(),
-            fastest_clock: Mutex::new(FastestClock::starting_at(age_ms)),
+            fastest_clock: Mutex::new(earliest),
+            initial_clock: latest,
             rate: node.resharder.rate.get().copied(),
             throttled_until: Mutex::new(Instant::now()),
             goal: Mutex::default(),
@@ -198,9 +205,14 @@ impl Job {
         *self.goal.lock()
     }
 
+    /// Returns the elapsed time to which the copiers match their origins.
+    pub(super) fn assumed_elapsed_ms(&self) -> u64 {
+        self.fastest_clock.lock().elapsed_ms().max(self.initial_clock.elapsed_ms())
+    }
+
     /// Charges a chunk whose scan began at `started`, and returns when the next scan may begin.
     pub(super) fn throttle(&self, bytes: usize, started: Instant) -> Instant {
-        let Some(rate) = self.rate else { return started };
+        let Some(rate) = self.rate.filter(|_| bytes > 0) else { return started };
 
         let mut until = self.throttled_until.lock();
         *until = started.max(*until) + Duration::from_micros(bytes as u64 * 1_000_000 / rate);

@@ -3,9 +3,12 @@
 //! Every request is idempotent, and may arrive late.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::checkpoint::CheckpointSummary;
+use super::log_positions::{LogReport, LogStage};
 use super::progress::ReshardingProgress;
 use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::raft::ask::AskKind;
@@ -16,7 +19,13 @@ pub(super) const RPC: PeerRpc<Request, Response> =
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Request {
     /// Lists the sources that the node leads, if its current layout starts at the group `first`.
-    Sources { first: u32, is_linearizable: bool },
+    Sources {
+        first: u32,
+        is_linearizable: bool,
+        /// The attempt whose targets report their clocks too.
+        #[serde(default)]
+        targets_of: Option<u64>,
+    },
     /// Reports on the node's replicas of the targets, after waiting for them if `catch_up` is set.
     Targets { attempt: u64, catch_up: bool },
     /// Starts the node's copiers.
@@ -25,6 +34,8 @@ pub(super) enum Request {
     Poll { attempt: u64, elapsed_ms: u64 },
     /// Reports on the copiers once they have reached `goal`, or after an election timeout.
     Reach { attempt: u64, goal: Goal },
+    /// Reports on the change logs of the replicas that reach `stage`. Needs cluster version 6.
+    Logs { stage: LogStage, only_leaders: bool },
     /// Stops the copiers.
     Stop { attempt: u64 },
     /// Returns the coordinator's status.
@@ -36,9 +47,14 @@ pub(super) enum Response {
     Sources {
         process: String,
         led: Vec<SourceReport>,
+        /// The time since the origin of each target that the node leads, by position.
+        #[serde(default)]
+        targets_elapsed_ms: BTreeMap<u32, u64>,
     },
     Targets(TargetsReport),
     Copiers(CopyReport),
+    /// The shards by position. A shard without a continuous change log has no report.
+    Logs(Vec<(u32, Option<LogReport>)>),
     /// `switch` is the number of the running switch, until its deadline.
     Status {
         progress: ReshardingProgress,
@@ -64,6 +80,31 @@ pub(super) struct Assignment {
     /// True if the copiers must verify each chunk, which needs cluster version 6.
     #[serde(default)]
     pub(super) verifies_chunks: bool,
+    /// Set if the copiers store checkpoints. They resume the copy if an earlier attempt began it.
+    #[serde(default)]
+    pub(super) copy: Option<ResumableCopy>,
+    /// The lower and upper bound on the fastest clock at `steady_ms`. Both are 0 for a new copy.
+    #[serde(default)]
+    pub(super) elapsed_ms: [u64; 2],
+}
+
+/// A copy that can outlive its attempt, which needs cluster version 6 and change logs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ResumableCopy {
+    /// The attempt that began the copy.
+    pub(super) number: u64,
+    /// How far apart the sources' origins were sampled.
+    pub(super) origin_spread: Duration,
+}
+
+/// Whether a source's change log records all changes of its documents.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum LogCoverage {
+    #[default]
+    Absent,
+    /// The leader is still adding expiries or touches.
+    Partial,
+    Complete,
 }
 
 /// A stage that all copiers must reach. Goals only increase within an attempt.
@@ -98,6 +139,10 @@ pub(super) struct SourceReport {
     /// The node's monotonic clock at `now_ms`.
     #[serde(default)]
     pub(super) steady_ms: u64,
+    #[serde(default)]
+    pub(super) log: LogCoverage,
+    #[serde(default)]
+    pub(super) checkpoint: Option<CheckpointSummary>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,11 +12,14 @@
 //! | finding the sources' leaders, and checking the targets | `survey` |
 //! | running the copiers of one node | `job` |
 //! | copying one source | `copier`, `chunk` |
+//! | continuing the copy of an earlier attempt | `resumption`, `checkpoint` |
 //! | comparing the copied rows with a majority | `verification`, `source_checks` |
 //! | reopening a source after a failed switch | `watchdog` |
+//! | the positions for the switch record | `log_positions` |
 //! | preserving expiry times | `clocks` |
 //! | the peer protocol | `messages`, `rpc` |
-//! | progress and disk space | `progress`, `space` |
+//! | reporting progress | `progress`, `stall` |
+//! | disk space before and during the copy | `space`, `estimate`, `disk_guard` |
 //!
 //! # Invariants
 //!
@@ -30,31 +33,39 @@
 //! * Only the end of its attempt interrupts a copier, so a failed switch loses no changed key.
 
 mod attempt;
+mod checkpoint;
 mod chunk;
 mod clocks;
 mod coordinator;
 mod copier;
+mod disk_guard;
+mod estimate;
 mod job;
+mod log_positions;
 pub(crate) mod messages;
 pub(crate) mod progress;
+mod resumption;
 mod rpc;
 mod source_checks;
 pub(crate) mod space;
+pub(crate) mod stall;
 mod survey;
 mod switch;
 pub(in crate::node) mod verification;
 mod watchdog;
 
 use std::num::NonZeroU64;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use futures::StreamExt as _;
-use futures::future::join3;
+use futures::future::{join, join4};
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
 use self::job::JobSlot;
 use self::progress::CoordinatorStatus;
+use self::stall::ReshardingStall;
 use self::verification::witness::WitnessPermits;
 use crate::cluster::{ClusterState, ShardGroups, TransitionError};
 use crate::error::{Error, Reason, Result};
@@ -64,21 +75,25 @@ use crate::prelude::*;
 /// Maximum number of groups that one operation addresses concurrently.
 const FAN_OUT_MAX: usize = 128;
 
-/// A node's state in memory. A restart loses it, which restarts the attempt.
+/// A node's state in memory. A restart loses it, which ends the attempt.
 #[derive(Default)]
 pub(in crate::node) struct Resharder {
     /// Set while this node is the coordinator.
     status: Mutex<Option<CoordinatorStatus>>,
+    stall: Mutex<Option<ReshardingStall>>,
     jobs: JobSlot,
     witness_permits: WitnessPermits,
     /// The bytes per second that this node scans. Unlimited unless set.
     rate: OnceLock<NonZeroU64>,
+    /// The bytes of all rows that this node's copiers have sent.
+    sent_bytes: AtomicU64,
 }
 
 /// Performs this node's part in every resharding, until the task is cancelled.
 pub(crate) async fn split(node: Arc<Node>) {
     let coordinator = Box::pin(coordinator::run(&node));
-    join3(coordinator, Box::pin(job::run(&node)), Box::pin(watchdog::run(&node))).await;
+    let monitors = Box::pin(join(disk_guard::run(&node), stall::run(&node)));
+    join4(monitors, coordinator, Box::pin(job::run(&node)), Box::pin(watchdog::run(&node))).await;
 }
 
 impl Node {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -10,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::messages::{Request, Response};
+use super::stall::ReshardingStall;
 use super::{Resharder, rpc};
 use crate::node::Node;
 use crate::prelude::*;
@@ -37,14 +39,17 @@ pub enum ReshardingPhase {
 pub struct ReshardingProgress {
     /// The phase of the current attempt.
     pub phase: ReshardingPhase,
-    /// The keys that the attempt has scanned.
+    /// The keys that the copy has scanned.
     pub copied_keys: u64,
     /// An estimate that is at least `copied_keys`, or 0 before the copy has started.
     pub total_keys: u64,
-    /// The bytes that the attempt has sent, including rows that it copied again.
+    /// The bytes that the copy has sent, including rows that it copied again.
     pub copied_bytes: u64,
-    /// The failed attempts that the coordinator knows of.
+    /// The attempts that discarded the copy, as far as the coordinator knows.
     pub restarts: u32,
+    /// The attempts that continued the copy, as far as the coordinator knows.
+    #[serde(default)]
+    pub resumptions: u32,
     /// The switches that failed without restarting the copy.
     pub failed_switches: u32,
     /// Why the last attempt or switch failed, or why no attempt can start.
@@ -94,6 +99,16 @@ pub impl Node {
     /// Returns the progress if this node is the coordinator.
     fn coordinated_resharding(&self) -> Option<ReshardingProgress> {
         self.resharder.status.lock().as_ref().map(|status| status.progress.clone())
+    }
+
+    /// Returns the stall of the running resharding, as this node last sampled it.
+    fn resharding_stall(&self) -> Option<ReshardingStall> {
+        self.resharder.stall.lock().clone()
+    }
+
+    /// Returns the bytes that this node's copiers have sent since it started.
+    fn resharding_sent_bytes(&self) -> u64 {
+        self.resharder.sent_bytes.load(Ordering::Relaxed)
     }
 
     /// Queries the coordinator for the progress. Returns `None` if no resharding runs or no

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use super::messages::{RPC, Request, Response};
-use super::{job, survey};
+use super::{job, log_positions, survey};
 use crate::cluster::{Capability, NodeName, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
@@ -33,9 +33,12 @@ async fn handle(node: &Node, request: Request) -> Response {
     let jobs = &node.resharder.jobs;
     let handled = async {
         Ok(match request {
-            Request::Sources { first, is_linearizable } => Response::Sources {
+            Request::Sources { first, is_linearizable, targets_of } => Response::Sources {
                 process: jobs.process().to_owned(),
                 led: survey::led_sources(node, first, is_linearizable).await,
+                targets_elapsed_ms: targets_of
+                    .map(|attempt| survey::led_target_clocks(node, attempt))
+                    .unwrap_or_default(),
             },
             Request::Targets { attempt, catch_up } => {
                 Response::Targets(survey::local_targets(node, attempt, catch_up).await)
@@ -49,6 +52,9 @@ async fn handle(node: &Node, request: Request) -> Response {
             }
             Request::Reach { attempt, goal } => {
                 Response::Copiers(jobs.find(attempt)?.reach(goal).await?)
+            }
+            Request::Logs { stage, only_leaders } => {
+                log_positions::respond(node, stage, only_leaders).await
             }
             Request::Stop { attempt } => {
                 jobs.stop(attempt);

@@ -95,7 +95,7 @@ async fn check_copier(node: &Node, plan: Plan, position: u32, copier: &NodeName)
     }
 }
 
-fn mismatched_sources(node: &Node) -> Vec<u32> {
+pub(super) fn mismatched_sources(node: &Node) -> Vec<u32> {
     let Some(state) = node.meta().state() else { return Vec::new() };
     state.mismatches().filter_map(|(shard, _)| Some(shard?.0)).collect()
 }

@@ -7,14 +7,15 @@
 
 use std::time::Duration;
 
-use futures::future::try_join;
+use futures::future::{try_join, try_join3};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::attempt::Attempt;
 use super::clocks::millis;
+use super::log_positions::{self, LogReports, LogStage};
 use super::messages::{Goal, Stage};
 use super::progress::ReshardingPhase;
-use crate::cluster::{ClusterState, TransitionError};
+use crate::cluster::{ClusterState, SwitchRecord, TransitionError};
 use crate::command::{Change, Reshard, Split};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
@@ -40,6 +41,8 @@ pub(super) struct Switch<'a> {
 /// The result of closing the sources and copying their last rows.
 pub(super) struct ClosedSources {
     last_version: Version,
+    /// `None` unless all change logs are continuous.
+    record: Option<SwitchRecord>,
     since: Instant,
     /// The timeout for the remaining steps.
     limit: Duration,
@@ -53,12 +56,16 @@ impl<'a> Switch<'a> {
     /// Retries until all sources are closed, and the targets have their rows and clocks.
     pub(super) async fn close_sources(&mut self) -> Result<ClosedSources> {
         let node = self.attempt.node;
+        let stage = LogStage::Receiving { attempt: self.attempt.number };
+        let targets = self.attempt.plan.targets;
+        let starts = Box::pin(log_positions::collect(node, targets, stage)).await?;
+
         loop {
             let latency = self.prepare().await?;
 
             let started = Instant::now();
             self.blocked_since = Some(started);
-            let error = match self.drain_and_close(latency).await {
+            let error = match self.drain_and_close(latency, starts.clone()).await {
                 Ok(closed) => return Ok(closed),
                 Err(error) if error.reason() == Reason::DiskFull => return Err(error),
                 Err(error) => error,
@@ -117,7 +124,11 @@ impl<'a> Switch<'a> {
         try_join(shards, self.change(|_| Ok(()))).await.map(drop)
     }
 
-    async fn drain_and_close(&self, latency: Duration) -> Result<ClosedSources> {
+    async fn drain_and_close(
+        &self,
+        latency: Duration,
+        starts: LogReports,
+    ) -> Result<ClosedSources> {
         let attempt = self.attempt;
         let settings = &attempt.node.settings;
 
@@ -133,28 +144,39 @@ impl<'a> Switch<'a> {
         let spread = attempt.origin_spread.unwrap_or_default();
         let close = async {
             let steps = attempt.step_sources(Split::Close { attempt: self.number });
-            let ((), report) = try_join(steps, attempt.reach(self.goal(Stage::Closed))).await?;
+            let copied = attempt.reach(self.goal(Stage::Closed));
+            let stage = LogStage::Closed { switch: self.number };
+            let ends = log_positions::collect(attempt.node, attempt.plan.sources, stage);
+            let ((), report, ends) = try_join3(steps, copied, ends).await?;
 
             let wait = spread + attempt.time_until(report.closed_ms);
             if !wait.is_zero() {
                 sleep(wait).await;
             }
             try_join(attempt.align_clocks(report.closed_ms), attempt.send_catalog()).await?;
-            Ok(Version(report.last_version))
+
+            let elapsed_ms = attempt.elapsed_ms().max(report.closed_ms);
+            let record = log_positions::switch_record(attempt.plan, ends, starts, elapsed_ms);
+            Ok((Version(report.last_version), record))
         };
 
         let limit = settings.election_timeout * (2 + self.failures) + 2 * latency + spread;
-        let last_version = self.run_phase(ReshardingPhase::Closing, limit, Box::pin(close)).await?;
-        Ok(ClosedSources { last_version, since, limit: settings.patience() + 2 * latency })
+        let (last_version, record) =
+            self.run_phase(ReshardingPhase::Closing, limit, Box::pin(close)).await?;
+        Ok(ClosedSources { last_version, record, since, limit: settings.patience() + 2 * latency })
     }
 
     /// Opens the targets, and switches the layout.
     pub(super) async fn commit(&self, closed: ClosedSources) -> Result<()> {
-        let ClosedSources { last_version, since, limit } = closed;
+        let ClosedSources { last_version, record, since, limit } = closed;
         let attempt = self.attempt;
         let commit = async {
             attempt.step_targets(Split::Serve { attempt: attempt.number, last_version }).await?;
-            self.change(|state| state.end_split(self.number)).await
+            let switch = |state: &mut ClusterState| match &record {
+                Some(record) => state.switch_with_record(self.number, record.clone()),
+                None => state.end_split(self.number),
+            };
+            self.change(switch).await
         };
         let result = self.run_phase(ReshardingPhase::Switching, limit, Box::pin(commit)).await;
 

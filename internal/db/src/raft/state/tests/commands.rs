@@ -42,6 +42,7 @@ command_kinds! {
     Put: 30, Delete: 4, PutMany: 10, DeleteMany: 12, Txn: 10, Tick: 3, Check: 1, History: 3,
     Prepare: 6, Commit: 6, Finish: 12, Settle: 2, Forget: 2,
     Begin: 1, Close: 1, Receive: 1, AlignClock: 1, Rows: 1, Serve: 1, Drain: 1, SourceRows: 1,
+    ContinueLog: 1, Checkpoint: 1, Resume: 1, DropLeases: 1,
     Update: 20, Grant: 5, Renew: 2, Revoke: 2, Expire: 3, Release: 2, Postpone: 2,
     SetCatalog: 2, Backfill: 6,
 }
@@ -86,6 +87,10 @@ impl CommandKind {
             Change::Split(Split::Serve { .. }) => Self::Serve,
             Change::Reshard(Reshard::Drain { .. }) => Self::Drain,
             Change::Reshard(Reshard::Rows { .. }) => Self::SourceRows,
+            Change::Reshard(Reshard::ContinueLog { .. }) => Self::ContinueLog,
+            Change::Reshard(Reshard::Checkpoint { .. }) => Self::Checkpoint,
+            Change::Reshard(Reshard::Resume { .. }) => Self::Resume,
+            Change::Reshard(Reshard::DropLeases { .. }) => Self::DropLeases,
         }
     }
 }
@@ -218,14 +223,17 @@ impl Generator {
     }
 
     fn kind(&mut self) -> CommandKind {
-        use CommandKind::{AlignClock, Begin, Rows, Serve, SourceRows};
+        use CommandKind::{AlignClock, Begin, DropLeases, Resume, Rows, Serve, SourceRows};
         // Reopen a closed shard soon, because it rejects most commands.
         if self.is_closed && self.random.random_ratio(3, 4) {
             let is_receiving = self.copying.is_some_and(|copying| copying.parts.is_some());
             let is_merging = !self.workload.is_etcd
                 && self.copying.is_some_and(|copying| copying.attempt.is_multiple_of(2));
             let rows = if is_merging { SourceRows } else { Rows };
-            let kinds = if is_receiving { &[AlignClock, rows, rows, Serve][..] } else { &[Begin] };
+            let steps = [
+                AlignClock, AlignClock, Resume, Resume, DropLeases, rows, rows, rows, Serve, Serve,
+            ];
+            let kinds = if is_receiving { &steps[..] } else { &[Begin] };
             return *kinds.choose(&mut self.random).expect("some");
         }
         if self.workload.is_etcd && self.random.random() {
@@ -310,6 +318,17 @@ impl Generator {
             }
             CommandKind::Drain => Change::Reshard(Reshard::Drain { attempt }),
             CommandKind::SourceRows => Change::Reshard(self.source_rows(attempt)),
+            CommandKind::ContinueLog => Change::Reshard(Reshard::ContinueLog { attempt }),
+            CommandKind::Checkpoint => {
+                let sequence = self.random.random_range(0..4);
+                let state = vec![self.random.random::<u8>(); 300].into();
+                Change::Reshard(Reshard::Checkpoint { attempt, sequence, state })
+            }
+            CommandKind::Resume => {
+                let later = attempt + self.random.random_range(0..2);
+                Change::Reshard(Reshard::Resume { attempt: later, copy: attempt })
+            }
+            CommandKind::DropLeases => Change::Reshard(Reshard::DropLeases { attempt }),
             CommandKind::Serve => {
                 Change::Split(Split::Serve { attempt, last_version: self.highest_copied_version() })
             }

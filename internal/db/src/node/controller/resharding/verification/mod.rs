@@ -12,7 +12,7 @@
 //!
 //! # Invariant
 //!
-//! A copier takes no changed keys and reaches no goal while a chunk is unverified. The last copy of
+//! A copier neither sends a chunk nor takes changed keys until that chunk is verified. The last copy of
 //! every row, and the absence of all other rows, is therefore confirmed by a majority before the switch.
 
 pub(super) mod messages;
@@ -40,7 +40,7 @@ use crate::raft::state::changes::{TrackingGuard, written_index};
 use crate::raft::types::ReplicaId;
 use crate::util::time::Timestamp;
 
-/// How long a copier retries a witness, in election timeouts. Giving up restarts the copy.
+/// How long a copier retries a witness, in election timeouts. Giving up ends the attempt.
 const RETRY_TIMEOUTS: u32 = 2 * SILENCE_TIMEOUTS;
 
 /// Which rows a copier has read for one chunk, and their digests.
@@ -66,6 +66,11 @@ impl ReadSet {
         }
         selection.end = Some([&key[..], &[0]].concat().into());
         selection.keys.push(key);
+    }
+
+    /// True if nothing was read, not even the absence of a row.
+    pub(super) fn is_empty(&self) -> bool {
+        self.selection == Selection::default() && self.rows.is_empty()
     }
 
     pub(super) const fn selected_keys(&self) -> usize {
@@ -252,7 +257,11 @@ impl Verifier<'_> {
 }
 
 /// Waits up to an election timeout for `replica` to apply the entry `index`.
-async fn wait_for_index(node: &Node, replica: &Replica, index: u64) -> Result<(), String> {
+pub(super) async fn wait_for_index(
+    node: &Node,
+    replica: &Replica,
+    index: u64,
+) -> Result<(), String> {
     let deadline = Instant::now() + node.settings.election_timeout;
     loop {
         let applied = replica.state().applied();

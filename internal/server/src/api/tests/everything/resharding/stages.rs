@@ -186,7 +186,9 @@ impl<'a> Resharding<'a> {
             }
 
             // A resharding that gave up on full disks waits for the operator.
-            if state.is_some_and(|state| state.split_cancellation() == Some("a disk was full")) {
+            if state
+                .is_some_and(|it| it.split_cancellation().is_some_and(|why| why.contains("disk")))
+            {
                 self.start().await?;
             }
             sleep(POLL_INTERVAL).await;
@@ -210,8 +212,19 @@ impl<'a> Resharding<'a> {
                 bursts += 1;
                 self.client.world.burst();
             }
+            if stage > Stage::Copying && last <= Stage::Copying && self.is_resumed() {
+                self.client.world.count("resharding: resumed");
+            }
             last = stage;
         }
+    }
+
+    fn is_resumed(&self) -> bool {
+        let nodes = self.cluster.all_running();
+        nodes
+            .iter()
+            .filter_map(|(_, it)| it.node.coordinated_resharding())
+            .any(|it| it.resumptions > 0)
     }
 
     /// Returns the node that coordinates the resharding, or is expected to.
