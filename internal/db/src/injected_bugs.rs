@@ -20,6 +20,12 @@ pub enum Bug {
     UnexportedLocks,
     /// A restore point assumes that its base contains everything up to the previous point.
     UnanchoredBase,
+    /// A restore point that follows several switches skips the change logs of the layouts between them.
+    UnexportedLayout,
+    /// A restore compares an expiry time from before a switch with the clock of a later shard.
+    UnconvertedExpiry,
+    /// The first restore point after a switch does not list the leases of the new shards.
+    UnlistedMovedLeases,
     /// A Raft vote is granted before it is durable.
     UnsyncedVote,
     /// A leader treats a missing response as success, and commits entries without a quorum.

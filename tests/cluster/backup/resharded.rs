@@ -1,11 +1,16 @@
 //! Backups, node copies, offline tools and disaster recovery with a changed shard count.
 
 use std::path::Path;
+use std::process::Command;
+
+use kvstore::proto::v1::GetRequest;
+use serde_json::Value;
 
 use super::recovery::{recover, run, wait_for_point};
 use super::site::until;
 use crate::harness::program;
 use crate::operations::readiness::put;
+use crate::operations::upgrade::earlier_release;
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::scenario::TURN;
 
@@ -42,7 +47,7 @@ async fn node_copy_of_a_resharded_node_is_restored_and_merged() {
     let mut cluster = start_with_keys(Setup::of(1).shards(16)).await;
     run(&cluster, "cluster split --shards 17 --yes").await;
     let copy = run(&cluster, "backup create -o json").await;
-    let copy: serde_json::Value = serde_json::from_str(&copy).expect("JSON");
+    let copy: Value = serde_json::from_str(&copy).expect("JSON");
     cluster.stop_node(0).await;
 
     let data = cluster.nodes[0].path("data");
@@ -87,25 +92,101 @@ async fn cluster_that_is_lost_during_a_resharding_is_recovered_from_one_layout()
     assert_eq!(count_keys(&cluster).await, KEYS + 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long"]
-async fn continuous_backup_starts_a_chain_at_every_switch() {
-    let _turn = TURN.lock().await;
-    let setup = Setup::of(3).shards(2).with(&[("KVSTORE_BACKUP_URL", "../target")]);
+/// Starts a cluster whose keys are in a restorable point. Also returns the backup target.
+async fn start_archiving(nodes: usize) -> (Cluster, String) {
+    let setup = Setup::of(nodes).shards(2).with(&[("KVSTORE_BACKUP_URL", "../target")]);
     let cluster = start_with_keys(setup).await;
     let target = cluster.nodes[0].path("../target").display().to_string();
+
+    run(&cluster, "put expiring 1 --ttl 3600").await;
     run(&cluster, "backup schedule --every 7d --continuous 1h --point-every 1s").await;
     wait_for_point(&cluster, &target).await;
+    (cluster, target)
+}
 
-    for shards in [1, 3] {
+/// Waits for a new point, and returns the manifests from the first restorable point on.
+async fn read_points(cluster: &Cluster, target: &str) -> Vec<Value> {
+    let id = wait_for_point(cluster, target).await;
+    let files = std::fs::read_dir(format!("{target}/points/index/{id}")).expect("the points");
+    let mut paths: Vec<_> = files.map(|file| file.expect("a file").path()).collect();
+    paths.retain(|path| path.extension().is_some_and(|it| it == "json"));
+    paths.sort();
+
+    let points = paths.iter().map(|path| {
+        let text = std::fs::read_to_string(path).expect("a manifest");
+        serde_json::from_str::<Value>(text.lines().next().expect("a line")).expect("JSON")
+    });
+    points.skip_while(|point| point["base"].is_null()).collect()
+}
+
+fn time_of(point: &Value) -> String {
+    let time_ms = point["name"]["timeMs"].as_i64().expect("a time");
+    jiff::Timestamp::from_millisecond(time_ms).expect("a valid time").to_string()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn first_point_after_a_switch_is_restored_without_a_new_backup() {
+    let _turn = TURN.lock().await;
+    let (cluster, target) = start_archiving(3).await;
+    run(&cluster, "cluster split --shards 1 --yes").await;
+    wait_for_point(&cluster, &target).await;
+
+    // No points are written during the next two switches, so only retired logs have these changes.
+    run(&cluster, "backup schedule --every 7d --continuous 1h --point-every 5m").await;
+    run(&cluster, "delete kept/0").await;
+    for shards in [4, 3] {
+        run(&cluster, &format!("put kept/before-{shards} 1")).await;
         run(&cluster, &format!("cluster split --shards {shards} --yes")).await;
-        run(&cluster, &format!("put kept/after-{shards} 1")).await;
-        wait_for_point(&cluster, &target).await;
     }
-    let windows = run(&cluster, &format!("backup list {target} --windows -o json")).await;
-    assert!(windows.matches("lastMs").count() >= 3, "{windows}");
+    run(&cluster, "backup schedule --every 7d --continuous 1h --point-every 1s").await;
 
+    let points = read_points(&cluster, &target).await;
+    assert_eq!(points.iter().find(|point| point["base"].is_null()), None, "the chain broke");
+    run(&cluster, &format!("backup verify {target} --deep")).await;
+
+    let has_last_layout = |point: &&Value| point["shards"].as_array().map(Vec::len) == Some(3);
+    let time = time_of(points.iter().find(has_last_layout).expect("a point after the switch"));
     let restored = Cluster::start(&Setup::of(1).whole()).await;
-    run(&restored, &format!("backup restore {target} --newest")).await;
-    assert_eq!(count_keys(&restored).await, KEYS + 2);
+    run(&restored, &format!("backup restore {target} --at {time}")).await;
+    let scan = "scan --prefix kept/";
+    assert_eq!(run(&restored, scan).await, run(&cluster, scan).await);
+
+    let get = GetRequest { key: "expiring".to_owned(), ..GetRequest::default() };
+    let ttl = restored.client(0).get(get.clone()).await.expect("read").expect("restored").ttl;
+    let original = cluster.client(0).get(get).await.expect("read").expect("stored").ttl;
+    assert!((original..Some(3_600)).contains(&ttl), "{ttl:?}, originally {original:?}");
+
+    run(&cluster, "delete --prefix kept/ --yes").await;
+    run(&cluster, &format!("backup restore {target} --at {time} --prefix kept/ --existing keep"))
+        .await;
+    assert_eq!(count_keys(&cluster).await, KEYS + 1);
+}
+
+mod points_across_a_switch_are_rejected {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "long"]
+    async fn with_earlier_release() {
+        let _turn = TURN.lock().await;
+        let (cluster, target) = start_archiving(1).await;
+        run(&cluster, "cluster split --shards 3 --yes").await;
+        let points = read_points(&cluster, &target).await;
+
+        let restore = |time: &str| {
+            let mut command = Command::new(earlier_release());
+            command.args(["backup", "restore", &target, "--at", time, "--dry-run"]);
+            command.args(["--prefix", "kept/", "--existing", "keep"]);
+            command.args(["--endpoint", &format!("http://{}", cluster.nodes[0].grpc)]);
+            command.output().expect("it runs")
+        };
+
+        let before = restore(&time_of(&points[0]));
+        assert!(before.status.success(), "{before:?}");
+
+        let after = restore("latest");
+        assert!(!after.status.success(), "{after:?}");
+        assert!(String::from_utf8_lossy(&after.stderr).contains("has version 2"), "{after:?}");
+    }
 }

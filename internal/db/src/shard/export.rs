@@ -19,6 +19,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::cluster::ChangePosition;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
@@ -45,6 +46,10 @@ pub fn page_bytes() -> usize {
 /// compare this text, so it must not change.
 pub const ROLLED_BACK: &str = "a shard's change log was rolled back";
 
+/// The cause of a discontinuity at a resync marker.
+pub const UNLOGGED: &str =
+    "a shard's change log records a restore, or a change that was too large to log";
+
 const SHARD: u8 = 1;
 const DOCUMENT: u8 = 2;
 const ABSENT: u8 = 3;
@@ -56,7 +61,13 @@ pub struct LogPosition {
     /// The sequence number of the next change.
     pub next: u64,
     /// The CRC-32C of the change `next - 1`, or 0 if that change does not exist.
-    pub(crate) checksum: u32,
+    pub checksum: u32,
+}
+
+impl From<ChangePosition> for LogPosition {
+    fn from(ChangePosition { next, checksum }: ChangePosition) -> Self {
+        Self { next, checksum }
+    }
 }
 
 /// The state of a shard in a view, apart from its rows. Restore points store it.
@@ -84,6 +95,8 @@ pub enum ExportRequest {
     Locks { start: String },
     /// The leases from the id `start` on.
     Leases { start: u64 },
+    /// These keys, which were changed in an earlier layout. Needs `Capability::RetiredLogs`.
+    Keys(Vec<String>),
 }
 
 /// What follows a page.
@@ -178,6 +191,7 @@ pub(crate) fn export(view: &View, request: &ExportRequest) -> Result<ExportPage>
         ExportRequest::Changes { number, skip } => export_changes(view, *number, *skip, &mut rows)?,
         ExportRequest::Locks { start } => export_locks(view, start, &mut rows)?,
         ExportRequest::Leases { start } => export_leases(view, *start, &mut rows)?,
+        ExportRequest::Keys(keys) => export_keys(view, keys, &mut rows)?,
     };
     Ok(ExportPage { rows: rows.into(), outcome })
 }
@@ -235,11 +249,9 @@ fn export_changes(
     let mut exported = HashSet::new();
     let mut log_bytes = 0;
     for (number, change) in (from..).zip(&changes.rows) {
-        if is_resync_marker(change) {
-            return Ok(discontinuity("records a restore, or a change that was too large to log"));
-        }
-        let keys = changed_keys(change)
-            .ok_or_else(|| Error::new(Reason::Corruption, "a change log record is malformed"))?;
+        let Some(keys) = logged_keys(change)? else {
+            return Ok(ExportOutcome::Discontinuity(UNLOGGED.to_owned()));
+        };
 
         for (index, key) in keys.into_iter().enumerate().skip(skip) {
             if rows.len() >= page_bytes() {
@@ -261,6 +273,30 @@ fn export_changes(
         return Ok(ExportOutcome::Done);
     }
     export_locks(view, "", rows)
+}
+
+/// Returns the keys in a row of a change log, or `None` if the row does not list them.
+///
+/// # Errors
+///
+/// CORRUPTION if the row is malformed.
+pub fn logged_keys(change: &[u8]) -> Result<Option<Vec<&str>>> {
+    if is_resync_marker(change) {
+        return Ok(None);
+    }
+
+    let malformed = || Error::new(Reason::Corruption, "a change log record is malformed");
+    changed_keys(change).map(Some).ok_or_else(malformed)
+}
+
+fn export_keys(view: &View, keys: &[String], rows: &mut Vec<u8>) -> Result<ExportOutcome> {
+    for (index, key) in keys.iter().enumerate() {
+        if rows.len() >= page_bytes() {
+            return Ok(ExportOutcome::More(ExportRequest::Keys(keys[index..].to_vec())));
+        }
+        export_key(view, key, rows)?;
+    }
+    Ok(ExportOutcome::Done)
 }
 
 fn export_locks(view: &View, start: &str, rows: &mut Vec<u8>) -> Result<ExportOutcome> {

@@ -35,8 +35,8 @@ pub struct VerifiedBackup {
     pub(super) checksum: u32,
     /// Each shard's checkpoint, in manifest order.
     pub(super) shards: Vec<Checkpoint>,
-    /// The changes since the backup, if this is a restore point. `name` and the times and versions
-    /// in `contents` are then those of the point.
+    /// The changes since the backup, if this is a restore point. `name`, and the start time, last
+    /// version and key groups in `contents`, are then those of the point.
     pub(super) overlay: Option<Overlay>,
     /// The index catalog of a restore point. It has generation 0 for a backup.
     pub(super) point_indexes: IndexCatalog,

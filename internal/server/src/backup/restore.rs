@@ -17,6 +17,7 @@ use super::aging::Aging;
 use super::in_doubt::Decisions;
 use super::indexes::{self, RestoredIndexes};
 use super::parts::{PartRows, RestorePart, partition, scheme};
+use super::points::OverlayDocument;
 use super::prepared::VerifiedBackup;
 use super::{BackupError, Progress, etcd_mode, key_group_rule, leases};
 use crate::cluster::{ShardLayout, describe_key_groups};
@@ -95,8 +96,7 @@ pub(super) fn read(
 ) -> Result<(), Error> {
     let decisions = Decisions::read(prepared)?;
     let live_leases = leases::ids(prepared)?;
-    let mut visit_live = |mut row: Row<'_>, expires_ms: Option<u64>, now_ms: u64| {
-        row.lives_ms = expires_ms.map(|at| at.saturating_sub(now_ms));
+    let mut visit_live = |row: Row<'_>| {
         let has_ended = row.meta.lease.is_some_and(|id| !live_leases.contains(&id));
         if row.lives_ms == Some(0) || has_ended { Ok(()) } else { visit(row) }
     };
@@ -105,13 +105,13 @@ pub(super) fn read(
         let mut fates = decisions.resolved_intents(shard.shard, rows)?;
         fates.retain(|key, _| range.contains(&document_key(key.as_bytes())));
         let mut emit = |key: &str, value, meta: RecordMeta, expires_at: Option<Timestamp>| {
-            if let Some(overlay) = &prepared.overlay
-                && overlay.replaces(key)?
-            {
-                return Ok(());
-            }
-            let row = Row { key, value, meta, lives_ms: None };
-            visit_live(row, expires_at.map(Timestamp::as_millis), shard.now_ms)
+            let expires_ms = expires_at.map(Timestamp::as_millis);
+            let lives_ms = match (&prepared.overlay, expires_ms) {
+                (Some(overlay), _) if overlay.replaces(key)? => return Ok(()),
+                (Some(overlay), Some(at)) => Some(overlay.lives_ms(shard.shard, key, at)?),
+                _ => expires_ms.map(|at| at.saturating_sub(shard.now_ms)),
+            };
+            visit_live(Row { key, value, meta, lives_ms })
         };
 
         rows.read(range, |entry: EntryRef<'_>| {
@@ -151,10 +151,9 @@ pub(super) fn read(
     }
 
     let Some(overlay) = &prepared.overlay else { return Ok(()) };
-    overlay.documents(range, |document| {
-        let value = document.stored.value();
-        let row = Row { key: document.key, value, meta: document.stored.meta(), lives_ms: None };
-        visit_live(row, document.expires_ms, document.now_ms)
+    overlay.documents(range, |OverlayDocument { key, stored, expires_ms, shard }| {
+        let lives_ms = expires_ms.map(|at| overlay.lives_ms(shard, key, at)).transpose()?;
+        visit_live(Row { key, value: stored.value(), meta: stored.meta(), lives_ms })
     })
 }
 

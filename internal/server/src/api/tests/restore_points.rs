@@ -22,7 +22,7 @@ impl<'a> Scenario<'a> {
         for router in &nodes.routers {
             router.shards()[0].keep_history(limits).await.expect("the change log starts");
         }
-        Self { nodes, archive: SimArchive::new().await }
+        Self { nodes, archive: SimArchive::new(Duration::ZERO).await }
     }
 
     fn writer(&self, node: NodeIndex) -> SimWriter {

@@ -127,7 +127,11 @@ impl Archiver {
 
             let archiver = self.clone();
             let stopping = stopping.clone();
-            let reads = Reads { router: self.router.clone(), runtime: Some(Handle::current()) };
+            let reads = Reads {
+                agent: self.agent.clone(),
+                router: self.router.clone(),
+                runtime: Some(Handle::current()),
+            };
             // Cancel within the thread, so that a shutdown waits until it has released the node.
             let work = move || async move {
                 stopping.run_until_cancelled(Box::pin(archiver.archive(reads))).await;
@@ -186,13 +190,7 @@ impl Archiver {
             unopened => {
                 let target = self.agent.target_settings()?.open().await?;
                 let clock = Arc::new(SystemClock);
-                unopened.insert(PointWriter::new(
-                    self.agent.clone(),
-                    reads.clone(),
-                    target,
-                    clock,
-                    &self.location,
-                )?)
+                unopened.insert(PointWriter::new(reads.clone(), target, clock, &self.location)?)
             }
         };
 

@@ -10,14 +10,18 @@
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::format::{PointManifest, PointName, unless_corrupt};
+use super::format::{PointManifest, PointName, PointShard, unless_corrupt};
 use super::history::WriterId;
 use super::index::{PointIndex, last_until};
 use super::latest::DataVersion;
+use super::retired_keys::LogTail;
 use super::snapshot::{PointSnapshot, Reads};
 use crate::backup::BackupTarget;
+use crate::cluster::SwitchRecord;
 use crate::error::Result;
+use crate::prelude::*;
 use crate::shard::export::{ExportOutcome, ExportRequest, ROLLED_BACK};
+use crate::types::ShardId;
 
 /// A writer's knowledge of the other writers.
 pub(super) struct DivergenceDetector {
@@ -175,11 +179,17 @@ async fn ancestry(snapshot: &PointSnapshot, point: &PointManifest) -> Result<Anc
         return Ok(Ancestry::Foreign);
     }
 
+    let Some(switches) = snapshot.switches_since(&point.shards).await? else {
+        // A cluster has only one layout with a given first id.
+        let is_rival = PointShard::ids(&point.shards).next() == snapshot.views.shards().next();
+        return Ok(if is_rival { Ancestry::Foreign } else { Ancestry::Unknown });
+    };
+    if let Some(switch) = switches.first() {
+        return retired_ancestry(&snapshot.reads, point, switch).await;
+    }
+
     let mut ancestry = Ancestry::Ancestor;
-    for shard in &point.shards {
-        let Some(own) = current.iter().find(|own| own.shard == shard.shard) else {
-            return Ok(Ancestry::Unknown);
-        };
+    for (shard, own) in point.shards.iter().zip(&current) {
         let position = shard.summary.position;
         if position == own.summary.position {
             continue;
@@ -194,6 +204,25 @@ async fn ancestry(snapshot: &PointSnapshot, point: &PointManifest) -> Result<Anc
                 return Ok(Ancestry::Foreign);
             }
             ancestry = Ancestry::Unknown;
+        }
+    }
+    Ok(ancestry)
+}
+
+/// Compares `point` with the change logs of its shards, which `switch` has retired.
+async fn retired_ancestry(
+    reads: &Reads,
+    point: &PointManifest,
+    switch: &SwitchRecord,
+) -> Result<Ancestry> {
+    let mut ancestry = Ancestry::Ancestor;
+    for (shard, end) in point.shards.iter().zip(&switch.ends) {
+        let from = shard.summary.position;
+        let tail = LogTail { shard: ShardId(shard.shard), from, end: (*end).into() };
+        match tail.verify(reads).await? {
+            Some(ROLLED_BACK) => return Ok(Ancestry::Foreign),
+            Some(_) => ancestry = Ancestry::Unknown,
+            None => {}
         }
     }
     Ok(ancestry)

@@ -16,6 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::clocks::{PointClocks, PointSwitch};
 use super::history::WriterId;
 use crate::backup::manifest::{seal, unseal};
 use crate::backup::target::BackupTarget;
@@ -23,12 +24,17 @@ use crate::cluster::IndexCatalog;
 use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::blocking;
 use crate::shard::export::ShardSummary;
+use crate::types::ShardId;
 
 pub(super) const INDEX: &str = "points/index";
 pub(super) const DATA: &str = "points/data";
 
 /// The format version of a point's manifest and segments.
 pub(super) const VERSION: u32 = 1;
+
+/// The version of a point with `switches`. Release 0.5.0 rejects such a point, and therefore every
+/// restore that would combine several layouts.
+pub(super) const VERSION_SWITCHES: u32 = 2;
 
 /// Maximum size of a segment's rows. Written segments are much smaller.
 const ROW_BYTES_MAX: usize = 256 << 20;
@@ -72,6 +78,9 @@ pub(super) struct PointManifest {
     /// The number of points after the anchor, including this one.
     pub(super) depth: u64,
     pub(super) shards: Vec<PointShard>,
+    /// The switches since the predecessor, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) switches: Vec<PointSwitch>,
     pub(super) segments: Vec<Segment>,
     /// The cluster's secondary indexes, or `None` if it has never had any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -218,9 +227,9 @@ impl PointManifest {
         let manifest: Option<Self> = read_json(target, &path).await?;
         let manifest = manifest.ok_or_else(|| corrupt(target, &path, "the file is missing"))?;
 
-        if manifest.version != VERSION {
+        if !(VERSION..=VERSION_SWITCHES).contains(&manifest.version) {
             let cause = format!(
-                "the restore point has version {}; this release reads version {VERSION}",
+                "the restore point has version {}; this release reads versions {VERSION} to {VERSION_SWITCHES}",
                 manifest.version
             );
             return Err(corrupt(target, &path, &cause));
@@ -231,7 +240,16 @@ impl PointManifest {
         {
             return Err(corrupt(target, &path, "the file belongs to another restore point"));
         }
+        if PointClocks::new(&manifest.switches, &manifest.shards).is_none() {
+            return Err(corrupt(target, &path, "the restore point has an invalid switch"));
+        }
         Ok(manifest)
+    }
+}
+
+impl PointShard {
+    pub(super) fn ids(shards: &[Self]) -> impl Iterator<Item = ShardId> {
+        shards.iter().map(|shard| ShardId(shard.shard))
     }
 }
 
@@ -329,6 +347,43 @@ mod tests {
             let record = name.writer().path(cluster);
             prop_assert_eq!(WriterId::of_path(&record), Some((cluster, name.writer())));
             prop_assert_eq!(WriterId::of_path(&format!("{record}{extra}")), None);
+        }
+    }
+
+    /// A manifest of format 2, which every later release must read.
+    const FORMAT_2: &str = include_str!("../../../../../fuzz/corpus/restore_point/manifest-2");
+
+    async fn store_and_read(json: &str) -> Result<PointManifest> {
+        let name = serde_json::from_str::<PointManifest>(json).expect("a manifest").name;
+        let target = BackupTarget::in_memory(Arc::default(), None).await?;
+        target.write(&name.path(Uuid::nil()), &seal(json.trim().into())).await?;
+        PointManifest::read(&target, Uuid::nil(), name).await
+    }
+
+    #[tokio::test]
+    async fn point_of_format_2_converts_the_expiry_times_of_each_layout() {
+        let point = store_and_read(FORMAT_2).await.expect("format 2");
+        let clocks = PointClocks::new(&point.switches, &point.shards).expect("valid");
+
+        // 100 ms have passed in the second layout, and 30 ms in the third.
+        assert_eq!(clocks.lives_ms(16, "a/b", 1_500), Some(370));
+        assert_eq!(clocks.lives_ms(16, "a/b", 1_050), Some(0));
+        assert_eq!(clocks.lives_ms(1, "a/b", 9_600), Some(470));
+        assert_eq!(clocks.lives_ms(10_000, "a/b", 300), Some(70));
+        assert_eq!(clocks.lives_ms(2, "a/b", 300), None);
+    }
+
+    #[tokio::test]
+    async fn later_versions_and_invalid_switches_are_rejected() {
+        for (valid, invalid, cause) in [
+            (r#""version":2"#, r#""version":3"#, "has version 3"),
+            ("[5000,9000]", "[5000]", "invalid switch"),
+            (r#""shard":10000"#, r#""shard":20000"#, "invalid switch"),
+            (r#""sources":{"first":0"#, r#""sources":{"first":1"#, "invalid switch"),
+            (r#""first":16"#, r#""first":4294967295"#, "invalid switch"),
+        ] {
+            let error = store_and_read(&FORMAT_2.replace(valid, invalid)).await.expect_err(invalid);
+            assert!(error.message().contains(cause), "{error}");
         }
     }
 

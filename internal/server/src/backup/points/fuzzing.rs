@@ -1,15 +1,24 @@
 //! The fuzz target for the files of restore points.
 
-use super::format::PointName;
+use super::clocks::PointClocks;
+use super::format::{PointManifest, PointName};
 use crate::shard::export::ExportedRow;
 use crate::util::coding::Cursor;
 
-/// Fuzzes the decoders of file names, and of the rows of a segment.
+/// Fuzzes the decoders of file names, manifests, and the rows of a segment.
 pub fn restore_point(data: &[u8]) {
     let path = String::from_utf8_lossy(data);
     if let Some((cluster, name)) = PointName::of_path(&path) {
         assert_eq!(name.path(cluster), path);
         assert_eq!(PointName::of_segment_path(&path), None);
+    }
+
+    if let Ok(point) = serde_json::from_slice::<PointManifest>(data)
+        && let Some(clocks) = PointClocks::new(&point.switches, &point.shards)
+    {
+        for shard in point.switches.iter().flat_map(|switch| switch.sources.ids()) {
+            assert!(clocks.lives_ms(shard.0, "a/b/c", point.name.time_ms).is_some());
+        }
     }
 
     let mut cursor = Cursor::new(data);

@@ -12,7 +12,8 @@
 //! |---|---|
 //! | file names, manifests and segments | `format` |
 //! | restorable windows, selection by time, and retention | `index` |
-//! | writing one point | `writer`, which reads a `snapshot` |
+//! | writing one point | `writer`, which reads a `snapshot` and stores `segments` |
+//! | crossing a resharding | `retired_keys` finds the changes, and `clocks` converts expiry times |
 //! | copies of a cluster in one target | `divergence` detects them, and `history` selects one |
 //! | the node's background task, and its status | `archiver` |
 //! | the point that a stopping node requests | `final_point` |
@@ -21,6 +22,7 @@
 //! | `kvstore backup verify` | `verify` |
 
 mod archiver;
+mod clocks;
 mod divergence;
 mod fallback;
 mod final_point;
@@ -31,6 +33,8 @@ mod history;
 mod index;
 mod latest;
 mod overlay;
+mod retired_keys;
+mod segments;
 #[cfg(test)]
 pub(crate) mod simulated;
 mod snapshot;
@@ -44,5 +48,5 @@ pub(super) use self::format::Base;
 pub use self::format::{PointName, format_time};
 pub use self::index::{PointIndex, RestoreTime};
 pub use self::latest::DataVersion;
-pub(super) use self::overlay::Overlay;
+pub(super) use self::overlay::{Overlay, OverlayDocument};
 pub use self::verify::check_points;

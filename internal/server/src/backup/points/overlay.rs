@@ -3,7 +3,7 @@
 //!
 //! | Row | Key | Value |
 //! |---|---|---|
-//! | document | `01`, key | the shard's clock (8), expiry time (8, 0 for none), the document's row; empty if the key is absent |
+//! | document | `01`, key | shard id (4), expiry time (8, 0 for none), the document's row; empty if the key is absent |
 //! | lease | `02`, id (8, big-endian) | TTL (4), owner |
 
 use std::collections::{BTreeMap, VecDeque};
@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use uuid::Uuid;
 
+use super::clocks::{PointClocks, PointSwitch};
 use super::fallback::BaseChoice;
 use super::format::{Base, PointManifest, PointName, Segment, corrupt, format_time};
 use super::index::PointIndex;
@@ -23,7 +24,7 @@ use crate::raft::blocking::blocking;
 use crate::shard::export::ExportedRow;
 use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END, StoredDocument, document_key};
 use crate::storage::KeyRange;
-use crate::types::LeaseId;
+use crate::types::{LeaseId, ShardId};
 use crate::util::coding::Cursor;
 
 const LEASE: u8 = DOCUMENTS_END[0];
@@ -36,15 +37,18 @@ const SEGMENT_READS_MAX: usize = 4;
 
 /// The changes between a backup and a restore point.
 #[derive(Debug)]
-pub(in crate::backup) struct Overlay(ScratchEngine);
+pub(in crate::backup) struct Overlay {
+    rows: ScratchEngine,
+    clocks: PointClocks,
+}
 
 /// A document of an overlay.
 pub(in crate::backup) struct OverlayDocument<'a> {
     pub(in crate::backup) key: &'a str,
     pub(in crate::backup) stored: StoredDocument<'a>,
     pub(in crate::backup) expires_ms: Option<u64>,
-    /// The clock of the key's shard at the restore point.
-    pub(in crate::backup) now_ms: u64,
+    /// The shard to whose clock `expires_ms` refers.
+    pub(in crate::backup) shard: u32,
 }
 
 /// What a restore needs of the points after an anchor.
@@ -54,8 +58,10 @@ pub(super) struct PointPath {
     last: PointManifest,
     /// The segments with their points and numbers, oldest first.
     segments: VecDeque<(PointName, usize, Segment)>,
-    /// For each shard, the last point that lists its leases.
-    lease_sources: BTreeMap<u32, PointName>,
+    /// Oldest first.
+    pub(super) switches: Vec<PointSwitch>,
+    /// The shards of all points. Those of the last layout have the last point that lists their leases.
+    lease_sources: BTreeMap<u32, Option<PointName>>,
 }
 
 impl PointIndex {
@@ -106,6 +112,7 @@ impl PointIndex {
             base: base.name,
             last: last.clone(),
             segments: VecDeque::new(),
+            switches: Vec::new(),
             lease_sources: BTreeMap::new(),
         };
         path.prepend(&last);
@@ -141,9 +148,15 @@ impl PointPath {
         for (number, segment) in point.segments.iter().enumerate().rev() {
             self.segments.push_front((point.name, number, *segment));
         }
-        for shard in point.shards.iter().filter(|shard| shard.lists_leases) {
-            self.lease_sources.entry(shard.shard).or_insert(point.name);
+
+        let has_last_layout = self.switches.is_empty();
+        for shard in &point.shards {
+            let source = self.lease_sources.entry(shard.shard).or_default();
+            if shard.lists_leases && has_last_layout {
+                source.get_or_insert(point.name);
+            }
         }
+        self.switches.splice(..0, point.switches.iter().cloned());
     }
 
     /// Loads the segments into `rows`, and turns `base` into the state of the last point.
@@ -155,23 +168,29 @@ impl PointPath {
         progress: &dyn Progress,
     ) -> Result<VerifiedBackup> {
         let last = &self.last;
-        let has_same_shards = base
-            .contents
-            .shards
-            .iter()
-            .map(|it| it.shard)
-            .eq(last.shards.iter().map(|it| it.shard));
+        let invalid = |cause: &str| corrupt(target, &last.name.path(self.cluster), cause);
+        let clocks = PointClocks::new(&self.switches, &last.shards)
+            .ok_or_else(|| invalid("the earlier restore points have unrelated shards"))?;
+
+        let ids: Vec<_> = base.contents.shards.iter().map(|it| ShardId(it.shard)).collect();
         let chain = base.contents.anchor.map(|anchor| anchor.chain);
-        if !has_same_shards || chain != Some(last.name.chain) || !base.contents.consistent {
+        if !clocks.has_layout(&ids) || chain != Some(last.name.chain) || !base.contents.consistent {
             let cause = format!("the backup {:?} is not the base of this restore point", self.base);
-            return Err(corrupt(target, &last.name.path(self.cluster), &cause));
+            return Err(invalid(&cause));
         }
 
-        base.overlay = Some(self.load(target, rows, progress).await?);
-        for (shard, point) in base.contents.shards.iter_mut().zip(&last.shards) {
-            shard.now_ms = point.summary.now_ms;
-            shard.last_version = shard.last_version.max(point.summary.last_version);
+        let rows = self.load(target, rows, progress).await?;
+        base.overlay = Some(Overlay { rows, clocks });
+
+        // The shards keep their ids, to which the base's prepared transactions refer.
+        let last_version = last.shards.iter().map(|it| it.summary.last_version).max().unwrap_or(0);
+        for shard in &mut base.contents.shards {
+            shard.last_version = shard.last_version.max(last_version);
         }
+        if let Some(layout) = self.switches.last().map(|switch| switch.targets.layout) {
+            base.contents.key_groups = layout.key_groups.filter(|_| layout.shards > 1);
+        }
+
         base.point_indexes = last.indexes.clone().unwrap_or_default();
         base.name = format_time(last.name.time_ms);
         base.contents.made_ms = last.name.time_ms;
@@ -184,13 +203,7 @@ impl PointPath {
         target: &BackupTarget,
         mut rows: ScratchEngine,
         progress: &dyn Progress,
-    ) -> Result<Overlay> {
-        // For each shard: its clock at the last point, and the point that lists its leases.
-        let shards = self.last.shards.iter().map(|shard| {
-            (shard.shard, (shard.summary.now_ms, self.lease_sources.get(&shard.shard).copied()))
-        });
-        let shards: BTreeMap<_, _> = shards.collect();
-
+    ) -> Result<ScratchEngine> {
         progress.begin(self.segments.iter().map(|(.., segment)| segment.bytes).sum());
         let reads = self.segments.iter().copied().map(|(name, number, segment)| async move {
             let path = name.segment_path(self.cluster, number);
@@ -201,12 +214,12 @@ impl PointPath {
 
         let mut reads = stream::iter(reads).buffered(SEGMENT_READS_MAX);
         while let Some((name, path, content)) = reads.try_next().await? {
-            if !blocking(|| load_segment(&mut rows, &content, name, &shards))? {
+            if !blocking(|| load_segment(&mut rows, &content, name, &self.lease_sources))? {
                 return Err(corrupt(target, &path, "the segment has a malformed row"));
             }
         }
         blocking(|| rows.commit())?;
-        Ok(Overlay(rows))
+        Ok(rows)
     }
 }
 
@@ -215,17 +228,17 @@ fn load_segment(
     rows: &mut ScratchEngine,
     content: &[u8],
     point: PointName,
-    shards: &BTreeMap<u32, (u64, Option<PointName>)>,
+    lease_sources: &BTreeMap<u32, Option<PointName>>,
 ) -> Result<bool> {
     let mut cursor = Cursor::new(content);
-    let mut shard = None;
+    let mut shard = None::<(u32, Option<PointName>)>;
     while !cursor.is_empty() {
         match (ExportedRow::read(&mut cursor), shard) {
-            (Some(ExportedRow::Shard(id)), _) => shard = shards.get(&id).copied(),
-            (Some(ExportedRow::Document { key, expires_ms, row }), Some((now_ms, _)))
+            (Some(ExportedRow::Shard(id)), _) => shard = lease_sources.get(&id).map(|it| (id, *it)),
+            (Some(ExportedRow::Document { key, expires_ms, row }), Some((shard, _)))
                 if StoredDocument::decode(row).is_some() =>
             {
-                let value = [&now_ms.to_le_bytes(), &expires_ms.to_le_bytes(), row];
+                let value = [&shard.to_le_bytes()[..], &expires_ms.to_le_bytes(), row];
                 rows.put(&[&[DOCUMENT], key.as_bytes()], &value)?;
             }
             (Some(ExportedRow::Absent { key }), _) => {
@@ -248,7 +261,20 @@ fn load_segment(
 impl Overlay {
     /// True if the overlay replaces or deletes the base's document `key`.
     pub(in crate::backup) fn replaces(&self, key: &str) -> Result<bool> {
-        Ok(self.0.reader().get_with(&document_key(key.as_bytes()), &mut |_| {})?)
+        Ok(self.rows.reader().get_with(&document_key(key.as_bytes()), &mut |_| {})?)
+    }
+
+    /// Returns the time that `key` has left at the point, given its expiry time on the clock of `shard`.
+    pub(in crate::backup) fn lives_ms(
+        &self,
+        shard: u32,
+        key: &str,
+        expires_ms: u64,
+    ) -> Result<u64> {
+        self.clocks.lives_ms(shard, key, expires_ms).ok_or_else(|| {
+            let message = format!("the restore point has no clock for shard {shard}");
+            Error::new(Reason::Corruption, message)
+        })
     }
 
     /// Visits the documents whose row keys are in `range`, in key order.
@@ -261,14 +287,14 @@ impl Overlay {
             let mut cursor = Cursor::new(value);
             Some(OverlayDocument {
                 key: std::str::from_utf8(key.get(1..)?).ok()?,
-                now_ms: cursor.u64()?,
+                shard: cursor.u32()?,
                 expires_ms: Some(cursor.u64()?).filter(|at| *at > 0),
                 stored: StoredDocument::decode(cursor.rest())?,
             })
         }
 
         let end = range.end.map_or(&DOCUMENTS_END[..], |end| end.min(&DOCUMENTS_END));
-        self.0.scan(KeyRange::new(range.start, Some(end)), |key, value| {
+        self.rows.scan(KeyRange::new(range.start, Some(end)), |key, value| {
             if value.is_empty() { Ok(()) } else { visit(decode(key, value).ok_or_else(malformed)?) }
         })
     }
@@ -287,7 +313,7 @@ impl Overlay {
             let lives_ms = u64::from(granted_ttl) * 1_000;
             Some((id, LoadedLease { id: id.get(), granted_ttl, lives_ms, owner }))
         };
-        self.0.scan(KeyRange::new(&[LEASE], None), |key, value| {
+        self.rows.scan(KeyRange::new(&[LEASE], None), |key, value| {
             let (id, lease) = decode(key, value).ok_or_else(malformed)?;
             visit(id, lease)
         })

@@ -3,7 +3,7 @@
 //! The writer, the prune and the restore are the production code, on a target in memory. Only the
 //! files of the bases are kept elsewhere, because transferring them needs threads.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::format::{Base, PointName};
+use super::format::{Base, PointManifest, PointName};
 use super::index::PointIndex;
 use super::snapshot::Reads;
-use super::writer::{PointWriter, Round};
+use super::writer::{EXPIRED, PointWriter, Round};
 use crate::backup::manifest::{BackupManifest, ManifestShard, path_of};
 use crate::backup::restore::read;
 use crate::backup::scratch_engine::ScratchEngine;
@@ -43,6 +43,12 @@ pub(crate) struct SimArchive {
     uploading: RefCell<Option<(Base, BackupManifest)>>,
     /// The points that have not been checked yet.
     expected: RefCell<BTreeMap<u64, SnapshotContents>>,
+    /// By how much each switch may extend a restored TTL.
+    ttl_slack: Duration,
+    /// The most switches that one restore has crossed.
+    pub(crate) switches_max: Cell<u32>,
+    /// The cause of the first new chain that the change logs have forced.
+    pub(crate) broken_chain: RefCell<Option<String>>,
 }
 
 /// A node's archiver.
@@ -58,16 +64,23 @@ impl SimWriter {
     pub(crate) fn needs_base(&self) -> bool {
         self.0.needs_base()
     }
+
+    pub(crate) fn discontinuity(&self) -> Option<&str> {
+        self.0.discontinuity()
+    }
 }
 
 impl SimArchive {
-    pub(crate) async fn new() -> Self {
+    pub(crate) async fn new(ttl_slack: Duration) -> Self {
         let target = BackupTarget::in_memory(Arc::default(), None).await.expect("an empty target");
         Self {
             target,
             files: Arc::new(MemoryFileSystem::new()),
             uploading: RefCell::default(),
             expected: RefCell::default(),
+            ttl_slack,
+            switches_max: Cell::default(),
+            broken_chain: RefCell::default(),
         }
     }
 
@@ -77,9 +90,8 @@ impl SimArchive {
         router: &Router,
         clock: Arc<dyn Clock>,
     ) -> Result<SimWriter> {
-        let reads = Reads { router: router.clone(), runtime: None };
-        let writer =
-            PointWriter::new(agent.clone(), reads, self.target.clone(), clock, "simulation")?;
+        let reads = Reads { agent: agent.clone(), router: router.clone(), runtime: None };
+        let writer = PointWriter::new(reads, self.target.clone(), clock, "simulation")?;
         Ok(SimWriter(writer, router.clone()))
     }
 
@@ -90,6 +102,15 @@ impl SimArchive {
 
         let name = writer.finish(&round, INTERVAL).await?;
         self.expected.borrow_mut().insert(name.id, contents);
+
+        // Crashes can end several snapshots in a row, with or without a switch.
+        let cluster = round.snapshot.reads.agent.node()?.cluster();
+        let point = PointManifest::read(&self.target, cluster, name).await?;
+        if let Some(cause) =
+            point.gap_cause.filter(|it| point.predecessor.is_none() && it != EXPIRED)
+        {
+            self.broken_chain.borrow_mut().get_or_insert(cause);
+        }
         Ok(())
     }
 
@@ -167,8 +188,7 @@ impl SimArchive {
             }
             for name in &index.restorable {
                 let Some(expected) = self.expected.borrow_mut().remove(&name.id) else { continue };
-                let restored = self.restore(&index, *name).await.map_err(|error| error.to_string());
-                let compared = restored.and_then(|restored| compare(&restored, expected));
+                let compared = self.check_point(&index, *name, &expected).await;
                 compared.map_err(|why| {
                     format!("the restore point {name:?} differs from its snapshot: {why}")
                 })?;
@@ -185,21 +205,64 @@ impl SimArchive {
         Some(latest.expect("a point").name()) == *agent.archiver().head.lock()
     }
 
-    async fn restore(&self, index: &PointIndex, name: PointName) -> Result<VerifiedBackup> {
+    /// Changes a checksum in the last point, as if a copy of the cluster had written the point.
+    pub(crate) async fn falsify_last_position(&self) {
+        let index = PointIndex::list(&self.target, None).await.expect("a working target").remove(0);
+        let name = *index.points.last().expect("a point");
+
+        let mut point =
+            PointManifest::read(&self.target, index.cluster, name).await.expect("intact");
+        point.shards[0].summary.position.checksum ^= 1;
+        point.write(&self.target, index.cluster).await.expect("a working target");
+    }
+
+    async fn check_point(
+        &self,
+        index: &PointIndex,
+        name: PointName,
+        expected: &SnapshotContents,
+    ) -> Result<(), String> {
+        for base in self.bases(index, name).await.map_err(|error| error.to_string())? {
+            let restored = self.restore(index, name, base).await;
+            let (restored, switches) = restored.map_err(|error| error.to_string())?;
+
+            compare(&restored, expected, self.ttl_slack * switches)?;
+            self.switches_max.set(self.switches_max.get().max(switches));
+        }
+        Ok(())
+    }
+
+    /// Chooses the point's own base, or the previous base as if its own were corrupt. The first
+    /// point after a switch gets both.
+    async fn bases(&self, index: &PointIndex, name: PointName) -> Result<Vec<Base>> {
         let choice = index.base_of(&self.target, name).await?;
         if let Some(error) = choice.corruption {
             return Err(error);
         }
 
-        // Restore half of the points from the previous base, as if their own base were corrupt.
-        let mut base = choice.base;
-        if name.id.is_multiple_of(2) && index.restorable.contains(&base.anchor) {
-            base = index.base_of(&self.target, base.anchor).await?.base;
+        let own = choice.base;
+        let point = PointManifest::read(&self.target, index.cluster, name).await?;
+        let follows_switch = !point.switches.is_empty();
+        let falls_back = follows_switch || name.id.is_multiple_of(2);
+        if !falls_back || !index.restorable.contains(&own.anchor) {
+            return Ok(vec![own]);
         }
 
+        let previous = index.base_of(&self.target, own.anchor).await?.base;
+        Ok(if follows_switch { vec![own, previous] } else { vec![previous] })
+    }
+
+    /// Opens a point, and counts the switches since the anchor of `base`.
+    async fn restore(
+        &self,
+        index: &PointIndex,
+        name: PointName,
+        base: Base,
+    ) -> Result<(VerifiedBackup, u32)> {
         let path = index.path_to(&self.target, name, base).await?;
         let base = self.open_base(&path.base, read_manifest(&self.target, &path.base).await?)?;
-        path.apply(&self.target, base, ScratchEngine::in_memory()?, &()).await
+        let restored = path.apply(&self.target, base, ScratchEngine::in_memory()?, &()).await?;
+        Ok((restored, path.switches.len().try_into().expect("a few switches")))
     }
 
     fn open_base(&self, name: &str, manifest: BackupManifest) -> Result<VerifiedBackup> {
@@ -246,7 +309,12 @@ async fn scan(router: &Router, round: &Round) -> Result<SnapshotContents> {
     Ok(SnapshotContents { items, leases })
 }
 
-fn compare(restored: &VerifiedBackup, expected: SnapshotContents) -> Result<(), String> {
+/// Checks that the contents are equal, except that a TTL may be longer by `ttl_slack`.
+fn compare(
+    restored: &VerifiedBackup,
+    expected: &SnapshotContents,
+    ttl_slack: Duration,
+) -> Result<(), String> {
     let mut leases = BTreeSet::new();
     let mut rows = BTreeMap::new();
     let read = leases::read(restored, |_, lease| {
@@ -269,7 +337,12 @@ fn compare(restored: &VerifiedBackup, expected: SnapshotContents) -> Result<(), 
     }
 
     let has_ended = |id: LeaseId| !leases.iter().any(|lease| lease.0 == id.get());
-    for item in expected.items {
+    let slack_ms = u64::try_from(ttl_slack.as_millis()).expect("a few seconds");
+    for item in &expected.items {
+        if item.version.0 > restored.contents.last_version() {
+            return Err(format!("a restored cluster could reuse the version of {item:?}"));
+        }
+
         let row = rows.remove(&*String::from_utf8_lossy(item.key.as_bytes()));
         let is_equal = match &row {
             // A scan still shows a key that is about to be removed, but a restore drops it.
@@ -277,8 +350,10 @@ fn compare(restored: &VerifiedBackup, expected: SnapshotContents) -> Result<(), 
                 item.ttl_seconds.is_some_and(|ttl| ttl <= 1) || item.lease.is_some_and(has_ended)
             }
             Some((value, version, lease, lives_ms)) => {
+                let seconds =
+                    |less_ms| lives_ms.map(|ms| ms.saturating_sub(less_ms).div_ceil(1_000));
                 (value, *version, *lease) == (&item.value, item.version.0, item.lease)
-                    && lives_ms.map(|ms| ms.div_ceil(1_000)) == item.ttl_seconds.map(u64::from)
+                    && (seconds(slack_ms)..=seconds(0)).contains(&item.ttl_seconds.map(u64::from))
             }
         };
         if !is_equal {

@@ -5,39 +5,35 @@
 //!
 //! Nothing here delays the trimming of change logs. If needed changes are gone, a new chain begins.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::try_join_all;
 use uuid::Uuid;
 
+use super::clocks::PointSwitch;
 use super::divergence::DivergenceDetector;
-use super::format::{Base, PointManifest, PointName, Segment, VERSION, unless_corrupt};
+use super::format::{Base, PointManifest, PointName, VERSION, VERSION_SWITCHES, unless_corrupt};
 use super::history::WriterId;
 use super::index::{CLOCK_TOLERANCE_MS, IDLE_INTERVAL_MS};
-use super::snapshot::{PointSnapshot, READS_MAX, Reads, unexpected_page};
-use crate::backup::Agent;
+use super::segments::SegmentWriter;
+use super::snapshot::{PointSnapshot, Reads};
 use crate::backup::manifest::path_of;
 use crate::backup::target::BackupTarget;
-use crate::cluster::{BaseRecords as _, IndexCatalog};
+use crate::cluster::{BaseRecords as _, IndexCatalog, SwitchRecord};
 use crate::error::{Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
 use crate::raft::types::random_id;
 use crate::router::Router;
-use crate::shard::export::{ExportOutcome, ExportRequest, ExportedRow, page_bytes};
 use crate::types::ShardId;
 use crate::util::time::Clock;
-
-/// A segment ends once it has this many bytes of rows.
-fn segment_bytes() -> usize {
-    4 * page_bytes()
-}
 
 /// After this many consecutive rounds whose snapshot has expired, a new chain begins, because the
 /// backlog is evidently too large to export.
 const EXPIRIES_MAX: u32 = 3;
+
+/// The cause of a new chain after [`EXPIRIES_MAX`].
+pub(super) const EXPIRED: &str = "snapshots expired before their changes were stored";
 
 /// A chain needs a newer base beyond this many points, which bounds the work of a restore.
 const DEPTH_MAX: u64 = 20_000;
@@ -50,7 +46,6 @@ const NO_WRITER: &str = "no node could write restore points, for example during 
 
 /// Appends points to a cluster's chain.
 pub(super) struct PointWriter {
-    agent: Agent,
     reads: Reads,
     target: BackupTarget,
     cluster: Uuid,
@@ -68,7 +63,10 @@ pub(super) struct PointWriter {
     rejected: Option<Base>,
     /// The number of backup jobs that had ended when the published base was last found unchanged.
     jobs_ended: Option<u64>,
+    /// The number of consecutive snapshots of `layout` that have expired.
     expiries: u32,
+    /// The first shard of the last snapshot.
+    layout: Option<ShardId>,
 }
 
 /// A snapshot that is about to become a point. Dropping the round releases the snapshot.
@@ -88,13 +86,12 @@ impl Drop for PointWriter {
 
 impl PointWriter {
     pub(super) fn new(
-        agent: Agent,
         reads: Reads,
         target: BackupTarget,
         clock: Arc<dyn Clock>,
         location: &str,
     ) -> Result<Self> {
-        let node = agent.node()?;
+        let node = reads.agent.node()?;
         let cluster = node.cluster();
         let id = WriterId::of_point_id(random_number());
 
@@ -103,7 +100,6 @@ impl PointWriter {
             origin: format!("node {} at {location}", node.name()),
             delay_cause: Some(NO_WRITER.to_owned()),
             cluster,
-            agent,
             reads,
             target,
             clock,
@@ -112,6 +108,7 @@ impl PointWriter {
             rejected: None,
             jobs_ended: None,
             expiries: 0,
+            layout: None,
         })
     }
 
@@ -144,7 +141,8 @@ impl PointWriter {
         }
 
         // An idle cluster also adopts a new backup immediately, which replaces a corrupt chain.
-        let jobs_ended = self.agent.node()?.meta().state().map(|state| state.backup_jobs().ended);
+        let jobs_ended =
+            self.reads.agent.node()?.meta().state().map(|state| state.backup_jobs().ended);
         if is_idle && !self.needs_base() && jobs_ended == self.jobs_ended {
             return Ok(None);
         }
@@ -169,6 +167,12 @@ impl PointWriter {
 
     /// Stores the point of `round`, and returns its name.
     pub(super) async fn finish(&mut self, round: &Round, interval: Duration) -> Result<PointName> {
+        // A switch ends every snapshot, which says nothing about the size of the backlog.
+        let layout = round.snapshot.views.shards().next();
+        if std::mem::replace(&mut self.layout, layout) != layout {
+            self.expiries = 0;
+        }
+
         let manifest = self.export(round, interval).await;
         if manifest.as_ref().is_err_and(|error| error.reason() == Reason::SnapshotGone) {
             self.expiries += 1;
@@ -209,7 +213,7 @@ impl PointWriter {
 
     /// Replaces the last point, which is also the anchor for this node's backups.
     fn set_head(&mut self, head: Option<PointManifest>) {
-        *self.agent.archiver().head.lock() = head.as_ref().map(|head| head.name);
+        *self.reads.agent.archiver().head.lock() = head.as_ref().map(|head| head.name);
         self.head = head;
     }
 
@@ -230,7 +234,7 @@ impl PointWriter {
 
     /// Returns the cluster's index catalog, or `None` if the cluster has never had an index.
     fn index_catalog(&self) -> Result<Option<IndexCatalog>> {
-        let state = self.agent.node()?.meta().state();
+        let state = self.reads.agent.node()?.meta().state();
         Ok(state.map(|state| state.indexes().clone()).filter(|catalog| !catalog.is_unused()))
     }
 
@@ -259,7 +263,7 @@ impl PointWriter {
             |base: &Base| ![&head.base, &self.rejected].iter().any(|it| it.as_ref() == Some(base));
 
         // A copy of this cluster can publish a backup whose anchor is a common predecessor.
-        let state = self.agent.node()?.meta().state();
+        let state = self.reads.agent.node()?.meta().state();
         let recorded = state.as_ref().and_then(|state| state.last_base());
         let is_own = |base: &Base| recorded.is_none_or(|name| name == base.name);
 
@@ -318,6 +322,7 @@ impl PointWriter {
             base: None,
             depth: 0,
             shards: round.snapshot.summarize().await?,
+            switches: Vec::new(),
             segments: Vec::new(),
             indexes: round.indexes.clone(),
             origin: Some(self.origin.clone()),
@@ -329,17 +334,19 @@ impl PointWriter {
             return Ok(PointManifest { gap_cause, ..first });
         };
 
-        let ids =
-            |point: &PointManifest| point.shards.iter().map(|it| it.shard).collect::<Vec<_>>();
-        let cause = if ids(head) != ids(&first) {
-            "the cluster was split".to_owned()
-        } else if self.expiries >= EXPIRIES_MAX {
-            "snapshots expired before their changes were stored".to_owned()
-        } else {
-            let mut next = self.successor(head, &first, round, interval);
-            match self.store_segments(head, &mut next, round).await? {
-                None => return Ok(next),
-                Some(cause) => cause,
+        let cause = match round.snapshot.switches_since(&head.shards).await? {
+            None => {
+                "the cluster was resharded, and has not kept the earlier change logs".to_owned()
+            }
+            Some(_) if self.expiries >= EXPIRIES_MAX => EXPIRED.to_owned(),
+            Some(switches) => {
+                let mut next = self.successor(head, &first, &switches, round, interval);
+                let segments =
+                    SegmentWriter::new(&self.target, self.cluster, &round.snapshot, &mut next);
+                match segments.store(head, &switches).await? {
+                    None => return Ok(next),
+                    Some(cause) => cause,
+                }
             }
         };
 
@@ -354,12 +361,17 @@ impl PointWriter {
         &self,
         head: &PointManifest,
         first: &PointManifest,
+        switches: &[SwitchRecord],
         round: &Round,
         interval: Duration,
     ) -> PointManifest {
         let mut next = first.clone();
         next.predecessor = Some(head.name);
         next.name.chain = head.name.chain;
+        if !switches.is_empty() {
+            next.version = VERSION_SWITCHES;
+            next.switches = switches.iter().map(PointSwitch::from).collect();
+        }
 
         let uncovered = Duration::from_millis(round.time_ms.saturating_sub(self.covered_ms));
         next.name.follows_gap = uncovered > 2 * interval + GAP_SLACK;
@@ -380,62 +392,15 @@ impl PointWriter {
 
         // A restore reads only the points after the anchor, so a new base needs all leases.
         let has_new_base = next.base != head.base;
-        for (shard, earlier) in next.shards.iter_mut().zip(&head.shards) {
-            shard.lists_leases =
-                has_new_base || shard.summary.lease_hash != earlier.summary.lease_hash;
+        for (position, shard) in next.shards.iter_mut().enumerate() {
+            let has_changed = if switches.is_empty() {
+                shard.summary.lease_hash != head.shards[position].summary.lease_hash
+            } else {
+                !injected_bugs::is(Bug::UnlistedMovedLeases)
+            };
+            shard.lists_leases = has_new_base || has_changed;
         }
         next
-    }
-
-    /// Exports the changes between `head` and `next`. Returns the cause if they are not all known.
-    async fn store_segments(
-        &self,
-        head: &PointManifest,
-        next: &mut PointManifest,
-        round: &Round,
-    ) -> Result<Option<String>> {
-        assert_eq!(next.shards.len(), head.shards.len(), "a split begins a new chain");
-
-        // The shards take turns, because a view that is not read expires.
-        let mut requests = VecDeque::new();
-        for (shard, earlier) in next.shards.iter().zip(&head.shards) {
-            requests.push_back((shard.shard, ExportRequest::Since(earlier.summary.position)));
-            if shard.lists_leases {
-                requests.push_back((shard.shard, ExportRequest::Leases { start: 0 }));
-            }
-        }
-
-        let mut rows = Vec::new();
-        while !requests.is_empty() {
-            let reads =
-                requests.drain(..requests.len().min(READS_MAX)).map(async |(shard, request)| {
-                    round.snapshot.export(shard, request).await.map(|page| (shard, page))
-                });
-            let pages = try_join_all(reads).await?;
-
-            for (shard, page) in pages {
-                match page.outcome {
-                    ExportOutcome::More(request) => requests.push_back((shard, request)),
-                    ExportOutcome::Done => {}
-                    ExportOutcome::Discontinuity(cause) => return Ok(Some(cause)),
-                    ExportOutcome::Summary(_) => return Err(unexpected_page()),
-                }
-                if !page.rows.is_empty() {
-                    ExportedRow::Shard(shard).put(&mut rows);
-                    rows.extend_from_slice(&page.rows);
-                    self.agent.throttle().pass(page.rows.len()).await;
-                }
-            }
-
-            if rows.len() >= segment_bytes() || requests.is_empty() && !rows.is_empty() {
-                let path = next.name.segment_path(self.cluster, next.segments.len());
-                next.segments.push(Segment::write(&self.target, &path, &rows).await?);
-                rows.clear();
-            }
-        }
-
-        assert!(rows.is_empty(), "every exported row is in a segment");
-        Ok(None)
     }
 }
 

@@ -11,11 +11,13 @@
 //! | `continuity` | the same sequence, which watchers and restore points must not notice |
 //! | `corruption` | a wrong value on a source's leader, which must not reach the targets |
 //! | `pause` | a separate scenario without faults, which measures the pause at the switch |
+//! | `restore_points` | fixed scenarios for continuous backup across switches |
 
 pub(super) mod continuity;
 mod corruption;
 mod faults;
 mod pause;
+mod restore_points;
 mod stages;
 
 use std::sync::Arc;

@@ -1,7 +1,8 @@
 //! Continuous backup under load: every restored point must equal a full scan of its snapshot.
 //!
 //! Each client is an archiver that moves between nodes, loses its state, stalls, and is interrupted
-//! in the middle of a round. Two clients overlap as two leaders would, and so fork the chain.
+//! in the middle of a round. Two clients overlap as two leaders would, and so fork the chain. If the
+//! run expects continuity, no switch may begin a new chain.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -27,6 +28,10 @@ use crate::util::time::Clock as _;
 /// The number of rounds in which a healthy cluster must produce a restorable point.
 const FINAL_ROUNDS: u32 = 60;
 
+/// A restored TTL does not count the pause of a switch, or the time that a source's clock has lost
+/// during the copy. Faults make both last seconds.
+const TTL_SLACK: Duration = Duration::from_secs(10);
+
 pub(super) struct RestorePoints {
     profile: Profile,
     archive: OnceCell<SimArchive>,
@@ -45,7 +50,7 @@ impl RestorePoints {
     async fn archive(&self, client: &Client<'_>, limit: Duration, wants_base: bool) -> Check<u64> {
         let world = client.world;
         let cluster = &client.deployment.cluster;
-        let archive = self.archive.get_or_init(SimArchive::new).await;
+        let archive = self.archive.get_or_init(|| SimArchive::new(TTL_SLACK)).await;
         let index_of = |name: &str| {
             let mut nodes = 0..cluster.shape.nodes();
             nodes.find(|node| cluster.name(*node).0 == name).expect("a node of the cluster")
@@ -93,6 +98,16 @@ impl RestorePoints {
 
         let checked = archive.check().await?;
         (0..checked).for_each(|_| world.count("restore point"));
+        match archive.switches_max.take() {
+            0 => {}
+            1 => world.count("restore point: across a switch"),
+            _ => world.count("restore point: across several switches"),
+        }
+
+        if let Some(cause) = archive.broken_chain.take().filter(|_| world.expects_continuity.get())
+        {
+            return Err(format!("the chain of restore points broke, because {cause}"));
+        }
         Ok(checked)
     }
 }
