@@ -5,6 +5,7 @@
 //! which no facade exports.
 
 pub use kvstore_internal_core::cluster::ClusterStateReshardingExt;
+pub use kvstore_internal_core::cluster::ClusterStateSwitchesExt;
 pub use kvstore_internal_core::types::ShardIdExt;
 
 pub use crate::node::NodeExt;
@@ -22,6 +23,7 @@ pub use crate::node::events::replication::NodeEventsExt;
 pub use crate::node::health::NodeHealthExt;
 pub use crate::node::meta::MetaExt;
 pub use crate::node::recovery::RecoveryExt;
+pub use crate::node::retired_logs::NodeRetiredLogsExt;
 pub use crate::node::route::ShardRouteExt;
 pub use crate::node::route::reads::ShardRouteReadsExt;
 pub use crate::node::route::steps::ShardRouteStepsExt;
@@ -51,6 +53,7 @@ pub use crate::router::leases::etcd::RouterLeasesEtcdExt;
 pub use crate::router::query::QueryExt;
 pub use crate::router::reads::RouterReadsExt;
 pub use crate::router::remote_server::RemoteReadServerExt;
+pub use crate::router::retired_logs::RouterRetiredLogsExt;
 pub use crate::router::snapshot::RouterSnapshotExt;
 pub use crate::router::snapshot::export::RouterSnapshotExportExt;
 pub use crate::router::snapshot::export::SnapshotExt;

@@ -63,6 +63,7 @@ pub use self::state::{
     NodeLifecycle, NodeRecord, ReplicaChange, ReplicaNumber, Replicas, RetentionPolicy, Settings,
     Shard, TransitionError, UnsplitShard, automatic_factor, check_zone_diversity, needs_renewal,
 };
+pub use self::state::{ChangePosition, ClusterStateSwitchesExt, SwitchRecord};
 pub use crate::compat::features::{Capability as ReleasedCapability, Feature};
 use crate::util::coding::put_slice;
 

@@ -66,6 +66,7 @@ mod resharding;
 mod split_cancellation;
 mod split_plan;
 mod split_postponement;
+mod switches;
 mod transitions;
 mod unsplit;
 mod version;
@@ -89,6 +90,7 @@ use self::split_cancellation::SplitCancellation;
 pub use self::split_plan::{SplitPreference, SplitRequest};
 #[doc(hidden)]
 pub use self::split_postponement::SplitPostponement;
+pub use self::switches::{ChangePosition, ClusterStateSwitchesExt, SwitchRecord};
 pub use self::unsplit::UnsplitShard;
 pub use self::version::InitialVersionExt;
 use self::wiped::Absence;
@@ -582,12 +584,13 @@ impl ClusterState {
         self.members.iter().filter(stays).map(|(name, node)| (node.meta, name.clone())).collect()
     }
 
-    /// True if the node is leaving or lost, and no longer holds any shard.
+    /// True if the node is leaving or lost, and no longer holds any shard or retired change log.
     pub fn has_gone(&self, name: &NodeName) -> bool {
         let leaves =
             |node: &NodeRecord| matches!(node.life, NodeLifecycle::Leaving | NodeLifecycle::Lost);
         self.members.get(name).is_some_and(leaves)
             && !self.numbered().any(|(_, shard)| shard.names(name))
+            && !self.is_log_holder(name)
     }
 
     /// Removes departed nodes from the member list once they no longer have a replica in the meta
@@ -603,6 +606,7 @@ impl ClusterState {
             self.revision += 1;
             self.members.remove(name);
             self.cordons.remove(name);
+            self.release_log_holder(name);
             self.split_preferences.remove(name);
             self.node_memory.remove(name);
             if let Some(etcd) = &mut self.etcd {

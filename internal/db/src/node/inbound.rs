@@ -186,6 +186,12 @@ impl Inbound {
             Some(AskKind::RowComparison) => {
                 later(Box::pin(witness::respond(Arc::clone(node), payload)))
             }
+            Some(AskKind::RetiredLog) => {
+                later(Box::pin(Arc::clone(node).respond_with_retired_log(payload)))
+            }
+            Some(AskKind::RetiredLogInventory) => {
+                reply(or_malformed(node.respond_with_log_inventory(&payload)))
+            }
             Some(AskKind::ReplicaSize) if payload == SIZE_REQUEST => {
                 respond(node.respond_with_size(envelope.group))
             }

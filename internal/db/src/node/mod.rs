@@ -24,6 +24,7 @@
 //! | the replicated list of recent events | `events/` |
 //! | propagating user changes, and bounding their staleness | `users` |
 //! | moving replicas, replacing nodes, splitting the first shard | `controller/` |
+//! | the change logs of earlier layouts | `retired_logs/` |
 //! | sampling requests to choose the shard count | `request_mix` |
 //! | adopting data that was written without Raft | `takeover` |
 //! | recovery after permanent loss of quorum | `recovery` |
@@ -67,6 +68,7 @@ pub(crate) mod recovery;
 mod replica_table;
 mod replicas;
 pub(crate) mod request_mix;
+pub(crate) mod retired_logs;
 pub(crate) mod route;
 pub(crate) mod saved_clocks;
 mod shared_barrier;
@@ -102,6 +104,7 @@ use self::controller::PublishedCountdown;
 use self::controller::resharding::Resharder;
 pub use self::controller::resharding::progress::{ReshardingPhase, ReshardingProgress};
 pub use self::controller::resharding::space::DiskNeed;
+pub use self::controller::split_prediction::SplitPrediction;
 use self::controller::shard_count::Workload;
 pub use self::controller::shard_count::{AdaptivePolicy, CpuMeter, Recommendation};
 pub use self::controller::{Countdown, SplitPolicy};
@@ -118,6 +121,7 @@ pub use self::recovery::{Recovery, SurvivingNode};
 use self::replica_table::ReplicaTable;
 pub use self::replica_table::{FILE as TABLE, held};
 use self::replicas::Bootstrap;
+use self::retired_logs::RetiredLogs;
 pub(crate) use self::route::PerGeneration;
 use self::route::RouteTable;
 pub use self::route::ShardRoute;
@@ -228,6 +232,7 @@ pub struct Node {
     links: Mutex<LinkMonitor>,
     failover: Failover,
     resharder: Resharder,
+    retired_logs: RetiredLogs,
     split_policy: OnceLock<SplitPolicy>,
     workload: Workload,
     /// The countdown of the automatic split, while this node leads the meta group.
@@ -305,6 +310,7 @@ impl Node {
             run(Box::pin(Arc::clone(self).collect_lease_waivers())),
             run(Box::pin(Arc::clone(self).react_to_crash_hints())),
             run(Box::pin(Arc::clone(self).measure_workload())),
+            run(Box::pin(Arc::clone(self).maintain_retired_logs())),
         ]
     }
 
@@ -463,6 +469,7 @@ pub impl Node {
             peer_handlers: OnceLock::new(),
             activity: ClientActivity::default(),
             log,
+            retired_logs: RetiredLogs::new(Arc::clone(&environment)),
             environment,
             limits,
             inbox: options.inbox,
@@ -487,6 +494,10 @@ pub impl Node {
         });
 
         node.open_held(meta_replica).await?;
+        blocking(|| node.retired_logs.open())?;
+        for route in node.routes() {
+            route.owner.get_or_init(|| Arc::downgrade(&node));
+        }
         Ok(node)
     }
 

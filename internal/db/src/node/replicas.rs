@@ -10,7 +10,8 @@
 //!   replica table records a tombstone. The replica is detached from its route and stopped, and its
 //!   log is discarded. Its engines are removed once no read uses them; corrupt engines are
 //!   quarantined (`corruption`). This includes the replicas of retired and cancelled layouts, even
-//!   if no state of this process has named them.
+//!   if no state of this process has named them. A source waits until its change log is copied
+//!   (`retired_logs`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -255,6 +256,7 @@ impl Node {
         let mut unwanted = self.table.lock().held();
         unwanted.retain(|id, held| is_unwanted(&state, *id, *held));
         unwanted.retain(|id, _| !self.is_in_grace_period(work, &state, *id));
+        unwanted.retain(|id, _| !self.awaits_log_copy(&state, *id));
         if unwanted.is_empty() {
             return Ok(());
         }
@@ -263,6 +265,7 @@ impl Node {
         let is_blind = injected_bugs::is(Bug::BlindErase);
         let state = if is_blind { state } else { self.meta.confirmed().await? };
         unwanted.retain(|id, held| is_unwanted(&state, *id, *held));
+        unwanted.retain(|id, _| !self.awaits_log_copy(&state, *id));
 
         let current = state.current_groups().generation();
         let next = state.next_groups().map(ShardGroups::generation);

@@ -24,6 +24,8 @@ pub enum AskKind {
     Resharding = 30,
     RowComparison = 35,
     Workload = 40,
+    RetiredLog = 44,
+    RetiredLogInventory = 45,
 }
 
 impl AskKind {
@@ -51,6 +53,8 @@ impl AskKind {
             Self::Resharding,
             Self::RowComparison,
             Self::Workload,
+            Self::RetiredLog,
+            Self::RetiredLogInventory,
         ];
         all.into_iter().find(|kind| *kind as u8 == first)
     }
@@ -83,6 +87,8 @@ mod tests {
             (30, AskKind::Resharding),
             (35, AskKind::RowComparison),
             (40, AskKind::Workload),
+            (44, AskKind::RetiredLog),
+            (45, AskKind::RetiredLogInventory),
         ] {
             assert_eq!(AskKind::of(&[byte, 0]), Some(kind));
         }

@@ -27,6 +27,7 @@ pub fn read_response(data: &[u8]) {
 /// Fuzzes the decoders of the requests and responses of resharding.
 pub fn resharding_message(data: &[u8]) {
     check_round_trip(data);
+    crate::node::retired_logs::messages::check_round_trip(data);
 }
 
 #[cfg(test)]

@@ -52,6 +52,9 @@ pub async fn maintain_change_logs(
         slices = router.slices();
         router.end_old_views();
         router.prune_caches();
+        if let Some(node) = router.base_route().owner() {
+            node.set_history_time(limits().time);
+        }
 
         // The targets of a resharding start their change logs during the copy. Otherwise watches would
         // wait after the switch until each target has scanned its keys for TTLs.

@@ -45,6 +45,7 @@ mod remote;
 pub(crate) mod remote_server;
 mod request_ids;
 mod responses;
+pub(crate) mod retired_logs;
 mod sampling;
 mod select;
 mod selection;

@@ -95,6 +95,7 @@ pub(super) fn watch(metrics: &Arc<Metrics>, health: &Arc<Health>, storage: &Stor
     watch_state(metrics, health, storage);
     watch_backups(metrics, storage);
     watch_checks(metrics, storage);
+    watch_retired_logs(metrics, storage);
     watch_peer_traffic(metrics, storage);
 }
 
@@ -143,6 +144,16 @@ fn watch_checks(metrics: &Metrics, storage: &Storage) {
         let state = cluster.node().and_then(|node| node.meta().state());
         let seconds = state.map_or(0, |state| state.all_checked_since_ms() / 1_000);
         passed.set(i64::try_from(seconds).unwrap_or(i64::MAX));
+    }));
+}
+
+fn watch_retired_logs(metrics: &Metrics, storage: &Storage) {
+    let help = "Bytes of change logs that this node retains from before a resharding";
+    let retained = int_gauge(metrics, "kvstore_retired_log_bytes", help);
+    let cluster = Arc::clone(&storage.cluster);
+    metrics.on_scrape(Box::new(move || {
+        let bytes = cluster.node().map_or(0, |node| node.retired_log_bytes());
+        retained.set(i64::try_from(bytes).unwrap_or(i64::MAX));
     }));
 }
 

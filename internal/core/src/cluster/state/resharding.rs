@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::switches::SwitchHistory;
 use super::{
     ClusterState, JoiningNode, NodeName, Settings, Shard, SplitPreference, SplitRequest,
     TransitionError, UnknownFields, refuse,
@@ -60,6 +61,9 @@ pub(super) struct Resharding {
     /// True if the last resharding was cancelled.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) cancelled: bool,
+    /// Empty below cluster version 6.
+    #[serde(skip_serializing_if = "SwitchHistory::is_empty")]
+    pub(super) switches: SwitchHistory,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -312,6 +316,7 @@ impl ClusterState {
         }
 
         self.resharding.previous = Some(self.current_groups()).filter(|it| !it.is_initial());
+        self.resharding.switches = SwitchHistory::default();
 
         // The counter moves out of the initial shard's record.
         self.whole = None;

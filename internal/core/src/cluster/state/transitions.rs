@@ -1,8 +1,8 @@
 //! State transitions that nodes and operators request: membership changes and settings.
 
 use super::{
-    ClusterState, EtcdMembers as _, JoiningNode, NODES_MAX, NodeLifecycle, NodeName, NodeRecord,
-    Settings, TransitionError, refuse,
+    ClusterState, ClusterStateSwitchesExt as _, EtcdMembers as _, JoiningNode, NODES_MAX,
+    NodeLifecycle, NodeName, NodeRecord, Settings, TransitionError, refuse,
 };
 use crate::cluster::list;
 
@@ -112,7 +112,9 @@ impl ClusterState {
     pub fn remove(&mut self, name: &NodeName) -> Result<(), TransitionError> {
         match self.node(name)?.life {
             NodeLifecycle::Leaving => {}
-            NodeLifecycle::Draining | NodeLifecycle::Lost => {
+            NodeLifecycle::Draining => self.set_life(name, NodeLifecycle::Leaving),
+            NodeLifecycle::Lost => {
+                self.release_log_holder(name);
                 self.set_life(name, NodeLifecycle::Leaving);
             }
             NodeLifecycle::Member => {

@@ -40,7 +40,7 @@ mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -58,6 +58,7 @@ pub(super) use self::pacer::Pacers;
 use self::queue::{CommandQueue, IN_FLIGHT_MAX};
 pub(super) use self::table::RouteTable;
 use self::table::TableHandle;
+use super::Node;
 use super::request_mix::RequestSampler;
 use super::shared_barrier::SharedBarrier;
 use crate::cluster::{IndexCatalog, KeyGroups};
@@ -91,6 +92,8 @@ pub struct ShardRoute {
     /// Notified after `is_retired` is set.
     retirement: Notify,
     table: OnceLock<TableHandle>,
+    /// Set in the routes of generation 0. Weak, because the node owns its routes.
+    pub(super) owner: OnceLock<Weak<Node>>,
     /// The highest attempt number that this node saw while the shard was a target of a resharding.
     copy_attempt_max: AtomicU64,
     read_scheduler: OnceLock<Arc<ReadScheduler>>,
@@ -139,6 +142,7 @@ impl ShardRoute {
             is_retired: AtomicBool::new(false),
             retirement: Notify::new(),
             table: OnceLock::new(),
+            owner: OnceLock::new(),
             copy_attempt_max: AtomicU64::new(0),
             read_scheduler: OnceLock::new(),
             health: OnceLock::new(),
@@ -153,6 +157,11 @@ impl ShardRoute {
     /// The group that the route leads to.
     pub const fn id(&self) -> GroupId {
         self.id
+    }
+
+    /// The running node, if this is a route of generation 0.
+    pub(crate) fn owner(&self) -> Option<Arc<Node>> {
+        self.owner.get()?.upgrade()
     }
 
     /// The local replica, if there is one.

@@ -372,9 +372,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// Checks that the running nodes have replicas, logs and engines only for the current layout.
+    /// Checks that the running nodes have replicas, logs and engines only for the current layout,
+    /// apart from unexpired retired logs that contain nothing but changes.
     pub fn check_erased(&self) -> std::result::Result<(), String> {
-        let current = self.state().ok_or("no node has a cluster state")?.current_groups();
+        let state = self.state().ok_or("no node has a cluster state")?;
+        let current = state.current_groups();
         let kept: Vec<_> = current.ids().map(|id| GroupId(id.0)).chain([GroupId::META]).collect();
 
         for (node, running) in self.all_running() {
@@ -384,6 +386,7 @@ impl Cluster {
 
             let mut engines = running.node.environment.list().map_err(|error| error.to_string())?;
             engines.retain(|name| !kept.iter().any(|group| is_engine_of(*group, name)));
+            engines.retain(|name| !running.node.is_retained_log(&state, name));
             if !groups.is_empty() || !engines.is_empty() {
                 return Err(format!("node {node} has not erased {groups:?} and {engines:?}"));
             }

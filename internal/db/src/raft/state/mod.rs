@@ -298,7 +298,8 @@ impl ReplicaState {
         held: &BTreeMap<GroupId, T>,
     ) -> Result<()> {
         for name in environment.list()? {
-            if !held.keys().any(|group| is_engine_of(*group, &name)) {
+            let is_retired_log = state_machine::log_copy::shard_of_engine(&name).is_some();
+            if !is_retired_log && !held.keys().any(|group| is_engine_of(*group, &name)) {
                 environment.remove(&name)?;
             }
         }

@@ -76,7 +76,11 @@ impl ProgressTracker {
         delivered: BTreeMap<NodeName, u64>,
         now: Instant,
     ) {
-        let replicas = node.replicas().into_iter().chain(node.replica(GroupId::META));
+        // A retired source loses its peers while it waits for the copy of its change log.
+        let mut replicas = node.replicas();
+        replicas.retain(|it| node.route(it.group()).is_some_and(|route| !route.was_split()));
+
+        let replicas = replicas.into_iter().chain(node.replica(GroupId::META));
         let samples = replicas.map(|replica| ReplicaSample {
             status: Status { applied_index: replica.applied_index(), ..replica.status() },
             is_applying: replica.has_entries_to_apply(),
