@@ -114,3 +114,15 @@ test("an observer sees the progress, but can neither start nor cancel", () =>
     },
     { as: "observer" },
   ));
+
+test("a stalled resharding shows its cause", () =>
+  cluster.visit("#/shards", async (page) => {
+    const resharding = { shards: 1, stallCause: MARKUP };
+    await stub(
+      page,
+      GetClusterHealthResponseSchema,
+      create(GetClusterHealthResponseSchema, { resharding }),
+    );
+
+    await page.getByText(`Stalled: ${MARKUP}`).waitFor();
+  }));

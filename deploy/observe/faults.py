@@ -281,6 +281,33 @@ def stalled_quorum(stage: Stage) -> None:
     leader.clears("replica_stalled")
 
 
+def stalled_resharding(stage: Stage) -> None:
+    """Kills the only replica of a new shard during a split."""
+    nodes = stage.three(KVSTORE_HASHRING_REPLICATIONFACTOR="1", KVSTORE_HASHRING_SPLIT="manual", KVSTORE_CLUSTER_MOVERATE="10KB")
+    for number in range(200):
+        assert "version" in nodes[0].ask(f"/api/v1/json/k{number}", b'"%s"' % (b"x" * 1_000))
+    victim, observer, _ = leader_last(nodes)
+
+    endpoint = f"--endpoint=http://127.0.0.1:{observer.grpc}"
+    command = [stage.program, "cluster", "split", "--shards=3", "--yes", endpoint]
+    split = subprocess.Popen(command, env={}, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
+    stage.callback(split.kill)
+    wait("the split runs", lambda: "\nkvstore_resharding_running 1" in observer.ask("/actuator/prometheus"))
+    victim.kill()
+
+    observer.raises("resharding_stalled")
+    cause = f"has no quorum without {victim.home.name}"
+    assert re.search(r"\nkvstore_resharding_stalled_seconds [1-9]", observer.ask("/actuator/prometheus"))
+    doctor = subprocess.run([stage.program, "doctor", endpoint], cwd=stage.home, env={}, capture_output=True, text=True, check=False)
+    assert doctor.returncode == 1 and re.search(f"the resharding is stalled: .*{cause}", doctor.stdout), doctor
+
+    victim.start()
+    observer.clears("resharding_stalled")
+    _, progress = split.communicate(timeout=PATIENCE)
+    assert split.returncode == 0 and cause in progress, progress
+    assert any(re.search(r"\nkvstore_resharding_copied_bytes_total [1-9]", node.ask("/actuator/prometheus")) for node in nodes)
+
+
 def blocked_link(stage: Stage) -> None:
     """Blocks the connections from one node to another, as a wrong firewall rule would."""
     first, second, third = stage.three()
@@ -573,6 +600,7 @@ STORIES = [
     *(killed_nodes, slow_and_full_disks, stalled_follower, filling_disk, failed_disk, flipped_bit, bad_memory),
     *(blocked_backups, unfinished_upgrade, wrong_clock, old_certificate, few_files, open_address, large_key_group),
     *(blocked_restore_points, stale_index, stalled_quorum, blocked_link, copied_volume, wiped_seed, neglected_authority),
+    stalled_resharding,
 ]
 #: Stories that need minutes of CPU in a debug build, by their alarm. They run only when named.
 LONG_STORIES = {"many_leases": leaked_leases}

@@ -73,7 +73,7 @@ function ReshardDialog({
     >
       <p>
         All data is copied into new shards while requests are served, so the nodes need disk space
-        for a second copy. Watches are reset once.
+        for a second copy.
       </p>
       <Field
         label="Number of shards"
@@ -148,7 +148,11 @@ export function ReshardingCard(props: Props) {
         change={{ progress: resharding?.progress ?? listed?.progress ?? 0 }}
       />
       {resharding?.phase && <p class="muted small">{sentence(resharding.phase)}</p>}
-      {resharding?.detail && <p class="small warn">Last failure: {resharding.detail}</p>}
+      {resharding?.stallCause ? (
+        <p class="small warn">Stalled: {resharding.stallCause}</p>
+      ) : (
+        resharding?.detail && <p class="small warn">Last failure: {resharding.detail}</p>
+      )}
     </Card>
   );
 }

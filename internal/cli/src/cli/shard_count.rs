@@ -11,19 +11,24 @@ use super::output::{count, to_count};
 use crate::backup::key_group_rule;
 use crate::proto::admin::{GetClusterHealthResponse, NodeHealth, Resharding, ShardRecommendation};
 
+/// From this share, the rest of the copy depends on the clients' writes, so a percentage would mislead.
+const NEARLY_COPIED: f64 = 0.99;
+
 fn shards(number: u32) -> String {
     count(number.into(), "shard", "shards")
 }
 
 /// Returns the phase and the progress, such as `copying, about 43 % of the keys are copied`.
 pub(super) fn describe_progress(resharding: &Resharding) -> String {
-    let Resharding { phase, progress, detail, .. } = resharding;
+    let Resharding { phase, progress, detail, stall_cause, stalled_seconds, .. } = resharding;
     let mut text = if phase.is_empty() { "in progress" } else { phase }.to_owned();
 
-    if let Some(progress) = progress {
+    if let Some(progress) = progress.filter(|share| *share < NEARLY_COPIED) {
         let _ = write!(text, ", about {} % of the keys are copied", to_count(100.0 * progress));
     }
-    if !detail.is_empty() {
+    if !stall_cause.is_empty() {
+        let _ = write!(text, "; stalled for {} min: {stall_cause}", stalled_seconds / 60);
+    } else if !detail.is_empty() {
         let _ = write!(text, " (last failure: {detail})");
     }
     text
@@ -50,6 +55,8 @@ pub(super) fn resharding_to_json(health: &GetClusterHealthResponse) -> Value {
         "phase": resharding.phase,
         "progress": resharding.progress,
         "detail": resharding.detail,
+        "stallCause": resharding.stall_cause,
+        "stalledSeconds": resharding.stalled_seconds,
     })
 }
 
@@ -137,5 +144,10 @@ mod tests {
             describe_progress(&resharding),
             "copying, about 25 % of the keys are copied (last failure: n2 restarted)"
         );
+
+        resharding.progress = Some(1.0);
+        resharding.stall_cause = "no quorum".to_owned();
+        resharding.stalled_seconds = 130;
+        assert_eq!(describe_progress(&resharding), "copying; stalled for 2 min: no quorum");
     }
 }

@@ -57,10 +57,11 @@ impl Node {
             }
 
             let pressure = self.settings.room.pressure();
+            let is_low = pressure >= DiskPressure::Low || self.settings.room.copy_lacked_space();
             let soft = self.log.cutoff(self.limits.log_bytes / SOFT_LIMIT_DIVISOR);
             let cutoffs = Cutoffs {
                 hard: self.log.cutoff(self.limits.log_bytes),
-                soft: if pressure >= DiskPressure::Low { soft } else { soft.min(aged) },
+                soft: if is_low { soft } else { soft.min(aged) },
             };
             let cutoff = cutoffs.hard.max(cutoffs.soft);
             if cutoff > released && self.log.release_before(cutoff) {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::copy_space::CopyAdmission;
 use super::disk_reservation::Reservations;
 use super::types::NodeName;
 use crate::error::{Error, Reason, Result};
@@ -22,10 +23,10 @@ const RECOVERY_LOG_DELAY: Duration = Duration::from_secs(10);
 const CACHE_TTL: Duration = Duration::from_millis(100);
 
 /// A replicated byte is stored in the Raft log, in a table and in the change log.
-const DISK_BYTES_PER_BYTE: u64 = 3;
+pub(super) const DISK_BYTES_PER_BYTE: u64 = 3;
 
 /// Writes cannot use this much space within a second.
-const AMPLE_BYTES: u64 = 2 << 30;
+pub(super) const AMPLE_BYTES: u64 = 2 << 30;
 
 /// How long a peer's disk counts as full after the peer's last notice.
 const NOTICE_TTL: Duration = Duration::from_secs(2);
@@ -56,6 +57,7 @@ pub struct DiskSpace {
     directory: PathBuf,
     pub(super) free_min: u64,
     pub(super) reservations: Reservations,
+    pub(super) copy: Mutex<CopyAdmission>,
     /// When the free space was last queried, and how much of it the writes since then have left.
     last_sample: Mutex<Option<(Instant, u64)>>,
     /// When each peer last reported a full disk.
@@ -77,6 +79,7 @@ impl DiskSpace {
             directory,
             free_min,
             reservations: Reservations::default(),
+            copy: Mutex::default(),
             last_sample: Mutex::new(None),
             full_peers: Mutex::default(),
             last_pressure: Mutex::new(DiskPressure::None),
@@ -89,6 +92,11 @@ impl DiskSpace {
     /// Queries the free space. If it is unknown, it counts as unlimited.
     pub(super) fn free_bytes(&self) -> u64 {
         self.fs.space(&self.directory).map_or(u64::MAX, |space| space.available)
+    }
+
+    /// Queries the size of the volume. Returns 0 if it is unknown.
+    pub(super) fn volume_bytes(&self) -> u64 {
+        self.fs.space(&self.directory).map_or(0, |space| space.total)
     }
 
     /// Queries the free space and classifies it.
@@ -161,7 +169,7 @@ impl DiskSpace {
 
     /// Deducts `bytes` from the cached free space, unless less than `floor` would remain. Unknown
     /// free space counts as unlimited.
-    fn take_space(&self, bytes: u64, floor: u64) -> bool {
+    pub(super) fn take_space(&self, bytes: u64, floor: u64) -> bool {
         let mut sample = self.last_sample.lock();
         sample.take_if(|(at, _)| at.elapsed() >= CACHE_TTL);
         let (_, free) = sample.get_or_insert_with(|| (Instant::now(), self.free_bytes()));

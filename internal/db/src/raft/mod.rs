@@ -15,6 +15,7 @@ pub(crate) mod clock;
 mod commits;
 mod committer;
 pub(crate) mod delivery;
+pub(crate) mod copy_space;
 mod disk_reservation;
 pub(crate) mod disk_space;
 mod encoding;

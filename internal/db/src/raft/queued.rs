@@ -14,9 +14,11 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 
+use super::copy_space::carries_rows;
 use super::disk_space::DiskSpace;
 use super::entry_memory::EntryMemory;
 use super::message::{Rejection, Reply, rejection_for};
+use super::types::GroupId;
 use super::write_order::Turn;
 use crate::cluster::IndexCatalog;
 use crate::command::{Change, Command, Commit, LeaseCommand, Outcome, Prepare, TxnStep};
@@ -414,10 +416,16 @@ pub(crate) fn count_stages(
 /// are always accepted, because they free space.
 pub(crate) fn reject_if_disk_full(
     room: &DiskSpace,
+    group: GroupId,
     indexes: Option<&ShardCatalog>,
     commands: Vec<QueuedCommands>,
 ) -> Vec<QueuedCommands> {
-    match room.check(disk_charge(room, indexes, &commands)) {
+    let bytes = disk_charge(room, indexes, &commands);
+    let is_copy = commands.iter().flat_map(QueuedCommands::commands).any(carries_rows)
+        && room.is_copy_target(group);
+
+    let admitted = if is_copy { room.check_copy(bytes) } else { room.check(bytes) };
+    match admitted {
         Ok(()) => commands,
         Err(full) => keep_deletes(commands, &full),
     }

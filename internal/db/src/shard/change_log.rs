@@ -67,7 +67,7 @@ impl Shard {
             }
             Some(marks) => {
                 let now = replica.now();
-                let cut = if replica.lacks_disk_space() { cut_for_low_space } else { cut };
+                let cut = if replica.must_shorten_change_log() { cut_for_low_space } else { cut };
                 let cut = replica.state().with_engine(|engine| cut(engine, &marks, now, limits));
                 match cut? {
                     Some(from) => {

@@ -12,6 +12,7 @@ mod links;
 mod node_health;
 mod progress;
 mod recorder;
+mod resharding;
 mod shards;
 mod skew;
 mod stalls;
@@ -100,6 +101,7 @@ impl Monitor {
         expose_alarms(&observer, health, metrics);
         links::expose(Arc::clone(&storage.cluster), metrics);
         node_health::expose(Arc::clone(&storage.cluster), metrics);
+        resharding::expose(Arc::clone(&storage.cluster), metrics);
 
         Self {
             observer,
@@ -254,6 +256,8 @@ impl Monitor {
         let Some(state) = node.meta().state().filter(|state| !state.has_gone(node.name())) else {
             return (signals, 0);
         };
+
+        signals.resharding_stall = node.resharding_stall().map(|stall| stall.cause);
 
         let is_up = |name: &NodeName| self.cluster.is_up(name);
         let leads = shards::describe(&mut signals, node, &state, &is_up);

@@ -3791,8 +3791,8 @@ export const KvService: GenService<{
    * soon as the watch is up to date; after that, a token is sent at least every 30 seconds, and
    * when the node stops.
    *
-   * A watch can be resumed from a token on any node, even after restarts, leader changes and
-   * replica moves. If the changes after the token are no longer retained, the shard count changed,
+   * A watch can be resumed from a token on any node, even after restarts, leader changes, replica moves
+   * and, from cluster version 6, reshardings. If the changes after the token are no longer retained,
    * or the data was restored or rolled back, the server sets `reset` and sends the current state, and
    * the client must discard its copy. In REST, the response is NDJSON, or server-sent events (Accept:
    * text/event-stream) whose `id` is the token.

@@ -108,6 +108,8 @@ pub struct AlarmSignals {
     pub stale_lists: Vec<String>,
     /// The reason why the files in the security directory cannot be loaded.
     pub security_reload_error: Option<String>,
+    /// The reason why the running resharding is stalled.
+    pub resharding_stall: Option<String>,
 }
 
 /// The status of scheduled backups.
@@ -489,6 +491,17 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
         after: Duration::ZERO,
         condition: |inputs, _| inputs.security_reload_error.clone(),
         remedy: "correct the file before the node restarts; until then, the node uses all of its previous files",
+    },
+    AlarmDefinition {
+        name: "resharding_stalled",
+        description: "A resharding has made no net progress for a minute.",
+        severity: Warn,
+        after: Duration::ZERO,
+        condition: |inputs, _| {
+            let cause = inputs.resharding_stall.as_ref()?;
+            Some(format!("the resharding is stalled: {cause}"))
+        },
+        remedy: "remove the cause, and the resharding continues; or run kvstore cluster split --cancel to free the space of its copy",
     },
 ];
 

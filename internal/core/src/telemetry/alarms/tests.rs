@@ -177,6 +177,11 @@ fn alarm_cases() -> Vec<(&'static str, &'static str, AlarmSignals)> {
             "ca.crl",
             healthy_except(|it| it.security_reload_error = Some("ca.crl".into())),
         ),
+        (
+            "resharding_stalled",
+            "stalled: no quorum",
+            healthy_except(|it| it.resharding_stall = Some("no quorum".into())),
+        ),
     ]
 }
 

@@ -9,6 +9,7 @@
 //! pauses, because an overloaded cluster might never be undisturbed for the entire period.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -21,11 +22,16 @@ use crate::prelude::*;
 
 const SPACE_LOG_INTERVAL: Duration = Duration::from_mins(10);
 
+/// A failed space check is repeated after this multiple of its duration, because it may survey the keys.
+const SPACE_CHECK_PAUSE_FACTOR: u32 = 20;
+
 #[derive(Default)]
 pub(super) struct AutomaticSplit {
     monitor: WorkloadMonitor,
     timer: SplitTimer,
     space_logged_at: Option<Instant>,
+    /// Why the last space check failed, and when to repeat it.
+    space_obstacle: Option<(String, Instant)>,
 }
 
 /// A split whose countdown has ended.
@@ -54,7 +60,7 @@ impl AutomaticSplit {
     /// Advances and publishes the countdown. Returns the split if it should begin now.
     pub(super) async fn advance(
         &mut self,
-        node: &Node,
+        node: &Arc<Node>,
         state: &ClusterState,
         reached: &BTreeSet<NodeName>,
         healthy: &BTreeSet<NodeName>,
@@ -94,16 +100,29 @@ impl AutomaticSplit {
         if countdown == Countdown::Running(Duration::ZERO) {
             let mut planned = state.clone();
             if split.begin(&mut planned, reached)
-                && let Err(error) = node.check_split_space(&planned).await
+                && let Some(obstacle) = self.check_space(node, &planned).await
             {
-                self.log_obstacle(error.message());
-                countdown = Countdown::Waiting(error.message().to_owned());
+                self.log_obstacle(&obstacle);
+                countdown = Countdown::Waiting(obstacle);
             }
         }
 
         let is_due = countdown == Countdown::Running(Duration::ZERO);
         node.publish_countdown(state, countdown);
         is_due.then_some(split)
+    }
+
+    /// Returns why the disks do not allow the split in `planned`.
+    async fn check_space(&mut self, node: &Arc<Node>, planned: &ClusterState) -> Option<String> {
+        let started = Instant::now();
+        self.space_obstacle.take_if(|(_, due)| *due <= started);
+
+        if self.space_obstacle.is_none() {
+            let error = node.check_split_space(planned).await.err()?;
+            let due = started + started.elapsed() * SPACE_CHECK_PAUSE_FACTOR;
+            self.space_obstacle = Some((error.message().to_owned(), due));
+        }
+        self.space_obstacle.as_ref().map(|(obstacle, _)| obstacle.clone())
     }
 
     fn log_obstacle(&mut self, message: &str) {

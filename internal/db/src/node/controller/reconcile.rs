@@ -152,7 +152,7 @@ impl FailureDetector {
 }
 
 async fn reconcile_once(
-    node: &Node,
+    node: &Arc<Node>,
     replica: &Replica,
     state: &ClusterState,
     watch: &mut FailureDetector,

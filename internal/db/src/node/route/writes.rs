@@ -361,8 +361,9 @@ impl ActiveRoute {
             return Vec::new();
         }
 
+        let indexes = leader.state().indexes();
         match leader.check_peer_space() {
-            Ok(()) => reject_if_disk_full(disk, leader.state().indexes().as_deref(), commands),
+            Ok(()) => reject_if_disk_full(disk, leader.group(), indexes.as_deref(), commands),
             Err(full) => keep_deletes(commands, &full),
         }
     }

@@ -115,7 +115,7 @@ fn automatic_split_waits_for_disk_space() {
         assert!(state(&cluster).has_outgrown_one_shard() && !has_children(&cluster));
         assert_eq!(state(&cluster).split_cancellation(), None);
 
-        cluster.set_spare_space(1 << 30);
+        cluster.set_spare_space(2 << 30);
         wait_for_split_with(&cluster, KEYS).await;
         cluster.end().await;
     });
@@ -138,7 +138,7 @@ fn split_that_fills_the_disks_gives_up() {
             put(&cluster, KEYS, 5_000).await;
 
             if version_max.is_none() {
-                assert_eq!(state(&cluster).split_cancellation(), Some("a disk was full"));
+                assert!(state(&cluster).split_cancellation().is_some_and(|it| it.contains("disk")));
                 assert!(!has_children(&cluster));
             }
             cluster.end().await;

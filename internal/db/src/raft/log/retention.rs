@@ -12,6 +12,16 @@ impl LogStore {
         self.shared.wal.end().segment()
     }
 
+    /// Returns the size of the WAL's files.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        self.shared.wal.status().disk_bytes
+    }
+
+    /// Returns the size of a full segment.
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        self.shared.options.segment_bytes.into()
+    }
+
     /// Returns the cutoff that shrinks the WAL to about `bytes_max`, or 0 if the WAL is small
     /// enough. The active segment is always kept.
     pub(crate) fn cutoff(&self, bytes_max: u64) -> u32 {

@@ -17,6 +17,8 @@ use crate::command::{Command, decode_proposal};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::raft::DiskPressure;
+use crate::raft::copy_space::carries_rows;
+use crate::raft::disk_space::DISK_BYTES_PER_BYTE;
 use crate::raft::encoding::entry_bytes;
 use crate::raft::types::{AppendRequest, Entry, GroupId, NodeName};
 
@@ -78,11 +80,21 @@ impl Replica {
         self.settings.room.last_pressure() >= DiskPressure::Low || self.check_peer_space().is_err()
     }
 
+    /// Returns true if the change log must free disk space. A resharding's copy yields its space first.
+    pub(crate) fn must_shorten_change_log(&self) -> bool {
+        let disk = &self.settings.room;
+        self.lacks_disk_space() && (!disk.holds_copy() || disk.is_full())
+    }
+
     /// Returns true if this follower has space for the entries of `request`.
     pub(super) fn admit_entries(&self, request: &AppendRequest) -> bool {
         let Some(last) = request.entries.last() else { return true };
         let disk = &self.settings.room;
         let bytes: usize = request.entries.iter().map(entry_bytes).sum();
+        if disk.is_copy_target(self.group) && request.entries.iter().any(has_copied_rows) {
+            // A rejection does not mark the disk as full, because the clients still have space.
+            return disk.admit_copy(bytes as u64 * DISK_BYTES_PER_BYTE);
+        }
         if disk.admit_replicated(bytes as u64) {
             return true;
         }
@@ -104,6 +116,10 @@ impl Replica {
     /// Returns true if this replica has space for `bytes` more of a snapshot, beside its own data.
     pub(crate) fn admit_snapshot(&self, bytes: u64) -> bool {
         let disk = &self.settings.room;
+        if disk.is_copy_target(self.group) {
+            return disk.admit_copy(bytes);
+        }
+
         let is_admitted =
             disk.fits_snapshot(bytes) || self.group == GroupId::META && disk.has_log_space();
         if !is_admitted {
@@ -128,6 +144,11 @@ impl Replica {
             self.settings.room.note_blocked_voter();
         }
     }
+}
+
+fn has_copied_rows(entry: &Entry) -> bool {
+    let EntryPayload::Normal(proposal) = &entry.payload else { return false };
+    decode_proposal(proposal).is_ok_and(|(_, commands)| commands.iter().any(carries_rows))
 }
 
 fn adds_no_data(entry: &Entry) -> bool {

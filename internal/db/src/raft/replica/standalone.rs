@@ -328,7 +328,7 @@ impl StandaloneWriter {
         let mut commands = if uses_reserve {
             commands
         } else {
-            reject_if_disk_full(disk, indexes.as_deref(), commands)
+            reject_if_disk_full(disk, self.group(), indexes.as_deref(), commands)
         };
         if commands.is_empty() {
             return None;

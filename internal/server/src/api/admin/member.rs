@@ -278,7 +278,7 @@ impl ClusterAdmin for Member {
     ) -> ClusterFuture<admin::SplitClusterResponse> {
         let node = self.node().cloned();
         let reached = self.state().map(|state| self.reached(&state));
-        async move { split::start(&*node?, request, &reached?).await }.boxed()
+        async move { split::start(&node?, request, &reached?).await }.boxed()
     }
 
     fn as_member(&self) -> Option<&Member> {

@@ -2,17 +2,15 @@
 
 use std::time::Duration;
 
-use futures::future::join;
-
 use super::CLUSTER;
 use super::handlers::Handler;
 use super::member::Member;
 use super::split::rejected;
 use crate::access::Permission;
 use crate::backup::key_group_rule;
-use crate::cluster::{ClusterState, ShardLayout, SplitRequest};
+use crate::cluster::{ClusterState, SplitRequest};
 use crate::error::{Error, Reason, Result};
-use crate::node::{Countdown, DiskNeed, Node};
+use crate::node::{Countdown, DiskNeed, Node, SplitPrediction};
 use crate::prelude::*;
 use crate::proto::admin::{
     PendingSplit, PostponeSplitRequest, PostponeSplitResponse, PredictSplitRequest,
@@ -51,9 +49,10 @@ pub(super) async fn recommend(node: &Node) -> Option<ShardRecommendation> {
     Some(message)
 }
 
-/// Returns a response with the disk needs of a resharding into `layout`, and with the reason why it
+/// Returns a response with the disk needs of the predicted resharding, and with the reason why it
 /// could not begin now.
-async fn assess(member: &Member, layout: ShardLayout) -> Result<PredictSplitResponse> {
+async fn assess(member: &Member, prediction: &SplitPrediction) -> Result<PredictSplitResponse> {
+    let layout = prediction.layout;
     let node = member.node()?;
     let state = node.meta().confirmed().await?;
     let mut response = PredictSplitResponse::default();
@@ -66,8 +65,7 @@ async fn assess(member: &Member, layout: ShardLayout) -> Result<PredictSplitResp
         planned.clone().begin_resharding(layout, &reached).map(drop).map_err(rejected);
 
     if matches!(planned.begin_resharding(layout, &all), Ok(true)) {
-        let (needs, space) =
-            join(node.disk_needs(&planned), node.check_split_space(&planned)).await;
+        let (needs, space) = node.disk_needs(&planned, prediction).await;
         response.disks = needs.into_iter().map(describe_disk).collect();
         response.effects = layout.split_effects().map(str::to_owned).into();
         outcome = outcome.and(space);
@@ -81,7 +79,7 @@ async fn assess(member: &Member, layout: ShardLayout) -> Result<PredictSplitResp
 
 fn describe_disk(need: DiskNeed) -> SplitDiskSpace {
     let mut disk = SplitDiskSpace::default();
-    disk.sufficient = need.needed_bytes == 0 || need.available_bytes > Some(need.needed_bytes);
+    disk.sufficient = need.is_met();
     disk.needed_bytes = need.needed_bytes;
     disk.spare_bytes = need.available_bytes;
     disk.node = need.node.0;
@@ -121,7 +119,7 @@ impl Handler<'_> {
         let member = self.member("splits")?;
         let prediction = member.node()?.predict_split(request).await?;
 
-        let mut response = assess(member, prediction.layout).await?;
+        let mut response = assess(member, &prediction).await?;
         response.key_groups = prediction.layout.key_groups.map(key_group_rule::encode);
         response.exact = prediction.is_exact;
         response.warning = prediction.skew_warning().unwrap_or_default();

@@ -1,6 +1,7 @@
 //! Starts a resharding at an operator's request, and reports its progress.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -18,10 +19,13 @@ use crate::raft::types::GroupId;
 /// respond while the coordinator is frozen.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The highest share that is reported while an unknown number of rows remains to be copied.
+const UNFINISHED_SHARE_MAX: f64 = 0.99;
+
 /// Validates `request` against the current cluster state and, unless it is a dry run, begins the
 /// resharding. `reached` lists the reachable nodes.
 pub(super) async fn start(
-    node: &Node,
+    node: &Arc<Node>,
     request: SplitClusterRequest,
     reached: &BTreeSet<NodeName>,
 ) -> Result<SplitClusterResponse> {
@@ -87,6 +91,10 @@ pub(super) async fn describe(node: &Node, state: &ClusterState) -> Option<Reshar
     let mut resharding = Resharding::default();
     resharding.shards = layout.shards;
     resharding.key_groups = layout.key_groups.map(key_group_rule::encode);
+    if let Some(stall) = node.resharding_stall() {
+        resharding.stalled_seconds = stall.duration.as_secs();
+        resharding.stall_cause = stall.cause;
+    }
 
     let Ok(Some(progress)) = timeout(PROGRESS_TIMEOUT, node.resharding_progress()).await else {
         return Some(resharding);
@@ -94,9 +102,9 @@ pub(super) async fn describe(node: &Node, state: &ClusterState) -> Option<Reshar
     let copied = progress.copied_keys as f64 / progress.total_keys.max(1) as f64;
     let (phase, share) = match progress.phase {
         ReshardingPhase::Preparing => ("preparing", 0.0),
-        ReshardingPhase::Copying => ("copying", copied.min(1.0)),
-        ReshardingPhase::CatchingUp => ("catching up", 1.0),
-        ReshardingPhase::Draining => ("waiting for transactions", 1.0),
+        ReshardingPhase::Copying => ("copying", copied.min(UNFINISHED_SHARE_MAX)),
+        ReshardingPhase::CatchingUp => ("catching up", UNFINISHED_SHARE_MAX),
+        ReshardingPhase::Draining => ("waiting for transactions", UNFINISHED_SHARE_MAX),
         ReshardingPhase::Closing | ReshardingPhase::Switching => ("switching", 1.0),
     };
 

@@ -253,8 +253,8 @@ type Alarm struct {
 	// damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
 	// certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded,
 	// many_leases, restore_point_late, index_mismatch, commits_stalled, replica_stalled, bad_link,
-	// backup_target_shared, other_cluster, unfit_issuer, stale_crl or security_reload_failed. Later
-	// releases may add more.
+	// backup_target_shared, other_cluster, unfit_issuer, stale_crl, security_reload_failed or
+	// resharding_stalled. Later releases may add more.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// "page" (act now) or "warn" (act within days).
 	Severity string `protobuf:"bytes,2,opt,name=severity,proto3" json:"severity,omitempty"`
@@ -8026,9 +8026,13 @@ type Resharding struct {
 	// Absent if there is no estimate.
 	Progress *float64 `protobuf:"fixed64,4,opt,name=progress,proto3,oneof" json:"progress,omitempty"`
 	// A human-readable reason why the resharding last had to retry. Usually empty.
-	Detail        string `protobuf:"bytes,5,opt,name=detail,proto3" json:"detail,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Detail string `protobuf:"bytes,5,opt,name=detail,proto3" json:"detail,omitempty"`
+	// A human-readable reason why the resharding makes no progress. Empty unless it is stalled.
+	StallCause string `protobuf:"bytes,6,opt,name=stall_cause,json=stallCause,proto3" json:"stall_cause,omitempty"`
+	// For how long the responding node has seen no progress. 0 unless the resharding is stalled.
+	StalledSeconds uint64 `protobuf:"varint,7,opt,name=stalled_seconds,json=stalledSeconds,proto3" json:"stalled_seconds,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Resharding) Reset() {
@@ -8094,6 +8098,20 @@ func (x *Resharding) GetDetail() string {
 		return x.Detail
 	}
 	return ""
+}
+
+func (x *Resharding) GetStallCause() string {
+	if x != nil {
+		return x.StallCause
+	}
+	return ""
+}
+
+func (x *Resharding) GetStalledSeconds() uint64 {
+	if x != nil {
+		return x.StalledSeconds
+	}
+	return 0
 }
 
 // The shard count that suits the cluster's nodes and its observed requests.
@@ -9845,7 +9863,8 @@ type SplitDiskSpace struct {
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	// The estimated bytes of the node's new replicas, with headroom for logs and compactions.
 	NeededBytes uint64 `protobuf:"varint,2,opt,name=needed_bytes,json=neededBytes,proto3" json:"needed_bytes,omitempty"`
-	// The free bytes above `kvstore.storage.disk-free-min`. Absent if the node did not respond.
+	// The free bytes above `kvstore.storage.disk-free-min`, less the margin that a resharding leaves
+	// to clients. Absent if the node did not respond.
 	SpareBytes *uint64 `protobuf:"varint,3,opt,name=spare_bytes,json=spareBytes,proto3,oneof" json:"spare_bytes,omitempty"`
 	// Whether the node has the space that it needs.
 	Sufficient    bool `protobuf:"varint,4,opt,name=sufficient,proto3" json:"sufficient,omitempty"`
@@ -12694,7 +12713,7 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"resharding\x12M\n" +
 	"\x0erecommendation\x18\a \x01(\v2%.kvstore.admin.v1.ShardRecommendationR\x0erecommendation\x12\x1f\n" +
 	"\vlag_checked\x18\b \x01(\bR\n" +
-	"lagChecked\"\xbf\x01\n" +
+	"lagChecked\"\x89\x02\n" +
 	"\n" +
 	"Resharding\x12\x16\n" +
 	"\x06shards\x18\x01 \x01(\rR\x06shards\x12=\n" +
@@ -12702,7 +12721,10 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"key_groups\x18\x02 \x01(\v2\x1e.kvstore.admin.v1.KeyGroupRuleR\tkeyGroups\x12\x14\n" +
 	"\x05phase\x18\x03 \x01(\tR\x05phase\x12\x1f\n" +
 	"\bprogress\x18\x04 \x01(\x01H\x00R\bprogress\x88\x01\x01\x12\x16\n" +
-	"\x06detail\x18\x05 \x01(\tR\x06detailB\v\n" +
+	"\x06detail\x18\x05 \x01(\tR\x06detail\x12\x1f\n" +
+	"\vstall_cause\x18\x06 \x01(\tR\n" +
+	"stallCause\x12'\n" +
+	"\x0fstalled_seconds\x18\a \x01(\x04R\x0estalledSecondsB\v\n" +
 	"\t_progress\"E\n" +
 	"\x13ShardRecommendation\x12\x16\n" +
 	"\x06shards\x18\x01 \x01(\rR\x06shards\x12\x16\n" +

@@ -148,8 +148,8 @@ class Alarm(google.protobuf.message.Message):
     damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
     certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded,
     many_leases, restore_point_late, index_mismatch, commits_stalled, replica_stalled, bad_link,
-    backup_target_shared, other_cluster, unfit_issuer, stale_crl or security_reload_failed. Later
-    releases may add more.
+    backup_target_shared, other_cluster, unfit_issuer, stale_crl, security_reload_failed or
+    resharding_stalled. Later releases may add more.
     """
     severity: builtins.str
     """"page" (act now) or "warn" (act within days)."""
@@ -3565,6 +3565,8 @@ class Resharding(google.protobuf.message.Message):
     PHASE_FIELD_NUMBER: builtins.int
     PROGRESS_FIELD_NUMBER: builtins.int
     DETAIL_FIELD_NUMBER: builtins.int
+    STALL_CAUSE_FIELD_NUMBER: builtins.int
+    STALLED_SECONDS_FIELD_NUMBER: builtins.int
     shards: builtins.int
     """The number of shards after the switch."""
     phase: builtins.str
@@ -3577,6 +3579,10 @@ class Resharding(google.protobuf.message.Message):
     """
     detail: builtins.str
     """A human-readable reason why the resharding last had to retry. Usually empty."""
+    stall_cause: builtins.str
+    """A human-readable reason why the resharding makes no progress. Empty unless it is stalled."""
+    stalled_seconds: builtins.int
+    """For how long the responding node has seen no progress. 0 unless the resharding is stalled."""
     @property
     def key_groups(self) -> global___KeyGroupRule:
         """The key group rule after the switch. Absent if whole keys are hashed."""
@@ -3589,9 +3595,11 @@ class Resharding(google.protobuf.message.Message):
         phase: builtins.str = ...,
         progress: builtins.float | None = ...,
         detail: builtins.str = ...,
+        stall_cause: builtins.str = ...,
+        stalled_seconds: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_progress", b"_progress", "key_groups", b"key_groups", "progress", b"progress"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_progress", b"_progress", "detail", b"detail", "key_groups", b"key_groups", "phase", b"phase", "progress", b"progress", "shards", b"shards"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_progress", b"_progress", "detail", b"detail", "key_groups", b"key_groups", "phase", b"phase", "progress", b"progress", "shards", b"shards", "stall_cause", b"stall_cause", "stalled_seconds", b"stalled_seconds"]) -> None: ...
     def WhichOneof(self, oneof_group: typing.Literal["_progress", b"_progress"]) -> typing.Literal["progress"] | None: ...
 
 global___Resharding = Resharding
@@ -4393,7 +4401,9 @@ class SplitDiskSpace(google.protobuf.message.Message):
     needed_bytes: builtins.int
     """The estimated bytes of the node's new replicas, with headroom for logs and compactions."""
     spare_bytes: builtins.int
-    """The free bytes above `kvstore.storage.disk-free-min`. Absent if the node did not respond."""
+    """The free bytes above `kvstore.storage.disk-free-min`, less the margin that a resharding leaves
+    to clients. Absent if the node did not respond.
+    """
     sufficient: builtins.bool
     """Whether the node has the space that it needs."""
     def __init__(

@@ -3,20 +3,24 @@
 //! Below cluster version 4, peers do not know the request, so a node can check only its own disk.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
+use super::estimate::{CopySize, Overhead, target_sizes};
 use crate::cluster::{Capability, ClusterState, NodeName, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
+use crate::node::controller::split_prediction::{ShardSize, SplitPrediction, SurveyEffort};
 use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::prelude::*;
-use crate::raft::DiskPressure;
 use crate::raft::ask::AskKind;
 use crate::raft::blocking::blocking;
-use crate::storage::EngineStatus;
+use crate::raft::types::GroupId;
+use crate::raft::{DiskPressure, Replica};
+use crate::state_machine::footprint::Footprint;
 use crate::types::ShardId;
 
 const RPC: PeerRpc<(), SpaceReport> =
@@ -25,11 +29,8 @@ const RPC: PeerRpc<(), SpaceReport> =
 /// Time to wait for a response, in election timeouts.
 const RESPONSE_TIMEOUTS: u32 = 2;
 
-/// The size of a row in a table, beyond its key and value.
-const ROW_OVERHEAD_BYTES: u64 = 16;
-
-/// The Raft log and compactions need another 1/`HEADROOM_DIVISOR` of the copied data.
-const HEADROOM_DIVISOR: u64 = 4;
+/// A compaction of level 0 merges about this many flushes.
+const FLUSHES_PER_COMPACTION: u64 = 4;
 
 #[derive(Default, Serialize, Deserialize)]
 struct SpaceReport {
@@ -43,6 +44,15 @@ struct SpaceReport {
     /// The node's [`ClusterState::split_fence`] once it has erased the cancelled targets, and
     /// 0 until then.
     erased_fence: u64,
+    /// The part of `spare_bytes` that a copy leaves to the clients. Releases up to 0.5.0 omit this
+    /// field and the following fields.
+    #[serde(default)]
+    margin_bytes: u64,
+    /// The rows of each local source, by group id.
+    #[serde(default)]
+    footprints: BTreeMap<u32, Footprint>,
+    #[serde(default)]
+    overhead: Option<Overhead>,
 }
 
 /// The members' reports, with `None` for a node that did not respond.
@@ -53,17 +63,32 @@ type SpaceReports = BTreeMap<NodeName, Option<SpaceReport>>;
 pub struct DiskNeed {
     /// The node's name.
     pub node: NodeName,
-    /// The estimated size of the node's replicas of the targets, including headroom.
+    /// The estimated peak growth of the node's disk use, or 0 if the node gets no target.
     pub needed_bytes: u64,
-    /// The free space above the node's reserve, or `None` if the node did not respond.
+    /// The free space that a copy may use, or `None` if the node did not respond.
     pub available_bytes: Option<u64>,
 }
 
+impl DiskNeed {
+    pub fn is_met(&self) -> bool {
+        self.needed_bytes == 0 || self.available_bytes > Some(self.needed_bytes)
+    }
+}
+
 impl Node {
-    /// True if a node with a target has no space above its reserve.
+    /// True if a node with a target has no space for the copy.
     pub(super) async fn has_split_filled_a_disk(&self, state: &ClusterState) -> bool {
         let reports = self.space_reports(state).await;
-        needed_bytes(state, &reports).keys().any(|node| spare_bytes(&reports, node) == Some(0))
+        let needs = needs(state, &reports, Distribution::Hashed);
+        needs.iter().any(|need| need.needed_bytes > 0 && need.available_bytes == Some(0))
+    }
+
+    /// Queries the space that remains for the tables of a large copy.
+    pub(in crate::node) fn space_for_copied_tables(&self) -> u64 {
+        let disk = &self.settings.room;
+        let overhead = self.overhead(0);
+        let other = disk.copy_margin() + overhead.unflushed_bytes + overhead.log_growth(u64::MAX);
+        disk.spare_bytes().saturating_sub(other)
     }
 
     /// Returns this node's encoded report.
@@ -102,10 +127,10 @@ impl Node {
         };
 
         let replicas = self.replicas();
-        let replica_bytes: BTreeMap<_, _> = replicas
-            .iter()
-            .map(|replica| (replica.group().0, copy_bytes(&replica.state().engine().status())))
-            .collect();
+        let sources = state.current_groups().ids().filter_map(|id| self.replica(GroupId(id.0)));
+        let footprints: BTreeMap<_, _> = sources.map(|it| (it.group().0, footprint(&it))).collect();
+        let replica_bytes: BTreeMap<_, _> =
+            footprints.iter().map(|(id, rows)| (*id, rows.data_bytes())).collect();
         let has_leftovers = replicas
             .iter()
             .any(|replica| state.is_of_cancelled_split(ShardId(replica.group().0), replica.id()));
@@ -115,6 +140,20 @@ impl Node {
             source_bytes: replica_bytes.get(&state.unsplit_id().0).copied().unwrap_or(0),
             replica_bytes,
             erased_fence: if has_leftovers { 0 } else { state.split_fence() },
+            margin_bytes: blocking(|| disk.copy_margin()),
+            overhead: Some(self.overhead(footprints.values().map(|it| it.change_log).sum())),
+            footprints,
+        }
+    }
+
+    fn overhead(&self, change_log_bytes: u64) -> Overhead {
+        Overhead {
+            log_bytes: self.log.disk_bytes(),
+            log_bytes_max: self.limits.log_bytes,
+            segment_bytes: self.log.segment_bytes(),
+            unflushed_bytes: self.environment.unflushed_bytes(),
+            compaction_bytes: self.limits.snapshot_bytes.saturating_mul(FLUSHES_PER_COMPACTION),
+            change_log_bytes,
         }
     }
 }
@@ -122,57 +161,75 @@ impl Node {
 #[easy_ext::ext(NodeSplitSpaceExt)]
 pub impl Node {
     /// Returns what each member needs for the resharding in `planned`, a state that is not committed
-    /// yet.
-    async fn disk_needs(&self, planned: &ClusterState) -> Vec<DiskNeed> {
-        let reports = self.space_reports(planned).await;
-        let needed = needed_bytes(planned, &reports);
-
-        let need = |node: &NodeName| DiskNeed {
-            node: node.clone(),
-            needed_bytes: needed.get(node).copied().unwrap_or(0),
-            available_bytes: spare_bytes(&reports, node),
+    /// yet, and the result of [`Self::check_split_space`] for those needs.
+    async fn disk_needs(
+        &self,
+        planned: &ClusterState,
+        prediction: &SplitPrediction,
+    ) -> (Vec<DiskNeed>, Result<()>) {
+        let distribution = match prediction.layout.key_groups {
+            Some(_) => Distribution::Predicted(&prediction.shards),
+            None => Distribution::Hashed,
         };
-        reports.keys().map(need).collect()
+
+        let reports = self.space_reports(planned).await;
+        let needs = needs(planned, &reports, distribution);
+        let outcome = check_erased(planned, &reports).and_then(|()| check_needs(&needs));
+        (needs, outcome)
     }
 
-    /// Checks that the resharding in `planned` may begin.
+    /// Checks that the resharding in `planned` may begin. With key groups, this surveys the keys for up
+    /// to a few seconds, unless every node has space for all data.
     ///
     /// # Errors
     ///
     /// FAILED_PRECONDITION if a node lacks space, does not respond, or still has the targets of a
-    /// cancelled split whose ids would be reused.
-    async fn check_split_space(&self, planned: &ClusterState) -> Result<()> {
+    /// cancelled split whose ids would be reused. The errors of a survey.
+    async fn check_split_space(self: &Arc<Self>, planned: &ClusterState) -> Result<()> {
         let reports = self.space_reports(planned).await;
-        if planned.next_groups().is_some_and(|targets| targets.generation() == 0) {
-            check_erased(planned, &reports)?;
+        check_erased(planned, &reports)?;
+
+        let layout = planned.next_groups().map(|targets| targets.layout);
+        let Some(layout) = layout.filter(|layout| layout.key_groups.is_some()) else {
+            return check_needs(&needs(planned, &reports, Distribution::Hashed));
+        };
+
+        // No distribution helps a node that is full or does not respond.
+        let worst = needs(planned, &reports, Distribution::AllOnEachNode);
+        if worst.iter().all(|need| need.is_met() || need.available_bytes.unwrap_or(0) == 0) {
+            return check_needs(&worst);
         }
 
-        let mut problems = Vec::new();
-        for (node, needed) in needed_bytes(planned, &reports) {
-            match reports.get(node) {
-                Some(None) => problems.push(format!("node {node} does not respond")),
-                Some(Some(SpaceReport { spare_bytes, .. })) if *spare_bytes <= needed => {
-                    problems
-                        .push(format!("node {node} needs {needed} bytes and has {spare_bytes}"));
-                }
-                _ => {}
-            }
-        }
-        if problems.is_empty() {
-            return Ok(());
-        }
-
-        let message = format!(
-            "a split copies all data, and needs free disk space above kvstore.storage.disk-free-min on every node, but {}; delete keys, enlarge the volumes or add nodes",
-            problems.join(", ")
-        );
-        Err(Error::new(Reason::FailedPrecondition, message))
+        let prediction = Box::pin(self.predict(planned, layout, SurveyEffort::Brief)).await?;
+        check_needs(&needs(planned, &reports, Distribution::Predicted(&prediction.shards)))
     }
 }
 
-/// Fails unless all nodes have erased the targets of a cancelled split. The next split reuses
-/// their group ids, so a surviving group could receive its rows.
+fn check_needs(needs: &[DiskNeed]) -> Result<()> {
+    let describe =
+        |DiskNeed { node, needed_bytes, available_bytes }: &DiskNeed| match available_bytes {
+            Some(bytes) => format!("node {node} needs {needed_bytes} bytes and has {bytes}"),
+            None => format!("node {node} does not respond"),
+        };
+    let problems: Vec<_> = needs.iter().filter(|need| !need.is_met()).map(describe).collect();
+    if problems.is_empty() {
+        return Ok(());
+    }
+
+    let message = format!(
+        "a split copies all data, and needs free disk space on every node, above kvstore.storage.disk-free-min and a margin for the clients that is usually as large, but {}; delete keys, enlarge the volumes or add nodes",
+        problems.join(", ")
+    );
+    Err(Error::new(Reason::FailedPrecondition, message))
+}
+
+/// Fails unless all nodes have erased the targets of a cancelled split, if the next split reuses
+/// their group ids, because a surviving group could receive its rows.
 fn check_erased(state: &ClusterState, reports: &SpaceReports) -> Result<()> {
+    if state.next_groups().is_none_or(|targets| targets.generation() > 0) {
+        return Ok(());
+    }
+
     for (node, report) in reports {
         if report.as_ref().map_or(0, |report| report.erased_fence) < state.split_fence() {
             let message = format!(
@@ -184,76 +241,79 @@ fn check_erased(state: &ClusterState, reports: &SpaceReports) -> Result<()> {
     Ok(())
 }
 
-fn spare_bytes(reports: &SpaceReports, node: &NodeName) -> Option<u64> {
-    Some(reports.get(node)?.as_ref()?.spare_bytes)
+/// How the keys are assumed to be divided among the targets.
+#[derive(Clone, Copy)]
+enum Distribution<'a> {
+    Hashed,
+    Predicted(&'a [ShardSize]),
+    /// An upper bound for any distribution.
+    AllOnEachNode,
 }
 
-/// Returns the space that each node with a target needs.
-fn needed_bytes<'a>(
+/// Returns the needs of the nodes in `reports`.
+fn needs(state: &ClusterState, reports: &SpaceReports, keys: Distribution<'_>) -> Vec<DiskNeed> {
+    let copies = copies_by_node(state, reports, keys);
+    // A node of an earlier release is assumed to resemble the others.
+    let typical = reports.values().flatten().find_map(|it| it.overhead).unwrap_or_default();
+
+    let need = |(node, report): (&NodeName, &Option<SpaceReport>)| {
+        let report = report.as_ref();
+        let overhead = report.and_then(|it| it.overhead).unwrap_or(typical);
+        DiskNeed {
+            node: node.clone(),
+            needed_bytes: copies.get(node).map_or(0, |copy| overhead.needed_bytes(*copy)),
+            available_bytes: report.map(|it| it.spare_bytes.saturating_sub(it.margin_bytes)),
+        }
+    };
+    reports.iter().map(need).collect()
+}
+
+/// Returns the total size of each node's targets.
+fn copies_by_node<'a>(
     state: &'a ClusterState,
     reports: &SpaceReports,
-) -> BTreeMap<&'a NodeName, u64> {
-    let mut needed = BTreeMap::new();
-    let Some(targets) = state.next_groups() else { return needed };
+    keys: Distribution<'_>,
+) -> BTreeMap<&'a NodeName, CopySize> {
+    let mut copies = BTreeMap::<_, CopySize>::new();
+    let Some(targets) = state.next_groups() else { return copies };
 
     let sources = state.current_groups();
-    let size_of = |id: ShardId| {
-        let sizes = reports.values().flatten().filter_map(|report| {
+    let largest_replica = |id: ShardId| {
+        let replicas = reports.values().flatten().filter_map(|report| {
             let initial = sources.is_initial().then_some(report.source_bytes);
-            report.replica_bytes.get(&id.0).copied().or(initial)
+            let bytes = report.replica_bytes.get(&id.0).copied().or(initial);
+            report.footprints.get(&id.0).copied().or_else(|| bytes.map(Footprint::of_documents))
         });
-        sizes.max().unwrap_or(0)
+        replicas.max_by_key(|rows| rows.data_bytes() + rows.requests).unwrap_or_default()
     };
-    let source_bytes: Vec<_> = sources.ids().map(size_of).collect();
+    let footprints: Vec<_> = sources.ids().map(largest_replica).collect();
 
-    let target_bytes = redistribute(&source_bytes, targets.layout.shards as usize);
-    for (id, bytes) in targets.ids().zip(target_bytes) {
+    let predicted = if let Distribution::Predicted(shards) = keys { Some(shards) } else { None };
+    let sizes = target_sizes(&footprints, sources.layout, targets.layout, predicted);
+    let total = sizes.iter().copied().fold(CopySize::default(), CopySize::plus);
+
+    for (id, size) in targets.ids().zip(sizes) {
         for node in state.shard(id).into_iter().flat_map(|shard| shard.voters.values()) {
-            *needed.entry(node).or_default() += bytes + bytes / HEADROOM_DIVISOR;
+            let copy = copies.entry(node).or_default();
+            *copy =
+                if matches!(keys, Distribution::AllOnEachNode) { total } else { copy.plus(size) };
         }
     }
-    needed
+    copies
 }
 
-/// Divides the bytes of each source among `count` targets, by the overlap of their hash slices.
-fn redistribute(sources: &[u64], count: usize) -> Vec<u64> {
-    // In these units, a source is `count` wide, and a target is `width` wide.
-    let width = sources.len();
-    let mut targets = vec![0; count];
-
-    for (position, bytes) in sources.iter().enumerate() {
-        let mut start = position * count;
-        let end = start + count;
-        while start < end {
-            let overlap = (width - start % width).min(end - start);
-            targets[start / width] += bytes.saturating_mul(overlap as u64) / count as u64;
-            start += overlap;
-        }
-    }
-    targets
-}
-
-/// Estimates the size of a copy. The logical size ignores compression, and the size of the files
-/// includes garbage and the change log, so the smaller one is closer.
-pub(in crate::node) fn copy_bytes(engine: &EngineStatus) -> u64 {
-    let logical = engine.bytes + engine.keys * ROW_OVERHEAD_BYTES;
-    match engine.disk_bytes {
-        0 => logical,
-        files => logical.min(files + engine.memory_bytes),
-    }
+/// Measures the rows of `replica`. If they are unreadable, everything that the engine holds counts.
+pub(in crate::node) fn footprint(replica: &Replica) -> Footprint {
+    let engine = replica.state().engine();
+    blocking(|| Footprint::measure(&*engine)).unwrap_or_else(|_| {
+        let status = engine.status();
+        Footprint::of_documents(status.bytes.max(status.disk_bytes + status.memory_bytes))
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn targets_get_the_bytes_of_the_sources_that_they_overlap() {
-        assert_eq!(redistribute(&[900], 3), [300, 300, 300]);
-        assert_eq!(redistribute(&[900, 30], 3), [600, 310, 20]);
-        assert_eq!(redistribute(&[600, 310, 20], 2), [755, 175]);
-        assert_eq!(redistribute(&[755, 175], 1), [930]);
-    }
 
     #[test]
     fn report_of_release_0_4_0_is_readable() {

@@ -17,7 +17,7 @@ use super::cost_model::Utilization;
 use super::{SAMPLES_PER_WINDOW, SplitProposal};
 use crate::cluster::NodeName;
 use crate::node::Node;
-use crate::node::controller::resharding::space::copy_bytes;
+use crate::node::controller::resharding::space::footprint;
 use crate::node::peer_rpc::{Encoding, PeerRpc};
 use crate::node::request_mix::{RequestMix, RequestSampler};
 use crate::prelude::*;
@@ -56,7 +56,7 @@ pub(super) struct WorkloadReport {
     /// The size of the node's largest replica.
     pub(super) shard_bytes: u64,
     pub(super) volume_bytes: Option<u64>,
-    /// The free space above the node's reserve.
+    /// The free space that the tables of a copy may use.
     pub(super) spare_bytes: u64,
     /// The node's grace period, if its settings ask for a split on the node count alone.
     pub(super) explicit_delay: Option<Duration>,
@@ -133,10 +133,10 @@ impl Node {
         let policy = self.split_policy();
         let has_explicit_trigger = policy.adaptive.is_none_or(|it| it.has_explicit_trigger);
         let replicas = self.serving_replicas();
-        let sizes = replicas.iter().map(|replica| copy_bytes(&replica.state().engine().status()));
+        let sizes = replicas.iter().map(|replica| footprint(replica).data_bytes());
         let shard_bytes = sizes.max().unwrap_or(0);
         let volume = blocking(|| self.settings.fs.space(&self.directory));
-        let spare_bytes = blocking(|| self.settings.room.spare_bytes());
+        let spare_bytes = blocking(|| self.space_for_copied_tables());
 
         let samples = self.workload.samples.lock();
         let unfinished = self.request_sampler().peek();

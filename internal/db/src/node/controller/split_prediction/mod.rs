@@ -33,6 +33,9 @@ const RPC: PeerRpc<SurveyRequest, Result<SplitPrediction, String>> =
 /// The limit of each of the survey's two phases, for all sources of a node together.
 const PHASE_LIMIT: WorkLimit = WorkLimit { bytes: 1 << 30, time: Duration::from_secs(5) };
 
+/// The time limit of each phase of a [`SurveyEffort::Brief`] survey.
+const BRIEF_PHASE_TIME: Duration = Duration::from_secs(1);
+
 /// How long to wait for another node's prediction.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -52,6 +55,18 @@ pub struct ShardSize {
     pub keys: u64,
     /// The total size of the keys and values.
     pub bytes: u64,
+    /// The keys, each counted once per index that covers it. Releases up to 0.5.0 omit it.
+    #[serde(default)]
+    pub(crate) indexed: u64,
+}
+
+/// How long a survey may take.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) enum SurveyEffort {
+    #[default]
+    Thorough,
+    /// Fits into the usual timeout of a request.
+    Brief,
 }
 
 /// The predicted contents of all shards.
@@ -70,6 +85,8 @@ struct SurveyRequest {
     /// The groups to read. Release 0.4.0 omits them, and means the initial shard.
     #[serde(default)]
     sources: Vec<u32>,
+    #[serde(default)]
+    effort: SurveyEffort,
 }
 
 impl SplitPrediction {
@@ -83,6 +100,7 @@ impl SplitPrediction {
         for (sum, size) in self.shards.iter_mut().zip(&other.shards) {
             sum.keys += size.keys;
             sum.bytes += size.bytes;
+            sum.indexed += size.indexed;
         }
     }
 
@@ -124,6 +142,25 @@ impl Node {
     ) -> Option<Bytes> {
         let prediction = self.predict_locally(RPC.decode_request(&payload)?).await;
         Some(RPC.encode_response(&prediction.map_err(|error| error.message().to_owned())))
+    }
+
+    /// Surveys the current shards of `state`, and predicts the shards of `layout`.
+    pub(super) async fn predict(
+        self: &Arc<Self>,
+        state: &ClusterState,
+        layout: ShardLayout,
+        effort: SurveyEffort,
+    ) -> Result<SplitPrediction> {
+        let mut surveys = Vec::new();
+        for (holder, sources) in self.assign_sources(state)? {
+            surveys.push(self.predict_on(holder, SurveyRequest { layout, sources, effort }));
+        }
+
+        let mut prediction = SplitPrediction::empty(layout);
+        for part in try_join_all(surveys).await? {
+            prediction.include(&part);
+        }
+        Ok(prediction)
     }
 
     /// Assigns each source to the usable replica whose node has the least to read, preferably this node.
@@ -168,7 +205,7 @@ impl Node {
     }
 
     async fn predict_locally(self: &Arc<Self>, request: SurveyRequest) -> Result<SplitPrediction> {
-        let SurveyRequest { layout, mut sources } = request;
+        let SurveyRequest { layout, mut sources, effort } = request;
         if sources.is_empty() {
             sources.push(self.meta.state().ok_or_else(no_replica)?.unsplit_id().0);
         }
@@ -195,18 +232,25 @@ impl Node {
         let node = Arc::clone(self);
         let surveyed = offload(move || {
             let _permit = permit;
-            node.survey_sources(&sources, layout)
+            node.survey_sources(&sources, layout, effort)
         });
         surveyed.await.map_err(|error| Error::new(Reason::Internal, error.to_string()))?
     }
 
     /// Surveys the local replicas of `sources` in turn. Performs blocking I/O.
-    fn survey_sources(&self, sources: &[u32], layout: ShardLayout) -> Result<SplitPrediction> {
+    fn survey_sources(
+        &self,
+        sources: &[u32],
+        layout: ShardLayout,
+        effort: SurveyEffort,
+    ) -> Result<SplitPrediction> {
+        let state = self.meta.state().ok_or_else(no_replica)?;
         let count = u32::try_from(sources.len()).unwrap_or(u32::MAX);
-        let limit = WorkLimit {
-            bytes: PHASE_LIMIT.bytes / u64::from(count),
-            time: PHASE_LIMIT.time / count,
+        let time = match effort {
+            SurveyEffort::Thorough => PHASE_LIMIT.time,
+            SurveyEffort::Brief => BRIEF_PHASE_TIME,
         };
+        let limit = WorkLimit { bytes: PHASE_LIMIT.bytes / u64::from(count), time: time / count };
 
         // Sampling visits every level of the trie, so a very deep trie can exceed the limit.
         let deadline = Instant::now() + 3 * PHASE_LIMIT.time;
@@ -219,7 +263,7 @@ impl Node {
                 }
                 self.scan_replica(GroupId(*source), range, direction, visit)
             };
-            prediction.include(&survey(&scan, layout, limit)?);
+            prediction.include(&survey(&scan, layout, state.indexes(), limit)?);
         }
         Ok(prediction)
     }
@@ -262,17 +306,7 @@ pub impl Node {
         let request = self.complete_split_request(request).await;
         let layout = state.requested_layout(request, self.split_policy().preference);
         let layout = layout.map_err(|why| rejected(why.0))?;
-
-        let mut surveys = Vec::new();
-        for (holder, sources) in self.assign_sources(&state)? {
-            surveys.push(self.predict_on(holder, SurveyRequest { layout, sources }));
-        }
-
-        let mut prediction = SplitPrediction::empty(layout);
-        for part in try_join_all(surveys).await? {
-            prediction.include(&part);
-        }
-        Ok(prediction)
+        self.predict(&state, layout, SurveyEffort::Thorough).await
     }
 }
 
@@ -285,7 +319,8 @@ mod tests {
     use super::*;
 
     fn warning(keys: &[u64], bytes_per_key: &[u64]) -> Option<String> {
-        let size = |(&keys, bytes): (&u64, &u64)| ShardSize { keys, bytes: keys * bytes };
+        let size =
+            |(&keys, bytes): (&u64, &u64)| ShardSize { keys, bytes: keys * bytes, indexed: 0 };
         let shards: Vec<_> = keys.iter().zip(bytes_per_key.iter().cycle()).map(size).collect();
         let layout = ShardLayout::ungrouped(u32::try_from(shards.len()).expect("few shards"));
         SplitPrediction { layout, shards, is_exact: true }.skew_warning()

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh64::xxh64;
 
 use super::{ShardSize, SplitPrediction};
-use crate::cluster::ShardLayout;
+use crate::cluster::{IndexCatalog, ShardLayout};
 use crate::error::Result;
 use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END, StoredDocument};
 use crate::storage::{Direction, KeyRange};
@@ -51,9 +51,10 @@ pub(super) struct WorkLimit {
 pub(super) fn survey(
     scan: &Scanner<'_>,
     layout: ShardLayout,
+    catalog: &IndexCatalog,
     limit: WorkLimit,
 ) -> Result<SplitPrediction> {
-    let mut survey = Survey { scan, layout, start: vec![DOCUMENT], bytes_read: 0 };
+    let mut survey = Survey { scan, layout, catalog, start: vec![DOCUMENT], bytes_read: 0 };
     let mut shards = survey.no_shards();
 
     // Only the second phase reads blocks repeatedly.
@@ -67,6 +68,7 @@ pub(super) fn survey(
 struct Survey<'a> {
     scan: &'a Scanner<'a>,
     layout: ShardLayout,
+    catalog: &'a IndexCatalog,
     /// The first row that the first phase has not counted.
     start: Vec<u8>,
     bytes_read: u64,
@@ -77,18 +79,21 @@ struct Survey<'a> {
 struct Placement {
     shard: usize,
     bytes: u64,
+    indexes: u64,
 }
 
 impl Placement {
-    fn of(layout: ShardLayout, row_key: &[u8], value: &[u8]) -> Self {
+    fn of(layout: ShardLayout, catalog: &IndexCatalog, row_key: &[u8], value: &[u8]) -> Self {
         let key = &row_key[1..];
         let content = StoredDocument::decode(value).map_or(0, |it| it.content_bytes());
-        Self { shard: layout.slice_of(key) as usize, bytes: (key.len() + content) as u64 }
+        let indexes = catalog.indexes.values().filter(|it| it.scope(key).is_some()).count() as u64;
+        Self { shard: layout.slice_of(key) as usize, bytes: (key.len() + content) as u64, indexes }
     }
 
     fn add_to(self, shards: &mut [ShardSize]) {
         shards[self.shard].keys += 1;
         shards[self.shard].bytes += self.bytes;
+        shards[self.shard].indexed += self.indexes;
     }
 }
 
@@ -110,7 +115,7 @@ impl Survey<'_> {
                     return false;
                 }
                 self.bytes_read += (key.len() + value.len()) as u64;
-                Placement::of(self.layout, key, value).add_to(shards);
+                Placement::of(self.layout, self.catalog, key, value).add_to(shards);
                 true
             })?;
 
@@ -150,6 +155,7 @@ impl Survey<'_> {
             for (shard, sample) in shards.iter_mut().zip(counted) {
                 shard.keys = shard.keys.saturating_add(scaled(sample.keys, weight));
                 shard.bytes = shard.bytes.saturating_add(scaled(sample.bytes, weight));
+                shard.indexed = shard.indexed.saturating_add(scaled(sample.indexed, weight));
             }
             level = children;
         }
@@ -205,7 +211,7 @@ impl Survey<'_> {
         self.bytes_read += SEEK_BYTES;
         (self.scan)(KeyRange::new(start, Some(end)), direction, &mut |key, value| {
             self.bytes_read += (key.len() + value.len()) as u64;
-            rows.push((key.to_vec(), Placement::of(self.layout, key, value)));
+            rows.push((key.to_vec(), Placement::of(self.layout, self.catalog, key, value)));
             rows.len() < count
         })?;
         Ok(rows)
@@ -264,7 +270,7 @@ mod tests {
         };
 
         let limit = WorkLimit { bytes, time: Duration::from_hours(1) };
-        (survey(&scan, LAYOUT, limit).expect("no I/O"), read.get())
+        (survey(&scan, LAYOUT, &IndexCatalog::default(), limit).expect("no I/O"), read.get())
     }
 
     fn keys_by_shard(prediction: &SplitPrediction) -> Vec<u64> {
@@ -300,8 +306,9 @@ mod tests {
             };
             Ok(())
         };
+        let catalog = &IndexCatalog::default();
         let mut survey =
-            Survey { scan: &scan, layout: LAYOUT, start: vec![DOCUMENT], bytes_read: 0 };
+            Survey { scan: &scan, layout: LAYOUT, catalog, start: vec![DOCUMENT], bytes_read: 0 };
         let mut shards = survey.no_shards();
         let time = Duration::from_hours(1);
         assert!(

@@ -94,7 +94,7 @@ async fn burst_at_each_step(client: &Client<'_>) -> Check {
 
         // A split that gave up on full disks waits for the operator.
         let state = deployment.cluster.state();
-        if state.is_some_and(|state| state.split_cancellation() == Some("a disk was full")) {
+        if state.is_some_and(|it| it.split_cancellation().is_some_and(|why| why.contains("disk"))) {
             start_split(client, deployment.manual_split.get().copied()).await?;
         }
     }
