@@ -101,7 +101,7 @@ fn stalled_watchers_and_tokens_cross_several_switches() {
         for layout in [
             ShardLayout::ungrouped(1),
             ShardLayout { shards: 4, key_groups },
-            ShardLayout::ungrouped(3),
+            ShardLayout { shards: 3, key_groups },
         ] {
             race.store(&keys("g/k", 8)).await;
             tokens.push(read_from(&router, "g/", Start::Now).await.token);

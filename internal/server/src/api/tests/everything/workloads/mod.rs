@@ -231,9 +231,13 @@ pub(super) fn of_continuity() -> Vec<Box<dyn Workload>> {
     workloads
 }
 
-/// The part of [`of_continuity`] that checks watches.
+/// The part of [`of_continuity`] that checks watches and expiry.
 pub(super) fn of_watch_continuity() -> Vec<Box<dyn Workload>> {
-    vec![Box::new(watch::Watch::default()), Box::new(exactly_once::ExactlyOnce::default())]
+    vec![
+        Box::new(watch::Watch::default()),
+        Box::new(exactly_once::ExactlyOnce::default()),
+        Box::new(expiry_at_switch::ExpiryAtSwitch { clients: 5 }),
+    ]
 }
 
 /// Like [`of_leases`], for continuous backup under transfers, touches and leases.
