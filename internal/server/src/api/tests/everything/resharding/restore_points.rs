@@ -1,9 +1,9 @@
 //! Restore points across switches, in fixed scenarios whose layouts have very different clocks.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::super::Check;
 use super::super::client::Client;
@@ -12,6 +12,7 @@ use super::super::run::eventually;
 use super::super::world::World;
 use super::deploy_manual;
 use super::stages::{Resharding, Stage};
+use crate::backup::Agent;
 use crate::backup::points::simulated::{SimArchive, SimWriter};
 use crate::injected_bugs::{self, Bug};
 use crate::node::sim::{NodeIndex, Shape, shape, simulate};
@@ -34,31 +35,15 @@ struct Scenario<'a> {
 /// Runs `steps` on three nodes with one shard, a base and a restorable point.
 fn run(history: Duration, steps: impl AsyncFnOnce(&Scenario<'_>) -> Check) -> Check {
     simulate(SEED, async || {
-        let shape = Shape {
-            founders: 3,
-            groups: 4,
-            whole: true,
-            large_memtables: true,
-            ..shape()
-        };
-        let history = ChangeLogLimits {
-            time: history,
-            bytes: 1 << 20,
-        };
+        let shape = Shape { founders: 3, groups: 4, whole: true, large_memtables: true, ..shape() };
+        let history = ChangeLogLimits { time: history, bytes: 1 << 20 };
         let deployment = deploy_manual(shape, history, SEED);
-        deployment
-            .cluster
-            .start_all()
-            .await
-            .expect("empty disks that work");
+        deployment.cluster.start_all().await.expect("empty disks that work");
 
         let world = World::new(SEED);
         let client = Client::new(&world, &deployment, 0);
         let archive = SimArchive::new(Duration::from_millis(500)).await;
-        let scenario = Scenario {
-            client: &client,
-            archive,
-        };
+        let scenario = Scenario { client: &client, archive };
         let result = Box::pin(async {
             scenario.write("base").await?;
             scenario.write_point(0).await?;
@@ -78,31 +63,17 @@ impl Scenario<'_> {
     /// Writes keys with every kind of lifetime, whose rows need several pages.
     async fn write(&self, prefix: &str) -> Check {
         let client = self.client;
-        let lease = client
-            .send_until_ok(GrantLeaseRequest {
-                ttl: 3_600,
-                request_id: None,
-            })
-            .await?;
-        let lifetimes = [
-            (None, None),
-            (Some(3_600), None),
-            (Some(2), None),
-            (None, Some(lease.id)),
-        ];
+        let lease =
+            client.send_until_ok(GrantLeaseRequest { ttl: 3_600, request_id: None }).await?;
+        let lifetimes =
+            [(None, None), (Some(3_600), None), (Some(2), None), (None, Some(lease.id))];
         let value = Content::Value(format!("{:?}", "v".repeat(600)));
 
         for (number, (ttl, lease)) in lifetimes.into_iter().cycle().take(8).enumerate() {
             let key = format!("{prefix}/{number}/key");
             let content = Some(value.clone());
             client
-                .send_until_ok(PutRequest {
-                    key,
-                    content,
-                    ttl,
-                    lease,
-                    ..Default::default()
-                })
+                .send_until_ok(PutRequest { key, content, ttl, lease, ..Default::default() })
                 .await?;
         }
         Ok(())
@@ -128,9 +99,7 @@ impl Scenario<'_> {
         let round = async || {
             let clock = deployment.cluster.clock(node);
             let mut writer = self.archive.writer(&at.agent, &at.router, clock)?;
-            Box::pin(self.archive.round(&mut writer))
-                .await
-                .map(|()| writer)
+            Box::pin(self.archive.round(&mut writer)).await.map(|()| writer)
         };
         self.client.until_ok("a restore point", round).await
     }
@@ -140,10 +109,7 @@ impl Scenario<'_> {
         let writer = self.write_point(node).await?;
         match Box::pin(self.archive.check()).await? {
             1 => Ok(()),
-            _ => Err(format!(
-                "the point is not restorable: {:?}",
-                writer.discontinuity()
-            )),
+            _ => Err(format!("the point is not restorable: {:?}", writer.discontinuity())),
         }
     }
 
@@ -153,21 +119,13 @@ impl Scenario<'_> {
         let name = format!("b{}", self.client.world.unique());
         let now_ms = cluster.clock(0).now().as_millis();
         let disk = |name: &str| -> Arc<dyn FileSystem> {
-            let owner = cluster
-                .present()
-                .into_iter()
-                .find(|it| cluster.name(*it).0 == name);
+            let owner = cluster.present().into_iter().find(|it| cluster.name(*it).0 == name);
             cluster.decrypted_fs(owner.expect("a node of the cluster"))
         };
 
-        let backup = self
-            .archive
-            .begin_base(&agent, name, now_ms, disk, COPIES.as_ref());
+        let backup = self.archive.begin_base(&agent, name, now_ms, disk, COPIES.as_ref());
         Box::pin(backup).await.map_err(|error| error.to_string())?;
-        assert!(
-            self.archive.is_uploading(),
-            "a healthy cluster takes a consistent cut"
-        );
+        assert!(self.archive.is_uploading(), "a healthy cluster takes a consistent cut");
         self.archive.end_base().await;
         Ok(())
     }
@@ -176,20 +134,11 @@ impl Scenario<'_> {
 async fn miss_two_switches(scenario: &Scenario<'_>) -> Check {
     let client = scenario.client;
     scenario.write("first").await?;
-    client
-        .send_until_ok(DeleteRequest {
-            key: "base/0/key".into(),
-            ..Default::default()
-        })
-        .await?;
+    client.send_until_ok(DeleteRequest { key: "base/0/key".into(), ..Default::default() }).await?;
     scenario.reshard(3, 100_000).await?;
 
     scenario.write("second").await?;
-    let touch = TouchRequest {
-        key: "base/1/key".into(),
-        ttl: Some(900),
-        ..Default::default()
-    };
+    let touch = TouchRequest { key: "base/1/key".into(), ttl: Some(900), ..Default::default() };
     client.send_until_ok(touch).await?;
     scenario.reshard(2, 200_000).await?;
 
@@ -232,6 +181,8 @@ fn base_may_have_a_later_layout_than_its_anchor() {
 fn new_chain_begins_once_the_retired_logs_are_gone() {
     let steps = async |scenario: &Scenario<'_>| {
         scenario.write("first").await?;
+        // Let the keys expire first, so that the targets' logs have nothing to trim.
+        sleep(Duration::from_secs(3)).await;
         scenario.reshard(2, 0).await?;
         sleep(Duration::from_secs(30)).await;
 
@@ -260,6 +211,36 @@ fn point_that_contradicts_a_retired_log_belongs_to_another_history() {
 
 #[test]
 #[ignore = "long"]
+fn snapshot_survives_while_the_retired_keys_belong_to_one_shard() {
+    const BYTES_PER_SECOND: u64 = 500;
+
+    let steps = async |scenario: &Scenario<'_>| {
+        // The keys of one group fill two batches. No expiry of another key falls between them.
+        sleep(Duration::from_secs(3)).await;
+        scenario.check_point(0).await?;
+        for number in 0..16 {
+            scenario.write(&format!("one/group/{number}")).await?;
+        }
+        scenario.write("others").await?;
+        scenario.reshard(2, 0).await?;
+
+        let cluster = &scenario.client.deployment.cluster;
+        let at = scenario.client.deployment.services(0);
+        let node = Arc::new(OnceLock::from(at.node));
+        let throttled = Agent::new(node, cluster.decrypted_fs(0), COPIES.into(), BYTES_PER_SECOND);
+        let writer = scenario.archive.writer(&throttled, &at.router, cluster.clock(0));
+
+        let started = Instant::now();
+        Box::pin(scenario.archive.round(&mut writer.expect("a writer"))).await.expect("a point");
+        assert!(started.elapsed() > Duration::from_secs(100), "idle views would have expired");
+        assert_eq!(Box::pin(scenario.archive.check()).await, Ok(1));
+        Ok(())
+    };
+    assert_eq!(run(LONG_HISTORY, steps), Ok(()));
+}
+
+#[test]
+#[ignore = "long"]
 fn injected_bugs_are_found() {
     for (bug, symptom) in [
         (Bug::UnexportedLayout, "is restored as"),
@@ -267,9 +248,6 @@ fn injected_bugs_are_found() {
         (Bug::UnlistedMovedLeases, "the leases are"),
     ] {
         let result = injected_bugs::with(bug, || run(LONG_HISTORY, miss_two_switches));
-        assert!(
-            result.as_ref().is_err_and(|it| it.contains(symptom)),
-            "{bug:?}: {result:?}"
-        );
+        assert!(result.as_ref().is_err_and(|it| it.contains(symptom)), "{bug:?}: {result:?}");
     }
 }
