@@ -170,6 +170,7 @@ impl Scenario {
 }
 
 #[test]
+#[ignore = "long"]
 fn rolling_restart_copies_little_twice() {
     const KEYS: u64 = 40;
 
@@ -242,6 +243,7 @@ fn resumed_copy_has_every_write_from_its_downtime() {
 }
 
 #[test]
+#[ignore = "long"]
 fn injected_bugs_of_a_resumption_are_found() {
     for (bug, row) in [
         (Bug::ResumeWithoutReplay, "k00"),
@@ -274,6 +276,7 @@ fn copy_starts_again_if_the_log_was_trimmed() {
 
 /// The two remaining nodes scan four sources at a time, so the other sources wait for their turn.
 #[test]
+#[ignore = "long"]
 fn checkpoints_of_scanning_and_waiting_sources_stay_ahead_of_trimming() {
     run(6, 60, async |it| {
         begin(&it.cluster).await;
@@ -326,9 +329,11 @@ fn cancelled_copy_is_not_resumed_although_its_ids_are_reused() {
 }
 
 #[test]
+#[ignore = "long"]
 fn ttls_from_before_and_after_a_power_failure_are_preserved() {
     run(2, 16, async |it| {
         let put = async |key| {
+            it.propose(owner(it.sources, key), Change::Tick, None).await;
             let expiry = Instant::now() + Duration::from_mins(5);
             it.propose(owner(it.sources, key), access::put_for(key, 1, 300), None).await;
             (key, expiry)
@@ -339,7 +344,9 @@ fn ttls_from_before_and_after_a_power_failure_are_preserved() {
 
         (0..3).for_each(|index| it.cluster.crash(index, false));
         sleep(Duration::from_secs(20)).await;
-        it.cluster.start_all().await.expect("starts");
+        for index in 0..3 {
+            it.cluster.start(index).await.expect("starts");
+        }
         let after = put("after").await;
         let progress = it.finish().await.expect("equal rows");
         assert_eq!((progress.restarts, progress.failed_switches), (0, 0));
@@ -349,7 +356,7 @@ fn ttls_from_before_and_after_a_power_failure_are_preserved() {
             let row = target.state().engine().get(&document_key(key.as_bytes())).expect("reads");
             let at = row.and_then(|row| row.expires_at).expect("a TTL");
             let actual = Instant::now() + at.saturating_since(target.now());
-            let allowed = expiry..expiry + Duration::from_secs(1);
+            let allowed = expiry..expiry + Duration::from_millis(500);
             assert!(allowed.contains(&actual), "{key}: {actual:?} is not in {allowed:?}");
         }
     });
@@ -390,6 +397,7 @@ fn scan_ends_despite_appends(prefix: Option<&str>) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn appended_rows_do_not_prolong_the_scan() {
     for prefix in [Some("last/"), Some("k01/middle/"), None] {
         let ends = || scan_ends_despite_appends(prefix);

@@ -72,6 +72,12 @@ impl Replica {
             || !self.state.clock().is_recoverable()
     }
 
+    /// Returns the group's time if this replica leads it, also while the shard is closed.
+    pub(crate) fn time_as_leader(&self) -> Option<Timestamp> {
+        let leader = self.leader_term()?;
+        (self.is_alone() || self.clock_is_ready(leader.term)).then(|| self.now())
+    }
+
     fn clock_is_synced(&self) -> bool {
         match self.led_term() {
             Some(term) => self.clock_is_ready(term),

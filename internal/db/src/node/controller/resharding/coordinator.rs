@@ -86,8 +86,16 @@ impl Coordinator<'_> {
         }
         let Some((number, coordinator)) = state.copy_attempt() else { return true };
 
+        let settings = &node.settings;
+        let is_down = coordinator != node.name() && !settings.transport.reaches(coordinator);
+        let limit = if is_down && node.has_capability(Capability::ResumableCopies) {
+            settings.election_timeout * resumption::DISCONNECTED_TIMEOUTS
+        } else {
+            settings.patience()
+        };
+
         let response = rpc::call_with_retries(node, coordinator, Request::Status);
-        let response = timeout(node.settings.patience(), response).await;
+        let response = timeout(limit, response).await;
         if let Ok(Ok(Response::Status { progress, .. })) = response {
             self.history = progress;
             return false;

@@ -18,7 +18,7 @@ use crate::node::{Node, ShardRoute};
 use crate::prelude::*;
 
 /// A resumable copy moves away from a node that is disconnected for this many election timeouts.
-const DISCONNECTED_TIMEOUTS: u32 = 2;
+pub(super) const DISCONNECTED_TIMEOUTS: u32 = 2;
 
 /// Bounds the steps that remove one target's leases. The next attempt would remove the rest.
 const LEASE_STEPS_MAX: u32 = 1_000;

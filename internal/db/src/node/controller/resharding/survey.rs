@@ -246,9 +246,9 @@ pub(super) async fn local_targets(node: &Node, attempt: u64, catch_up: bool) -> 
 pub(super) fn led_target_clocks(node: &Node, attempt: u64) -> BTreeMap<u32, u64> {
     let targets = node.meta().state().and_then(|state| state.next_groups());
     let clocks = local_replicas(node, targets).into_iter().filter_map(|(position, replica)| {
-        replica.serving_term()?;
+        let now = replica.time_as_leader()?;
         replica.state().copying().filter(|mark| mark.attempt == attempt)?;
-        Some((position, millis_between(replica.state().copy_origin()?, replica.now())))
+        Some((position, millis_between(replica.state().copy_origin()?, now)))
     });
     clocks.collect()
 }
