@@ -114,6 +114,12 @@ impl Node {
         })
     }
 
+    /// Stalls the local reads of retired logs, and so their copying, until the node restarts.
+    #[cfg(test)]
+    pub(crate) fn stall_retired_logs(&self) {
+        assert_eq!(self.retired_logs.read_permits.forget_permits(READS_MAX), READS_MAX);
+    }
+
     /// Copies, hands over and expires retired logs, until the task is cancelled.
     pub(super) async fn maintain_retired_logs(self: Arc<Self>) {
         join3(keeper::run(&self), handover::release_holders(&self), retention::run(&self)).await;

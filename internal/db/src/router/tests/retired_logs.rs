@@ -180,6 +180,7 @@ fn logs_expire_after_the_history_time_despite_restarts_and_wrong_clocks() {
 #[test]
 fn logs_survive_power_losses_at_the_switch_and_after_the_erasure() {
     Scenario::run(3, 3, async |scenario| {
+        (0..3).for_each(|index| scenario.node(index).stall_retired_logs());
         scenario.reshard(1).await;
         for _ in 0..2 {
             scenario.cut_power().await;
@@ -227,15 +228,11 @@ fn wiped_node_fetches_the_logs() {
 #[test]
 fn source_is_kept_until_its_log_is_copied() {
     Scenario::run(3, 3, async |scenario| {
+        (0..3).for_each(|index| scenario.node(index).stall_retired_logs());
         scenario.reshard(1).await;
-        // The restarted sources cannot apply their last entries yet.
-        for group in [0, 1] {
-            scenario.cluster.network.stall(GroupId(group));
-        }
-        scenario.cut_power().await;
-        sleep(PATIENCE).await;
+        sleep(PATIENCE / 2).await;
 
-        scenario.cluster.network.heal();
+        scenario.cut_power().await;
         scenario.assert_readable().await;
         scenario.until_erased().await;
     });
