@@ -101,7 +101,7 @@ pub(super) async fn describe(node: &Node, state: &ClusterState) -> Option<Reshar
     };
     let copied = progress.copied_keys as f64 / progress.total_keys.max(1) as f64;
     let (phase, share) = match progress.phase {
-        ReshardingPhase::Preparing => ("preparing", 0.0),
+        ReshardingPhase::Preparing => ("preparing", copied.min(UNFINISHED_SHARE_MAX)),
         ReshardingPhase::Copying => ("copying", copied.min(UNFINISHED_SHARE_MAX)),
         ReshardingPhase::CatchingUp => ("catching up", UNFINISHED_SHARE_MAX),
         ReshardingPhase::Draining => ("waiting for transactions", UNFINISHED_SHARE_MAX),
