@@ -26,6 +26,8 @@ const RARE_EVENTS: &[&str] = &[
     "resharding: cancelled",
     "resharding: resumed",
     "resharding: a node missed two switches",
+    "restore point: across a switch",
+    "restore point: across several switches",
 ];
 
 /// Like [`super::deploy`], but always at the newest cluster version.
