@@ -25,7 +25,7 @@ const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
 const ENGINE: &str = "KVSTORE_STORAGE_ENGINE";
 
-async fn eventually(cluster: &Cluster, what: &str, holds: impl AsyncFn() -> bool) {
+pub(super) async fn eventually(cluster: &Cluster, what: &str, holds: impl AsyncFn() -> bool) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while !holds().await {
         assert!(Instant::now() < deadline, "not in time: {what}\n{}", cluster.tails());
@@ -34,7 +34,7 @@ async fn eventually(cluster: &Cluster, what: &str, holds: impl AsyncFn() -> bool
 }
 
 /// Returns the value of a metric's series; `None` if the node does not respond.
-async fn metric(node: &Process, series: &str) -> Option<u64> {
+pub(super) async fn metric(node: &Process, series: &str) -> Option<u64> {
     let url = format!("http://{}/actuator/prometheus", node.http);
     let text = reqwest::get(url).await.ok()?.text().await.ok()?;
     text.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok())

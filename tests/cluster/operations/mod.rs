@@ -7,6 +7,7 @@ mod events;
 pub(crate) mod inspect;
 mod links;
 pub(crate) mod readiness;
+mod retired_logs;
 mod revocation;
 mod secret_rotation;
 mod shard_count;
