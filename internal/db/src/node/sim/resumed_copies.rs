@@ -126,6 +126,13 @@ impl Scenario {
         sent + self.crashed_bytes.get()
     }
 
+    async fn expiry(&self, groups: ShardGroups, key: &str) -> Instant {
+        let (_, leader) = self.leader(owner(groups, key)).await;
+        let row = leader.state().engine().get(&document_key(key.as_bytes())).expect("reads");
+        let at = row.and_then(|row| row.expires_at).expect("a TTL");
+        Instant::now() + at.saturating_since(leader.now())
+    }
+
     async fn rows(&self, groups: ShardGroups) -> BTreeSet<Row> {
         let mut rows = BTreeSet::new();
         for group in group_ids(groups) {
@@ -348,15 +355,20 @@ fn ttls_from_before_and_after_a_power_failure_are_preserved() {
             it.cluster.start(index).await.expect("starts");
         }
         let after = put("after").await;
+
+        // A source's own clock loses some time in a power failure, which extends its TTLs.
+        reach(&it.cluster, |it| it.phase == ReshardingPhase::CatchingUp).await;
+        let mut expected = Vec::new();
+        for (key, earliest) in [before, after] {
+            let latest = it.expiry(it.sources, key).await + Duration::from_millis(100);
+            expected.push((key, earliest..latest));
+        }
+
         let progress = it.finish().await.expect("equal rows");
         assert_eq!((progress.restarts, progress.failed_switches), (0, 0));
 
-        for (key, expiry) in [before, after] {
-            let (_, target) = it.leader(owner(targets, key)).await;
-            let row = target.state().engine().get(&document_key(key.as_bytes())).expect("reads");
-            let at = row.and_then(|row| row.expires_at).expect("a TTL");
-            let actual = Instant::now() + at.saturating_since(target.now());
-            let allowed = expiry..expiry + Duration::from_millis(500);
+        for (key, allowed) in expected {
+            let actual = it.expiry(targets, key).await;
             assert!(allowed.contains(&actual), "{key}: {actual:?} is not in {allowed:?}");
         }
     });
