@@ -37,9 +37,9 @@ fn state(cluster: &Cluster) -> Arc<ClusterState> {
     cluster.state().expect("a node is running")
 }
 
-async fn unsplit(shape: Shape) -> Arc<Cluster> {
+async fn unsplit(shape: Shape, reserve_bytes: u64) -> Arc<Cluster> {
     let cluster = Cluster::new(Shape { groups: SHARDS, whole: true, ..shape }, 1);
-    cluster.disk_free_min.store(RESERVE_BYTES, Ordering::SeqCst);
+    cluster.disk_free_min.store(reserve_bytes, Ordering::SeqCst);
     cluster.each_start(|_, node| {
         let grace_period = Duration::from_hours(1);
         node.set_split_policy(SplitPolicy { grace_period, ..SplitPolicy::default() });
@@ -81,12 +81,13 @@ async fn estimate(cluster: &Cluster, key_groups: Option<KeyGroups>) -> Vec<u64> 
     let prediction = node.predict_split(request).await.expect("a prediction");
 
     let (needs, _) = node.disk_needs(&plan(cluster, prediction.layout), &prediction).await;
-    needs.iter().map(|need| need.needed_bytes).collect()
+    let need = |index| needs.iter().find(|it| it.node == *cluster.name(index)).expect("a member");
+    cluster.present().into_iter().map(|index| need(index).needed_bytes).collect()
 }
 
 /// Splits a shard with three indexes, and returns the first node's estimate and its peak growth.
 async fn estimate_and_peak() -> (u64, u64) {
-    let cluster = unsplit(shape()).await;
+    let cluster = unsplit(shape(), RESERVE_BYTES).await;
     for name in ["first", "second", "third"] {
         let fields = ["/a".to_owned(), format!("/{name}")];
         let index = IndexDefinition::new(name, "", &fields, None).expect("valid");
@@ -95,7 +96,7 @@ async fn estimate_and_peak() -> (u64, u64) {
     let catalog = Command::from(IndexCommand::SetCatalog(state(&cluster).indexes().clone()));
     cluster.propose(0, SOURCE, catalog.change, None, PATIENCE).await.expect("applied");
     for number in 0..100 {
-        put(&cluster, &noise(number, 400), &noise(!number, 50)).await.expect("stored");
+        put(&cluster, &noise(number, 1_000), &noise(!number, 50)).await.expect("stored");
     }
     sleep(Duration::from_secs(5)).await;
 
@@ -130,7 +131,7 @@ fn estimate_without_indexes_is_detected() {
 #[test]
 fn only_the_node_of_a_large_key_group_needs_space_for_it() {
     simulate(1, async || {
-        let cluster = unsplit(Shape { replication_factor: 1, ..shape() }).await;
+        let cluster = unsplit(Shape { replication_factor: 1, ..shape() }, RESERVE_BYTES).await;
         for number in 0..20 {
             put(&cluster, &format!("big/{number}"), &noise(number, 20_000)).await.expect("stored");
         }
@@ -157,7 +158,7 @@ fn only_the_node_of_a_large_key_group_needs_space_for_it() {
 /// of a put.
 async fn fill_disks(small: &[NodeIndex], rate: Option<NonZeroU64>) -> Result<()> {
     let limits = LogLimits { snapshot_bytes: 32 << 10, log_bytes: RESERVE_BYTES };
-    let cluster = unsplit(Shape { limits, ..shape() }).await;
+    let cluster = unsplit(Shape { limits, ..shape() }, RESERVE_BYTES).await;
     for number in 0..80 {
         put(&cluster, &format!("k{number}"), &noise(number, 10_000)).await.expect("stored");
     }
@@ -165,7 +166,8 @@ async fn fill_disks(small: &[NodeIndex], rate: Option<NonZeroU64>) -> Result<()>
 
     let before: Vec<_> = small.iter().map(|index| cluster.fs(*index).used()).collect();
     for (index, used) in small.iter().zip(&before) {
-        cluster.fs(*index).set_capacity(used + 2 * RESERVE_BYTES + 150_000);
+        // The empty targets fit, and a sixth of the rows.
+        cluster.fs(*index).set_capacity(used + 2 * RESERVE_BYTES + 400_000);
     }
     for ((_, running), rate) in cluster.all_running().iter().zip(rate.iter().cycle()) {
         running.node.set_resharding_rate(*rate);
@@ -207,14 +209,15 @@ fn copy_that_takes_the_clients_space_is_detected() {
 #[test]
 fn brief_shortage_only_pauses_the_copy() {
     simulate(1, async || {
-        let cluster = unsplit(shape()).await;
+        let margin = 16 << 20;
+        let cluster = unsplit(shape(), margin).await;
         put(&cluster, "k", "").await.expect("stored");
-        cluster.set_spare_space(RESERVE_BYTES * 3 / 4);
+        cluster.set_spare_space(margin * 3 / 4);
         begin(&cluster, ShardLayout::ungrouped(SHARDS)).await;
         sleep(Duration::from_secs(3)).await;
         assert!(state(&cluster).is_splitting());
 
-        cluster.set_spare_space(4 * RESERVE_BYTES);
+        cluster.set_spare_space(2 * margin);
         wait("the split ends", || state(&cluster).whole.is_none()).await;
         cluster.end().await;
     });

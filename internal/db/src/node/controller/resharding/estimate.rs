@@ -9,8 +9,11 @@ use crate::state_machine::footprint::Footprint;
 /// Compactions and rows that are copied again need at least 1/`HEADROOM_DIVISOR` of the copy.
 const HEADROOM_DIVISOR: u64 = 4;
 
-/// The manifest and the metadata rows of an empty target.
-const TARGET_BYTES: u64 = 4 << 10;
+/// The preallocated manifest and the other files of an empty target.
+const TARGET_BYTES: u64 = 80 << 10;
+
+/// The size of a document's row beyond its key and value.
+const DOCUMENT_HEADER_BYTES: u64 = 26;
 
 /// The bytes that one or more targets receive.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -83,8 +86,8 @@ pub(super) fn target_sizes(
         weighted.unwrap_or_else(|| redistribute(&bytes, count, Overlap::Share))
     };
 
-    // A document's row has headers beyond its key and value.
-    let row_bytes = |size: &ShardSize| size.bytes.saturating_add(size.keys.saturating_mul(26));
+    let row_bytes =
+        |it: &ShardSize| it.bytes.saturating_add(it.keys.saturating_mul(DOCUMENT_HEADER_BYTES));
     let documents = divide(|it| it.documents, row_bytes);
     let logged = divide(|it| it.logged, row_bytes);
     let indexes = divide(|it| it.indexes, |size| size.indexed);
@@ -96,9 +99,9 @@ pub(super) fn target_sizes(
     let shared = redistribute(&of_sources(&shared), count, Overlap::All);
 
     let size = |target: usize| {
-        let common = TARGET_BYTES + owned[target] + shared[target];
-        let stored = common + documents[target] + indexes[target] + lifetimes[target];
-        CopySize { stored, logged: common + logged[target] }
+        let requests = owned[target] + shared[target];
+        let rows = requests + documents[target] + indexes[target] + lifetimes[target];
+        CopySize { stored: TARGET_BYTES + rows, logged: requests + logged[target] }
     };
     (0..count).map(size).collect()
 }
