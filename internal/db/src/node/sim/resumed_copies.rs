@@ -7,7 +7,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::cluster::{Cluster, Shape};
 use super::resharding::{begin, owner, reach, state};
@@ -318,6 +318,34 @@ fn copy_resumes_after_the_targets_have_opened() {
         it.cluster.network.heal();
         assert_eq!(it.finish().await.expect("equal rows").resumptions, 1);
         assert_eq!(it.sent_bytes(), sent);
+    });
+}
+
+#[test]
+fn copy_starts_again_if_an_opened_target_has_expired_a_key() {
+    run(2, 4, async |it| {
+        it.propose(owner(it.sources, "brief"), access::put_for("brief", 1, 10), None).await;
+        let expiry = it.expiry(it.sources, "brief").await;
+        let targets = begin(&it.cluster).await;
+        let opened = owner(targets, "brief");
+        let stalled = group_ids(targets).find(|group| *group != opened).expect("three targets");
+
+        let (coordinator, _) =
+            reach(&it.cluster, |it| it.phase == ReshardingPhase::Switching).await;
+        it.cluster.network.stall(stalled);
+        let (_, target) = it.leader(opened).await;
+        wait("the target opens", || !target.state().is_receiving()).await;
+        it.crash(coordinator);
+
+        // No attempt can start until the key has expired.
+        it.cluster.network.stall(GroupId::META);
+        sleep_until(expiry + Duration::from_secs(1)).await;
+        it.propose(opened, Change::Tick, None).await;
+        it.cluster.network.heal();
+
+        let progress = it.finish().await.expect("equal rows");
+        let cause = progress.last_error.expect("a cause");
+        assert!(progress.restarts > 0 && cause.contains("has expired keys"), "{cause}");
     });
 }
 
