@@ -3,6 +3,7 @@
 //! A request is its [`AskKind`] byte followed by a message, and a response is only a message. Released
 //! kinds keep their encodings. New kinds use protobuf, so that their messages can grow.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use super::Node;
 use crate::cluster::NodeName;
 use crate::prelude::*;
 use crate::raft::ask::AskKind;
+use crate::raft::delivery::TRANSFER_MAX;
 
 /// The wire format of a message.
 pub(super) struct Encoding<T> {
@@ -75,6 +77,22 @@ impl<Q, R> PeerRpc<Q, R> {
 
         let response = response.map_err(|failure| failure.to_string())?;
         (self.response.decode)(&response).ok_or_else(|| "malformed response".to_owned())
+    }
+
+    /// Like [`Self::call`], for large messages. `timeout` excludes their time in transit, because
+    /// every retry on a narrow link would otherwise fail too.
+    pub(super) async fn transfer(
+        &self,
+        node: &Node,
+        peer: &NodeName,
+        request: &Q,
+        timeout: Duration,
+    ) -> Result<R, String> {
+        assert!(!self.uses_control_lane, "the control lane carries only small messages");
+
+        let lane = node.meta.route().lane_to(peer).map_err(|it| it.message().to_owned())?;
+        let call = pin!(self.call(node, peer, request, TRANSFER_MAX));
+        lane.reply(call, timeout, |_| false).await.map_err(|failure| failure.to_string())?
     }
 
     /// Returns the encoded response of `handle`, or `None` if the request is malformed.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::messages::{Availability, READ, ReadRequest, ReadResponse};
 use crate::cluster::{ChangePosition, ClusterState, NodeName};
@@ -40,7 +40,7 @@ impl Node {
         Box::pin(async move {
             let mut state = match self.meta.state() {
                 Some(state) => state,
-                None => self.meta.confirmed().await?,
+                None => confirmed_state(self, shard).await?,
             };
             for _ in 0..LOOKUPS_MAX {
                 if let Some(changes) = read_rows(self, &state, shard, from, bytes_max).await? {
@@ -48,7 +48,7 @@ impl Node {
                 }
 
                 // The log is gone only if that state lacked neither a switch nor a holder.
-                let confirmed = self.meta.confirmed().await?;
+                let confirmed = confirmed_state(self, shard).await?;
                 let is_new = |name| confirmed.is_log_holder(name) && !state.is_log_holder(name);
                 let has_new_holder = confirmed.members.keys().any(is_new);
                 if confirmed.current_groups() == state.current_groups() && !has_new_holder {
@@ -68,6 +68,11 @@ impl Node {
         let response = read_locally(&self, READ.decode_request(&payload)?).await;
         Some(READ.encode_response(&response))
     }
+}
+
+async fn confirmed_state(node: &Node, shard: ShardId) -> Result<Arc<ClusterState>> {
+    let confirmed = timeout(node.settings.patience(), node.meta.confirmed());
+    confirmed.await.map_err(|_| unavailable(shard))?
 }
 
 async fn read_rows(
@@ -146,7 +151,7 @@ pub(super) fn peer_timeout(node: &Node) -> Duration {
 }
 
 async fn read_remotely(node: &Node, peer: &NodeName, request: ReadRequest) -> ReadResponse {
-    let Ok(response) = READ.call(node, peer, &request, peer_timeout(node)).await else {
+    let Ok(response) = READ.transfer(node, peer, &request, peer_timeout(node)).await else {
         return Availability::Unknown.into();
     };
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::panic::catch_unwind;
+use std::path::Path;
 
 use bytes::Bytes;
 use tokio::time::sleep;
@@ -17,6 +18,7 @@ use crate::raft::types::GroupId;
 use crate::router::maintenance::maintain_change_logs;
 use crate::shard::ChangeLogLimits;
 use crate::state_machine::read_changes;
+use crate::util::fs::FileSystem as _;
 
 const HISTORY_TIME: Duration = Duration::from_secs(100);
 
@@ -121,7 +123,7 @@ impl Scenario {
         loop {
             match self.router(index).read_retired_log(shard, 1, usize::MAX, deadline).await {
                 Ok(changes) => return changes.map(|changes| changes.rows),
-                Err(error) => assert!(Instant::now() < deadline, "{error}"),
+                Err(error) => assert!(Instant::now() < deadline, "a log is lost: {error}"),
             }
             sleep(Duration::from_millis(100)).await;
         }
@@ -226,6 +228,52 @@ fn wiped_node_fetches_the_logs() {
 }
 
 #[test]
+fn corrupt_copies_are_fetched_again() {
+    Scenario::run(3, 3, async |scenario| {
+        scenario.reshard(1).await;
+        scenario.until_erased().await;
+        scenario.cluster.crash(2, true);
+
+        // The two copies are the newest engines.
+        let fs = scenario.cluster.fs(2);
+        let root = Path::new("/node/data");
+        let mut engines = fs.list(root).expect("a disk that works");
+        engines.retain(|name| name.starts_with("engine-"));
+        for engine in &engines[engines.len() - 2..] {
+            fs.corrupt(&root.join(engine).join("CURRENT"), 0, 1).expect("the file exists");
+        }
+
+        scenario.cluster.network.isolate(2);
+        scenario.start(2).await;
+        assert_eq!(scenario.node(2).retired_log_bytes(), 0);
+
+        scenario.cluster.network.heal();
+        scenario.assert_readable().await;
+        wait("the copies are back", || scenario.node(2).retired_log_bytes() > 0).await;
+    });
+}
+
+#[test]
+fn log_is_readable_over_a_narrow_link() {
+    Scenario::run(3, 1, async |scenario| {
+        for number in 0..8 {
+            let value = json(&format!("{:?}", "x".repeat(100_000)));
+            let entries = vec![(key(&format!("k{number}")), value)];
+            let stored = scenario.router(0).batch_put(entries, None, None, within(PATIENCE));
+            stored.expect("proposed").await.expect("stored");
+        }
+        let (holder, shard) = scenario.merge_away().await;
+
+        // The transfer takes five seconds, which is many election timeouts.
+        let bytes: usize = scenario.logs[&shard].iter().map(Bytes::len).sum();
+        scenario.cluster.network.set_bandwidth(holder, Some(bytes as u64 / 5));
+
+        let rows = scenario.read((holder + 1) % 3, shard).await;
+        assert!(rows.as_ref() == scenario.logs.get(&shard), "a log is lost");
+    });
+}
+
+#[test]
 fn source_is_kept_until_its_log_is_copied() {
     Scenario::run(3, 3, async |scenario| {
         (0..3).for_each(|index| scenario.node(index).stall_retired_logs());
@@ -295,7 +343,8 @@ fn logs_yield_to_low_disk_space() {
 
 #[test]
 fn injected_bugs_lose_a_log() {
-    let cases: [(Bug, fn()); 4] = [
+    let cases: [(Bug, fn()); 5] = [
+        (Bug::FixedTransferTimeout, log_is_readable_over_a_narrow_link),
         (Bug::UnflushedLogCopy, logs_survive_power_losses_at_the_switch_and_after_the_erasure),
         (Bug::UnreachableLogIsGone, log_of_a_stopped_holder_is_unavailable_but_not_gone),
         (Bug::LeaveWithoutLogHandover, removed_node_hands_over_its_logs),

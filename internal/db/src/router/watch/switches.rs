@@ -11,11 +11,12 @@ use tokio::time::Instant;
 
 use super::cursor::Cursor;
 use super::feed::READ_BYTES;
-use super::{Position, READ_WITHIN, Watcher};
+use super::{Position, Watcher};
 use crate::cluster::{ChangePosition, ShardGroups, SwitchRecord};
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
+use crate::raft::delivery::TRANSFER_MAX;
 use crate::router::Router;
 use crate::router::shard_map::ShardMap;
 use crate::state_machine::Changes;
@@ -56,7 +57,8 @@ impl Router {
         shard: ShardId,
         from: u64,
     ) -> Result<Option<Changes>> {
-        self.read_retired_log(shard, from, READ_BYTES, Instant::now() + READ_WITHIN).await
+        // A silent holder fails the read much sooner, so this deadline limits only a slow transfer.
+        self.read_retired_log(shard, from, READ_BYTES, Instant::now() + TRANSFER_MAX).await
     }
 }
 
