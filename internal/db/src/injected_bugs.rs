@@ -125,6 +125,8 @@ pub enum Bug {
     /// A snapshot uses a primary shard's latest commit decisions instead of the decisions that
     /// existed when the snapshot was taken.
     PresentDecisions,
+    /// A snapshot keeps its id when it takes its view on another replica after a timeout.
+    ReusedSnapshotId,
     /// A watcher gets a token while its initial snapshot contains only part of a transaction.
     EarlyToken,
     /// An AppendEntries request carries a commit index that the sender learned from a newer leader.

@@ -28,6 +28,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep_until};
+use uuid::Uuid;
 
 use super::Router;
 use super::cover::Cover;
@@ -43,6 +44,7 @@ use super::typed_read::Read;
 use super::validate_response::validate_response;
 use crate::cluster::NodeName;
 use crate::error::{Error, Kind, Reason, Result};
+use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::IN_FLIGHT_BYTES_MAX;
 use crate::prelude::*;
 use crate::raft::delivery::TRANSFER_MAX;
@@ -66,6 +68,8 @@ pub(super) struct GatherResult<T> {
     pub(super) left: BTreeSet<ShardId>,
     /// Transaction locks that the reads encountered.
     pub(super) locks: BTreeSet<EncounteredLock>,
+    /// The snapshot id that has replaced the request's id, if taking a view was retried.
+    pub(super) renewed_id: Option<Uuid>,
     /// The last error about each shard.
     why: BTreeMap<ShardId, Error>,
 }
@@ -131,6 +135,7 @@ impl Router {
             result: Vec::new(),
             left: shards,
             locks: BTreeSet::new(),
+            renewed_id: None,
             why: BTreeMap::new(),
         };
         let search = ScatterGather {
@@ -145,9 +150,9 @@ impl Router {
             cover,
         };
 
-        let GatherResult { result, left, locks, why } = search.run().await?;
+        let GatherResult { result, left, locks, renewed_id, why } = search.run().await?;
         let result = result.into_iter().map(|it| read.response(it)).collect::<Result<_>>()?;
-        Ok(GatherResult { result, left, locks, why })
+        Ok(GatherResult { result, left, locks, renewed_id, why })
     }
 
     /// Returns the cover if a read of that many `shards` should use it. A leader has the lowest
@@ -207,6 +212,23 @@ impl ScatterGather<'_> {
             }
         }
         Ok(self.found)
+    }
+
+    /// Gives a request for a view without a write barrier a new snapshot id. The node that failed to
+    /// respond may still take a view, and pages would then come from two different points in time.
+    fn renew_snapshot_id(&mut self) {
+        let ReadRequest::Snapshot { id, step: Step::Take { held: false } } = *self.request else {
+            return;
+        };
+        if injected_bugs::is(Bug::ReusedSnapshotId) {
+            return;
+        }
+        assert_eq!(self.found.left.len(), 1, "a snapshot without a barrier has one shard");
+
+        self.router.end_snapshot(id, Duration::ZERO);
+        let renewed = super::snapshot::new_id();
+        self.request = Read::take_views(renewed, false).request();
+        self.found.renewed_id = Some(renewed);
     }
 
     /// True if retrying cannot help any remaining shard, because each node that was tried either
@@ -371,6 +393,7 @@ impl ScatterGather<'_> {
                     self.not_served(*shard, whom, None, is_final);
                     self.found.why.insert(*shard, error.clone());
                 }
+                self.renew_snapshot_id();
             }
             Err(error) => return Err(error),
         }

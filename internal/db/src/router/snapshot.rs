@@ -103,6 +103,25 @@ struct SnapshotGuard<'a> {
     id: Option<Uuid>,
 }
 
+impl SnapshotGuard<'_> {
+    /// Takes the only view of this snapshot, without a write barrier. A retry changes the id.
+    async fn take_view(
+        &mut self,
+        (slices, shard): (ShardMap, ShardId),
+        deadline: Instant,
+    ) -> Result<ViewInfo> {
+        let read = Read::take_views(self.id.expect("the snapshot is unclaimed"), false);
+        let only = (slices, [shard].into());
+        let taken = self.router.gather(&read, only, Freshness::Linearizable, deadline).await?;
+        self.id = taken.renewed_id.or(self.id);
+
+        let view = taken.into_complete()?.into_iter().flatten().next().map(|(_, view)| view);
+        view.ok_or_else(|| {
+            Error::new(Reason::NotServing, format!("no replica took a view of {shard}"))
+        })
+    }
+}
+
 impl Drop for SnapshotGuard<'_> {
     fn drop(&mut self) {
         // If there is no runtime, the node has stopped and cannot send the release.
@@ -143,7 +162,9 @@ impl Router {
             let mut unclaimed = SnapshotGuard { router: self, id: Some(id) };
             let mut budget_wait = None;
             let taken = if slices.count == 1 {
-                self.take_views(id, false, slices, deadline).await
+                let shard = slices.first_shard();
+                let view = unclaimed.take_view((slices, shard), deadline).await;
+                view.map(|view| [(shard, view)].into())
             } else {
                 match self.pause_all(id, slices, deadline).await {
                     Ok(turn) => self.take_paused(id, slices, turn, deadline).await,
@@ -164,7 +185,7 @@ impl Router {
                     let ends = if has_logs { ends.collect() } else { Vec::new() };
                     match self.end_positions(slices, ends, deadline).await {
                         Ok(positions) => {
-                            unclaimed.id.take();
+                            let id = unclaimed.id.take().expect("the snapshot is unclaimed");
                             let positions = slices.shards().zip(positions).collect();
                             return Ok(Snapshot { id, slices, positions });
                         }
@@ -273,22 +294,6 @@ impl Router {
         }
     }
 
-    /// Takes a point-in-time view of every shard. `held` is true if the shards' writes were paused
-    /// for this snapshot.
-    async fn take_views(
-        &self,
-        id: Uuid,
-        held: bool,
-        slices: ShardMap,
-        deadline: Instant,
-    ) -> Result<BTreeMap<ShardId, ViewInfo>> {
-        let read = Read::take_views(id, held);
-        let all = (slices, slices.shards().collect());
-        let views =
-            self.gather(&read, all, Freshness::Linearizable, deadline).await?.into_complete()?;
-        Ok(views.into_iter().flatten().collect())
-    }
-
     /// Sends `read` to the existing snapshot views of one shard, or of all shards if none is given.
     /// The read needs no quorum, because a view stays on the node that took it.
     async fn read_views<T>(
@@ -364,8 +369,12 @@ impl Router {
         deadline: Instant,
     ) -> Result<BTreeMap<ShardId, ViewInfo>> {
         let until = deadline.min(turn.paused_since + PAUSE_MAX);
-        let taken = self.take_views(id, true, slices, until).await?;
+        let read = Read::take_views(id, true);
+        let all = (slices, slices.shards().collect());
+        let views = self.gather(&read, all, Freshness::Linearizable, until).await?;
         drop(turn);
+
+        let taken = views.into_complete()?.into_iter().flatten().collect();
         self.finish_views(id, slices, &taken, deadline).await?;
         Ok(taken)
     }
@@ -621,6 +630,6 @@ pub(super) fn snapshot_gone_error() -> Error {
     Error::new(Reason::SnapshotGone, message)
 }
 
-fn new_id() -> Uuid {
+pub(super) fn new_id() -> Uuid {
     Uuid::parse_str(&random_id()).expect("it has 32 hexadecimal digits")
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::{BACKOFF_MAX, FIRST_BACKOFF, Snapshot, SnapshotGuard, new_id};
-use crate::error::{Error, Kind, Reason, Result};
+use crate::error::{Kind, Result};
 use crate::raft::state::views::View;
 use crate::router::remote::EncounteredLock;
 use crate::router::shard_map::ShardMap;
@@ -36,17 +36,9 @@ impl Router {
         late: &mut BTreeSet<EncounteredLock>,
         deadline: Instant,
     ) -> Result<Option<Snapshot>> {
-        let id = new_id();
-        let mut unclaimed = SnapshotGuard { router: self, id: Some(id) };
-        let take = Read::take_views(id, false);
-        let taken =
-            self.gather(&take, (slices, [shard].into()), Freshness::Linearizable, deadline).await?;
-        let Some((_, view)) = taken.into_complete()?.into_iter().flatten().next() else {
-            return Err(Error::new(
-                Reason::NotServing,
-                format!("no replica took a view of {shard}"),
-            ));
-        };
+        let mut unclaimed = SnapshotGuard { router: self, id: Some(new_id()) };
+        let view = unclaimed.take_view((slices, shard), deadline).await?;
+        let id = unclaimed.id.expect("the snapshot is unclaimed");
 
         if !view.held.is_empty() {
             let locks = self.locks_in_view(id, (slices, shard), query, deadline).await?;

@@ -56,6 +56,7 @@ mod selections;
 mod shard_count;
 mod snapshot;
 mod snapshot_memory;
+mod snapshot_retries;
 mod split;
 mod split_races;
 mod stages;
