@@ -212,7 +212,12 @@ fn growing_shard_splits_while_its_copy_fits() {
         SplitPolicy { grace_period: Duration::from_mins(30), adaptive, ..policy() }
     };
     Scenario::run(patient, async |scenario| {
-        scenario.cluster.set_spare_space(24 * SHARD_BYTES_MAX);
+        // The tables cannot use the clients' margin, or the space into which the Raft log grows.
+        let ample = 8 << 30;
+        scenario.cluster.set_spare_space(ample);
+        let unusable = ample - scenario.node(0).space_for_copied_tables();
+        scenario.cluster.set_spare_space(unusable + 24 * SHARD_BYTES_MAX);
+
         scenario.store(0..6).await;
         sleep(OBSERVATION).await;
 

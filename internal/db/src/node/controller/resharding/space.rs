@@ -84,7 +84,7 @@ impl Node {
     }
 
     /// Queries the space that remains for the tables of a large copy.
-    pub(in crate::node) fn space_for_copied_tables(&self) -> u64 {
+    pub(crate) fn space_for_copied_tables(&self) -> u64 {
         let disk = &self.settings.room;
         let overhead = self.overhead(0);
         let other = disk.copy_margin() + overhead.unflushed_bytes + overhead.log_growth(u64::MAX);
