@@ -42,7 +42,7 @@ pub(super) struct Overhead {
     pub(super) segment_bytes: u64,
     /// The memtables, which the copy causes to be flushed.
     pub(super) unflushed_bytes: u64,
-    /// Up to this size, compactions may rewrite the entire copy at once.
+    /// Up to this size, compactions may rewrite the entire copy in one job.
     pub(super) compaction_bytes: u64,
     /// The sources' change logs, which the node copies before it erases the sources.
     pub(super) change_log_bytes: u64,
@@ -55,6 +55,14 @@ impl Overhead {
         let rewritten = compaction.max(self.change_log_bytes);
         let parts = [copy.stored, rewritten, self.unflushed_bytes, self.log_growth(copy.logged)];
         parts.into_iter().fold(0, u64::saturating_add)
+    }
+
+    /// Returns the largest copy that fits into `available` bytes, plus its proportional headroom.
+    /// This is the inverse of [`Self::needed_bytes`], for planning an automatic split.
+    pub(super) fn space_for_tables(self, available: u64) -> u64 {
+        let space = available.saturating_sub(self.unflushed_bytes + self.log_growth(u64::MAX));
+        let stored = space.saturating_sub(self.compaction_bytes).max(space / 2);
+        space.min(stored.saturating_add(stored / HEADROOM_DIVISOR))
     }
 
     /// Bounds the growth of the Raft log by `logged` bytes of entries. The log preallocates the next
@@ -171,6 +179,16 @@ mod tests {
             ShardSize { keys: 1, bytes: 10, indexed: 3 },
         ];
         assert_eq!(stored(ShardLayout { shards: 2, key_groups }, Some(&predicted)), [920, 720]);
+    }
+
+    #[test]
+    fn copy_that_is_planned_to_fit_passes_the_check() {
+        let overhead =
+            Overhead { unflushed_bytes: 100, compaction_bytes: 1_000, ..Overhead::default() };
+        for available in [500, 2_100, 4_100, 50_100] {
+            let stored = overhead.space_for_tables(available) * 4 / 5;
+            assert_eq!(overhead.needed_bytes(CopySize { stored, logged: 0 }), available);
+        }
     }
 
     #[test]

@@ -83,12 +83,10 @@ impl Node {
         needs.iter().any(|need| need.needed_bytes > 0 && need.available_bytes == Some(0))
     }
 
-    /// Queries the space that remains for the tables of a large copy.
+    /// Queries the space that remains for the tables of a copy.
     pub(crate) fn space_for_copied_tables(&self) -> u64 {
         let disk = &self.settings.room;
-        let overhead = self.overhead(0);
-        let other = disk.copy_margin() + overhead.unflushed_bytes + overhead.log_growth(u64::MAX);
-        disk.spare_bytes().saturating_sub(other)
+        self.overhead(0).space_for_tables(disk.spare_bytes().saturating_sub(disk.copy_margin()))
     }
 
     /// Returns this node's encoded report.
