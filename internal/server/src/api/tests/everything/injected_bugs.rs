@@ -158,7 +158,7 @@ fn assert_restore_point_differs(bug: Bug, known_seed: u64) {
 #[test]
 #[ignore = "long"]
 fn restore_point_without_locked_keys_is_found() {
-    assert_restore_point_differs(Bug::UnexportedLocks, 2);
+    assert_restore_point_differs(Bug::UnexportedLocks, 5);
 }
 
 #[test]
