@@ -59,7 +59,7 @@ struct Keeper<'a> {
 }
 
 impl Keeper<'_> {
-    /// Discards the corrupt copies, and those that the cluster no longer needs from this node.
+    /// Discards the local copies that are corrupt or have been released.
     async fn discard_obsolete(&mut self, state: &ClusterState) {
         let node = self.node;
         let logs = &node.retired_logs;

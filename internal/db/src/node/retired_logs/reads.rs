@@ -123,7 +123,7 @@ pub(super) async fn read_anywhere(
         }
     }
 
-    // Probe all holders at once, so that a node that is down causes no delay.
+    // Probe all holders concurrently, so that a node that is down causes no delay.
     let probe = ReadRequest { bytes_max: 0, ..request };
     let mut probes = FuturesUnordered::new();
     for peer in state.members.keys() {

@@ -32,7 +32,7 @@ pub(super) struct Chunk {
     pub(super) bytes: usize,
     /// The part of `bytes` to which the move rate applies.
     pub(super) throttled_bytes: usize,
-    /// The rows that a scan has read, including those that it does not send.
+    /// The rows that a scan has read, including unsent rows.
     pub(super) scanned_rows: usize,
     /// The bytes plus an allowance for index rows.
     pub(super) weight: usize,

@@ -80,7 +80,7 @@ async fn cancel(node: &Node, plan: Plan) {
     }
 }
 
-/// Waits until the space of a cancelled copy is free. Returns at once after a switch.
+/// Waits until the space of a cancelled copy is free. Returns immediately after a switch.
 async fn until_erased(node: &Node, plan: Plan) {
     let is_cancelled = || node.meta().state().is_some_and(|it| it.split_cancellation().is_some());
     let has_targets = || plan.targets.ids().any(|id| node.replica(GroupId(id.0)).is_some());
