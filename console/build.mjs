@@ -1,7 +1,9 @@
 // Builds dist/ from src/: node build.mjs [FOLDER]. The same sources always give the same bytes.
 
+import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
 import { copyFile, mkdir, readdir, readFile, writeFile } from "node:fs/promises";
-import { join } from "node:path";
+import { basename, join } from "node:path";
 import { fileURLToPath } from "node:url";
 
 import { build } from "esbuild";
@@ -21,7 +23,7 @@ const oneOfEach = {
   },
 };
 
-/** Leaves the editor out of app.js, which loads it on demand. */
+/** Leaves the editor out of the pages, which load it on demand. */
 const lazyEditor = {
   name: "lazy-editor",
   setup({ onResolve }) {
@@ -75,9 +77,8 @@ async function licences(files) {
   return `${sections.map((section) => section.trim()).join("\n\n")}\n`;
 }
 
-const { metafile, outputFiles } = await build({
+const OPTIONS = {
   absWorkingDir: ROOT,
-  entryPoints: { app: "./src/main.tsx", editor: "./src/document/codemirror/index.ts" },
   outdir: OUT,
   write: false,
   bundle: true,
@@ -91,12 +92,37 @@ const { metafile, outputFiles } = await build({
   logLevel: "warning",
   external: ["icon.svg"],
   plugins: [lazyEditor, oneOfEach, plainDescriptors],
-});
+};
+
+const builds = await Promise.all([
+  build({ ...OPTIONS, entryPoints: { editor: "./src/document/codemirror/index.ts" } }),
+  build({
+    ...OPTIONS,
+    entryPoints: { main: "./src/main.tsx", pages: "./src/shell/lazy-pages.ts" },
+    splitting: true,
+    chunkNames: "app",
+  }),
+]);
+const inputs = builds.flatMap(({ metafile }) => Object.keys(metafile.inputs));
+const outputs = builds.flatMap(({ outputFiles }) => outputFiles);
+const built = Object.fromEntries(outputs.map(({ path, text }) => [basename(path), text]));
+assert.equal(built["main.js"].trim(), 'import"./app.js";', "app.js must be the whole first load");
+
+// pages.js imports minified names from app.js. A tab that stays open during an upgrade would bind
+// them to the wrong functions, so pages.js also imports a name that only this build exports.
+const buildId = `build_${createHash("sha256").update(built["app.js"]).digest("hex").slice(0, 16)}`;
+const files = {
+  "app.js": `${built["app.js"]}export const ${buildId}=0;\n`,
+  "pages.js": `import{${buildId}}from"./app.js";${built["pages.js"]}`,
+  "editor.js": built["editor.js"],
+  "style.css": built["main.css"],
+  "licences.txt": await licences(inputs),
+};
+
 await mkdir(OUT, { recursive: true });
-for (const { path, contents } of outputFiles) {
-  await writeFile(path.replace(/app\.css$/, "style.css"), contents);
+for (const [file, text] of Object.entries(files)) {
+  await writeFile(join(OUT, file), text);
 }
-await writeFile(join(OUT, "licences.txt"), await licences(Object.keys(metafile.inputs)));
 for (const file of ["index.html", "icon.svg"]) {
   await copyFile(join(ROOT, "src", file), join(OUT, file));
 }

@@ -16,14 +16,9 @@ import {
 } from "lucide";
 import type { ComponentType } from "preact";
 
-import { AccessPage } from "../access/page.js";
 import { BackupsPage } from "../backups/page.js";
 import { BrowsePage } from "../browse/page.js";
-import { NewDocumentPage } from "../document/new.js";
-import { DocumentPage } from "../document/page.js";
 import { EventsPage } from "../events/page.js";
-import { IndexesPage } from "../indexes/page.js";
-import { LeasesPage } from "../leases/page.js";
 import { MetricsPage } from "../metrics/page.js";
 import { SlowCallsPage } from "../metrics/slow.js";
 import { OverviewPage } from "../overview/page.js";
@@ -33,6 +28,7 @@ import { ClusterPage } from "../topology/map.js";
 import { NodePage } from "../topology/node.js";
 import { ShardsPage } from "../topology/shards.js";
 import type { IconNode, PageProps } from "../ui/index.js";
+import { lazyPage } from "./lazy.js";
 
 type Permission = "read" | "write" | "observe" | "admin";
 
@@ -49,14 +45,14 @@ export const PAGES: Record<Page, PageEntry> = {
   slow: { component: SlowCallsPage, needs: "admin" },
   events: { component: EventsPage, needs: "observe" },
   keys: { component: BrowsePage, needs: "read" },
-  document: { component: DocumentPage, needs: "read", parent: "keys" },
-  new: { component: NewDocumentPage, needs: "write", parent: "keys" },
-  indexes: { component: IndexesPage, needs: "read" },
-  leases: { component: LeasesPage, needs: "write" },
+  document: { component: lazyPage("DocumentPage", "Document"), needs: "read", parent: "keys" },
+  new: { component: lazyPage("NewDocumentPage", "New document"), needs: "write", parent: "keys" },
+  indexes: { component: lazyPage("IndexesPage", "Indexes"), needs: "read" },
+  leases: { component: lazyPage("LeasesPage", "Leases and locks"), needs: "write" },
   cluster: { component: ClusterPage, needs: "observe" },
   node: { component: NodePage, needs: "observe" },
   shards: { component: ShardsPage, needs: "observe" },
-  access: { component: AccessPage, needs: "admin" },
+  access: { component: lazyPage("AccessPage", "Access"), needs: "admin" },
   backups: { component: BackupsPage, needs: "observe" },
 };
 

@@ -60,7 +60,7 @@ export async function visit(
   const dist = process.env.CONSOLE_DIST;
   if (dist && origin.startsWith("https:")) {
     // TLS connections go directly to the node, so the proxy cannot replace the files.
-    for (const file of ["", "app.js", "editor.js", "style.css"]) {
+    for (const file of ["", "app.js", "pages.js", "editor.js", "style.css"]) {
       await context.route(`${origin}/${file}`, (route) =>
         route.fulfill({ path: `${dist}/${file || "index.html"}` }),
       );

@@ -13,6 +13,7 @@ const DIST = process.env.CONSOLE_DIST;
 const TYPES: Record<string, string> = {
   "/": "text/html",
   "/app.js": "text/javascript",
+  "/pages.js": "text/javascript",
   "/editor.js": "text/javascript",
   "/style.css": "text/css",
   "/icon.svg": "image/svg+xml",

@@ -22,12 +22,17 @@ use crate::tasks::spawn_blocking;
 const POLICY: &str = "default-src 'self'; frame-ancestors 'none'; base-uri 'none'";
 
 /// The console's files, as tuples of URL path, content type and content.
-const FILES: [(&str, &str, &[u8]); 6] = [
+const FILES: [(&str, &str, &[u8]); 7] = [
     ("/", "text/html; charset=utf-8", include_bytes!("../../../../../console/dist/index.html")),
     (
         "/app.js",
         "text/javascript; charset=utf-8",
         include_bytes!("../../../../../console/dist/app.js"),
+    ),
+    (
+        "/pages.js",
+        "text/javascript; charset=utf-8",
+        include_bytes!("../../../../../console/dist/pages.js"),
     ),
     (
         "/editor.js",

@@ -217,6 +217,7 @@ pub(super) const PATHS: [(&str, &str, &str, &str, &str); 74] = [
     ("HEAD", "/app.js", "/app.js", "", CALLERS),
     ("POST", "/app.js", "/app.js", "", KNOWN),
     ("GET", "/app.js/", "/app.js/", "", "A"),
+    ("GET", "/pages.js", "/pages.js", "", CALLERS),
     ("GET", "/editor.js", "/editor.js", "", CALLERS),
     ("GET", "/style.css", "/style.css", "", CALLERS),
     ("GET", "/icon.svg", "/icon.svg", "", CALLERS),

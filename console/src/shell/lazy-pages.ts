@@ -1,0 +1,10 @@
+// The entry point of pages.js, which has the pages that the console loads on demand.
+
+// This import makes all code of the first load shared, so that esbuild puts it into one file.
+import "../main.js";
+
+export { AccessPage } from "../access/page.js";
+export { NewDocumentPage } from "../document/new.js";
+export { DocumentPage } from "../document/page.js";
+export { IndexesPage } from "../indexes/page.js";
+export { LeasesPage } from "../leases/page.js";
