@@ -3,7 +3,11 @@
 import { createClient } from "@connectrpc/connect";
 import { createGrpcWebTransport } from "@connectrpc/connect-web";
 
-import { KvService, QueryService } from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
+import {
+  HistoryService,
+  KvService,
+  QueryService,
+} from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { Client, KvError } from "../../clients/typescript/src/browser.js";
 import { failureOf } from "../../clients/typescript/src/errors.js";
 import {
@@ -31,7 +35,7 @@ export const admin = createClient(AdminService, transport);
 /** The client for node health, cordons, events and continuous backup. It does not retry. */
 export const maintenance = createClient(MaintenanceService, transport);
 
-/** The client for the mode, the revisions and key histories. It does not retry. */
+/** The client for the mode, and for the revisions of etcd mode. It does not retry. */
 export const etcdAdmin = createClient(EtcdAdminService, transport);
 
 /** The client for the state of encryption at rest. It does not retry. */
@@ -42,6 +46,9 @@ export const kvService = createClient(KvService, transport);
 
 /** The client for queries and indexes, which need cluster version 4. It does not retry. */
 export const queryService = createClient(QueryService, transport);
+
+/** The client for history policies and versions, which need cluster version 6. It does not retry. */
+export const historyService = createClient(HistoryService, transport);
 
 /** Converts anything that a call throws to a KvError. */
 export function errorOf(thrown: unknown): KvError {

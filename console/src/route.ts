@@ -16,6 +16,7 @@ export type Page =
   | "backups"
   | "leases"
   | "indexes"
+  | "history"
   | "metrics"
   | "cluster"
   | "access";

@@ -146,6 +146,9 @@ test("a tenant pages through the history of a deleted key, until it is compacted
       await page.getByText(`compacted before ${revisions[2]}`).waitFor();
       await page.getByText("The previous value is compacted.").waitFor();
       await page.getByText("width: 2").waitFor();
+
+      await page.getByRole("link", { name: "History" }).click();
+      await page.getByText("etcd mode keeps revisions instead").waitFor();
     },
     { as: "prefix" },
   );

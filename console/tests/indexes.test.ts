@@ -4,7 +4,6 @@ import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
 import { after, test } from "node:test";
 
-import { create, type DescMessage, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
 import type { Locator, Page } from "playwright-core";
 
 import {
@@ -12,7 +11,7 @@ import {
   ListIndexesResponseSchema,
   QueryResponseSchema,
 } from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
-import { assertAccessible, eventually, MARKUP, startCluster } from "./support/index.js";
+import { assertAccessible, eventually, MARKUP, respond, startCluster } from "./support/index.js";
 
 const cluster = await startCluster({ auth: true });
 after(() => cluster.stop());
@@ -66,23 +65,6 @@ async function listIndexes(): Promise<
   { name: string; prefix: string; fields: string[]; segments?: number }[]
 > {
   return (await (await cluster.fetch("/api/v1/indexes")).json()).indexes ?? [];
-}
-
-/** Replaces the responses of one method with a gRPC-Web message. */
-async function respond<Schema extends DescMessage>(
-  page: Page,
-  method: string,
-  schema: Schema,
-  message: MessageInitShape<Schema>,
-): Promise<void> {
-  const bytes = toBinary(schema, create(schema, message));
-  const header = Buffer.alloc(5);
-  header.writeUInt32BE(bytes.length, 1);
-
-  const body = Buffer.concat([header, bytes, Buffer.from("\x80\0\0\0\x0dgrpc-status:0", "latin1")]);
-  await page.route(`**/${method}`, (route) =>
-    route.fulfill({ contentType: "application/grpc-web+proto", body }),
-  );
 }
 
 test("an administrator creates and drops an index, and sees what is invalid", () =>

@@ -29,6 +29,7 @@ function cases(last: string): Record<PageName, Case> {
     keys: { query: "?prefix=orders/2025/", role: "prefix", shows: /5001.*paid.*5040/ },
     document: { query: "?key=orders/2025/5001", role: "prefix", shows: /"total": 19\.99/ },
     new: { query: "?key=orders/", role: "prefix", shows: /New document.*Format.*Create/ },
+    history: { role: "prefix", shows: /No history is kept/ },
     indexes: { role: "prefix", shows: /No indexes/ },
     leases: { role: "prefix", shows: /orders\/lock/ },
     cluster: { role: "observer", shows: new RegExp(`eu-west-1a.*${last}`) },
@@ -52,7 +53,7 @@ const OBSERVER_LINKS = [
   "Shards",
   "Backups",
 ];
-const PREFIX_LINKS = ["Documents", "Indexes", "Leases and locks"];
+const PREFIX_LINKS = ["Documents", "History", "Indexes", "Leases and locks"];
 const LINKS: Record<Role, string[]> = {
   prefix: PREFIX_LINKS,
   observer: OBSERVER_LINKS,

@@ -40,6 +40,21 @@ test("the first load is below 200 KB, and does not include the editor", (context
     assert.ok(total < FIRST_LOAD_BYTES_MAX, JSON.stringify(files));
   }));
 
+test("a page loads after a failed download, and never runs the script of another build", () =>
+  cluster.visit("#/nowhere", async (page) => {
+    await page.route("**/pages.js", (route) => route.abort(), { times: 1 });
+    await page.getByRole("link", { name: "Indexes" }).click();
+    await page.getByRole("button", { name: "Retry" }).click();
+    await page.getByText("No indexes").waitFor();
+
+    const script = await (await fetch(`${cluster.url}pages.js`)).text();
+    const other = { contentType: "text/javascript", body: script.replace(/build_\w+/, "build_0") };
+    await page.route("**/pages.js", (route) => route.fulfill(other), { times: 1 });
+    await page.reload();
+    await page.getByRole("button", { name: "Reload" }).click();
+    await page.getByText("No indexes").waitFor();
+  }));
+
 test("the skip link, the search and the navigation work by keyboard", () =>
   cluster.visit("#/nowhere", async (page) => {
     await page.getByRole("heading", { name: "Page not found" }).waitFor();

@@ -5,6 +5,9 @@ import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { type Entry, errorOf, KvError, kv } from "../api.js";
 import { listAddress } from "../browse/breadcrumbs.js";
 import { download } from "../download.js";
+import { CommentField, commentError, commentOf } from "../key-history/comment.js";
+import { type Catalog, policyOf, Recovery } from "../key-history/coverage.js";
+import { offerUndo } from "../key-history/undo-offer.js";
 import { etcdMode, keyText, plainText } from "../notation.js";
 import { address, go } from "../route.js";
 import type { Session } from "../session.js";
@@ -65,8 +68,16 @@ export function Actions({ entry, session, onEdit, onDelete }: ActionsProps) {
   );
 }
 
+interface DeleteProps {
+  readonly entry: Entry;
+  readonly catalog: Catalog | undefined;
+  onClose(): void;
+}
+
 /** Deletes only the version that was shown when the dialog opened. */
-export function DeleteDialog({ entry, onClose }: { entry: Entry; onClose: () => void }) {
+export function DeleteDialog({ entry, catalog, onClose }: DeleteProps) {
+  const covered = policyOf(catalog, entry.key) !== undefined;
+  const [comment, setComment] = useState("");
   const [requestId] = useState(newRequestId);
   const [outdated, setOutdated] = useState(false);
   const open = useRef(true);
@@ -77,8 +88,13 @@ export function DeleteDialog({ entry, onClose }: { entry: Entry; onClose: () => 
     [],
   );
   const remove = async (): Promise<void> => {
+    let deleted = false;
     try {
-      await kv.delete(entry.key, { ifVersion: entry.version, requestId });
+      deleted = await kv.delete(entry.key, {
+        ifVersion: entry.version,
+        requestId,
+        comment: commentOf(comment),
+      });
     } catch (thrown) {
       const { kind, code, reason, metadata } = errorOf(thrown);
       if (kind !== "version-mismatch") {
@@ -98,6 +114,9 @@ export function DeleteDialog({ entry, onClose }: { entry: Entry; onClose: () => 
     if (open.current) {
       go(listAddress(entry.key), true);
     }
+    if (covered && deleted) {
+      offerUndo({ name: entry.key, to: entry.version, seen: 0n, original: entry });
+    }
   };
   return (
     <ConfirmDialog
@@ -105,15 +124,17 @@ export function DeleteDialog({ entry, onClose }: { entry: Entry; onClose: () => 
       title="Delete this document?"
       confirm="Delete"
       action={remove}
-      disabled={outdated}
+      disabled={outdated || commentError(comment) !== undefined}
       onClose={onClose}
     >
       <p class="wrap">
-        <code>{visibleKey(entry.key)}</code> will be deleted. This cannot be undone.
+        <code>{visibleKey(entry.key)}</code> will be deleted.{" "}
+        <Recovery catalog={catalog} name={entry.key} />
       </p>
       <LeaseWarning entry={entry}>
         Deleting it lets another client acquire the lock while the holder is still working.
       </LeaseWarning>
+      {(covered || comment !== "") && <CommentField value={comment} onChange={setComment} />}
     </ConfirmDialog>
   );
 }

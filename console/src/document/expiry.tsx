@@ -15,12 +15,17 @@ export interface ExpiryInput {
 
 const KEEP: ExpiryInput = { mode: "keep", duration: "" };
 
-function expires(entry: Entry | undefined): boolean {
+interface Lifetime {
+  readonly ttl?: number | undefined;
+  readonly lease?: bigint | undefined;
+}
+
+function expires(entry: Lifetime | undefined): boolean {
   return entry?.ttl !== undefined || entry?.lease !== undefined;
 }
 
 /** Returns the input for a copy of `entry`. A lease is not copied, so the user has to choose. */
-export function inheritedExpiry(entry: Entry | undefined): ExpiryInput {
+export function inheritedExpiry(entry: Lifetime | undefined): ExpiryInput {
   const mode = etcdMode ? "never" : "after";
   return expires(entry) ? { mode, duration: shortSpan(entry?.ttl ?? 0) } : KEEP;
 }
@@ -34,13 +39,7 @@ export function parseExpiry({ mode, duration }: ExpiryInput): Write["expiry"] | 
   return ttl && ttl <= TTL_MAX ? ttl : undefined;
 }
 
-export function describeExpiry({
-  ttl,
-  lease,
-}: {
-  ttl?: number | undefined;
-  lease?: bigint | undefined;
-}): string {
+export function describeExpiry({ ttl, lease }: Lifetime): string {
   if (lease !== undefined) {
     return `Expires with lease ${leaseText(lease)}`;
   }

@@ -2,6 +2,9 @@
 
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { type Entry, errorOf, type KvError } from "../api.js";
+import { CommentField, commentError, commentOf } from "../key-history/comment.js";
+import { type Catalog, policyOf } from "../key-history/coverage.js";
+import { offerUndo, withdrawUndo } from "../key-history/undo-offer.js";
 import { etcdMode } from "../notation.js";
 import { mayLeave, useNavigationGuard } from "../route.js";
 import type { Session } from "../session.js";
@@ -14,11 +17,12 @@ import { contentOf } from "./layout.js";
 import type { Library } from "./library.js";
 import { Review, SaveFailure } from "./review.js";
 import { SAVE_SHORTCUT, useSaveShortcut } from "./shortcut.js";
-import { baseOf, currentBase, type Write, Writer } from "./write.js";
+import { baseOf, currentBase, isTouch, type Write, Writer } from "./write.js";
 
 interface FormProps {
   readonly library: Library;
   readonly session: Session;
+  readonly catalog: Catalog | undefined;
   readonly initialKey: string;
   /** The document to edit. Without it, the form creates a document. */
   readonly entry?: Entry | undefined;
@@ -40,6 +44,7 @@ function keyError(key: string, session: Session): string | undefined {
 export function DocumentForm({
   library,
   session,
+  catalog,
   initialKey,
   entry,
   template,
@@ -55,6 +60,7 @@ export function DocumentForm({
   const [ancestor, setAncestor] = useState(baseOf(entry));
   const [base, setBase] = useState(ancestor);
   const [review, setReview] = useState<Write>();
+  const [comment, setComment] = useState("");
   const [submitted, setSubmitted] = useState(false);
   const [busy, setBusy] = useState(false);
   const [failure, setFailure] = useState<KvError>();
@@ -66,6 +72,8 @@ export function DocumentForm({
 
   const conflict = base !== ancestor;
   const exists = base.version > 0n;
+  const covered = policyOf(catalog, key) !== undefined;
+  const needsReview = entry !== undefined || exists;
   // A deleted key has no expiry to keep, but must not come back as a permanent key by default.
   const expiryInput =
     chosenExpiry.mode === "keep" && !exists ? inheritedExpiry(ancestor.entry) : chosenExpiry;
@@ -78,14 +86,24 @@ export function DocumentForm({
     () => (entry && !draft.binary ? draft.editor.current?.focus() : focus("input, select")),
     [],
   );
+  useLayoutEffect(withdrawUndo, []);
 
   const save = async (write: Write): Promise<void> => {
     try {
-      toast(`Saved as ${etcdMode ? "revision" : "version"} ${await writer.send(write)}`);
+      const version = await writer.send({ ...write, comment: commentOf(comment) });
+      toast(`Saved as ${etcdMode ? "revision" : "version"} ${version}`);
       liftGuard();
       // The save may finish after the user has left the page.
       if (form.current) {
         onSaved(write.key);
+      }
+      if (covered && session.canRead(write.key) && !isTouch(write)) {
+        offerUndo({
+          name: write.key,
+          to: write.base.version,
+          seen: version,
+          original: write.base.entry,
+        });
       }
     } catch (thrown) {
       const error = errorOf(thrown);
@@ -116,8 +134,11 @@ export function DocumentForm({
       return;
     }
     setFailure(undefined);
-    if (!review && (entry || exists)) {
+    if (!review && needsReview) {
       return setReview(write);
+    }
+    if (commentError(comment) && !isTouch(write)) {
+      return;
     }
     setBusy(true);
     await save(write).catch((thrown) => setFailure(errorOf(thrown)));
@@ -131,6 +152,12 @@ export function DocumentForm({
     }
   };
 
+  // The retry of an unconfirmed save repeats its comment.
+  const commentFixed =
+    busy || (review ? writer.isUnresolved(review) : failure?.kind === "outcome-unknown");
+  const commentField = (covered || comment !== "") && (
+    <CommentField value={comment} readOnly={commentFixed} onChange={setComment} />
+  );
   const conflictAction = exists ? "Overwrite with your text…" : "Create it again…";
   return (
     <div class="document-form">
@@ -180,6 +207,7 @@ export function DocumentForm({
           Editing it changes its version, which a lock holder uses as its fencing token.
         </LeaseWarning>
         <DraftEditor library={library} draft={draft} readOnly={busy} />
+        {!needsReview && commentField}
         {!review && <SaveFailure error={failure} />}
         <div class="row document-footer">
           <ExpiryFields
@@ -214,7 +242,9 @@ export function DocumentForm({
           failure={failure}
           onSave={submit}
           onClose={() => setReview(undefined)}
-        />
+        >
+          {!isTouch(review) && commentField}
+        </Review>
       )}
     </div>
   );

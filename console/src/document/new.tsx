@@ -3,6 +3,7 @@
 import { useState } from "preact/hooks";
 import { kv } from "../api.js";
 import { Breadcrumbs, listAddress } from "../browse/breadcrumbs.js";
+import { useCatalog } from "../key-history/coverage.js";
 import { useLoaded } from "../load.js";
 import { etcdMode, keyCommand } from "../notation.js";
 import { address, go } from "../route.js";
@@ -28,6 +29,7 @@ export function NewDocumentPage({ route, session }: PageProps) {
   const reset = (saved: string): void => setRestart({ round: restart.round + 1, saved });
   const open = (key: string): void => go(address("document", { key }), true);
   const browses = session.read.length > 0;
+  const { value: catalog } = useCatalog(browses);
   const cancel = (): void =>
     template ? open(from) : browses ? go(listAddress(initialKey), true) : reset("");
   return (
@@ -60,6 +62,7 @@ export function NewDocumentPage({ route, session }: PageProps) {
             <DocumentForm
               library={library}
               session={session}
+              catalog={catalog}
               initialKey={initialKey}
               template={template}
               onSaved={(key) => (session.canRead(key) ? open(key) : reset(key))}

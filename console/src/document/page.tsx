@@ -4,10 +4,14 @@ import { Eye, FileX, Plus, ShieldOff } from "lucide";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { type Entry, kv } from "../api.js";
 import { Breadcrumbs } from "../browse/breadcrumbs.js";
+import { policyOf, useCatalog } from "../key-history/coverage.js";
+import { NoTimeline, Timeline } from "../key-history/timeline.js";
+import { historyEdits } from "../key-history/versions.js";
 import { usePolled } from "../load.js";
 import { etcdMode, keyCommand, keyText } from "../notation.js";
 import { address, type Route } from "../route.js";
 import type { Session } from "../session.js";
+import { useStore } from "../store.js";
 import { visibleKeyText } from "../text.js";
 import {
   Badge,
@@ -25,9 +29,9 @@ import { Actions, DeleteDialog } from "./actions.js";
 import { ValueView } from "./code.js";
 import { Facts } from "./facts.js";
 import { DocumentForm } from "./form.js";
-import { KeyHistory } from "./history.js";
 import { contentOf } from "./layout.js";
 import { WithLibrary } from "./library.js";
+import { Revisions } from "./revisions.js";
 import "./document.css";
 
 const POLL_INTERVAL_MS = 3_000;
@@ -95,7 +99,11 @@ function StoredDocument({
   // An edit or a delete holds the entry that the user saw, while polling continues.
   const [editing, setEditing] = useState<Entry>();
   const [deleting, setDeleting] = useState<Entry>();
-  const [edits, setEdits] = useState(0);
+  const [formEdits, setFormEdits] = useState(0);
+  const edits = formEdits + useStore(historyEdits);
+  const [initialEdits] = useState(edits);
+  const catalog = useCatalog();
+  const policy = policyOf(catalog.value, name);
   const last = useRef<Entry | undefined>(undefined);
   const { value, failure, again } = usePolled(
     async (signal) => ({ entry: await refresh(name, last.current, signal) }),
@@ -107,11 +115,11 @@ function StoredDocument({
   const writable = session.canWrite(name);
   const stopEditing = (): void => {
     setEditing(undefined);
-    setEdits(edits + 1);
+    setFormEdits(formEdits + 1);
   };
   useLayoutEffect(() => {
     // The control that had the focus is gone.
-    if (edits > 0) {
+    if (edits > initialEdits) {
       document.querySelector("h1")?.focus();
     }
   }, [edits]);
@@ -144,6 +152,7 @@ function StoredDocument({
             <DocumentForm
               library={library}
               session={session}
+              catalog={catalog.value}
               initialKey={name}
               entry={editing}
               onSaved={stopEditing}
@@ -172,10 +181,27 @@ function StoredDocument({
       ) : (
         !failure && <Loading />
       )}
-      {etcdMode && !editing && <KeyHistory name={name} route={route} />}
+      {etcdMode && !editing && <Revisions name={name} route={route} />}
+      {policy && !editing && (
+        <Timeline
+          key={edits}
+          name={name}
+          current={value && (entry?.version ?? 0n)}
+          policy={policy}
+          route={route}
+          session={session}
+        />
+      )}
+      {catalog.value?.supported && !policy && !editing && <NoTimeline session={session} />}
+      {catalog.failure && !catalog.value && !failure && !editing && (
+        <Card title="History">
+          <Failure error={catalog.failure} retry={catalog.again} />
+        </Card>
+      )}
       {deleting && (
         <DeleteDialog
           entry={deleting}
+          catalog={catalog.value}
           onClose={() => {
             setDeleting(undefined);
             again();

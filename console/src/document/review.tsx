@@ -1,5 +1,7 @@
 // The dialog that shows what a save will change.
 
+import type { ComponentChildren } from "preact";
+
 import type { KvError } from "../api.js";
 import { bytes, shortSpan } from "../text.js";
 import { Button, Dialog, Failure, Notice } from "../ui/index.js";
@@ -17,6 +19,7 @@ interface ReviewProps {
   readonly confirm: string;
   readonly busy: boolean;
   readonly failure: KvError | undefined;
+  readonly children: ComponentChildren;
   onSave(): void;
   onClose(): void;
 }
@@ -29,7 +32,8 @@ function expiryChange({ base, expiry }: Write): string {
   return base.entry ? `${describeExpiry(base.entry)} → ${after}` : after;
 }
 
-export function Review({ library, write, confirm, busy, failure, onSave, onClose }: ReviewProps) {
+export function Review(props: ReviewProps) {
+  const { library, write, confirm, busy, failure, children, onSave, onClose } = props;
   const { entry, version } = write.base;
   const size = sizeOf(write.content);
   return (
@@ -74,6 +78,7 @@ export function Review({ library, write, confirm, busy, failure, onSave, onClose
           Changing the expiry detaches the key, so it is no longer deleted when the lease ends.
         </LeaseWarning>
       )}
+      {children}
       {failure ? <SaveFailure error={failure} /> : <SizeWarning size={size} />}
     </Dialog>
   );

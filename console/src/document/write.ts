@@ -23,6 +23,13 @@ export interface Write {
   readonly content: Content;
   /** A number is a TTL in seconds. */
   readonly expiry: "keep" | "never" | number;
+  readonly comment?: string | undefined;
+}
+
+/** True if a write changes only the expiry. Touch creates no version, so it cannot have a comment. */
+export function isTouch({ base, content, expiry }: Write): boolean {
+  // etcd mode has no Touch.
+  return !etcdMode && expiry !== "keep" && content === contentOf(base.entry);
 }
 
 export function baseOf(entry: Entry | undefined): Base {
@@ -45,12 +52,13 @@ export function newRequestId(): string {
 }
 
 /** Returns a function that sends the same request on every call, and so applies it at most once. */
-async function prepare({ key, base, content, expiry }: Write): Promise<() => Promise<bigint>> {
+async function prepare(write: Write): Promise<() => Promise<bigint>> {
+  const { key, base, content, expiry, comment } = write;
   const conditions = { ifVersion: base.version, requestId: newRequestId() };
   const put = (lifetime: Parameters<typeof kv.putText>[2]) => () =>
     typeof content === "string"
-      ? kv.putText(key, content, { ...conditions, ...lifetime })
-      : kv.putRaw(key, content, { ...conditions, ...lifetime });
+      ? kv.putText(key, content, { ...conditions, ...lifetime, comment })
+      : kv.putRaw(key, content, { ...conditions, ...lifetime, comment });
   const ttl = typeof expiry === "number" ? expiry : undefined;
   if (base.version === 0n) {
     return put({ ttl });
@@ -58,10 +66,7 @@ async function prepare({ key, base, content, expiry }: Write): Promise<() => Pro
   const { clusterVersion } = await kvService.getRing({}, { timeoutMs: RING_TIMEOUT_MS });
   const upgraded = clusterVersion >= KEEP_TTL_VERSION;
   if (expiry !== "keep") {
-    // etcd mode has no Touch.
-    return upgraded && !etcdMode && content === contentOf(base.entry)
-      ? () => kv.touch(key, ttl ?? null, conditions)
-      : put({ ttl });
+    return upgraded && isTouch(write) ? () => kv.touch(key, ttl ?? null, conditions) : put({ ttl });
   }
   if (upgraded || !base.entry) {
     // This is needed even if the key had no TTL, because Touch adds one without a new version.

@@ -17,6 +17,7 @@ const RULES = new Map<string, (details: ClusterEvent["details"]) => boolean>([
         : outcome !== "complete" || written !== "0" || deleted !== "0",
   ],
   ["index", ({ change }) => change === "dropped"],
+  ["history", ({ change }) => change === "disabled" || change === "purged"],
   ["membership", ({ change = "" }) => ["left", "lost", "renewed"].includes(change)],
 ]);
 

@@ -38,6 +38,7 @@ const KINDS = new Map([
   ["alarm", "Alarm"],
   ["split", "Split"],
   ["index", "Index"],
+  ["history", "History"],
 ]);
 
 /** A kind that a later release adds keeps its identifier. */

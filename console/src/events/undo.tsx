@@ -5,6 +5,7 @@ import { admin } from "../api.js";
 import { lastPoint, useContinuousBackup } from "../backups/continuous.js";
 import { restoreCommand } from "../backups/restore.js";
 import { Snippet } from "../backups/snippet.js";
+import { overlaps, useCatalog } from "../key-history/coverage.js";
 import { useLoaded } from "../load.js";
 import { address } from "../route.js";
 import { exactTimestamp, visible } from "../text.js";
@@ -15,6 +16,8 @@ const TIMEOUT_MS = 60_000;
 
 export function UndoDialog({ event, onClose }: { event: ClusterEvent; onClose: () => void }) {
   const scope = scopeOf(event.details);
+  const { prefix = "" } = event.details;
+  const { value: catalog } = useCatalog();
   return (
     <Dialog
       title="Undo a range delete"
@@ -29,6 +32,12 @@ export function UndoDialog({ event, onClose }: { event: ClusterEvent; onClose: (
       <p class="wrap">
         <time class="mono">{exactTimestamp(event.timeMs)}</time>: {visible(event.text)}
       </p>
+      {overlaps(catalog, prefix) && (
+        <Notice>
+          Keys that had a history policy need no backup. Find them among the{" "}
+          <a href={address("history", { tab: "deleted", prefix, since: "all" })}>deleted keys</a>.
+        </Notice>
+      )}
       {"option" in scope ? (
         <Command timeMs={event.timeMs} scope={scope.option} />
       ) : (

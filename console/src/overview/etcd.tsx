@@ -1,7 +1,6 @@
 // Shows that the cluster is in etcd mode, its revision, and where etcd clients connect.
 
 import { etcdAdmin } from "../api.js";
-import { describeRevisions } from "../document/history.js";
 import { usePolled } from "../load.js";
 import { Notice } from "../ui/index.js";
 import type { Cluster } from "../verdict.js";
@@ -37,4 +36,10 @@ function Revisions() {
     POLL_MS,
   );
   return value && !failure ? <p aria-live="off">{describeRevisions(value)}</p> : null;
+}
+
+export function describeRevisions(store: { revision: bigint; compactedRevision: bigint }): string {
+  const { revision, compactedRevision } = store;
+  const rest = compactedRevision > 1n ? `, and is compacted before ${compactedRevision}` : "";
+  return `The store is at revision ${revision}${rest}.`;
 }

@@ -4,6 +4,7 @@ import { Menu, X } from "lucide";
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 
 import { useCluster } from "../cluster.js";
+import { UndoBar } from "../key-history/undo.js";
 import { parse, useHash } from "../route.js";
 import type { Session } from "../session.js";
 import { Button } from "../ui/index.js";
@@ -67,6 +68,7 @@ export function Frame({ auth, session }: { auth: Auth; session: Session }) {
             since={view.cluster ? view.heard : auth.heard}
           />
         )}
+        <UndoBar route={route} />
         <Content key={route.page} route={route} view={view} session={session} />
       </main>
       <Toasts />

@@ -7,4 +7,6 @@ export { AccessPage } from "../access/page.js";
 export { NewDocumentPage } from "../document/new.js";
 export { DocumentPage } from "../document/page.js";
 export { IndexesPage } from "../indexes/page.js";
+export { HistoryPage } from "../key-history/page.js";
+export { RollbackDialog } from "../key-history/rollback.js";
 export { LeasesPage } from "../leases/page.js";

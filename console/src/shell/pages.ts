@@ -5,6 +5,7 @@ import {
   ChartLine,
   FolderTree,
   Grid2x2,
+  History,
   LayoutDashboard,
   ListOrdered,
   LockKeyhole,
@@ -47,6 +48,7 @@ export const PAGES: Record<Page, PageEntry> = {
   keys: { component: BrowsePage, needs: "read" },
   document: { component: lazyPage("DocumentPage", "Document"), needs: "read", parent: "keys" },
   new: { component: lazyPage("NewDocumentPage", "New document"), needs: "write", parent: "keys" },
+  history: { component: lazyPage("HistoryPage", "History"), needs: "read" },
   indexes: { component: lazyPage("IndexesPage", "Indexes"), needs: "read" },
   leases: { component: lazyPage("LeasesPage", "Leases and locks"), needs: "write" },
   cluster: { component: ClusterPage, needs: "observe" },
@@ -65,6 +67,7 @@ export const NAVIGATION: Record<string, readonly (readonly [Page, string, IconNo
   ],
   Data: [
     ["keys", "Documents", FolderTree],
+    ["history", "History", History],
     ["indexes", "Indexes", ListOrdered],
     ["leases", "Leases and locks", LockKeyhole],
   ],

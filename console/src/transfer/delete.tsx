@@ -3,6 +3,7 @@
 
 import { useState } from "preact/hooks";
 import { kv } from "../api.js";
+import { Recovery, useCatalog } from "../key-history/coverage.js";
 import { useLoaded } from "../load.js";
 import { keyCommand } from "../notation.js";
 import { count, several, visibleKey } from "../text.js";
@@ -29,6 +30,7 @@ export function DeleteDialog({ selection, onChange, onClose }: DeleteProps) {
     failure,
     again,
   } = useLoaded((signal) => listKeys(kv, selection, signal, setCounted));
+  const { value: catalog } = useCatalog();
   const keys = list?.complete ? list.keys : [];
   const filtered = selection.filter.length > 0;
   const everything = selection.prefix === "" && !filtered;
@@ -82,7 +84,8 @@ export function DeleteDialog({ selection, onChange, onClose }: DeleteProps) {
           <KeySample items={keys} />
           <Notice tone="warn">
             <p>
-              <strong>This cannot be undone.</strong> Keys written after this count are kept.
+              <Recovery catalog={catalog} name={selection.prefix} isPrefix /> Keys written after
+              this count are kept.
             </p>
             {list.leased > 0 && (
               <p>

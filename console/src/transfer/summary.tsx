@@ -60,9 +60,9 @@ export function ErrorText({ error }: { error: KvError }) {
 
 interface ReportProps {
   readonly outcome: Outcome;
-  readonly verb: "Imported" | "Deleted";
+  readonly verb: "Imported" | "Deleted" | "Rolled back";
   /** Completes "Skipped 3 keys that …". */
-  readonly skipReason: string;
+  readonly skipReason?: string;
   /** Names the item at an index. */
   readonly locate: (index: number) => string;
 }

@@ -6,28 +6,22 @@ import type { KeyChange } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { etcdAdmin } from "../api.js";
 import { useLoaded, usePolled } from "../load.js";
 import { leaseText } from "../notation.js";
+import { describeRevisions } from "../overview/etcd.js";
 import type { Route } from "../route.js";
-import { Button, Card, Failure, Loading, Table, Tabs } from "../ui/index.js";
+import { Button, Card, Failure, Loading, Table } from "../ui/index.js";
 import { Pager } from "../ui/pager.js";
-import { ValueView } from "./code.js";
-import { Diff } from "./diff.js";
+import { useChangeView } from "./change.js";
 import { etcdContent } from "./layout.js";
-import { WithLibrary } from "./library.js";
 
 const PAGE_CHANGES = 10;
 const POLL_MS = 3_000;
 const TIMEOUT_MS = 10_000;
 
-const VIEWS = [
-  { id: "diff", label: "Difference" },
-  { id: "value", label: "Value" },
-];
-
 function kindOf({ writes }: KeyChange): string {
   return ["Deleted", "Created"][Number(writes)] ?? "Updated";
 }
 
-export function KeyHistory({ name, route }: { name: string; route: Route }) {
+export function Revisions({ name, route }: { name: string; route: Route }) {
   const from = route.field("from");
   const maxRevision = /^\d{1,19}$/.test(from) ? BigInt(from) : 0n;
   const [chosen, choose] = useState<{ from: string; revision: bigint }>();
@@ -79,12 +73,6 @@ export function KeyHistory({ name, route }: { name: string; route: Route }) {
   );
 }
 
-export function describeRevisions(store: { revision: bigint; compactedRevision: bigint }): string {
-  const { revision, compactedRevision } = store;
-  const rest = compactedRevision > 1n ? `, and is compacted before ${compactedRevision}` : "";
-  return `The store is at revision ${revision}${rest}.`;
-}
-
 /** Reads a change and the one before it separately, because one large value can fill a page. */
 async function readChange(key: string, revision: bigint, signal: AbortSignal) {
   const read = (maxRevision: bigint) =>
@@ -106,7 +94,7 @@ async function readChange(key: string, revision: bigint, signal: AbortSignal) {
 }
 
 function ChangeView({ name, revision }: { name: string; revision: bigint }) {
-  const [view, setView] = useState("diff");
+  const renderChange = useChangeView();
   const { value, failure, again } = useLoaded(
     (signal) => readChange(name, revision, signal),
     [revision],
@@ -119,24 +107,11 @@ function ChangeView({ name, revision }: { name: string; revision: bigint }) {
   }
 
   const { change, lacksPrevious, before, after } = value;
-  const title = `${kindOf(change)} at revision ${revision}`;
-  return (
-    <div class="stack">
-      <div class="row">
-        <h3 class="grow">{title}</h3>
-        {lacksPrevious ? (
-          <small>The previous value is compacted.</small>
-        ) : (
-          <Tabs label="View of the change" tabs={VIEWS} current={view} onSelect={setView} />
-        )}
-      </div>
-      {lacksPrevious || view === "value" ? (
-        <ValueView content={change.writes ? after : before} label={title} />
-      ) : (
-        <WithLibrary>
-          {(library) => <Diff library={library} label={title} before={before} after={after} />}
-        </WithLibrary>
-      )}
-    </div>
-  );
+  return renderChange({
+    title: `${kindOf(change)} at revision ${revision}`,
+    before,
+    after,
+    deleted: !change.writes,
+    gap: lacksPrevious && "The previous value is compacted.",
+  });
 }
