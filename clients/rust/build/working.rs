@@ -10,6 +10,12 @@ use std::path::Path;
 use heck::{ToSnakeCase as _, ToUpperCamelCase as _};
 use protox::prost_reflect::prost_types::{DescriptorProto, FileDescriptorProto, FileDescriptorSet};
 
+/// A function body that converts `source` like a call between an older and a newer program.
+const TRANSCODE: &str = r#"
+    let encoded = ::prost::Message::encode_to_vec(&source);
+    ::prost::Message::decode(&encoded[..]).expect("both types have the same encoding")
+"#;
+
 /// The current and the released definitions of a package, which consists of one file.
 pub(crate) struct Package<'a> {
     /// The current definitions, with their imports.
@@ -84,7 +90,7 @@ impl<'a> Package<'a> {
             writeln!(code, "pub use {released_module}::{item};")?;
         }
         for message in self.released.message_type.iter().filter(|it| self.is_copied(it.name())) {
-            code += &conversions(&message.name().to_upper_camel_case(), released_module);
+            code += &conversions(message, &self.copies, released_module);
         }
         Ok(fs::write(file, code)?)
     }
@@ -159,31 +165,78 @@ fn uses_any(message: &DescriptorProto, types: &BTreeSet<String>) -> bool {
 
 /// True if prost generates a module for the oneofs or nested types of `message`.
 fn has_module(message: &DescriptorProto) -> bool {
-    let is_map =
-        |it: &DescriptorProto| it.options.as_ref().is_some_and(|it| it.map_entry == Some(true));
     message.field.iter().any(|field| field.oneof_index.is_some() && !field.proto3_optional())
         || !message.enum_type.is_empty()
         || !message.nested_type.iter().all(is_map)
 }
 
-/// Returns the conversions between the two types of a message. They encode and decode it, and so
-/// behave like a call between an older and a newer program.
-fn conversions(name: &str, released_module: &str) -> String {
+fn is_map(message: &DescriptorProto) -> bool {
+    message.options.as_ref().is_some_and(|it| it.map_entry == Some(true))
+}
+
+/// Returns the conversions between the two types of the released `message`. They move the fields if
+/// those have the same types on both sides, and otherwise encode and decode the message.
+fn conversions(
+    message: &DescriptorProto,
+    copies: &BTreeSet<String>,
+    released_module: &str,
+) -> String {
+    let name = message.name().to_upper_camel_case();
+    let is_movable = !uses_any(message, copies) && message.nested_type.iter().all(is_map);
+    let convert = |from, to| {
+        if is_movable { move_fields(message, from, to) } else { TRANSCODE.to_owned() }
+    };
+
+    let to_working = convert(released_module, "self");
+    let to_released = convert("self", released_module);
     format!(
-        r#"
+        "
+#[allow(unreachable_patterns, unused)]
 impl From<{released_module}::{name}> for {name} {{
-    fn from(released: {released_module}::{name}) -> Self {{
-        let encoded = ::prost::Message::encode_to_vec(&released);
-        ::prost::Message::decode(&encoded[..]).expect("both types have the same encoding")
+    fn from(source: {released_module}::{name}) -> Self {{
+        {to_working}
     }}
 }}
+#[allow(unreachable_patterns, unused)]
 impl {name} {{
     /// Converts to the released type, and drops the fields that it lacks.
     pub fn into_released(self) -> {released_module}::{name} {{
-        let encoded = ::prost::Message::encode_to_vec(&self);
-        ::prost::Message::decode(&encoded[..]).expect("both types have the same encoding")
+        let source = self;
+        {to_released}
     }}
 }}
-"#
+"
     )
+}
+
+/// Returns a function body that moves the fields of `source`, whose type is in the module `from`,
+/// into the type in the module `to`.
+fn move_fields(message: &DescriptorProto, from: &str, to: &str) -> String {
+    let type_name = message.name().to_upper_camel_case();
+    let mut lines = vec![format!("let mut target = {to}::{type_name}::default();")];
+
+    let (variants, fields): (Vec<_>, Vec<_>) =
+        message.field.iter().partition(|it| it.oneof_index.is_some() && !it.proto3_optional());
+    for field in fields {
+        lines.push(format!("target.r#{0} = source.r#{0};", field.name().to_snake_case()));
+    }
+
+    let module = message.name().to_snake_case();
+    for (index, oneof) in (0..).zip(&message.oneof_decl) {
+        let own: Vec<_> = variants.iter().filter(|it| it.oneof_index == Some(index)).collect();
+        if own.is_empty() {
+            continue;
+        }
+
+        let oneof_type = oneof.name().to_upper_camel_case();
+        lines.push(format!("target.r#{0} = match source.r#{0} {{", oneof.name().to_snake_case()));
+        for variant in own {
+            let path = format!("{module}::{oneof_type}::{}", variant.name().to_upper_camel_case());
+            lines.push(format!("Some({from}::{path}(it)) => Some({to}::{path}(it)),"));
+        }
+        lines.push("_ => None };".to_owned());
+    }
+
+    lines.push("target".to_owned());
+    lines.join("\n")
 }

@@ -30,6 +30,7 @@
 //! | Index and sort | [`Client::create_index`], [`FieldExpression`], [`Client::query`], [`Client::query_count`] |
 //! | Change several keys atomically | [`Client::txn`], [`Client::transact`] |
 //! | Follow changes | [`Client::watch`], [`Client::cache`] |
+//! | See and undo past changes | [`Client::enable_history`], [`Client::history`], [`Client::rollback`], [`Client::plan_rollback`] |
 //! | Coordinate processes | [`Client::lease`], [`Client::lock`], [`Client::election`] |
 //! | Pipeline operations | [`Client::session`] |
 //! | Handle errors | [`Error`], [`ErrorKind`] |

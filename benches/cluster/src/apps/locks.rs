@@ -98,7 +98,7 @@ async fn release(node: Channel, ownership: Ownership) -> Outcome<()> {
         }
         Ownership::Version(version) => {
             let (key, if_version) = (NAME.to_owned(), Some(version));
-            let request = kvstore::DeleteRequest { key, if_version, request_id: None };
+            let request = kvstore::DeleteRequest { key, if_version, ..Default::default() };
             KvServiceClient::new(node).delete(request).await?;
         }
     }

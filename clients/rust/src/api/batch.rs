@@ -50,7 +50,7 @@ pub struct BatchPut {
 awaitable!(BatchPut => u32);
 
 impl BatchPut {
-    options!(ttl, request_id, timeout);
+    options!(ttl, comment, request_id, timeout);
 
     /// Makes the batch atomic only within each shard, which avoids two-phase commit.
     pub fn per_shard(mut self) -> Self {
@@ -59,7 +59,7 @@ impl BatchPut {
     }
 
     async fn send(self) -> Result<u32> {
-        Ok(self.call.client()?.batch_put(self.message).await?.count)
+        Ok(self.call.client()?.send_batch_put(self.message).await?.count)
     }
 }
 

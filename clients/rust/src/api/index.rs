@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use super::request::{Call, awaitable};
 use super::{Client, Error, Index, Result};
 use crate::proto::working::v1 as pb;
@@ -81,14 +79,7 @@ impl CreateIndex {
     }
 
     async fn send(self) -> Result<Index> {
-        // Each request keeps the client's timeout, so that a frozen node cannot use up the wait.
-        let mut call = self.call;
-        let timeout = call.timeout.take();
-        let mut client = call.client()?;
-        if let Some(timeout) = timeout {
-            client = client.with_deadline(Instant::now() + timeout);
-        }
-
+        let client = self.call.polling_client()?;
         let response = client.create_index(self.message).await?;
         let index = response.index.ok_or_else(|| Error::unexpected("response without an index"))?;
         if !self.waits {

@@ -106,7 +106,7 @@ pub struct Put {
 awaitable!(Put => u64);
 
 impl Put {
-    options!(ttl, keep_ttl, lease, if_version, request_id, timeout);
+    options!(ttl, keep_ttl, lease, if_version, comment, request_id, timeout);
 
     /// Fails with [`VersionMismatch`](crate::ErrorKind::VersionMismatch) if the key exists.
     pub fn if_absent(self) -> Self {
@@ -114,7 +114,7 @@ impl Put {
     }
 
     async fn send(self) -> Result<u64> {
-        Ok(self.call.client()?.put(self.message).await?.version)
+        Ok(self.call.client()?.send_put(self.message).await?.version)
     }
 }
 
@@ -129,10 +129,10 @@ pub struct Delete {
 awaitable!(Delete => bool);
 
 impl Delete {
-    options!(if_version, request_id, timeout);
+    options!(if_version, comment, request_id, timeout);
 
     async fn send(self) -> Result<bool> {
-        Ok(self.call.client()?.delete(self.message).await?.deleted)
+        Ok(self.call.client()?.send_delete(self.message).await?.deleted)
     }
 }
 

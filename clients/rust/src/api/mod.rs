@@ -12,7 +12,10 @@ mod error;
 mod field;
 mod field_expression;
 mod finite;
+mod history_policy;
 mod index;
+mod key_history;
+mod key_version;
 mod keys;
 mod lease;
 mod lease_calls;
@@ -22,6 +25,7 @@ mod patch;
 mod query;
 mod range;
 mod request;
+mod rollback;
 mod session;
 mod stream;
 mod test_server;
@@ -38,6 +42,7 @@ pub use self::entry::Entry;
 pub use self::error::{Error, ErrorKind, Result};
 pub use self::field::{Field, FieldTest, QueryTest};
 pub use self::field_expression::FieldExpression;
+pub use self::key_version::KeyVersion;
 pub use self::lease::Lease;
 pub use self::lease_calls::LeaseInfo;
 pub use self::lock::Lock;
@@ -50,14 +55,17 @@ pub use self::stream::ResultStream;
 pub use self::test_server::{TestServer, TestServerBuilder};
 pub use self::transact::Transaction;
 pub use self::txn::{OpResult, TxnResult};
-pub use crate::proto::v1::Index;
+pub use crate::proto::v1::{HistoryOperation, HistoryPolicy, Index, RollbackStep};
+pub use crate::raw::RollbackPlan;
 
 /// The builders that the methods of [`Client`] and [`Op`] return. Each has only the options that
 /// apply to its call.
 pub mod builders {
     pub use super::batch::{BatchGet, BatchPut};
     pub use super::cache::OpenCache;
+    pub use super::history_policy::EnableHistory;
     pub use super::index::CreateIndex;
+    pub use super::key_history::History;
     pub use super::keys::{Delete, Get, Put, Touch};
     pub use super::lease_calls::{GetLease, GrantLease, ListLeases};
     pub use super::lock::{AcquireLock, TryLock};
@@ -65,6 +73,7 @@ pub mod builders {
     pub use super::patch::Patch;
     pub use super::query::{Query, QueryCount};
     pub use super::range::{Count, DeleteRange, ListFolder, Range, Scan};
+    pub use super::rollback::{ApplyRollback, Rollback};
     pub use super::session::OpenSession;
     pub use super::txn::Txn;
     pub use super::watch::Watch;

@@ -59,9 +59,9 @@ pub struct Patch {
 awaitable!(Patch => u64);
 
 impl Patch {
-    options!(create, if_version, request_id, timeout);
+    options!(create, if_version, comment, request_id, timeout);
 
     async fn send(self) -> Result<u64> {
-        Ok(self.call.client()?.patch(self.message).await?.version)
+        Ok(self.call.client()?.send_patch(self.message).await?.version)
     }
 }

@@ -235,7 +235,7 @@ pub struct DeleteRange {
 awaitable!(DeleteRange => u64);
 
 impl DeleteRange {
-    options!(prefix, bounds, timeout);
+    options!(prefix, bounds, comment, timeout);
 
     /// Deletes all keys. Without this option, a request that has no prefix or bound is rejected.
     pub fn all(mut self) -> Self {
@@ -247,7 +247,7 @@ impl DeleteRange {
         let client = self.call.client()?;
         Ok(client
             .with_deadline(Instant::now() + client.timeout())
-            .delete_range(self.message)
+            .send_delete_range(self.message)
             .await?)
     }
 }

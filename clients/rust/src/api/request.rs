@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde::Serialize;
+use tokio::time::Instant;
 
 use super::finite::Finite;
 use super::{Entry, Error, Result};
@@ -75,6 +76,15 @@ impl Call {
         self.timeout = Some(timeout.min(TIMEOUT_MAX));
     }
 
+    /// Like [`Self::client`], for a call that polls. The call's timeout becomes a deadline, and each
+    /// request keeps the client's timeout, so that a frozen node cannot use up the wait.
+    pub(super) fn polling_client(self) -> Result<raw::Client> {
+        self.error.or(match self.timeout {
+            Some(timeout) => self.client.with_deadline(Instant::now() + timeout),
+            None => self.client,
+        })
+    }
+
     /// Returns the client to send the request with, unless an argument was invalid.
     pub(super) fn client(self) -> Result<raw::Client> {
         self.error.or(match self.timeout {
@@ -131,6 +141,14 @@ macro_rules! options {
         /// after [`OutcomeUnknown`](crate::ErrorKind::OutcomeUnknown).
         pub fn request_id(mut self, id: impl Into<String>) -> Self {
             self.message.request_id = Some(id.into());
+            self
+        }
+    };
+    (@ comment) => {
+        /// Adds a comment of 1 to 256 bytes to the [history](crate::Client::history). The write
+        /// fails if no history policy covers any of its keys. Needs cluster version 6.
+        pub fn comment(mut self, comment: impl Into<String>) -> Self {
+            self.message.comment = Some(comment.into());
             self
         }
     };

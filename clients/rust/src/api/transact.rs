@@ -161,6 +161,14 @@ impl Transaction {
         })
     }
 
+    /// Sets the comment that the [history](Client::history) records with the transaction's writes.
+    pub fn comment(&self, comment: impl Into<String>) -> Result<()> {
+        self.update(|run| {
+            run.comment = Some(comment.into());
+            Ok(())
+        })
+    }
+
     /// Applies `change` to the run, and records its error.
     fn update<T>(&self, change: impl FnOnce(&mut Run) -> Result<T>) -> Result<T> {
         let mut run = self.shared.run.lock();
@@ -225,6 +233,7 @@ fn misuse(problem: &str) -> Error {
 struct Run {
     reads: BTreeMap<String, Option<Entry>>,
     writes: BTreeMap<String, Option<pb::PutOperation>>,
+    comment: Option<String>,
     error: Option<Error>,
 }
 
@@ -239,6 +248,9 @@ impl Run {
             return Err(Error::timed_out("the transaction timed out; nothing was written"));
         }
         let mut txn = client.txn();
+        if let Some(comment) = self.comment.filter(|_| !self.writes.is_empty()) {
+            txn = txn.comment(comment);
+        }
         for (key, entry) in self.reads {
             txn = txn.when(Condition::version(key, entry.map_or(0, |entry| entry.version())));
         }

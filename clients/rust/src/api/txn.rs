@@ -56,10 +56,10 @@ impl Txn {
         self
     }
 
-    options!(request_id, timeout);
+    options!(comment, request_id, timeout);
 
     async fn send(self) -> Result<TxnResult> {
-        let response = self.call.client()?.txn(self.message).await?;
+        let response = self.call.client()?.send_txn(self.message).await?;
         Ok(TxnResult {
             succeeded: response.succeeded,
             failed_conditions: response.failed_conditions.iter().map(|&i| i as usize).collect(),

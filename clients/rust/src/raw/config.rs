@@ -4,7 +4,7 @@ use std::env;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
+use std::sync::atomic::{AtomicU32, AtomicUsize};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -87,7 +87,7 @@ impl Shared {
             turn: AtomicUsize::new(0),
             security,
             router: routing.then(|| Router::new(uses_tls)),
-            has_version_3: AtomicBool::new(false),
+            cluster_version: AtomicU32::new(0),
             lock_ttl: AtomicU32::new(lock_ttl::MIN),
             received_bytes: Arc::default(),
             closed: CancellationToken::new(),

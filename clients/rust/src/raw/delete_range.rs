@@ -14,11 +14,15 @@ use crate::proto::working::v1::DeleteRangeRequest;
 
 impl Client {
     /// Deletes the keys in a range. Returns the total count that the nodes reported.
-    pub async fn delete_range(&self, request: DeleteRangeRequest) -> Result<u64, Failure> {
+    pub(crate) async fn send_delete_range(
+        &self,
+        request: DeleteRangeRequest,
+    ) -> Result<u64, Failure> {
+        let policy = CallPolicy::part().with_comment(request.comment.as_deref());
         let (mut deleted, mut waits, mut unknown) = (0, Backoff::default(), None);
         loop {
             let delete = async |channel, request| kv(channel).delete_range(request).await;
-            let failure = match self.routed(CallPolicy::part(), &request, delete).await {
+            let failure = match self.routed(policy, &request, delete).await {
                 Ok(answer) => return Ok(deleted + answer.deleted),
                 Err(failure) => failure,
             };

@@ -20,8 +20,13 @@ impl Client {
     }
 
     /// Changes part of a document. Adds a `request_id` if there is none.
-    pub async fn patch(&self, mut request: PatchRequest) -> Result<PatchResponse, Failure> {
-        let policy = CallPolicy::write(self.timeout).needs_version_3(true);
+    pub(crate) async fn send_patch(
+        &self,
+        mut request: PatchRequest,
+    ) -> Result<PatchResponse, Failure> {
+        let policy = CallPolicy::write(self.timeout)
+            .needs_version_3(true)
+            .with_comment(request.comment.as_deref());
         request.request_id.get_or_insert_with(request_id);
         self.routed(
             policy,

@@ -222,7 +222,7 @@ impl Client {
             request_id: Some(request_id()),
             ..PutRequest::default()
         };
-        match self.with_failover(|| self.put(request.clone())).await {
+        match self.with_failover(|| self.send_put(request.clone())).await {
             Err(failure) if failure.reason == "VERSION_MISMATCH" => Ok(None),
             response => Ok(Some(response?.version)),
         }
@@ -290,8 +290,9 @@ impl Lock {
             key: self.key,
             if_version: Some(self.token),
             request_id: Some(request_id()),
+            comment: None,
         };
-        let deleted = client.with_failover(|| client.delete(request.clone())).await;
+        let deleted = client.with_failover(|| client.send_delete(request.clone())).await;
 
         self.lease.client = client.with_deadline(deadline.max(Instant::now() + CLEANUP_TIMEOUT));
         match (deleted, self.lease.revoke().await) {

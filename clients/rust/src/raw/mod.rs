@@ -18,11 +18,13 @@ mod backup;
 mod bandwidth;
 pub(crate) mod call;
 mod channel;
+mod compat;
 mod config;
 mod delete_range;
 mod documents;
 mod failover;
 mod failure;
+mod key_history;
 mod lease;
 mod lock;
 mod lock_ttl;
@@ -30,6 +32,7 @@ mod peer;
 mod policy;
 mod query;
 mod ring;
+mod rollback;
 mod route;
 mod router;
 mod scan;
@@ -42,7 +45,7 @@ mod watch;
 
 use std::borrow::Cow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -64,6 +67,7 @@ pub use self::lease::Lease;
 pub(crate) use self::lease::RevokeOnDrop;
 pub use self::lock::{Lock, LockWatch};
 use self::peer::Peer;
+pub use self::rollback::RollbackPlan;
 use self::router::Router;
 pub use self::scan::Scan;
 pub(crate) use self::session::Session;
@@ -74,6 +78,7 @@ pub use crate::endpoint::connect;
 use crate::proto::working;
 use crate::proto::working::admin::admin_service_client::AdminServiceClient;
 use crate::proto::working::admin::etcd_admin_service_client::EtcdAdminServiceClient;
+use crate::proto::working::admin::history_backup_service_client::HistoryBackupServiceClient;
 use crate::proto::working::admin::maintenance_service_client::MaintenanceServiceClient;
 use crate::proto::working::admin::security_service_client::SecurityServiceClient;
 use crate::proto::working::admin::{
@@ -118,8 +123,8 @@ struct Shared {
     security: SecuritySource,
     /// `None` if routing is disabled.
     router: Option<Router>,
-    /// True once a node has reported cluster version 3 or later.
-    has_version_3: AtomicBool,
+    /// The highest cluster version that a version check has seen.
+    cluster_version: AtomicU32,
     /// The default TTL of locks in seconds, from the last `GetRing` response.
     lock_ttl: AtomicU32,
     /// The bytes that all connections have received.
@@ -152,9 +157,10 @@ macro_rules! unary {
 
 impl Client {
     /// Stores one value. Adds a `request_id` if there is none.
-    pub async fn put(&self, mut request: PutRequest) -> Result<PutResponse, Failure> {
+    pub(crate) async fn send_put(&self, mut request: PutRequest) -> Result<PutResponse, Failure> {
         let policy = CallPolicy::write(self.timeout)
-            .needs_version_3(request.keep_ttl || request.lease.is_some());
+            .needs_version_3(request.keep_ttl || request.lease.is_some())
+            .with_comment(request.comment.as_deref());
         request.request_id.get_or_insert_with(request_id);
         self.routed(
             policy,
@@ -179,18 +185,23 @@ impl Client {
     }
 
     /// Removes one key. Adds a `request_id` if there is none.
-    pub async fn delete(&self, mut request: DeleteRequest) -> Result<DeleteResponse, Failure> {
+    pub(crate) async fn send_delete(
+        &self,
+        mut request: DeleteRequest,
+    ) -> Result<DeleteResponse, Failure> {
+        let policy = CallPolicy::write(self.timeout).with_comment(request.comment.as_deref());
         request.request_id.get_or_insert_with(request_id);
-        self.routed(CallPolicy::write(self.timeout), &request, |channel, request| async move {
+        self.routed(policy, &request, |channel, request| async move {
             kv(channel).delete(request).await
         })
         .await
     }
 
     /// Executes a transaction. Adds a `request_id` if there is none.
-    pub async fn txn(&self, mut request: TxnRequest) -> Result<TxnResponse, Failure> {
-        let policy =
-            CallPolicy::write(self.timeout).needs_version_3(version::txn_needs_version_3(&request));
+    pub(crate) async fn send_txn(&self, mut request: TxnRequest) -> Result<TxnResponse, Failure> {
+        let policy = CallPolicy::write(self.timeout)
+            .needs_version_3(version::txn_needs_version_3(&request))
+            .with_comment(request.comment.as_deref());
         request.request_id.get_or_insert_with(request_id);
         self.routed(
             policy,
@@ -201,12 +212,13 @@ impl Client {
     }
 
     /// Stores many values. Adds a `request_id` if there is none.
-    pub async fn batch_put(
+    pub(crate) async fn send_batch_put(
         &self,
         mut request: BatchPutRequest,
     ) -> Result<BatchPutResponse, Failure> {
+        let policy = CallPolicy::write(self.timeout).with_comment(request.comment.as_deref());
         request.request_id.get_or_insert_with(request_id);
-        self.routed(CallPolicy::write(self.timeout), &request, |channel, request| async move {
+        self.routed(policy, &request, |channel, request| async move {
             kv(channel).batch_put(request).await
         })
         .await
@@ -426,6 +438,12 @@ impl Client {
         list_certificate_rules: security(ListCertificateRulesRequest) -> ListCertificateRulesResponse, read;
         /// Returns each node's state of encryption at rest, and which keys can be removed.
         get_encryption: security(GetEncryptionRequest) -> GetEncryptionResponse, read;
+        /// Like `begin_backup`, for a cluster with history policies. Has no deadline.
+        begin_history_backup: history_backup(BeginHistoryBackupRequest) -> BeginHistoryBackupResponse, unbounded;
+        /// Creates the history policies of a backup during its restore. Idempotent.
+        load_history_policies: history_backup(LoadHistoryPoliciesRequest) -> LoadHistoryPoliciesResponse, slow_write;
+        /// Loads the history of keys from a backup. Idempotent.
+        load_history: history_backup(LoadHistoryRequest) -> LoadHistoryResponse, slow_write;
     }
 }
 
@@ -443,6 +461,10 @@ fn maintenance(channel: Channel) -> MaintenanceServiceClient<Channel> {
 
 fn security(channel: Channel) -> SecurityServiceClient<Channel> {
     SecurityServiceClient::new(channel)
+}
+
+fn history_backup(channel: Channel) -> HistoryBackupServiceClient<Channel> {
+    HistoryBackupServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
 fn etcd_admin(channel: Channel) -> EtcdAdminServiceClient<Channel> {

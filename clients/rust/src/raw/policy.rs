@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::Failure;
 use super::bandwidth::BYTES_PER_SECOND_MIN;
+use super::version::KEY_HISTORY_VERSION;
 
 /// Maximum number of retries after the first attempt.
 const RETRIES_MAX: u32 = 10;
@@ -28,7 +29,8 @@ pub(crate) struct CallPolicy {
     pub(super) sends_deadline: bool,
     /// Whether the call uses a connection for streams.
     pub(super) is_stream: bool,
-    pub(super) needs_version_3: bool,
+    /// The cluster version that the call checks first, within its deadline, or 0 for no check.
+    pub(super) version_min: u32,
     /// The size of the request, or 0 if the client has no send window.
     pub(super) request_bytes: usize,
 }
@@ -52,7 +54,7 @@ impl CallPolicy {
             timeout,
             sends_deadline: true,
             is_stream: false,
-            needs_version_3: false,
+            version_min: 0,
             request_bytes: 0,
         }
     }
@@ -95,9 +97,19 @@ impl CallPolicy {
         Self { sends_deadline: false, ..Self::new(RetryCondition::Read, Some(timeout)) }
     }
 
-    /// Sets whether the call first checks the cluster version, within its deadline.
+    /// Sets whether the call first checks for cluster version 3.
     pub(crate) const fn needs_version_3(self, needs_version_3: bool) -> Self {
-        Self { needs_version_3, ..self }
+        if needs_version_3 { self.needs_version(3) } else { self }
+    }
+
+    /// Checks the cluster version if the write has a comment, which an older node would drop.
+    pub(super) const fn with_comment(self, comment: Option<&str>) -> Self {
+        if comment.is_some() { self.needs_version(KEY_HISTORY_VERSION) } else { self }
+    }
+
+    /// Raises the cluster version that the call checks first.
+    pub(super) const fn needs_version(self, version_min: u32) -> Self {
+        if version_min > self.version_min { Self { version_min, ..self } } else { self }
     }
 
     /// False for calls that ask one particular node about itself.

@@ -16,9 +16,9 @@ use crate::proto::working::v1::{
 };
 
 /// The first delay between polls of a build. It is short, because small builds finish at once.
-const POLL_INTERVAL_FIRST: Duration = Duration::from_millis(20);
+pub(super) const POLL_INTERVAL_FIRST: Duration = Duration::from_millis(20);
 
-const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+pub(super) const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// The first `QueryResponse.query_version` of nodes that apply `sort`, `ignore_case` and `index`.
 const QUERY_VERSION_WITH_OPTIONS: u32 = 2;
@@ -163,6 +163,6 @@ fn dropped(index: &Index) -> Failure {
     failed_precondition(format!("the index {:?} was dropped during its build", index.name))
 }
 
-fn failed_precondition(message: String) -> Failure {
+pub(super) fn failed_precondition(message: String) -> Failure {
     Failure::new(Code::FailedPrecondition, "FAILED_PRECONDITION", message, false)
 }

@@ -16,6 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Request, Status};
 
 use super::call::{CallPolicy, Target};
+use super::version::KEY_HISTORY_VERSION;
 use super::{Client, Failure, Stream, kv};
 use crate::Endpoint;
 use crate::proto::working::v1::session_request::Operation;
@@ -170,7 +171,10 @@ impl Session {
         limit: Duration,
     ) -> Result<SentOperation, Failure> {
         let mut stream = self.stream.lock().await;
-        if needs_version_3(&operation) {
+        if has_comment(&operation) {
+            let client = self.client.with_timeout(limit);
+            client.require_version_within(KEY_HISTORY_VERSION, limit).await?;
+        } else if needs_version_3(&operation) {
             self.client.with_timeout(limit).require_version_3().await?;
         }
         if stream.is_outdated(&self.client).await {
@@ -232,6 +236,17 @@ fn ended(endpoint: &Endpoint, cause: Option<&Failure>) -> Failure {
     let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
     let message = format!("the session with {} has ended{cause}; open a new one", endpoint.url());
     Failure::new(Code::Unavailable, "", message, false)
+}
+
+fn has_comment(operation: &Operation) -> bool {
+    match operation {
+        Operation::Put(put) => put.comment.is_some(),
+        Operation::Delete(delete) => delete.comment.is_some(),
+        Operation::Patch(patch) => patch.comment.is_some(),
+        Operation::BatchPut(batch) => batch.comment.is_some(),
+        Operation::Txn(txn) => txn.comment.is_some(),
+        _ => false,
+    }
 }
 
 fn needs_version_3(operation: &Operation) -> bool {

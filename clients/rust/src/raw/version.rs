@@ -19,19 +19,23 @@ const STARTUP_WAIT: Duration = Duration::from_secs(3);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The cluster version that introduced key history and comments.
+pub(super) const KEY_HISTORY_VERSION: u32 = 6;
+
 impl Client {
     /// Fails if the cluster version is below 3. Only success is cached, so that a running client
     /// notices an upgrade.
     pub(crate) fn require_version_3(&self) -> BoxFuture<'_, Result<(), Failure>> {
-        self.require_version_3_within(self.timeout)
+        self.require_version_within(3, self.timeout)
     }
 
-    pub(super) fn require_version_3_within(
+    pub(super) fn require_version_within(
         &self,
+        required: u32,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(async move {
-            if self.shared.has_version_3.load(Ordering::Acquire) {
+            if self.shared.cluster_version.load(Ordering::Acquire) >= required {
                 return Ok(());
             }
             let (now, timeout) = (Instant::now(), timeout.min(self.timeout));
@@ -45,9 +49,9 @@ impl Client {
                     Err(failure) => return Err(Failure { maybe_applied: false, ..failure }),
                 };
                 match version {
-                    3.. => {
+                    _ if version >= required => {
                         // This also publishes the lock TTL that came with the ring.
-                        self.shared.has_version_3.store(true, Ordering::Release);
+                        self.shared.cluster_version.fetch_max(version, Ordering::Release);
                         return Ok(());
                     }
                     _ if Instant::now() + RETRY_INTERVAL < give_up => sleep(RETRY_INTERVAL).await,
@@ -56,7 +60,7 @@ impl Client {
                 }
             };
             let message = format!(
-                "this request needs cluster version 3, but {found}; upgrade all nodes, then run `kvstore cluster upgrade`"
+                "this request needs cluster version {required}, but {found}; upgrade all nodes, then run `kvstore cluster upgrade`"
             );
             let failure =
                 Failure::new(Code::FailedPrecondition, "FAILED_PRECONDITION", message, false);

@@ -4,6 +4,7 @@ mod cache;
 mod calls;
 mod certificates;
 mod frozen;
+mod key_history;
 mod locks;
 mod mistakes;
 mod node;

@@ -1,5 +1,6 @@
 //! Tests the transport against fake nodes that fail, freeze and limit their connections.
 
+mod comments;
 mod fake;
 mod indexes;
 mod locks;

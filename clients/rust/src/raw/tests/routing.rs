@@ -11,6 +11,7 @@ use tonic::Code;
 use super::fake::{FakeNode, Step};
 use super::{LONG, SHORT, config, eventually, get, put, skip};
 use crate::proto::v1::{Consistency, GetRequest, GetRingResponse, KeyGroups, RingNode, RingShard};
+use crate::proto::working::v1::PutRequest;
 use crate::raw::peer::Peer;
 use crate::raw::ring::{Ring, shard_of};
 use crate::raw::route::Routable as _;
@@ -94,7 +95,8 @@ async fn each_kind_of_call_goes_to_its_node() {
 
 #[tokio::test]
 async fn followers_get_writes_only_while_many_are_in_flight() {
-    let (cluster, request) = (Cluster::start().await, put("k"));
+    let cluster = Cluster::start().await;
+    let request = PutRequest::from(put("k"));
     let router = cluster.client.shared.router.as_ref().expect("routing is on");
     for _ in 0..2 {
         let plans: Vec<_> = (0..200)

@@ -5,7 +5,13 @@ use crate::proto::v1::{DeleteRangeRequest, RangeRequest};
 
 fn range(start: &str, end: &str, prefix: &str) -> DeleteRangeRequest {
     let (start_key, end_key) = (start.to_owned(), end.to_owned());
-    DeleteRangeRequest { start_key, end_key, prefix: Some(prefix.to_owned()), all: false }
+    DeleteRangeRequest {
+        start_key,
+        end_key,
+        prefix: Some(prefix.to_owned()),
+        all: false,
+        comment: None,
+    }
 }
 
 async fn with_keys(names: impl IntoIterator<Item = String>) -> Bench {

@@ -95,7 +95,8 @@ async fn perform(client: &Client<'_>, key: &str, action: Action) -> Result<()> {
             ("put", response.map(|response| Answer::Stored(Version(response.version))))
         }
         Action::Delete { .. } => {
-            let request = DeleteRequest { key: key.to_owned(), if_version, request_id };
+            let request =
+                DeleteRequest { key: key.to_owned(), if_version, request_id, comment: None };
             let response = client.send_with_retries(request, attempts).await;
             ("delete", response.map(|response| Answer::Deleted(response.deleted)))
         }

@@ -81,7 +81,15 @@ impl Retries {
             0 => (Write::Put(PutRequest { request_id, ..put(&keys[0], 1) }), 1),
             1 => {
                 let key = keys[0].clone();
-                (Write::Delete(DeleteRequest { key, if_version: None, request_id }), 0)
+                (
+                    Write::Delete(DeleteRequest {
+                        key,
+                        if_version: None,
+                        request_id,
+                        comment: None,
+                    }),
+                    0,
+                )
             }
             2 | 3 => {
                 let adds = txn(keys.iter().map(|key| add(key, 1)));

@@ -1,0 +1,49 @@
+//! The public methods of the writes whose released request types lack newer fields.
+
+use prost::Message;
+use tonic::Code;
+
+use super::{Client, Failure};
+use crate::proto::v1;
+
+/// Defines a method for the released request type, and one for any message with the same encoding.
+macro_rules! writes {
+    ($($(#[$doc:meta])* $released:ident, $any:ident: $send:ident($request:ident) -> $response:ty;)+) => {
+        $(
+            $(#[$doc])*
+            pub async fn $released(&self, request: v1::$request) -> Result<$response, Failure> {
+                self.$send(request.into()).await
+            }
+
+            #[doc = concat!("Like [`Self::", stringify!($released), "`], but takes a `", stringify!($request), "`")]
+            /// that was generated from the current `kv.proto`, and so can have a comment.
+            pub async fn $any(&self, request: &impl Message) -> Result<$response, Failure> {
+                self.$send(transcode(request)?).await
+            }
+        )+
+    };
+}
+
+impl Client {
+    writes! {
+        /// Stores one value. Adds a `request_id` if there is none.
+        put, put_message: send_put(PutRequest) -> v1::PutResponse;
+        /// Removes one key. Adds a `request_id` if there is none.
+        delete, delete_message: send_delete(DeleteRequest) -> v1::DeleteResponse;
+        /// Changes part of a document. Adds a `request_id` if there is none.
+        patch, patch_message: send_patch(PatchRequest) -> v1::PatchResponse;
+        /// Stores many values. Adds a `request_id` if there is none.
+        batch_put, batch_put_message: send_batch_put(BatchPutRequest) -> v1::BatchPutResponse;
+        /// Executes a transaction. Adds a `request_id` if there is none.
+        txn, txn_message: send_txn(TxnRequest) -> v1::TxnResponse;
+        /// Deletes the keys in a range. Returns the total count that the nodes reported.
+        delete_range, delete_range_message: send_delete_range(DeleteRangeRequest) -> u64;
+    }
+}
+
+fn transcode<Working: Message + Default>(request: &impl Message) -> Result<Working, Failure> {
+    Working::decode(&request.encode_to_vec()[..]).map_err(|cause| {
+        let message = format!("the message is not a request of this call: {cause}");
+        Failure::new(Code::InvalidArgument, "INVALID_REQUEST", message, false)
+    })
+}
