@@ -1,6 +1,6 @@
 // Rejects arguments that protobuf cannot encode, with the same error reasons as the server.
 
-import type { Entries } from "./client.js";
+import type { CommentOptions, Entries } from "./client.js";
 import type { Entry } from "./entry.js";
 import { invalid } from "./errors.js";
 import { isPlainObject, typeName } from "./options.js";
@@ -34,6 +34,10 @@ export function pointerText(pointer: unknown): string {
 
 export function pointerOf({ pointer }: { pointer?: string | undefined }): { pointer?: string } {
   return pointer === undefined ? {} : { pointer: pointerText(pointer) };
+}
+
+export function commentOf({ comment }: CommentOptions): { comment?: string } {
+  return comment === undefined ? {} : { comment: text(comment, "comment", "INVALID_REQUEST") };
 }
 
 export type Members = Readonly<Record<string, unknown>>;

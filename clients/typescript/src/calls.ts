@@ -5,7 +5,7 @@
 
 import { ConnectError, createClient, type CallOptions as AttemptOptions, type Client, type Transport } from "@connectrpc/connect";
 
-import { KvService, QueryService, type GetRingResponse } from "../gen/kvstore/v1/kv_pb.js";
+import { HistoryService, KvService, QueryService, type GetRingResponse } from "../gen/kvstore/v1/kv_pb.js";
 import { cancelled, failureOf, invalid, KvError, settles } from "./errors.js";
 import type { Router } from "./routing.js";
 
@@ -33,7 +33,7 @@ export interface Channel {
 }
 
 /** The generated clients of one endpoint's services. */
-export type Stub = Client<typeof KvService> & Client<typeof QueryService>;
+export type Stub = Client<typeof KvService> & Client<typeof QueryService> & Client<typeof HistoryService>;
 
 /** The target of an attempt: an endpoint, by index, or a shard's replica, by URL. */
 export interface Place {
@@ -259,7 +259,11 @@ export class Calls {
         throw closed();
       }
       const channel = this.#open(url);
-      const stub = { ...createClient(KvService, channel.transport), ...createClient(QueryService, channel.transport) };
+      const stub = {
+        ...createClient(KvService, channel.transport),
+        ...createClient(QueryService, channel.transport),
+        ...createClient(HistoryService, channel.transport),
+      };
       open = { channel, stub };
       this.#channels.set(url, open);
     }

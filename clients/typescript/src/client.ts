@@ -4,6 +4,7 @@
 // server's error reasons. The server validates everything else.
 
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import type { CallOptions as AttemptOptions } from "@connectrpc/connect";
 
 import {
   BatchGetRequestSchema,
@@ -22,10 +23,10 @@ import {
   type StatsResponse,
   type TxnRequest,
 } from "../gen/kvstore/v1/kv_pb.js";
-import { entryVersion, expiry, idOf, keyText, leaseId, lifetime, pairsOf, pointerOf } from "./arguments.js";
+import { commentOf, entryVersion, expiry, idOf, keyText, leaseId, lifetime, pairsOf, pointerOf } from "./arguments.js";
 import { rawBytes, text, touchTtl, ttlSeconds, uint, valueText, version } from "./arguments.js";
 import { Cache, type CacheOptions } from "./cache.js";
-import { Calls, SYSTEM_CLOCK, type CallOptions, type Channel, type Clock, type Route } from "./calls.js";
+import { Calls, SYSTEM_CLOCK, type CallOptions, type Channel, type Clock, type Route, type Stub } from "./calls.js";
 import { folderItems, queryNeedsV3, queryOf, type JsonPatchOperation, type Query, type QueryOptions } from "./documents.js";
 import { Entry } from "./entry.js";
 import { invalid, undefinedOn } from "./errors.js";
@@ -34,14 +35,15 @@ import { Lease, type GetLeaseOptions, type LeaseDetails, type LeaseInfo, type Li
 import { Acquisition, Election, type Lock, type LockOptions } from "./lock.js";
 import { checkPrivate, type Token } from "./login.js";
 import { checkOptions, isList, rejectOptions, SCHEMAS } from "./options.js";
-import { awaitBuild, checkQueryVersion, indexDefinition, indexInfo, indexName, planOf, rethrowUnsupported, selectionOf } from "./queries.js";
+import { checkQueryVersion, indexDefinition, indexInfo, indexName, planOf, rethrowUnsupported, selectionOf } from "./queries.js";
 import type { CreateIndexOptions, IndexInfo, QueryPage, QueryPlan } from "./queries.js";
 import type { DocumentQueryOptions, QueryCountOptions, QueryPageOptions } from "./queries.js";
+import { awaitBuild } from "./readiness.js";
 import type { Router } from "./routing.js";
 import { Scan } from "./scan.js";
 import { Runs, Transaction, type ExpiryOptions } from "./transact.js";
 import { putNeedsV3, someKey, txnNeedsV3, txnRequest, txnResult, type TxnOptions, type TxnResult } from "./txn.js";
-import { VersionCheck } from "./version.js";
+import { HISTORY_VERSION, VersionCheck } from "./version.js";
 import { Watch, type Change, type FilteredChange, type FilteredWatchOptions, type WatchOptions } from "./watch.js";
 
 export interface ClientOptions {
@@ -82,7 +84,14 @@ export interface WriteOptions extends CallOptions {
   requestId?: string | undefined;
 }
 
-export interface DeleteOptions extends WriteOptions {
+export interface CommentOptions {
+  /** A comment for the key history, 1 to 256 bytes. The write fails if no history policy covers any of its keys. */
+  comment?: string | undefined;
+}
+
+export interface TransactOptions extends CallOptions, CommentOptions {}
+
+export interface DeleteOptions extends WriteOptions, CommentOptions {
   /**
    * Write only if the key has this version; `0n` means only if the key does not exist. Otherwise throws
    * `version-mismatch`. `undefined` means no condition, so use `ifUnchanged` instead of `entry?.version`.
@@ -97,14 +106,14 @@ export interface DeleteOptions extends WriteOptions {
 
 export interface PutOptions extends DeleteOptions, ExpiryOptions {}
 
-export type TouchOptions = DeleteOptions;
+export type TouchOptions = Omit<DeleteOptions, "comment">;
 
 export interface PatchOptions extends DeleteOptions {
   /** Treat a missing key as `{}` instead of throwing `key-not-found`. */
   create?: boolean | undefined;
 }
 
-export interface BatchPutOptions extends WriteOptions {
+export interface BatchPutOptions extends WriteOptions, CommentOptions {
   /** Seconds until the keys expire, rounded up. If absent, the keys do not expire. */
   ttl?: number | undefined;
   /**
@@ -159,7 +168,7 @@ export interface ListFolderOptions extends RangeOptions {
 
 export interface CountOptions extends ReadOptions, Pick<ScanOptions, "prefix" | "start" | "end" | "filter"> {}
 
-export interface DeleteRangeOptions extends CallOptions {
+export interface DeleteRangeOptions extends CallOptions, CommentOptions {
   /** Restricts the range to keys with this prefix. */
   prefix?: string | undefined;
   /** The start of the range, inclusive. */
@@ -172,6 +181,9 @@ export interface DeleteRangeOptions extends CallOptions {
 
 /** The responding node's statistics, in total and per shard. */
 export type Stats = Omit<StatsResponse, "$typeName" | "$unknown">;
+
+/** The key of the method through which `keyHistory` shares a client's connections. */
+export const INTERNALS = Symbol.for("kvstore.internals");
 
 const TIMEOUT_MS = 5_000;
 const PAGE_SIZE = 1_000;
@@ -212,6 +224,11 @@ export abstract class BaseClient {
     }
   }
 
+  /** @internal */
+  [INTERNALS](): [Calls, VersionCheck] {
+    return [this.#calls, this.#version];
+  }
+
   /** Stores `value` as JSON, replacing any existing value and its TTL. Returns the key's new version. */
   async put(key: string, value: unknown, options: PutOptions = {}): Promise<bigint> {
     checkOptions("put", options, SCHEMAS.put);
@@ -235,9 +252,8 @@ export abstract class BaseClient {
     content: MessageInitShape<typeof PutRequestSchema>["content"] & object,
     options: PutOptions,
   ): Promise<bigint> {
-    const request = create(PutRequestSchema, { key: keyText(key), content, ...conditions(key, options), ...lifetime(options) });
-    const checked = putNeedsV3(request) ? await this.#version.require(options) : options;
-    const answer = await this.#calls.run(true, checked, (stub, call) => stub.put(request, call), writeRoute(key));
+    const request = create(PutRequestSchema, { key: keyText(key), content, ...writeFields(key, options), ...lifetime(options) });
+    const answer = await this.#write(request, options, (stub, call) => stub.put(request, call), writeRoute(key), putNeedsV3(request));
     return answer.version;
   }
 
@@ -257,7 +273,7 @@ export abstract class BaseClient {
    */
   async touch(key: string, ttl: number | null, options: TouchOptions = {}): Promise<bigint> {
     checkOptions("touch", options, SCHEMAS.touch);
-    const request = { key: keyText(key), ...touchTtl(ttl), ...conditions(key, options) };
+    const request = { key: keyText(key), ...touchTtl(ttl), ...writeFields(key, options) };
     return (await this.#runV3(true, options, (stub, call) => stub.touch(request, call), writeRoute(key))).version;
   }
 
@@ -286,15 +302,15 @@ export abstract class BaseClient {
   }
 
   async #patch(key: string, kind: "merge" | "jsonPatch", value: string, options: PatchOptions): Promise<bigint> {
-    const request = { key: keyText(key), patch: { case: kind, value }, create: options.create === true, ...conditions(key, options) };
-    return (await this.#runV3(true, options, (stub, call) => stub.patch(request, call), writeRoute(key))).version;
+    const request = { key: keyText(key), patch: { case: kind, value }, create: options.create === true, ...writeFields(key, options) };
+    return (await this.#write(request, options, (stub, call) => stub.patch(request, call), writeRoute(key), true)).version;
   }
 
   /** Deletes one key. Returns whether it existed. */
   async delete(key: string, options: DeleteOptions = {}): Promise<boolean> {
     checkOptions("delete", options, SCHEMAS.delete);
-    const request = create(DeleteRequestSchema, { key: keyText(key), ...conditions(key, options) });
-    const answer = await this.#calls.run(true, options, (stub, call) => stub.delete(request, call), writeRoute(key));
+    const request = create(DeleteRequestSchema, { key: keyText(key), ...writeFields(key, options) });
+    const answer = await this.#write(request, options, (stub, call) => stub.delete(request, call), writeRoute(key));
     return answer.deleted;
   }
 
@@ -308,10 +324,11 @@ export abstract class BaseClient {
   async deleteRange(options: DeleteRangeOptions): Promise<number> {
     checkOptions("deleteRange", options, SCHEMAS.deleteRange);
     const { startKey, endKey, prefix } = bounds(options);
-    const request = create(DeleteRangeRequestSchema, { startKey, endKey, ...(prefix !== undefined && { prefix }), all: options.all === true });
+    const range = { startKey, endKey, ...(prefix !== undefined && { prefix }), all: options.all === true };
+    const request = create(DeleteRangeRequestSchema, { ...range, ...commentOf(options) });
     // The call may need its whole deadline, of which a follower would get only half.
     const route: Route = { key: lowerBound(options), policy: "leader" };
-    const answer = await this.#calls.run(true, options, (stub, call) => stub.deleteRange(request, call), route);
+    const answer = await this.#write(request, options, (stub, call) => stub.deleteRange(request, call), route);
     return Number(answer.deleted);
   }
 
@@ -330,10 +347,10 @@ export abstract class BaseClient {
   async #batchPut(entries: Entries<unknown>, encode: (value: unknown, name: string) => string, options: BatchPutOptions): Promise<number> {
     const pairs = pairsOf(entries);
     const perShard = options.perShard ?? false;
-    const request = create(BatchPutRequestSchema, { requestId: idOf(options.requestId), ...expiry(options), perShard });
+    const request = create(BatchPutRequestSchema, { requestId: idOf(options.requestId), ...expiry(options), ...commentOf(options), perShard });
     // Use `fromEntries`, because an assignment would treat the key `__proto__` specially.
     request.entries = Object.fromEntries(pairs.map(([key, value]) => [keyText(key), encode(value, `entries[${JSON.stringify(key)}]`)]));
-    const answer = await this.#calls.run(true, options, (stub, call) => stub.batchPut(request, call), writeRoute(pairs[0]?.[0]));
+    const answer = await this.#write(request, options, (stub, call) => stub.batchPut(request, call), writeRoute(pairs[0]?.[0]));
     return answer.count;
   }
 
@@ -351,12 +368,12 @@ export abstract class BaseClient {
   /** Atomically runs `do` if all conditions in `when` hold, and `otherwise` if not. */
   async txn(options: TxnOptions): Promise<TxnResult> {
     checkOptions("txn", options, SCHEMAS.txn);
-    return this.#txn(txnRequest(options), options);
+    return this.#txn({ ...txnRequest(options), ...commentOf(options) }, options);
   }
 
   async #txn(request: TxnRequest, options: CallOptions): Promise<TxnResult> {
-    const checked = txnNeedsV3(request) ? await this.#version.require(options) : options;
-    return txnResult(await this.#calls.run(true, checked, (stub, call) => stub.txn(request, call), writeRoute(someKey(request))));
+    const route = writeRoute(someKey(request));
+    return txnResult(await this.#write(request, options, (stub, call) => stub.txn(request, call), route, txnNeedsV3(request)));
   }
 
   /**
@@ -368,11 +385,13 @@ export abstract class BaseClient {
    *
    * `timeoutMs` covers all runs. If conflicts persist until then, the call throws `version-mismatch`.
    */
-  async transact<T>(run: (transaction: Transaction) => T | Promise<T>, options: CallOptions = {}): Promise<T> {
+  async transact<T>(run: (transaction: Transaction) => T | Promise<T>, options: TransactOptions = {}): Promise<T> {
     checkOptions("transact", options, SCHEMAS.transact);
     const runs = new Runs(this.#calls, options);
+    const comment = commentOf(options);
+    // A request that only validates reads has no comment, which the server would reject.
     const counts = async (request: TxnRequest | undefined): Promise<boolean> =>
-      request === undefined || (await this.#txn(request, runs.left())).succeeded;
+      request === undefined || (await this.#txn({ ...request, ...(request.operations.length > 0 && comment) }, runs.left())).succeeded;
     for (; ; await runs.wait()) {
       const transaction = new Transaction((key) => this.get(key, runs.left()));
       let result: T;
@@ -522,7 +541,8 @@ export abstract class BaseClient {
     if (options.wait === false || index?.ready) {
       return indexInfo(index);
     }
-    return awaitBuild(this.#calls, this.listIndexes.bind(this), name, deadline, options);
+    const find = async (call: CallOptions) => (await this.listIndexes(call)).find((each) => each.name === name);
+    return awaitBuild(this.#calls, find, "index", name, deadline, options);
   }
 
   /** Lists the indexes that the user can query, in name order, with their build progress, size and use. */
@@ -683,6 +703,20 @@ export abstract class BaseClient {
     return new Election(this, name);
   }
 
+  /** Runs a write, after checking the cluster version if an older node would ignore one of its fields. */
+  async #write<T>(
+    { comment }: CommentOptions,
+    options: CallOptions,
+    attempt: (stub: Stub, options: AttemptOptions) => Promise<T>,
+    route: Route,
+    needsV3 = false,
+  ): Promise<T> {
+    if (comment !== undefined) {
+      return this.#calls.run(true, await this.#version.require(options, HISTORY_VERSION), attempt, route);
+    }
+    return needsV3 ? this.#runV3(true, options, attempt, route) : this.#calls.run(true, options, attempt, route);
+  }
+
   /** Runs a call that needs cluster version 3. */
   readonly #runV3: Calls["run"] = async (write, options, attempt, route) =>
     this.#calls.run(write, await this.#version.require(options), attempt, route);
@@ -763,16 +797,17 @@ function limitOf({ limit }: Omit<ScanOptions, "filter">): number | undefined {
 }
 
 /** Returns the fields common to single-key writes. They are built once per call, so that retries share the request id. */
-function conditions(key: string, options: DeleteOptions): { ifVersion?: bigint; requestId: string } {
-  const { ifVersion, requestId } = options;
+export function writeFields(key: string, options: DeleteOptions): { ifVersion?: bigint; requestId: string; comment?: string } {
+  const { ifVersion } = options;
+  const common = { requestId: idOf(options.requestId), ...commentOf(options) };
   if ("ifUnchanged" in options) {
     if (ifVersion !== undefined) {
       throw invalid("INVALID_OPTION", "ifUnchanged and ifVersion are both set; omit one");
     }
-    return { ifVersion: entryVersion("ifUnchanged", key, options.ifUnchanged), requestId: idOf(requestId) };
+    return { ifVersion: entryVersion("ifUnchanged", key, options.ifUnchanged), ...common };
   }
 
-  return { ...(ifVersion !== undefined && { ifVersion: version("ifVersion", ifVersion) }), requestId: idOf(requestId) };
+  return { ...(ifVersion !== undefined && { ifVersion: version("ifVersion", ifVersion) }), ...common };
 }
 
 function freshness({ consistency }: ReadOptions): { consistency?: ConsistencyEnum } {

@@ -5,6 +5,7 @@ export type { CallOptions, Channel } from "./calls.js";
 export type {
   BatchPutOptions,
   ClientOptions,
+  CommentOptions,
   Consistency,
   CountOptions,
   DeleteOptions,
@@ -19,12 +20,16 @@ export type {
   ScanOptions,
   Stats,
   TouchOptions,
+  TransactOptions,
   WriteOptions,
 } from "./client.js";
 export type { Comparison, FieldTest, JsonPatchOperation, QueryOptions } from "./documents.js";
 export { Entry } from "./entry.js";
 export { KvError, type KvErrorCode, type KvErrorKind } from "./errors.js";
 export { descending, each, nocase } from "./expressions.js";
+export { keyHistory, type ApplyRollbackOptions, type EnableHistoryOptions, type HistoryOptions } from "./history.js";
+export type { KeyHistory, RollbackOptions } from "./history.js";
+export type { HistoryOperation, HistoryPolicy, KeyVersion, RollbackPlan, RollbackStep } from "./history-types.js";
 export type { GetLeaseOptions, Lease, LeaseDetails, LeaseInfo, ListLeasesOptions } from "./lease.js";
 export type { CampaignOptions, Election, Leadership, Lock, LockOptions } from "./lock.js";
 export type { CreateIndexOptions, IndexInfo, MembershipTest, QueryPage, QueryPlan } from "./queries.js";

@@ -30,7 +30,7 @@ import type { FilteredWatchOptions } from "./watch.js";
 type ValueType = "flag" | "list" | "object" | "callback" | "other" | "ignored";
 
 /** Lists every option of `T`, so an option that is missing from a schema is a compile error. */
-type Schema<T> = Readonly<Record<keyof T, ValueType>>;
+export type Schema<T> = Readonly<Record<keyof T, ValueType>>;
 
 // Methods may share one options object, so a method ignores the options of other methods where that loses no guarantee.
 // For example, a read needs no request id, and a write is always linearizable. Later entries of a schema override these.
@@ -43,14 +43,16 @@ const NO_WRITE = {
   ifVersion: "ignored",
   ifUnchanged: "ignored",
   requestId: "ignored",
+  comment: "ignored",
   create: "ignored",
   all: "ignored",
 } as const;
 const NO_READ = { ...HINTS, consistency: "ignored", reverse: "ignored" } as const;
 const NO_CALL = { timeoutMs: "ignored", signal: "ignored", headers: "ignored" } as const;
 
-const CALL: Schema<CallOptions> = { timeoutMs: "other", signal: "other", headers: "object" };
+export const CALL: Schema<CallOptions> = { timeoutMs: "other", signal: "other", headers: "object" };
 const WRITE = { ...NO_READ, requestId: "other", ...CALL } as const;
+const COMMENT = { comment: "other" } as const;
 const READ: Schema<ReadOptions> = { ...NO_WRITE, consistency: "other", ...CALL };
 const CONDITION = { ifVersion: "other", ifUnchanged: "other" } as const;
 const BOUNDS = { prefix: "other", start: "other", end: "other" } as const;
@@ -77,17 +79,17 @@ export const SCHEMAS = {
   } satisfies Schema<ClientOptions>,
   call: CALL,
   stats: { ...NO_READ, ...NO_WRITE, ...CALL },
-  transact: { ...NO_READ, ...CALL },
+  transact: { ...NO_READ, ...CALL, ...COMMENT },
   read: READ,
   write: WRITE,
   get: { ...NO_READ, pointer: "other", ...READ } satisfies Schema<GetOptions>,
-  patch: { create: "flag", ...CONDITION, ...WRITE } satisfies Schema<PatchOptions>,
-  put: { ...EXPIRY, ...CONDITION, ...WRITE } satisfies Schema<PutOptions>,
+  patch: { create: "flag", ...CONDITION, ...WRITE, ...COMMENT } satisfies Schema<PatchOptions>,
+  put: { ...EXPIRY, ...CONDITION, ...WRITE, ...COMMENT } satisfies Schema<PutOptions>,
   touch: { ...CONDITION, ...WRITE } satisfies Schema<TouchOptions>,
-  delete: { ...NO_EXPIRY, ...CONDITION, ...WRITE } satisfies Schema<DeleteOptions>,
-  deleteRange: { ...NO_READ, ...NO_EXPIRY, ...BOUNDS, all: "flag", ...CALL } satisfies Schema<DeleteRangeOptions>,
-  batchPut: { ttl: "other", ...WRITE, perShard: "flag" } satisfies Schema<BatchPutOptions>,
-  txn: { when: "list", do: "list", otherwise: "list", ...WRITE } satisfies Schema<TxnOptions>,
+  delete: { ...NO_EXPIRY, ...CONDITION, ...WRITE, ...COMMENT } satisfies Schema<DeleteOptions>,
+  deleteRange: { ...NO_READ, ...NO_EXPIRY, ...BOUNDS, all: "flag", ...CALL, ...COMMENT } satisfies Schema<DeleteRangeOptions>,
+  batchPut: { ttl: "other", ...WRITE, perShard: "flag", ...COMMENT } satisfies Schema<BatchPutOptions>,
+  txn: { when: "list", do: "list", otherwise: "list", ...WRITE, ...COMMENT } satisfies Schema<TxnOptions>,
   scan: SCAN,
   range: { ...SCAN, pageSize: "other" } satisfies Schema<RangeOptions>,
   listFolder: { delimiter: "other", ...SCAN, pageSize: "other" } satisfies Schema<ListFolderOptions>,

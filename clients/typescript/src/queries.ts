@@ -10,7 +10,7 @@ import {
   type QueryResponse,
 } from "../gen/kvstore/v1/kv_pb.js";
 import { only, pointerText, text, uint, valueText, type Members } from "./arguments.js";
-import { retryable, type CallOptions, type Calls } from "./calls.js";
+import type { CallOptions } from "./calls.js";
 import type { RangeOptions } from "./client.js";
 import { fieldTestMessage, type FieldTest } from "./documents.js";
 import type { Entry } from "./entry.js";
@@ -123,10 +123,6 @@ export interface IndexInfo {
   readonly lastReadMs?: number;
 }
 
-/** The delay between polls of an index build doubles, because each poll contacts every shard. */
-const POLL_FIRST_MS = 20;
-const POLL_MAX_MS = 1_000;
-
 /** The first `QueryResponse.queryVersion` of nodes that apply `sort`, `ignoreCase` and `index`. */
 const QUERY_VERSION_WITH_OPTIONS = 2;
 
@@ -223,47 +219,6 @@ export function indexInfo(index: Index | undefined): IndexInfo {
     ...(reads !== undefined && { reads: Number(reads) }),
     ...(lastReadMs !== undefined && { lastReadMs: Number(lastReadMs) }),
   };
-}
-
-/** Polls `list` until the index is ready or dropped, the deadline passes or the signal is aborted. */
-export async function awaitBuild(
-  calls: Calls,
-  list: (options: CallOptions) => Promise<IndexInfo[]>,
-  name: string,
-  deadline: number,
-  { signal, headers }: CallOptions,
-): Promise<IndexInfo> {
-  for (let delayMs = POLL_FIRST_MS; ; delayMs = Math.min(2 * delayMs, POLL_MAX_MS)) {
-    calls.check(signal);
-    await calls.sleep(Math.max(Math.min(delayMs, deadline - calls.clock.now()), 0), signal);
-    const leftMs = deadline - calls.clock.now();
-    if (leftMs <= 0) {
-      const message = `timed out waiting for index "${name}"; its build continues`;
-      throw new KvError("deadline-exceeded", "DEADLINE_EXCEEDED", "", message, { index: name });
-    }
-
-    const indexes = await list({ signal, headers, timeoutMs: Math.min(leftMs, calls.timeoutMs) }).catch(undefinedIfTransient);
-    if (indexes === undefined) {
-      continue;
-    }
-
-    const index = indexes.find((each) => each.name === name);
-    if (index === undefined) {
-      const message = `index "${name}" was dropped before its build was complete`;
-      throw new KvError("other", "FAILED_PRECONDITION", "FAILED_PRECONDITION", message, { index: name });
-    }
-    if (index.ready) {
-      return index;
-    }
-  }
-}
-
-/** A rejection handler that lets the wait for a build outlast elections and restarts. */
-function undefinedIfTransient(error: unknown): undefined {
-  if (error instanceof KvError && (retryable(error) || error.kind === "deadline-exceeded")) {
-    return undefined;
-  }
-  throw error;
 }
 
 /** A rejection handler that turns the UNIMPLEMENTED of a node without QueryService into `unsupported`. */

@@ -14,7 +14,7 @@ import {
   type TxnResponse,
 } from "../gen/kvstore/v1/kv_pb.js";
 import { entryVersion, expiry, idOf, keyText, leaseId, lifetime, only, pointerOf, rawBytes, touchTtl, valueText, version, type Members } from "./arguments.js";
-import type { WriteOptions } from "./client.js";
+import type { CommentOptions, WriteOptions } from "./client.js";
 import { fieldTestMessage, type FieldTest, type JsonPatchOperation } from "./documents.js";
 import { Entry } from "./entry.js";
 import { invalid } from "./errors.js";
@@ -54,7 +54,7 @@ export type Operation =
 /** A patch, as a value or as already encoded JSON text. `create` treats a missing key as `{}`. */
 type PatchContent<T> = ({ readonly value: T } | { readonly text: string }) & { readonly create?: boolean | undefined };
 
-export interface TxnOptions extends WriteOptions {
+export interface TxnOptions extends WriteOptions, CommentOptions {
   /** The conditions. If absent, `do` always runs. */
   when?: Iterable<Condition> | undefined;
   /** Runs if all conditions hold. Each list may write a key at most once. */

@@ -6,28 +6,31 @@ import type { CallOptions, Calls, Stub } from "./calls.js";
 import { KvError } from "./errors.js";
 import { StallDetector } from "./stall.js";
 
-const REQUIRED_VERSION = 3;
+/** The cluster version of patches, filters and leases. */
+const DOCUMENTS_VERSION = 3;
+/** The cluster version of key history and comments. */
+export const HISTORY_VERSION = 6;
 /** How long a node that has just started may report a lower version. */
 const STARTUP_MS = 3_000;
 const RETRY_MS = 100;
 
 export class VersionCheck {
   readonly #calls: Calls;
-  /** Only success is cached, because the cluster may be upgraded at any time. */
-  #passed = false;
+  /** The highest reported version. It never fails a check, because the cluster may be upgraded at any time. */
+  #known = 0;
 
   constructor(calls: Calls) {
     this.#calls = calls;
   }
 
   get passed(): boolean {
-    return this.#passed;
+    return this.#known >= DOCUMENTS_VERSION;
   }
 
   /** Throws `unsupported` if the cluster version is too low. Returns the call's options with the rest of its timeout. */
-  async require(options: CallOptions): Promise<CallOptions> {
+  async require(options: CallOptions, required = DOCUMENTS_VERSION): Promise<CallOptions> {
     const { signal, headers, timeoutMs } = options;
-    if (this.#passed) {
+    if (this.#known >= required) {
       return { signal, headers, timeoutMs };
     }
     const { clock } = this.#calls;
@@ -36,13 +39,13 @@ export class VersionCheck {
     const rest = (): CallOptions => ({ signal, headers, timeoutMs: Math.max(deadline - clock.now(), 1) });
     for (;;) {
       const version = await this.#clusterVersion(rest());
-      if (version >= REQUIRED_VERSION) {
-        this.#passed = true;
+      this.#known = Math.max(this.#known, version);
+      if (version >= required) {
         return rest();
       }
       if (clock.now() + RETRY_MS >= retryUntil) {
         const message =
-          `this request needs cluster version ${REQUIRED_VERSION}, but the node reports ${version}; ` +
+          `this request needs cluster version ${required}, but the node reports ${version}; ` +
           "upgrade all nodes and run `kvstore cluster upgrade`";
         throw new KvError("unsupported", "FAILED_PRECONDITION", "FAILED_PRECONDITION", message);
       }

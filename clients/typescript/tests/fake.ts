@@ -11,13 +11,13 @@ import { type Code, ConnectError, type HandlerContext, type ServiceImpl } from "
 import { connectNodeAdapter } from "@connectrpc/connect-node";
 
 import { ErrorInfoSchema, RetryInfoSchema } from "../gen/google/rpc/error_details_pb.js";
-import { KvService, QueryService } from "../gen/kvstore/v1/kv_pb.js";
+import { HistoryService, KvService, QueryService } from "../gen/kvstore/v1/kv_pb.js";
 import type { Calls, Clock } from "../src/calls.js";
 import { grpc, grpcWeb } from "../src/channels.js";
 import { BaseClient, type ClientOptions } from "../src/client.js";
 import type { Router } from "../src/routing.js";
 
-export type Handlers = Partial<ServiceImpl<typeof KvService> & ServiceImpl<typeof QueryService>>;
+export type Handlers = Partial<ServiceImpl<typeof KvService> & ServiceImpl<typeof QueryService> & ServiceImpl<typeof HistoryService>>;
 
 export interface Fake extends AsyncDisposable {
   readonly url: string;
@@ -40,6 +40,7 @@ export async function fake(
   const adapter = connectNodeAdapter({
     routes: (router) => {
       router.service(KvService, handlers);
+      router.service(HistoryService, handlers);
       // Without query handlers, the fake lacks the whole service, as an older node does.
       if (QueryService.methods.some(({ localName }) => localName in handlers)) {
         router.service(QueryService, handlers);

@@ -1,0 +1,115 @@
+// Key history, rollbacks and comments.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setTimeout } from "node:timers/promises";
+
+import { Code } from "@connectrpc/connect";
+
+import type { RollbackRequest } from "../gen/kvstore/v1/kv_pb.js";
+import { Client, keyHistory, type KvError } from "../src/node.js";
+import { fake, refusal } from "./fake.js";
+import { testServer } from "./server.js";
+
+const connect = (url: string): Client => new Client({ endpoints: url, routing: false, timeoutMs: 30_000 });
+const getRing = () => ({ clusterVersion: 6 });
+
+test("comments never reach an old cluster", async () => {
+  await using server = await fake({ getRing: () => ({ clusterVersion: 5 }), touch: () => ({}) });
+  using kv = connect(server.url);
+  const comment = "why";
+  await kv.touch("a", 1); // A successful check for a lower version must not count.
+
+  const calls = [
+    kv.put("a", 1, { comment }),
+    kv.mergePatch("a", {}, { comment }),
+    kv.delete("a", { comment }),
+    kv.deleteRange({ prefix: "a", comment }),
+    kv.batchPut({ a: 1 }, { comment }),
+    kv.txn({ do: [{ delete: "a" }], comment }),
+    keyHistory(kv).history("a").next(),
+  ];
+
+  await Promise.all(calls.map((call) => assert.rejects(call, { kind: "unsupported", message: /cluster version 6/ })));
+});
+
+test("unsafe arguments are rejected", async () => {
+  await using server = await fake({ getRing });
+  using kv = connect(server.url);
+  const past = keyHistory(kv);
+
+  // @ts-expect-error: the condition is missing
+  await assert.rejects(past.rollback("a", 1n, { ifVersion: undefined }), /needs ifUnchanged or ifVersion/);
+  await assert.rejects(past.rollback("a", 0n, { ifVersion: 1n }), /toVersion is 0n/);
+  await assert.rejects(past.planRollback("a", new Date("yesterday")), /valid Date/);
+  // @ts-expect-error: a touch creates no version
+  await assert.rejects(kv.touch("a", 1, { comment: "why" }), /unknown option "comment"/);
+});
+
+test("enableHistory waits for its policy", async () => {
+  let polls = 0;
+  const listHistoryPolicies = () => ({ policies: [{ prefix: "o/", ready: true }, { prefix: "p/", ready: ++polls === 2 }] });
+  await using server = await fake({ getRing, enableHistory: () => ({ policy: {} }), listHistoryPolicies });
+  using kv = connect(server.url);
+
+  const policy = await keyHistory(kv).enableHistory("p/");
+
+  assert.deepEqual([policy.prefix, policy.ready], ["p/", true]);
+});
+
+test("applyRollback retries a page and reports its progress", async () => {
+  const step = (key: string) => ({ key, toVersion: 0n, ifVersion: 1n });
+  const pages = [{ steps: [step("a"), step("b")], nextPageToken: "1" }, { unreachableKeys: ["c"], nextPageToken: "2" }, { steps: [step("d")] }];
+  const errors = [refusal(Code.Unavailable, "OUTCOME_UNKNOWN"), undefined, refusal(Code.Aborted, "VERSION_MISMATCH")];
+  const ids: unknown[] = [];
+  const rollback = ({ requestId }: RollbackRequest) => {
+    const error = errors[ids.push(requestId) - 1];
+    return error === undefined ? {} : Promise.reject(error);
+  };
+  await using server = await fake({ getRing, planRollback: ({ pageToken }) => pages[Number(pageToken)] ?? {}, rollback });
+  using kv = connect(server.url);
+  const past = keyHistory(kv);
+
+  const plan = await past.planRollback("", new Date());
+  await assert.rejects(past.applyRollback(plan), /skipUnreachable/);
+  await assert.rejects(
+    past.applyRollback(plan, { skipUnreachable: true }),
+    ({ kind, metadata }: KvError) => kind === "version-mismatch" && metadata["restored"] === "2",
+  );
+
+  assert.equal(ids[0], ids[1]);
+  assert.notEqual(ids[1], ids[2]);
+});
+
+test("a node records and rolls back", async () => {
+  using kv = connect(testServer.grpc);
+  const past = keyHistory(kv);
+  const first = await kv.putText("c/a", "[ 1 ]", { ttl: 3600 });
+  const policy = await past.enableHistory("c/", { versions: 9, keep: 3600 });
+  assert.deepEqual([policy.ready, policy.versions, policy.keep], [true, 9, 3600]);
+
+  const second = await kv.putRaw("c/a", Uint8Array.of(255), { comment: "break" });
+  await kv.transact((t) => t.delete("c/a"), { comment: "remove" });
+  await kv.transact((t) => Promise.all([t.get("c/a"), t.get("c/b")]), { comment: "no write" });
+
+  await assert.rejects(past.rollback("c/a", first, { ifVersion: second }), { kind: "version-mismatch" });
+  const newest = await past.getVersion("c/a", await past.rollback("c/a", first, { ifUnchanged: undefined, ttl: 0, comment: "fix" }));
+  assert.ok(newest?.entry);
+  assert.deepEqual([newest.entry.text, newest.entry.ttl, newest.restoredVersion], ["[ 1 ]", undefined, first]);
+
+  const changes = [];
+  for await (const { operation, comment, entry } of past.historyPrefix("c/", { pageSize: 3 })) {
+    assert.equal(entry === undefined, operation === "delete");
+    changes.push(`${operation}:${comment}`);
+  }
+  assert.deepEqual(changes, ["rollback:fix", "delete:remove", "put:break", "existing:"]);
+
+  await setTimeout(3); // Times have a resolution of one millisecond.
+  await kv.batchPut({ "c/a": 2, "c/b": 3 });
+  assert.equal(await past.applyRollback(await past.planRollback("c/", newest.time)), 2);
+  assert.deepEqual((await kv.batchGet(["c/a", "c/b"])).map(({ text }) => text), ["[ 1 ]"]);
+
+  assert.equal(await past.purgeHistory("c/a"), 5);
+  assert.equal(await past.getVersion("c/a", first), undefined);
+  assert.equal(await past.disableHistory("c/"), true);
+});
