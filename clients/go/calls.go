@@ -7,7 +7,7 @@ import (
 )
 
 // Put stores value, which can be anything that encoding/json can marshal without loss, and returns the key's new version.
-// Options: [WithTTL], [WithKeepTTL], [WithLease], [WithIfUnchanged], [WithIfVersion], [WithRequestID].
+// Options: [WithTTL], [WithKeepTTL], [WithLease], [WithIfUnchanged], [WithIfVersion], [WithRequestID], [WithComment].
 func (c *Client) Put(ctx context.Context, key string, value any, options ...Option) (uint64, error) {
 	request, err := putJSON(key, value, options)
 	return putMethod.call(ctx, c, request, err)
@@ -31,14 +31,15 @@ func (c *Client) Get(ctx context.Context, key string, options ...Option) (*Entry
 	return getMethod.call(ctx, c, request, err)
 }
 
-// Delete deletes one key and reports whether it existed. Options: [WithIfUnchanged], [WithIfVersion], [WithRequestID].
+// Delete deletes one key and reports whether it existed. Options: [WithIfUnchanged], [WithIfVersion], [WithRequestID],
+// [WithComment].
 func (c *Client) Delete(ctx context.Context, key string, options ...Option) (bool, error) {
 	request, err := remove(key, options)
 	return deleteMethod.call(ctx, c, request, err)
 }
 
 // BatchPut encodes multiple values as JSON, stores them atomically and returns the number stored. Options:
-// [WithTTL], [WithRequestID], [WithPerShard].
+// [WithTTL], [WithRequestID], [WithPerShard], [WithComment].
 func (c *Client) BatchPut(ctx context.Context, entries map[string]any, options ...Option) (int, error) {
 	request, err := batchPutJSON(entries, options)
 	return batchPutMethod.call(ctx, c, request, err)

@@ -16,6 +16,8 @@ import (
 const (
 	// The cluster version that added leases, patches and queries.
 	documentsVersion = 3
+	// The cluster version that added key history and comments.
+	historyVersion = 6
 	// A node that has just started may briefly report a lower version, so the check is repeated.
 	versionWaitMax  = 3 * time.Second
 	versionInterval = 100 * time.Millisecond
@@ -24,9 +26,11 @@ const (
 // checkVersion fails if the cluster is too old for request. The server cannot always do so, because older nodes
 // ignore fields that they do not know. Only success is cached, because the cluster may be upgraded.
 func (c *Client) checkVersion(ctx context.Context, request any) error {
-	if c.versionChecked.Load() || !needsDocumentsVersion(request) {
+	required := requiredVersion(request)
+	if c.clusterVersion.Load() >= required {
 		return nil
 	}
+
 	ctx, cancel := deadline(ctx, c.timeout)
 	defer cancel()
 	until, _ := ctx.Deadline()
@@ -36,13 +40,13 @@ func (c *Client) checkVersion(ctx context.Context, request any) error {
 		switch {
 		case err != nil && status.Code(err) != codes.Unimplemented:
 			return err
-		case ring.GetClusterVersion() >= documentsVersion:
-			c.versionChecked.Store(true)
+		case ring.GetClusterVersion() >= required:
+			c.clusterVersion.Store(ring.GetClusterVersion())
 			return nil
 		case time.Until(until) < versionInterval:
 			return &Error{Code: codes.FailedPrecondition, Reason: reasonFailedPrecondition, unsupported: true, Message: fmt.Sprintf(
 				"this call needs cluster version %d, but the cluster reports version %d; update all nodes and run `kvstore cluster upgrade`",
-				documentsVersion, ring.GetClusterVersion(),
+				required, ring.GetClusterVersion(),
 			)}
 		}
 	}
@@ -63,6 +67,24 @@ func (c *Client) fetchRing(ctx context.Context) (*pb.GetRingResponse, error) {
 		})
 		return ring, err
 	})
+}
+
+// requiredVersion returns the cluster version that request needs, or 0 if it needs no check.
+func requiredVersion(request any) uint32 {
+	switch r := request.(type) {
+	case *pb.EnableHistoryRequest, *pb.DisableHistoryRequest, *pb.ListHistoryPoliciesRequest, *pb.ListVersionsRequest,
+		*pb.GetVersionRequest, *pb.PlanRollbackRequest, *pb.RollbackRequest, *pb.PurgeHistoryRequest:
+		return historyVersion
+	case interface{ GetComment() string }:
+		if r.GetComment() != "" {
+			return historyVersion
+		}
+	}
+
+	if needsDocumentsVersion(request) {
+		return documentsVersion
+	}
+	return 0
 }
 
 func needsDocumentsVersion(request any) bool {

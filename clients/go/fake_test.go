@@ -36,6 +36,7 @@ type fake struct {
 	onRenew   func(context.Context) (*pb.RenewLeasesResponse, error) // nil: success
 	onCount   func(*pb.CountRequest) *pb.CountResponse
 	queries   pb.QueryServiceServer // nil: UNIMPLEMENTED, as an older server
+	history   pb.HistoryServiceServer
 
 	calls   atomic.Int32  // excludes GetRing calls
 	rings   atomic.Int32  // GetRing calls
@@ -131,6 +132,9 @@ func (f *fake) serve(t *testing.T, listener net.Listener) *fake {
 	pb.RegisterKvServiceServer(f.server, f)
 	if f.queries != nil {
 		pb.RegisterQueryServiceServer(f.server, f.queries)
+	}
+	if f.history != nil {
+		pb.RegisterHistoryServiceServer(f.server, f.history)
 	}
 	healthpb.RegisterHealthServer(f.server, f.health)
 	server := f.server // A test may start another one.

@@ -3,20 +3,9 @@ package kvstore
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
-	"slices"
 	"time"
 
-	"google.golang.org/grpc/codes"
-
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
-)
-
-// The delay between polls of an index build doubles, because each poll contacts every shard.
-const (
-	buildPollFirst = 20 * time.Millisecond
-	buildPollMax   = time.Second
 )
 
 // IndexDefinition defines a secondary index.
@@ -92,45 +81,7 @@ func (c *Client) CreateIndex(ctx context.Context, definition IndexDefinition, gi
 	if index := response.GetIndex(); o.noWait || index.GetReady() {
 		return indexInfoOf(index), nil
 	}
-	return c.awaitBuild(ctx, definition.Name)
-}
-
-// awaitBuild polls until the index is ready or dropped, or ctx ends. It ignores transient errors, so that the wait
-// outlasts elections and restarts.
-func (c *Client) awaitBuild(ctx context.Context, name string) (*IndexInfo, error) {
-	for delay := buildPollFirst; ; delay = min(2*delay, buildPollMax) {
-		c.pause(ctx, delay)
-		if ended := endOf(ctx); ended != nil {
-			failure := &Error{
-				Message:  fmt.Sprintf("stopped waiting for index %q, whose build continues: %v", name, ended),
-				Metadata: map[string]string{"index": name},
-			}
-			failure.endedBy(ended)
-			return nil, failure
-		}
-
-		poll, cancel := context.WithTimeout(ctx, c.timeout)
-		indexes, err := c.ListIndexes(poll)
-		cancel()
-		var failure *Error
-		if errors.As(err, &failure) && (failure.retryable() || failure.Code == codes.DeadlineExceeded) {
-			continue
-		}
-		if err != nil {
-			return nil, err
-		}
-
-		position := slices.IndexFunc(indexes, func(index *IndexInfo) bool { return index.Name == name })
-		if position < 0 {
-			return nil, &Error{
-				Code: codes.FailedPrecondition, Reason: reasonFailedPrecondition, Metadata: map[string]string{"index": name},
-				Message: fmt.Sprintf("index %q was dropped before its build was complete", name),
-			}
-		}
-		if indexes[position].Ready {
-			return indexes[position], nil
-		}
-	}
+	return awaitBuild(ctx, c, "index", definition.Name, c.ListIndexes)
 }
 
 // ListIndexes returns the indexes that the user can query, in name order.

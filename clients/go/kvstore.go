@@ -77,8 +77,8 @@ type Client struct {
 	life      context.Context // ends when the client is closed
 	end       context.CancelFunc
 
-	versionChecked    atomic.Bool  // the cluster version is at least documentsVersion
-	advertisedLockTTL atomic.Int64 // a time.Duration; 0 if the last GetRing response had none
+	clusterVersion    atomic.Uint32 // from the last successful version check, or 0
+	advertisedLockTTL atomic.Int64  // a time.Duration; 0 if the last GetRing response had none
 
 	// Replaced by tests.
 	random func(bound time.Duration) time.Duration // uniform in [0, bound]
@@ -98,10 +98,11 @@ type endpoint struct {
 type stubs struct {
 	pb.KvServiceClient
 	pb.QueryServiceClient
+	pb.HistoryServiceClient
 }
 
 func newStubs(connection grpc.ClientConnInterface) stubs {
-	return stubs{pb.NewKvServiceClient(connection), pb.NewQueryServiceClient(connection)}
+	return stubs{pb.NewKvServiceClient(connection), pb.NewQueryServiceClient(connection), pb.NewHistoryServiceClient(connection)}
 }
 
 // New creates a client. It does not connect until the first call, so it fails only if config is invalid.

@@ -163,7 +163,7 @@ func (a *acquisition) restartsAfter(err error) bool {
 	// A cluster that has passed the version check may be in an election, which the default TTL outlasts.
 	var failure *Error
 	reachable := timedOut || errors.As(err, &failure) && failure.Reason != ""
-	return reachable && a.client.versionChecked.Load() && time.Since(a.begun) < a.client.defaultLockTTL()
+	return reachable && a.client.clusterVersion.Load() >= documentsVersion && time.Since(a.begun) < a.client.defaultLockTTL()
 }
 
 func isTransient(err error) bool {

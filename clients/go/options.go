@@ -49,15 +49,20 @@ const (
 	callQueryCount
 	callExplain
 	callCreateIndex
+	callEnableHistory
+	callHistory
+	callRollback
+	callApplyRollback
 
-	writes  = callPut | callDelete | callBatchPut | callTxn | callTouch | callPatch | callGrantLease
+	writes  = callPut | callDelete | callBatchPut | callTxn | callTouch | callPatch | callGrantLease | callRollback
 	reads   = callGet | callBatchGet | ranges | counts
 	ranges  = callRange | callScan | callListFolder | queries
 	queries = callQuery | callQueryPage | callExplain
 	counts  = callCount | callQueryCount
 	bounds  = ranges | callWatch | callDeleteRange | counts
 
-	conditionalWrites = callPut | callDelete | callTouch | callPatch
+	conditionalWrites = callPut | callDelete | callTouch | callPatch | callRollback
+	commentedWrites   = callPut | callDelete | callBatchPut | callTxn | callPatch | callDeleteRange | callRollback | callApplyRollback
 )
 
 var callNames = map[calls]string{
@@ -68,6 +73,8 @@ var callNames = map[calls]string{
 	callGrantLease: "GrantLease", callGetLease: "GetLease", callListLeases: "ListLeases", callLock: "Lock",
 	callCampaign: "Campaign", callCache: "Cache", callQuery: "Query", callQueryPage: "QueryPage",
 	callQueryCount: "QueryCount", callExplain: "Explain or Profile", callCreateIndex: "CreateIndex",
+	callEnableHistory: "EnableHistory", callHistory: "History or HistoryPrefix", callRollback: "Rollback",
+	callApplyRollback: "ApplyRollback",
 }
 
 type options struct {
@@ -115,13 +122,20 @@ type options struct {
 	ignoreCase []string
 	index      string
 	noWait     bool
+
+	comment         *string
+	versions        *uint32
+	keepSeconds     *uint32
+	sinceMs         *uint64
+	deletedOnly     bool
+	skipUnreachable bool
 }
 
 // WithTTL makes the written keys expire after ttl, which must be positive and is rounded up to whole seconds.
-// For Put, PutText, PutRaw, BatchPut, BatchPutText, OpPut, OpPutText, OpPutRaw and OpAddWith. For Lock, TryLock and
-// Campaign, it sets the TTL of the lock's lease.
+// For Put, PutText, PutRaw, BatchPut, BatchPutText, OpPut, OpPutText, OpPutRaw, OpAddWith and Rollback. For Lock,
+// TryLock and Campaign, it sets the TTL of the lock's lease.
 func WithTTL(ttl time.Duration) Option {
-	return Option{"WithTTL", callPut | callBatchPut | callOpPut | callOpAdd | callLock | callCampaign, func(o *options) error {
+	return Option{"WithTTL", callPut | callBatchPut | callOpPut | callOpAdd | callLock | callCampaign | callRollback, func(o *options) error {
 		seconds, err := ttlSeconds(ttl)
 		o.ttl = &seconds
 		return err
@@ -142,7 +156,7 @@ func WithKeepTTL() Option {
 }
 
 // WithIfVersion writes only if the key has this version; 0 means only if the key does not exist. Otherwise
-// the call fails with [ErrVersionMismatch]. For Put, PutText, PutRaw, Delete, Touch, Persist and Patch.
+// the call fails with [ErrVersionMismatch]. For Put, PutText, PutRaw, Delete, Touch, Persist, Patch and Rollback.
 func WithIfVersion(version uint64) Option {
 	return option("WithIfVersion", conditionalWrites, func(o *options) { o.ifVersion = &version })
 }
@@ -203,9 +217,11 @@ func WithLimit(entries uint64) Option {
 }
 
 // WithPageSize sets the number of entries per page, from 1 to the server's maximum (10,000 by default).
-// Without it, the server's default applies (1,000). For Range, ListFolder, Query, Explain and ListLeases.
+// Without it, the server's default applies (1,000). For Range, ListFolder, Query, Explain and ListLeases, and
+// for History and HistoryPrefix, whose maximum is 1,000 and whose default is 100.
 func WithPageSize(entries uint32) Option {
-	return option("WithPageSize", callRange|callListFolder|callQuery|callExplain|callListLeases, func(o *options) { o.pageSize = &entries })
+	const paged = callRange | callListFolder | callQuery | callExplain | callListLeases | callHistory
+	return option("WithPageSize", paged, func(o *options) { o.pageSize = &entries })
 }
 
 // WithReverse returns keys in descending order. For Range, Scan and ListFolder.
@@ -213,9 +229,9 @@ func WithReverse() Option {
 	return option("WithReverse", ranges, func(o *options) { o.reverse = true })
 }
 
-// WithKeysOnly omits the values. For Range, Scan, ListFolder and Watch.
+// WithKeysOnly omits the values. For Range, Scan, ListFolder, Watch, History and HistoryPrefix.
 func WithKeysOnly() Option {
-	return option("WithKeysOnly", ranges|callWatch, func(o *options) { o.keysOnly = true })
+	return option("WithKeysOnly", ranges|callWatch|callHistory, func(o *options) { o.keysOnly = true })
 }
 
 // WithAll confirms that every key should be deleted when no bound is set. For DeleteRange.

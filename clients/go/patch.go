@@ -52,7 +52,7 @@ func WithCreate() Option {
 
 // Patch changes part of a document atomically, and returns the key's new version. All other bytes are preserved, and
 // the key keeps its TTL or lease. A missing key is [ErrKeyNotFound], and a patch that does not apply is
-// [ErrPatchFailed]. Options: [WithCreate], [WithIfUnchanged], [WithIfVersion], [WithRequestID].
+// [ErrPatchFailed]. Options: [WithCreate], [WithIfUnchanged], [WithIfVersion], [WithRequestID], [WithComment].
 func (c *Client) Patch(ctx context.Context, key string, patch Patch, options ...Option) (uint64, error) {
 	request, err := patch.request(key, options)
 	return patchMethod.call(ctx, c, request, err)
@@ -78,7 +78,7 @@ func OpPatch(key string, patch Patch, options ...Option) Operation {
 
 func (p Patch) request(key string, given []Option) (*pb.PatchRequest, error) {
 	o, err := single(callPatch, key, given)
-	request := &pb.PatchRequest{Key: key, Create: o.create, IfVersion: o.ifVersion, RequestId: o.requestID}
+	request := &pb.PatchRequest{Key: key, Create: o.create, IfVersion: o.ifVersion, RequestId: o.requestID, Comment: o.comment}
 	if p.merge {
 		request.Patch = &pb.PatchRequest_Merge{Merge: p.text}
 	} else {

@@ -137,7 +137,7 @@ func (c *Client) Count(ctx context.Context, given ...Option) (int, error) {
 //
 // It is not atomic: readers may see a partly deleted range. If the deadline expires partway, it fails with
 // [ErrOutcomeUnknown], and a retry deletes the rest. Keys deleted by a failed attempt are not counted.
-// Options: [WithPrefix], [WithStart], [WithEnd], [WithAll].
+// Options: [WithPrefix], [WithStart], [WithEnd], [WithAll], [WithComment].
 func (c *Client) DeleteRange(ctx context.Context, given ...Option) (int, error) {
 	o, err := rangeOptions(callDeleteRange, given)
 	if err != nil {
@@ -153,7 +153,7 @@ func (c *Client) DeleteRange(ctx context.Context, given ...Option) (int, error) 
 		return 0, err
 	}
 
-	request := &pb.DeleteRangeRequest{StartKey: o.start, EndKey: o.end, Prefix: o.prefix, All: o.all}
+	request := &pb.DeleteRangeRequest{StartKey: o.start, EndKey: o.end, Prefix: o.prefix, All: o.all, Comment: o.comment}
 	answer, err := invoke(ctx, c, write, request, stubs.DeleteRange)
 	return int(answer.GetDeleted()), err
 }

@@ -41,7 +41,9 @@ func putRaw(key string, raw []byte, given []Option) (*pb.PutRequest, error) {
 
 func put(key string, given []Option) (*pb.PutRequest, error) {
 	o, err := single(callPut, key, given)
-	return &pb.PutRequest{Key: key, Ttl: o.ttl, KeepTtl: o.keepTTL, Lease: o.lease, IfVersion: o.ifVersion, RequestId: o.requestID}, err
+	return &pb.PutRequest{
+		Key: key, Ttl: o.ttl, KeepTtl: o.keepTTL, Lease: o.lease, IfVersion: o.ifVersion, RequestId: o.requestID, Comment: o.comment,
+	}, err
 }
 
 func get(key string, given []Option) (*pb.GetRequest, error) {
@@ -51,7 +53,7 @@ func get(key string, given []Option) (*pb.GetRequest, error) {
 
 func remove(key string, given []Option) (*pb.DeleteRequest, error) {
 	o, err := single(callDelete, key, given)
-	return &pb.DeleteRequest{Key: key, IfVersion: o.ifVersion, RequestId: o.requestID}, err
+	return &pb.DeleteRequest{Key: key, IfVersion: o.ifVersion, RequestId: o.requestID, Comment: o.comment}, err
 }
 
 func batchPutJSON(entries map[string]any, given []Option) (*pb.BatchPutRequest, error) {
@@ -76,7 +78,7 @@ func batchPutText(entries map[string]string, given []Option) (*pb.BatchPutReques
 		}
 	}
 	o, err := checked(callBatchPut, given)
-	return &pb.BatchPutRequest{Entries: entries, Ttl: o.ttl, RequestId: o.requestID, PerShard: o.perShard}, err
+	return &pb.BatchPutRequest{Entries: entries, Ttl: o.ttl, RequestId: o.requestID, PerShard: o.perShard, Comment: o.comment}, err
 }
 
 func batchGet(keys []string, given []Option) (*pb.BatchGetRequest, error) {

@@ -32,6 +32,7 @@ type Transaction struct {
 	mutex        sync.Mutex        // guards what follows
 	found        map[string]*Entry // what was read; nil: the key was missing
 	writes       map[string]Operation
+	comment      *string
 	failed       error // the first read or write that could not be done
 	pendingReads int
 	ended        bool // the function has returned, so found and writes are immutable
@@ -146,6 +147,20 @@ func (t *Transaction) Delete(key string) {
 	t.write(key, OpDelete(key))
 }
 
+// SetComment sets the comment of the transaction's writes; see [WithComment].
+func (t *Transaction) SetComment(comment string) {
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+	if t.aborted {
+		return
+	}
+	if t.ended {
+		panic(misuse("the transaction's comment was set after it had ended"))
+	}
+
+	t.comment = &comment
+}
+
 func (t *Transaction) write(key string, operation Operation) {
 	t.mutex.Lock()
 	defer t.mutex.Unlock()
@@ -217,7 +232,12 @@ func (t *Transaction) commit(withWrites bool) (bool, error) {
 	if len(operations) == 0 && len(conditions) < 2 {
 		return true, nil
 	}
-	result, err := t.client.Txn(t.ctx, When(conditions...), Do(operations...))
+
+	options := []Option{When(conditions...), Do(operations...)}
+	if t.comment != nil && len(operations) > 0 {
+		options = append(options, WithComment(*t.comment))
+	}
+	result, err := t.client.Txn(t.ctx, options...)
 	return err == nil && result.Succeeded, err
 }
 

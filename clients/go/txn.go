@@ -172,13 +172,15 @@ func appendTo(list *[]*pb.Operation, operations []Operation) error {
 //
 //	client.Txn(ctx, kvstore.When(kvstore.Absent("lock")), kvstore.Do(kvstore.OpPut("lock", me)), kvstore.Otherwise(kvstore.OpGet("lock")))
 //
-// A failed condition is not an error; see [TxnResult]. Options: [When], [Do], [Otherwise], [WithRequestID].
+// A failed condition is not an error; see [TxnResult]. Options: [When], [Do], [Otherwise], [WithRequestID], [WithComment].
 func (c *Client) Txn(ctx context.Context, options ...Option) (*TxnResult, error) {
 	o, err := checked(callTxn, options)
 	if err != nil {
 		return nil, err
 	}
-	request := &pb.TxnRequest{Conditions: o.conditions, Operations: o.operations, Otherwise: o.otherwise, RequestId: o.requestID}
+	request := &pb.TxnRequest{
+		Conditions: o.conditions, Operations: o.operations, Otherwise: o.otherwise, RequestId: o.requestID, Comment: o.comment,
+	}
 	answer, err := invoke(ctx, c, write, request, stubs.Txn)
 	if err != nil {
 		return nil, err

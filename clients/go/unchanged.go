@@ -3,7 +3,8 @@ package kvstore
 import pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 
 // WithIfUnchanged writes only if the key is as a Get returned it: at the entry's version, or still missing if entry is
-// nil. Otherwise the call fails with [ErrVersionMismatch]. For Put, PutText, PutRaw, Delete, Touch, Persist and Patch.
+// nil. Otherwise the call fails with [ErrVersionMismatch]. For Put, PutText, PutRaw, Delete, Touch, Persist, Patch
+// and Rollback.
 func WithIfUnchanged(entry *Entry) Option {
 	return option("WithIfUnchanged", conditionalWrites, func(o *options) {
 		version := versionOf(entry)

@@ -160,6 +160,84 @@ func (EventKind) EnumDescriptor() ([]byte, []int) {
 	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{1}
 }
 
+// The operation that created a version.
+type HistoryOperation int32
+
+const (
+	// Not used.
+	HistoryOperation_HISTORY_OPERATION_UNSPECIFIED HistoryOperation = 0
+	// The value was written before the policy existed, so its author and time are unknown. The version
+	// has the time at which it was recorded.
+	HistoryOperation_HISTORY_OPERATION_EXISTING HistoryOperation = 1
+	// A put, also within a batch or a transaction.
+	HistoryOperation_HISTORY_OPERATION_PUT HistoryOperation = 2
+	// A merge patch or a JSON Patch.
+	HistoryOperation_HISTORY_OPERATION_PATCH HistoryOperation = 3
+	// An addition to a number.
+	HistoryOperation_HISTORY_OPERATION_ADD HistoryOperation = 4
+	// A delete, also of a range.
+	HistoryOperation_HISTORY_OPERATION_DELETE HistoryOperation = 5
+	// The key's TTL elapsed.
+	HistoryOperation_HISTORY_OPERATION_EXPIRE HistoryOperation = 6
+	// The key's lease expired or was revoked.
+	HistoryOperation_HISTORY_OPERATION_LEASE_END HistoryOperation = 7
+	// A rollback, which either stored a past value or deleted the key.
+	HistoryOperation_HISTORY_OPERATION_ROLLBACK HistoryOperation = 8
+)
+
+// Enum value maps for HistoryOperation.
+var (
+	HistoryOperation_name = map[int32]string{
+		0: "HISTORY_OPERATION_UNSPECIFIED",
+		1: "HISTORY_OPERATION_EXISTING",
+		2: "HISTORY_OPERATION_PUT",
+		3: "HISTORY_OPERATION_PATCH",
+		4: "HISTORY_OPERATION_ADD",
+		5: "HISTORY_OPERATION_DELETE",
+		6: "HISTORY_OPERATION_EXPIRE",
+		7: "HISTORY_OPERATION_LEASE_END",
+		8: "HISTORY_OPERATION_ROLLBACK",
+	}
+	HistoryOperation_value = map[string]int32{
+		"HISTORY_OPERATION_UNSPECIFIED": 0,
+		"HISTORY_OPERATION_EXISTING":    1,
+		"HISTORY_OPERATION_PUT":         2,
+		"HISTORY_OPERATION_PATCH":       3,
+		"HISTORY_OPERATION_ADD":         4,
+		"HISTORY_OPERATION_DELETE":      5,
+		"HISTORY_OPERATION_EXPIRE":      6,
+		"HISTORY_OPERATION_LEASE_END":   7,
+		"HISTORY_OPERATION_ROLLBACK":    8,
+	}
+)
+
+func (x HistoryOperation) Enum() *HistoryOperation {
+	p := new(HistoryOperation)
+	*p = x
+	return p
+}
+
+func (x HistoryOperation) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (HistoryOperation) Descriptor() protoreflect.EnumDescriptor {
+	return file_kvstore_v1_kv_proto_enumTypes[2].Descriptor()
+}
+
+func (HistoryOperation) Type() protoreflect.EnumType {
+	return &file_kvstore_v1_kv_proto_enumTypes[2]
+}
+
+func (x HistoryOperation) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use HistoryOperation.Descriptor instead.
+func (HistoryOperation) EnumDescriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{2}
+}
+
 // Stores one value.
 type PutRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -188,7 +266,10 @@ type PutRequest struct {
 	KeepTtl bool `protobuf:"varint,7,opt,name=keep_ttl,json=keepTtl,proto3" json:"keep_ttl,omitempty"`
 	// Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
 	// ended. Cannot be combined with `ttl`. Needs cluster version 3.
-	Lease         *uint64 `protobuf:"varint,8,opt,name=lease,proto3,oneof" json:"lease,omitempty"`
+	Lease *uint64 `protobuf:"varint,8,opt,name=lease,proto3,oneof" json:"lease,omitempty"`
+	// A comment for the key's history, 1 to 256 bytes. Returns FAILED_PRECONDITION if no history policy
+	// covers a written key, because the comment would be lost. Needs cluster version 6.
+	Comment       *string `protobuf:"bytes,9,opt,name=comment,proto3,oneof" json:"comment,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -288,6 +369,13 @@ func (x *PutRequest) GetLease() uint64 {
 		return *x.Lease
 	}
 	return 0
+}
+
+func (x *PutRequest) GetComment() string {
+	if x != nil && x.Comment != nil {
+		return *x.Comment
+	}
+	return ""
 }
 
 type isPutRequest_Content interface {
@@ -554,7 +642,9 @@ type DeleteRequest struct {
 	// delete is unconditional.
 	IfVersion *uint64 `protobuf:"varint,2,opt,name=if_version,json=ifVersion,proto3,oneof" json:"if_version,omitempty"`
 	// An idempotency key; see PutRequest. If absent, retries are not deduplicated.
-	RequestId     *string `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3,oneof" json:"request_id,omitempty"`
+	RequestId *string `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3,oneof" json:"request_id,omitempty"`
+	// A comment for the history; see PutRequest.
+	Comment       *string `protobuf:"bytes,4,opt,name=comment,proto3,oneof" json:"comment,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -606,6 +696,13 @@ func (x *DeleteRequest) GetIfVersion() uint64 {
 func (x *DeleteRequest) GetRequestId() string {
 	if x != nil && x.RequestId != nil {
 		return *x.RequestId
+	}
+	return ""
+}
+
+func (x *DeleteRequest) GetComment() string {
+	if x != nil && x.Comment != nil {
+		return *x.Comment
 	}
 	return ""
 }
@@ -792,7 +889,9 @@ type PatchRequest struct {
 	// An idempotency key; see PutRequest. If absent, retries are not deduplicated.
 	RequestId *string `protobuf:"bytes,5,opt,name=request_id,json=requestId,proto3,oneof" json:"request_id,omitempty"`
 	// Treats a missing key as `{}`. By default, a missing key fails with KEY_NOT_FOUND.
-	Create        bool `protobuf:"varint,6,opt,name=create,proto3" json:"create,omitempty"`
+	Create bool `protobuf:"varint,6,opt,name=create,proto3" json:"create,omitempty"`
+	// A comment for the history; see PutRequest.
+	Comment       *string `protobuf:"bytes,7,opt,name=comment,proto3,oneof" json:"comment,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -880,6 +979,13 @@ func (x *PatchRequest) GetCreate() bool {
 	return false
 }
 
+func (x *PatchRequest) GetComment() string {
+	if x != nil && x.Comment != nil {
+		return *x.Comment
+	}
+	return ""
+}
+
 type isPatchRequest_Patch interface {
 	isPatchRequest_Patch()
 }
@@ -958,7 +1064,9 @@ type BatchPutRequest struct {
 	// bulk loading. If only some shards succeed, the call fails with OUTCOME_UNKNOWN, reports which
 	// keys were not stored, and can be retried. During an upgrade, all batches behave this way until
 	// every node supports transactions.
-	PerShard      bool `protobuf:"varint,4,opt,name=per_shard,json=perShard,proto3" json:"per_shard,omitempty"`
+	PerShard bool `protobuf:"varint,4,opt,name=per_shard,json=perShard,proto3" json:"per_shard,omitempty"`
+	// A comment for the history; see PutRequest.
+	Comment       *string `protobuf:"bytes,5,opt,name=comment,proto3,oneof" json:"comment,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1019,6 +1127,13 @@ func (x *BatchPutRequest) GetPerShard() bool {
 		return x.PerShard
 	}
 	return false
+}
+
+func (x *BatchPutRequest) GetComment() string {
+	if x != nil && x.Comment != nil {
+		return *x.Comment
+	}
+	return ""
 }
 
 // The outcome of a BatchPut.
@@ -1181,7 +1296,9 @@ type TxnRequest struct {
 	Otherwise []*Operation `protobuf:"bytes,3,rep,name=otherwise,proto3" json:"otherwise,omitempty"`
 	// An idempotency key for the whole transaction; see PutRequest. A retry does not write again, but
 	// its get operations read the current values. If absent, retries are not deduplicated.
-	RequestId     *string `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3,oneof" json:"request_id,omitempty"`
+	RequestId *string `protobuf:"bytes,4,opt,name=request_id,json=requestId,proto3,oneof" json:"request_id,omitempty"`
+	// A comment for the history; see PutRequest.
+	Comment       *string `protobuf:"bytes,5,opt,name=comment,proto3,oneof" json:"comment,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1240,6 +1357,13 @@ func (x *TxnRequest) GetOtherwise() []*Operation {
 func (x *TxnRequest) GetRequestId() string {
 	if x != nil && x.RequestId != nil {
 		return *x.RequestId
+	}
+	return ""
+}
+
+func (x *TxnRequest) GetComment() string {
+	if x != nil && x.Comment != nil {
+		return *x.Comment
 	}
 	return ""
 }
@@ -2533,7 +2657,9 @@ type DeleteRangeRequest struct {
 	Prefix *string `protobuf:"bytes,3,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
 	// Must be true to delete every key, when no bound or prefix is set. This prevents an empty
 	// variable in a script from wiping the store.
-	All           bool `protobuf:"varint,4,opt,name=all,proto3" json:"all,omitempty"`
+	All bool `protobuf:"varint,4,opt,name=all,proto3" json:"all,omitempty"`
+	// A comment for the history; see PutRequest.
+	Comment       *string `protobuf:"bytes,5,opt,name=comment,proto3,oneof" json:"comment,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2594,6 +2720,13 @@ func (x *DeleteRangeRequest) GetAll() bool {
 		return x.All
 	}
 	return false
+}
+
+func (x *DeleteRangeRequest) GetComment() string {
+	if x != nil && x.Comment != nil {
+		return *x.Comment
+	}
+	return ""
 }
 
 // The outcome of a DeleteRange.
@@ -6610,12 +6743,1266 @@ func (x *DropIndexResponse) GetDropped() bool {
 	return false
 }
 
+// The limits and the state of the history of a prefix.
+type HistoryPolicy struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The prefix of the covered keys.
+	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// The number of versions that each key keeps, including the newest.
+	Versions uint32 `protobuf:"varint,2,opt,name=versions,proto3" json:"versions,omitempty"`
+	// How long a version is kept after it was replaced or deleted, in seconds.
+	KeepSeconds uint32 `protobuf:"varint,3,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"`
+	// True once all shards have recorded the values that existed when the policy was created.
+	Ready bool `protobuf:"varint,4,opt,name=ready,proto3" json:"ready,omitempty"`
+	// The earliest time that PlanRollback accepts, in milliseconds since 1970. Absent until the policy
+	// is ready.
+	EarliestMs *uint64 `protobuf:"varint,5,opt,name=earliest_ms,json=earliestMs,proto3,oneof" json:"earliest_ms,omitempty"`
+	// The estimated size of one replica of the history. Absent if a shard did not respond, or if the
+	// user is no administrator and may not read the entire prefix.
+	SizeBytes     *uint64 `protobuf:"varint,6,opt,name=size_bytes,json=sizeBytes,proto3,oneof" json:"size_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HistoryPolicy) Reset() {
+	*x = HistoryPolicy{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[74]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HistoryPolicy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HistoryPolicy) ProtoMessage() {}
+
+func (x *HistoryPolicy) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[74]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HistoryPolicy.ProtoReflect.Descriptor instead.
+func (*HistoryPolicy) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{74}
+}
+
+func (x *HistoryPolicy) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *HistoryPolicy) GetVersions() uint32 {
+	if x != nil {
+		return x.Versions
+	}
+	return 0
+}
+
+func (x *HistoryPolicy) GetKeepSeconds() uint32 {
+	if x != nil {
+		return x.KeepSeconds
+	}
+	return 0
+}
+
+func (x *HistoryPolicy) GetReady() bool {
+	if x != nil {
+		return x.Ready
+	}
+	return false
+}
+
+func (x *HistoryPolicy) GetEarliestMs() uint64 {
+	if x != nil && x.EarliestMs != nil {
+		return *x.EarliestMs
+	}
+	return 0
+}
+
+func (x *HistoryPolicy) GetSizeBytes() uint64 {
+	if x != nil && x.SizeBytes != nil {
+		return *x.SizeBytes
+	}
+	return 0
+}
+
+// Creates or changes a history policy.
+type EnableHistoryRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The prefix of the keys to cover. Required; the empty prefix covers all keys.
+	Prefix *string `protobuf:"bytes,1,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
+	// The number of versions to keep for each key, from 2 to 250. Defaults to the policy's current
+	// value, or to 20.
+	Versions *uint32 `protobuf:"varint,2,opt,name=versions,proto3,oneof" json:"versions,omitempty"`
+	// How long to keep a replaced or deleted version, in seconds, at least 1. Defaults to the policy's
+	// current value, or to 90 days.
+	KeepSeconds   *uint32 `protobuf:"varint,3,opt,name=keep_seconds,json=keepSeconds,proto3,oneof" json:"keep_seconds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EnableHistoryRequest) Reset() {
+	*x = EnableHistoryRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[75]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EnableHistoryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EnableHistoryRequest) ProtoMessage() {}
+
+func (x *EnableHistoryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[75]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EnableHistoryRequest.ProtoReflect.Descriptor instead.
+func (*EnableHistoryRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{75}
+}
+
+func (x *EnableHistoryRequest) GetPrefix() string {
+	if x != nil && x.Prefix != nil {
+		return *x.Prefix
+	}
+	return ""
+}
+
+func (x *EnableHistoryRequest) GetVersions() uint32 {
+	if x != nil && x.Versions != nil {
+		return *x.Versions
+	}
+	return 0
+}
+
+func (x *EnableHistoryRequest) GetKeepSeconds() uint32 {
+	if x != nil && x.KeepSeconds != nil {
+		return *x.KeepSeconds
+	}
+	return 0
+}
+
+// The outcome of an EnableHistory.
+type EnableHistoryResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The policy.
+	Policy *HistoryPolicy `protobuf:"bytes,1,opt,name=policy,proto3" json:"policy,omitempty"`
+	// False if the prefix already had a policy.
+	Created       bool `protobuf:"varint,2,opt,name=created,proto3" json:"created,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EnableHistoryResponse) Reset() {
+	*x = EnableHistoryResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[76]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EnableHistoryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EnableHistoryResponse) ProtoMessage() {}
+
+func (x *EnableHistoryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[76]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EnableHistoryResponse.ProtoReflect.Descriptor instead.
+func (*EnableHistoryResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{76}
+}
+
+func (x *EnableHistoryResponse) GetPolicy() *HistoryPolicy {
+	if x != nil {
+		return x.Policy
+	}
+	return nil
+}
+
+func (x *EnableHistoryResponse) GetCreated() bool {
+	if x != nil {
+		return x.Created
+	}
+	return false
+}
+
+// Removes a history policy.
+type DisableHistoryRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The policy's prefix. Required.
+	Prefix        *string `protobuf:"bytes,1,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DisableHistoryRequest) Reset() {
+	*x = DisableHistoryRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[77]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DisableHistoryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DisableHistoryRequest) ProtoMessage() {}
+
+func (x *DisableHistoryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[77]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DisableHistoryRequest.ProtoReflect.Descriptor instead.
+func (*DisableHistoryRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{77}
+}
+
+func (x *DisableHistoryRequest) GetPrefix() string {
+	if x != nil && x.Prefix != nil {
+		return *x.Prefix
+	}
+	return ""
+}
+
+// The outcome of a DisableHistory.
+type DisableHistoryResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// False if no policy had this prefix.
+	Disabled      bool `protobuf:"varint,1,opt,name=disabled,proto3" json:"disabled,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DisableHistoryResponse) Reset() {
+	*x = DisableHistoryResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[78]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DisableHistoryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DisableHistoryResponse) ProtoMessage() {}
+
+func (x *DisableHistoryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[78]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DisableHistoryResponse.ProtoReflect.Descriptor instead.
+func (*DisableHistoryResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{78}
+}
+
+func (x *DisableHistoryResponse) GetDisabled() bool {
+	if x != nil {
+		return x.Disabled
+	}
+	return false
+}
+
+// Lists the history policies.
+type ListHistoryPoliciesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListHistoryPoliciesRequest) Reset() {
+	*x = ListHistoryPoliciesRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[79]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListHistoryPoliciesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListHistoryPoliciesRequest) ProtoMessage() {}
+
+func (x *ListHistoryPoliciesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[79]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListHistoryPoliciesRequest.ProtoReflect.Descriptor instead.
+func (*ListHistoryPoliciesRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{79}
+}
+
+// The history policies.
+type ListHistoryPoliciesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The policies, in prefix order.
+	Policies      []*HistoryPolicy `protobuf:"bytes,1,rep,name=policies,proto3" json:"policies,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListHistoryPoliciesResponse) Reset() {
+	*x = ListHistoryPoliciesResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[80]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListHistoryPoliciesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListHistoryPoliciesResponse) ProtoMessage() {}
+
+func (x *ListHistoryPoliciesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[80]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListHistoryPoliciesResponse.ProtoReflect.Descriptor instead.
+func (*ListHistoryPoliciesResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{80}
+}
+
+func (x *ListHistoryPoliciesResponse) GetPolicies() []*HistoryPolicy {
+	if x != nil {
+		return x.Policies
+	}
+	return nil
+}
+
+// One change of a key, and the value that it left.
+type KeyVersion struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key.
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The value, byte for byte. Absent if `deleted` is true, or if the request omitted the values.
+	//
+	// Types that are valid to be assigned to Content:
+	//
+	//	*KeyVersion_Value
+	//	*KeyVersion_Raw
+	Content isKeyVersion_Content `protobuf_oneof:"content"`
+	// The version, which orders the key's changes. A removal has a version too.
+	Version uint64 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`
+	// The TTL that the value had when it was written, in seconds.
+	Ttl *uint32 `protobuf:"varint,5,opt,name=ttl,proto3,oneof" json:"ttl,omitempty"`
+	// The lease to which the value was attached.
+	Lease *uint64 `protobuf:"varint,6,opt,name=lease,proto3,oneof" json:"lease,omitempty"`
+	// True if the change removed the key.
+	Deleted bool `protobuf:"varint,7,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// The operation.
+	Operation HistoryOperation `protobuf:"varint,8,opt,name=operation,proto3,enum=kvstore.v1.HistoryOperation" json:"operation,omitempty"`
+	// The time of the change, in milliseconds since 1970, by the clock of the node that received it.
+	TimeMs uint64 `protobuf:"varint,9,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	// The authenticated user. Empty without authentication, and if no user made the change.
+	User string `protobuf:"bytes,10,opt,name=user,proto3" json:"user,omitempty"`
+	// The write's comment.
+	Comment string `protobuf:"bytes,11,opt,name=comment,proto3" json:"comment,omitempty"`
+	// The version before this one, if the history has it.
+	PreviousVersion *uint64 `protobuf:"varint,12,opt,name=previous_version,json=previousVersion,proto3,oneof" json:"previous_version,omitempty"`
+	// True for the oldest retained version, if earlier versions were trimmed or purged.
+	Truncated bool `protobuf:"varint,13,opt,name=truncated,proto3" json:"truncated,omitempty"`
+	// The version that a rollback of one key has restored.
+	RestoredVersion *uint64 `protobuf:"varint,14,opt,name=restored_version,json=restoredVersion,proto3,oneof" json:"restored_version,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *KeyVersion) Reset() {
+	*x = KeyVersion{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[81]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyVersion) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyVersion) ProtoMessage() {}
+
+func (x *KeyVersion) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[81]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyVersion.ProtoReflect.Descriptor instead.
+func (*KeyVersion) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{81}
+}
+
+func (x *KeyVersion) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *KeyVersion) GetContent() isKeyVersion_Content {
+	if x != nil {
+		return x.Content
+	}
+	return nil
+}
+
+func (x *KeyVersion) GetValue() string {
+	if x != nil {
+		if x, ok := x.Content.(*KeyVersion_Value); ok {
+			return x.Value
+		}
+	}
+	return ""
+}
+
+func (x *KeyVersion) GetRaw() []byte {
+	if x != nil {
+		if x, ok := x.Content.(*KeyVersion_Raw); ok {
+			return x.Raw
+		}
+	}
+	return nil
+}
+
+func (x *KeyVersion) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *KeyVersion) GetTtl() uint32 {
+	if x != nil && x.Ttl != nil {
+		return *x.Ttl
+	}
+	return 0
+}
+
+func (x *KeyVersion) GetLease() uint64 {
+	if x != nil && x.Lease != nil {
+		return *x.Lease
+	}
+	return 0
+}
+
+func (x *KeyVersion) GetDeleted() bool {
+	if x != nil {
+		return x.Deleted
+	}
+	return false
+}
+
+func (x *KeyVersion) GetOperation() HistoryOperation {
+	if x != nil {
+		return x.Operation
+	}
+	return HistoryOperation_HISTORY_OPERATION_UNSPECIFIED
+}
+
+func (x *KeyVersion) GetTimeMs() uint64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
+func (x *KeyVersion) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *KeyVersion) GetComment() string {
+	if x != nil {
+		return x.Comment
+	}
+	return ""
+}
+
+func (x *KeyVersion) GetPreviousVersion() uint64 {
+	if x != nil && x.PreviousVersion != nil {
+		return *x.PreviousVersion
+	}
+	return 0
+}
+
+func (x *KeyVersion) GetTruncated() bool {
+	if x != nil {
+		return x.Truncated
+	}
+	return false
+}
+
+func (x *KeyVersion) GetRestoredVersion() uint64 {
+	if x != nil && x.RestoredVersion != nil {
+		return *x.RestoredVersion
+	}
+	return 0
+}
+
+type isKeyVersion_Content interface {
+	isKeyVersion_Content()
+}
+
+type KeyVersion_Value struct {
+	// JSON text.
+	Value string `protobuf:"bytes,2,opt,name=value,proto3,oneof"`
+}
+
+type KeyVersion_Raw struct {
+	// Arbitrary bytes. In REST: base64.
+	Raw []byte `protobuf:"bytes,3,opt,name=raw,proto3,oneof"`
+}
+
+func (*KeyVersion_Value) isKeyVersion_Content() {}
+
+func (*KeyVersion_Raw) isKeyVersion_Content() {}
+
+// Reads versions. Exactly one of `key` and `prefix` must be set.
+type ListVersionsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key.
+	Key *string `protobuf:"bytes,1,opt,name=key,proto3,oneof" json:"key,omitempty"`
+	// The prefix of the keys.
+	Prefix *string `protobuf:"bytes,2,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
+	// Omits the changes before this time, in milliseconds since 1970.
+	SinceMs *uint64 `protobuf:"varint,3,opt,name=since_ms,json=sinceMs,proto3,oneof" json:"since_ms,omitempty"`
+	// Returns only the newest version of each key, and only if that version removed the key.
+	DeletedOnly bool `protobuf:"varint,4,opt,name=deleted_only,json=deletedOnly,proto3" json:"deleted_only,omitempty"`
+	// Omits the values.
+	OmitValues bool `protobuf:"varint,5,opt,name=omit_values,json=omitValues,proto3" json:"omit_values,omitempty"`
+	// The maximum number of versions in the page, from 1 to 1,000. Defaults to 100.
+	Limit *uint32 `protobuf:"varint,6,opt,name=limit,proto3,oneof" json:"limit,omitempty"`
+	// The `next_page_token` of the previous page.
+	PageToken     string `protobuf:"bytes,7,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListVersionsRequest) Reset() {
+	*x = ListVersionsRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[82]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListVersionsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListVersionsRequest) ProtoMessage() {}
+
+func (x *ListVersionsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[82]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListVersionsRequest.ProtoReflect.Descriptor instead.
+func (*ListVersionsRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{82}
+}
+
+func (x *ListVersionsRequest) GetKey() string {
+	if x != nil && x.Key != nil {
+		return *x.Key
+	}
+	return ""
+}
+
+func (x *ListVersionsRequest) GetPrefix() string {
+	if x != nil && x.Prefix != nil {
+		return *x.Prefix
+	}
+	return ""
+}
+
+func (x *ListVersionsRequest) GetSinceMs() uint64 {
+	if x != nil && x.SinceMs != nil {
+		return *x.SinceMs
+	}
+	return 0
+}
+
+func (x *ListVersionsRequest) GetDeletedOnly() bool {
+	if x != nil {
+		return x.DeletedOnly
+	}
+	return false
+}
+
+func (x *ListVersionsRequest) GetOmitValues() bool {
+	if x != nil {
+		return x.OmitValues
+	}
+	return false
+}
+
+func (x *ListVersionsRequest) GetLimit() uint32 {
+	if x != nil && x.Limit != nil {
+		return *x.Limit
+	}
+	return 0
+}
+
+func (x *ListVersionsRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+// One page of versions.
+type ListVersionsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The versions. A page can be short or empty although more pages follow.
+	Versions []*KeyVersion `protobuf:"bytes,1,rep,name=versions,proto3" json:"versions,omitempty"`
+	// Empty on the last page.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListVersionsResponse) Reset() {
+	*x = ListVersionsResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[83]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListVersionsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListVersionsResponse) ProtoMessage() {}
+
+func (x *ListVersionsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[83]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListVersionsResponse.ProtoReflect.Descriptor instead.
+func (*ListVersionsResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{83}
+}
+
+func (x *ListVersionsResponse) GetVersions() []*KeyVersion {
+	if x != nil {
+		return x.Versions
+	}
+	return nil
+}
+
+func (x *ListVersionsResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+// Reads one version of a key.
+type GetVersionRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key.
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The version.
+	Version       uint64 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetVersionRequest) Reset() {
+	*x = GetVersionRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[84]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetVersionRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetVersionRequest) ProtoMessage() {}
+
+func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[84]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetVersionRequest.ProtoReflect.Descriptor instead.
+func (*GetVersionRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{84}
+}
+
+func (x *GetVersionRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *GetVersionRequest) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+// One version of a key.
+type GetVersionResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The version and its value.
+	Version       *KeyVersion `protobuf:"bytes,1,opt,name=version,proto3" json:"version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetVersionResponse) Reset() {
+	*x = GetVersionResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[85]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetVersionResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetVersionResponse) ProtoMessage() {}
+
+func (x *GetVersionResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[85]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetVersionResponse.ProtoReflect.Descriptor instead.
+func (*GetVersionResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{85}
+}
+
+func (x *GetVersionResponse) GetVersion() *KeyVersion {
+	if x != nil {
+		return x.Version
+	}
+	return nil
+}
+
+// Returns one key to a past version.
+type RollbackStep struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key.
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The version to restore. Required. The key is deleted if that version removed it, or if this
+	// field is 0.
+	ToVersion *uint64 `protobuf:"varint,2,opt,name=to_version,json=toVersion,proto3,oneof" json:"to_version,omitempty"`
+	// The version that the key must have now; 0 means that the key must not exist. Required.
+	IfVersion *uint64 `protobuf:"varint,3,opt,name=if_version,json=ifVersion,proto3,oneof" json:"if_version,omitempty"`
+	// Seconds until the restored value expires; 0 means never. If absent, the version's own TTL starts
+	// again. A version with a lease needs this field, unless the key is still attached to that lease.
+	Ttl           *uint32 `protobuf:"varint,4,opt,name=ttl,proto3,oneof" json:"ttl,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RollbackStep) Reset() {
+	*x = RollbackStep{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[86]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RollbackStep) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RollbackStep) ProtoMessage() {}
+
+func (x *RollbackStep) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[86]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RollbackStep.ProtoReflect.Descriptor instead.
+func (*RollbackStep) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{86}
+}
+
+func (x *RollbackStep) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *RollbackStep) GetToVersion() uint64 {
+	if x != nil && x.ToVersion != nil {
+		return *x.ToVersion
+	}
+	return 0
+}
+
+func (x *RollbackStep) GetIfVersion() uint64 {
+	if x != nil && x.IfVersion != nil {
+		return *x.IfVersion
+	}
+	return 0
+}
+
+func (x *RollbackStep) GetTtl() uint32 {
+	if x != nil && x.Ttl != nil {
+		return *x.Ttl
+	}
+	return 0
+}
+
+// Plans the rollback of a prefix.
+type PlanRollbackRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The prefix of the keys. Required.
+	Prefix *string `protobuf:"bytes,1,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
+	// The time to return to, in milliseconds since 1970.
+	TimeMs uint64 `protobuf:"varint,2,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	// The `next_page_token` of the previous page.
+	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PlanRollbackRequest) Reset() {
+	*x = PlanRollbackRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[87]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PlanRollbackRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PlanRollbackRequest) ProtoMessage() {}
+
+func (x *PlanRollbackRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[87]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PlanRollbackRequest.ProtoReflect.Descriptor instead.
+func (*PlanRollbackRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{87}
+}
+
+func (x *PlanRollbackRequest) GetPrefix() string {
+	if x != nil && x.Prefix != nil {
+		return *x.Prefix
+	}
+	return ""
+}
+
+func (x *PlanRollbackRequest) GetTimeMs() uint64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
+func (x *PlanRollbackRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+// One page of a rollback plan. It omits the keys that already have the value of that time.
+type PlanRollbackResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The steps, in key order. `to_version` is 0 for a key that did not exist.
+	Steps []*RollbackStep `protobuf:"bytes,1,rep,name=steps,proto3" json:"steps,omitempty"`
+	// The keys whose history does not reach that time, because versions were trimmed or purged.
+	UnreachableKeys []string `protobuf:"bytes,2,rep,name=unreachable_keys,json=unreachableKeys,proto3" json:"unreachable_keys,omitempty"`
+	// The changed keys that the plan leaves alone, because they had a lease then or have one now.
+	LeasedKeys []string `protobuf:"bytes,3,rep,name=leased_keys,json=leasedKeys,proto3" json:"leased_keys,omitempty"`
+	// Empty on the last page.
+	NextPageToken string `protobuf:"bytes,4,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PlanRollbackResponse) Reset() {
+	*x = PlanRollbackResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[88]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PlanRollbackResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PlanRollbackResponse) ProtoMessage() {}
+
+func (x *PlanRollbackResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[88]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PlanRollbackResponse.ProtoReflect.Descriptor instead.
+func (*PlanRollbackResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{88}
+}
+
+func (x *PlanRollbackResponse) GetSteps() []*RollbackStep {
+	if x != nil {
+		return x.Steps
+	}
+	return nil
+}
+
+func (x *PlanRollbackResponse) GetUnreachableKeys() []string {
+	if x != nil {
+		return x.UnreachableKeys
+	}
+	return nil
+}
+
+func (x *PlanRollbackResponse) GetLeasedKeys() []string {
+	if x != nil {
+		return x.LeasedKeys
+	}
+	return nil
+}
+
+func (x *PlanRollbackResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+// Rolls keys back atomically.
+type RollbackRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The steps, with different keys. The limits of a transaction apply to the restored values.
+	Steps []*RollbackStep `protobuf:"bytes,1,rep,name=steps,proto3" json:"steps,omitempty"`
+	// A comment for the history; see PutRequest.
+	Comment *string `protobuf:"bytes,2,opt,name=comment,proto3,oneof" json:"comment,omitempty"`
+	// An idempotency key; see PutRequest.
+	RequestId     *string `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3,oneof" json:"request_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RollbackRequest) Reset() {
+	*x = RollbackRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[89]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RollbackRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RollbackRequest) ProtoMessage() {}
+
+func (x *RollbackRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[89]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RollbackRequest.ProtoReflect.Descriptor instead.
+func (*RollbackRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{89}
+}
+
+func (x *RollbackRequest) GetSteps() []*RollbackStep {
+	if x != nil {
+		return x.Steps
+	}
+	return nil
+}
+
+func (x *RollbackRequest) GetComment() string {
+	if x != nil && x.Comment != nil {
+		return *x.Comment
+	}
+	return ""
+}
+
+func (x *RollbackRequest) GetRequestId() string {
+	if x != nil && x.RequestId != nil {
+		return *x.RequestId
+	}
+	return ""
+}
+
+// The outcome of a Rollback.
+type RollbackResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The new version of each step's key, or 0 if the key is now absent.
+	Versions      []uint64 `protobuf:"varint,1,rep,packed,name=versions,proto3" json:"versions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RollbackResponse) Reset() {
+	*x = RollbackResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[90]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RollbackResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RollbackResponse) ProtoMessage() {}
+
+func (x *RollbackResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[90]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RollbackResponse.ProtoReflect.Descriptor instead.
+func (*RollbackResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{90}
+}
+
+func (x *RollbackResponse) GetVersions() []uint64 {
+	if x != nil {
+		return x.Versions
+	}
+	return nil
+}
+
+// Purges the history of a key.
+type PurgeHistoryRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key.
+	Key           string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PurgeHistoryRequest) Reset() {
+	*x = PurgeHistoryRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[91]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PurgeHistoryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PurgeHistoryRequest) ProtoMessage() {}
+
+func (x *PurgeHistoryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[91]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PurgeHistoryRequest.ProtoReflect.Descriptor instead.
+func (*PurgeHistoryRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{91}
+}
+
+func (x *PurgeHistoryRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+// The outcome of a PurgeHistory.
+type PurgeHistoryResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of versions that were deleted.
+	Purged        uint32 `protobuf:"varint,1,opt,name=purged,proto3" json:"purged,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PurgeHistoryResponse) Reset() {
+	*x = PurgeHistoryResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[92]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PurgeHistoryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PurgeHistoryResponse) ProtoMessage() {}
+
+func (x *PurgeHistoryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[92]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PurgeHistoryResponse.ProtoReflect.Descriptor instead.
+func (*PurgeHistoryResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{92}
+}
+
+func (x *PurgeHistoryResponse) GetPurged() uint32 {
+	if x != nil {
+		return x.Purged
+	}
+	return 0
+}
+
 var File_kvstore_v1_kv_proto protoreflect.FileDescriptor
 
 const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"\x13kvstore/v1/kv.proto\x12\n" +
-	"kvstore.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x17google/rpc/status.proto\"\x9a\x02\n" +
+	"kvstore.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x17google/rpc/status.proto\"\xc5\x02\n" +
 	"\n" +
 	"PutRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
@@ -6627,12 +8014,15 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"request_id\x18\x06 \x01(\tH\x03R\trequestId\x88\x01\x01\x12\x19\n" +
 	"\bkeep_ttl\x18\a \x01(\bR\akeepTtl\x12\x19\n" +
-	"\x05lease\x18\b \x01(\x04H\x04R\x05lease\x88\x01\x01B\t\n" +
+	"\x05lease\x18\b \x01(\x04H\x04R\x05lease\x88\x01\x01\x12\x1d\n" +
+	"\acomment\x18\t \x01(\tH\x05R\acomment\x88\x01\x01B\t\n" +
 	"\acontentB\x06\n" +
 	"\x04_ttlB\r\n" +
 	"\v_if_versionB\r\n" +
 	"\v_request_idB\b\n" +
-	"\x06_lease\"'\n" +
+	"\x06_leaseB\n" +
+	"\n" +
+	"\b_comment\"'\n" +
 	"\vPutResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\"\x84\x01\n" +
 	"\n" +
@@ -6651,15 +8041,18 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x05lease\x18\x06 \x01(\x04H\x02R\x05lease\x88\x01\x01B\t\n" +
 	"\acontentB\x06\n" +
 	"\x04_ttlB\b\n" +
-	"\x06_lease\"\x87\x01\n" +
+	"\x06_lease\"\xb2\x01\n" +
 	"\rDeleteRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\"\n" +
 	"\n" +
 	"if_version\x18\x02 \x01(\x04H\x00R\tifVersion\x88\x01\x01\x12\"\n" +
 	"\n" +
-	"request_id\x18\x03 \x01(\tH\x01R\trequestId\x88\x01\x01B\r\n" +
+	"request_id\x18\x03 \x01(\tH\x01R\trequestId\x88\x01\x01\x12\x1d\n" +
+	"\acomment\x18\x04 \x01(\tH\x02R\acomment\x88\x01\x01B\r\n" +
 	"\v_if_versionB\r\n" +
-	"\v_request_id\"*\n" +
+	"\v_request_idB\n" +
+	"\n" +
+	"\b_comment\"*\n" +
 	"\x0eDeleteResponse\x12\x18\n" +
 	"\adeleted\x18\x01 \x01(\bR\adeleted\"\xa5\x01\n" +
 	"\fTouchRequest\x12\x10\n" +
@@ -6673,7 +8066,7 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\v_if_versionB\r\n" +
 	"\v_request_id\")\n" +
 	"\rTouchResponse\x12\x18\n" +
-	"\aversion\x18\x01 \x01(\x04R\aversion\"\xe0\x01\n" +
+	"\aversion\x18\x01 \x01(\x04R\aversion\"\x8b\x02\n" +
 	"\fPatchRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
 	"\x05merge\x18\x02 \x01(\tH\x00R\x05merge\x12\x1f\n" +
@@ -6683,30 +8076,36 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"if_version\x18\x04 \x01(\x04H\x01R\tifVersion\x88\x01\x01\x12\"\n" +
 	"\n" +
 	"request_id\x18\x05 \x01(\tH\x02R\trequestId\x88\x01\x01\x12\x16\n" +
-	"\x06create\x18\x06 \x01(\bR\x06createB\a\n" +
+	"\x06create\x18\x06 \x01(\bR\x06create\x12\x1d\n" +
+	"\acomment\x18\a \x01(\tH\x03R\acomment\x88\x01\x01B\a\n" +
 	"\x05patchB\r\n" +
 	"\v_if_versionB\r\n" +
-	"\v_request_id\")\n" +
+	"\v_request_idB\n" +
+	"\n" +
+	"\b_comment\")\n" +
 	"\rPatchResponse\x12\x18\n" +
-	"\aversion\x18\x01 \x01(\x04R\aversion\"\x80\x02\n" +
+	"\aversion\x18\x01 \x01(\x04R\aversion\"\xab\x02\n" +
 	"\x0fBatchPutRequest\x12B\n" +
 	"\aentries\x18\x01 \x03(\v2(.kvstore.v1.BatchPutRequest.EntriesEntryR\aentries\x12\x15\n" +
 	"\x03ttl\x18\x02 \x01(\rH\x00R\x03ttl\x88\x01\x01\x12\"\n" +
 	"\n" +
 	"request_id\x18\x03 \x01(\tH\x01R\trequestId\x88\x01\x01\x12\x1b\n" +
-	"\tper_shard\x18\x04 \x01(\bR\bperShard\x1a:\n" +
+	"\tper_shard\x18\x04 \x01(\bR\bperShard\x12\x1d\n" +
+	"\acomment\x18\x05 \x01(\tH\x02R\acomment\x88\x01\x01\x1a:\n" +
 	"\fEntriesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x06\n" +
 	"\x04_ttlB\r\n" +
-	"\v_request_id\"(\n" +
+	"\v_request_idB\n" +
+	"\n" +
+	"\b_comment\"(\n" +
 	"\x10BatchPutResponse\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\"`\n" +
 	"\x0fBatchGetRequest\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\tR\x04keys\x129\n" +
 	"\vconsistency\x18\x02 \x01(\x0e2\x17.kvstore.v1.ConsistencyR\vconsistency\":\n" +
 	"\x10BatchGetResponse\x12&\n" +
-	"\x05items\x18\x01 \x03(\v2\x10.kvstore.v1.ItemR\x05items\"\xe2\x01\n" +
+	"\x05items\x18\x01 \x03(\v2\x10.kvstore.v1.ItemR\x05items\"\x8d\x02\n" +
 	"\n" +
 	"TxnRequest\x125\n" +
 	"\n" +
@@ -6717,8 +8116,11 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"operations\x123\n" +
 	"\totherwise\x18\x03 \x03(\v2\x15.kvstore.v1.OperationR\totherwise\x12\"\n" +
 	"\n" +
-	"request_id\x18\x04 \x01(\tH\x00R\trequestId\x88\x01\x01B\r\n" +
-	"\v_request_id\"\xce\x01\n" +
+	"request_id\x18\x04 \x01(\tH\x00R\trequestId\x88\x01\x01\x12\x1d\n" +
+	"\acomment\x18\x05 \x01(\tH\x01R\acomment\x88\x01\x01B\r\n" +
+	"\v_request_idB\n" +
+	"\n" +
+	"\b_comment\"\xce\x01\n" +
 	"\tCondition\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x1a\n" +
 	"\aversion\x18\x02 \x01(\x04H\x00R\aversion\x12\x18\n" +
@@ -6795,13 +8197,16 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x04item\x18\x01 \x01(\v2\x10.kvstore.v1.ItemR\x04item\"7\n" +
 	"\tAddResult\x12\x10\n" +
 	"\x03sum\x18\x01 \x01(\x12R\x03sum\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"\x84\x01\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\"\xaf\x01\n" +
 	"\x12DeleteRangeRequest\x12\x1b\n" +
 	"\tstart_key\x18\x01 \x01(\tR\bstartKey\x12\x17\n" +
 	"\aend_key\x18\x02 \x01(\tR\x06endKey\x12\x1b\n" +
 	"\x06prefix\x18\x03 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x10\n" +
-	"\x03all\x18\x04 \x01(\bR\x03allB\t\n" +
-	"\a_prefix\"/\n" +
+	"\x03all\x18\x04 \x01(\bR\x03all\x12\x1d\n" +
+	"\acomment\x18\x05 \x01(\tH\x01R\acomment\x88\x01\x01B\t\n" +
+	"\a_prefixB\n" +
+	"\n" +
+	"\b_comment\"/\n" +
 	"\x13DeleteRangeResponse\x12\x18\n" +
 	"\adeleted\x18\x01 \x01(\x04R\adeleted\"\xad\x01\n" +
 	"\x04Item\x12\x10\n" +
@@ -7120,7 +8525,116 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x10DropIndexRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"-\n" +
 	"\x11DropIndexResponse\x12\x18\n" +
-	"\adropped\x18\x01 \x01(\bR\adropped*\x90\x01\n" +
+	"\adropped\x18\x01 \x01(\bR\adropped\"\xe5\x01\n" +
+	"\rHistoryPolicy\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1a\n" +
+	"\bversions\x18\x02 \x01(\rR\bversions\x12!\n" +
+	"\fkeep_seconds\x18\x03 \x01(\rR\vkeepSeconds\x12\x14\n" +
+	"\x05ready\x18\x04 \x01(\bR\x05ready\x12$\n" +
+	"\vearliest_ms\x18\x05 \x01(\x04H\x00R\n" +
+	"earliestMs\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"size_bytes\x18\x06 \x01(\x04H\x01R\tsizeBytes\x88\x01\x01B\x0e\n" +
+	"\f_earliest_msB\r\n" +
+	"\v_size_bytes\"\xa5\x01\n" +
+	"\x14EnableHistoryRequest\x12\x1b\n" +
+	"\x06prefix\x18\x01 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x1f\n" +
+	"\bversions\x18\x02 \x01(\rH\x01R\bversions\x88\x01\x01\x12&\n" +
+	"\fkeep_seconds\x18\x03 \x01(\rH\x02R\vkeepSeconds\x88\x01\x01B\t\n" +
+	"\a_prefixB\v\n" +
+	"\t_versionsB\x0f\n" +
+	"\r_keep_seconds\"d\n" +
+	"\x15EnableHistoryResponse\x121\n" +
+	"\x06policy\x18\x01 \x01(\v2\x19.kvstore.v1.HistoryPolicyR\x06policy\x12\x18\n" +
+	"\acreated\x18\x02 \x01(\bR\acreated\"?\n" +
+	"\x15DisableHistoryRequest\x12\x1b\n" +
+	"\x06prefix\x18\x01 \x01(\tH\x00R\x06prefix\x88\x01\x01B\t\n" +
+	"\a_prefix\"4\n" +
+	"\x16DisableHistoryResponse\x12\x1a\n" +
+	"\bdisabled\x18\x01 \x01(\bR\bdisabled\"\x1c\n" +
+	"\x1aListHistoryPoliciesRequest\"T\n" +
+	"\x1bListHistoryPoliciesResponse\x125\n" +
+	"\bpolicies\x18\x01 \x03(\v2\x19.kvstore.v1.HistoryPolicyR\bpolicies\"\xf8\x03\n" +
+	"\n" +
+	"KeyVersion\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
+	"\x05value\x18\x02 \x01(\tH\x00R\x05value\x12\x12\n" +
+	"\x03raw\x18\x03 \x01(\fH\x00R\x03raw\x12\x18\n" +
+	"\aversion\x18\x04 \x01(\x04R\aversion\x12\x15\n" +
+	"\x03ttl\x18\x05 \x01(\rH\x01R\x03ttl\x88\x01\x01\x12\x19\n" +
+	"\x05lease\x18\x06 \x01(\x04H\x02R\x05lease\x88\x01\x01\x12\x18\n" +
+	"\adeleted\x18\a \x01(\bR\adeleted\x12:\n" +
+	"\toperation\x18\b \x01(\x0e2\x1c.kvstore.v1.HistoryOperationR\toperation\x12\x17\n" +
+	"\atime_ms\x18\t \x01(\x04R\x06timeMs\x12\x12\n" +
+	"\x04user\x18\n" +
+	" \x01(\tR\x04user\x12\x18\n" +
+	"\acomment\x18\v \x01(\tR\acomment\x12.\n" +
+	"\x10previous_version\x18\f \x01(\x04H\x03R\x0fpreviousVersion\x88\x01\x01\x12\x1c\n" +
+	"\ttruncated\x18\r \x01(\bR\ttruncated\x12.\n" +
+	"\x10restored_version\x18\x0e \x01(\x04H\x04R\x0frestoredVersion\x88\x01\x01B\t\n" +
+	"\acontentB\x06\n" +
+	"\x04_ttlB\b\n" +
+	"\x06_leaseB\x13\n" +
+	"\x11_previous_versionB\x13\n" +
+	"\x11_restored_version\"\x91\x02\n" +
+	"\x13ListVersionsRequest\x12\x15\n" +
+	"\x03key\x18\x01 \x01(\tH\x00R\x03key\x88\x01\x01\x12\x1b\n" +
+	"\x06prefix\x18\x02 \x01(\tH\x01R\x06prefix\x88\x01\x01\x12\x1e\n" +
+	"\bsince_ms\x18\x03 \x01(\x04H\x02R\asinceMs\x88\x01\x01\x12!\n" +
+	"\fdeleted_only\x18\x04 \x01(\bR\vdeletedOnly\x12\x1f\n" +
+	"\vomit_values\x18\x05 \x01(\bR\n" +
+	"omitValues\x12\x19\n" +
+	"\x05limit\x18\x06 \x01(\rH\x03R\x05limit\x88\x01\x01\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\a \x01(\tR\tpageTokenB\x06\n" +
+	"\x04_keyB\t\n" +
+	"\a_prefixB\v\n" +
+	"\t_since_msB\b\n" +
+	"\x06_limit\"r\n" +
+	"\x14ListVersionsResponse\x122\n" +
+	"\bversions\x18\x01 \x03(\v2\x16.kvstore.v1.KeyVersionR\bversions\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"?\n" +
+	"\x11GetVersionRequest\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\"F\n" +
+	"\x12GetVersionResponse\x120\n" +
+	"\aversion\x18\x01 \x01(\v2\x16.kvstore.v1.KeyVersionR\aversion\"\xa5\x01\n" +
+	"\fRollbackStep\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\"\n" +
+	"\n" +
+	"to_version\x18\x02 \x01(\x04H\x00R\ttoVersion\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"if_version\x18\x03 \x01(\x04H\x01R\tifVersion\x88\x01\x01\x12\x15\n" +
+	"\x03ttl\x18\x04 \x01(\rH\x02R\x03ttl\x88\x01\x01B\r\n" +
+	"\v_to_versionB\r\n" +
+	"\v_if_versionB\x06\n" +
+	"\x04_ttl\"u\n" +
+	"\x13PlanRollbackRequest\x12\x1b\n" +
+	"\x06prefix\x18\x01 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x17\n" +
+	"\atime_ms\x18\x02 \x01(\x04R\x06timeMs\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x03 \x01(\tR\tpageTokenB\t\n" +
+	"\a_prefix\"\xba\x01\n" +
+	"\x14PlanRollbackResponse\x12.\n" +
+	"\x05steps\x18\x01 \x03(\v2\x18.kvstore.v1.RollbackStepR\x05steps\x12)\n" +
+	"\x10unreachable_keys\x18\x02 \x03(\tR\x0funreachableKeys\x12\x1f\n" +
+	"\vleased_keys\x18\x03 \x03(\tR\n" +
+	"leasedKeys\x12&\n" +
+	"\x0fnext_page_token\x18\x04 \x01(\tR\rnextPageToken\"\x9f\x01\n" +
+	"\x0fRollbackRequest\x12.\n" +
+	"\x05steps\x18\x01 \x03(\v2\x18.kvstore.v1.RollbackStepR\x05steps\x12\x1d\n" +
+	"\acomment\x18\x02 \x01(\tH\x00R\acomment\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"request_id\x18\x03 \x01(\tH\x01R\trequestId\x88\x01\x01B\n" +
+	"\n" +
+	"\b_commentB\r\n" +
+	"\v_request_id\".\n" +
+	"\x10RollbackResponse\x12\x1a\n" +
+	"\bversions\x18\x01 \x03(\x04R\bversions\"'\n" +
+	"\x13PurgeHistoryRequest\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\".\n" +
+	"\x14PurgeHistoryResponse\x12\x16\n" +
+	"\x06purged\x18\x01 \x01(\rR\x06purged*\x90\x01\n" +
 	"\vConsistency\x12\x1b\n" +
 	"\x17CONSISTENCY_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18CONSISTENCY_LINEARIZABLE\x10\x01\x12\x15\n" +
@@ -7132,7 +8646,17 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x0eEVENT_KIND_PUT\x10\x01\x12\x16\n" +
 	"\x12EVENT_KIND_DELETED\x10\x02\x12\x16\n" +
 	"\x12EVENT_KIND_EXPIRED\x10\x03\x12\x18\n" +
-	"\x14EVENT_KIND_UNMATCHED\x10\x042\xab\x11\n" +
+	"\x14EVENT_KIND_UNMATCHED\x10\x04*\xa5\x02\n" +
+	"\x10HistoryOperation\x12!\n" +
+	"\x1dHISTORY_OPERATION_UNSPECIFIED\x10\x00\x12\x1e\n" +
+	"\x1aHISTORY_OPERATION_EXISTING\x10\x01\x12\x19\n" +
+	"\x15HISTORY_OPERATION_PUT\x10\x02\x12\x1b\n" +
+	"\x17HISTORY_OPERATION_PATCH\x10\x03\x12\x19\n" +
+	"\x15HISTORY_OPERATION_ADD\x10\x04\x12\x1c\n" +
+	"\x18HISTORY_OPERATION_DELETE\x10\x05\x12\x1c\n" +
+	"\x18HISTORY_OPERATION_EXPIRE\x10\x06\x12\x1f\n" +
+	"\x1bHISTORY_OPERATION_LEASE_END\x10\a\x12\x1e\n" +
+	"\x1aHISTORY_OPERATION_ROLLBACK\x10\b2\xab\x11\n" +
 	"\tKvService\x12l\n" +
 	"\x03Put\x12\x16.kvstore.v1.PutRequest\x1a\x17.kvstore.v1.PutResponse\"4\x82\xd3\xe4\x93\x02.:\x01*Z\x17:\x01*\x1a\x12/api/v1/keys/{key}\x1a\x10/api/v1/kv/{key}\x12f\n" +
 	"\x03Get\x12\x16.kvstore.v1.GetRequest\x1a\x17.kvstore.v1.GetResponse\".\x82\xd3\xe4\x93\x02(Z\x14\x12\x12/api/v1/keys/{key}\x12\x10/api/v1/kv/{key}\x12o\n" +
@@ -7162,7 +8686,17 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x05Query\x12\x18.kvstore.v1.QueryRequest\x1a\x19.kvstore.v1.QueryResponse\")\x82\xd3\xe4\x93\x02#Z\x12:\x01*\"\r/api/v1/query\x12\r/api/v1/query\x12j\n" +
 	"\vCreateIndex\x12\x1e.kvstore.v1.CreateIndexRequest\x1a\x1f.kvstore.v1.CreateIndexResponse\"\x1a\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/api/v1/indexes\x12g\n" +
 	"\vListIndexes\x12\x1e.kvstore.v1.ListIndexesRequest\x1a\x1f.kvstore.v1.ListIndexesResponse\"\x17\x82\xd3\xe4\x93\x02\x11\x12\x0f/api/v1/indexes\x12h\n" +
-	"\tDropIndex\x12\x1c.kvstore.v1.DropIndexRequest\x1a\x1d.kvstore.v1.DropIndexResponse\"\x1e\x82\xd3\xe4\x93\x02\x18*\x16/api/v1/indexes/{name}Ba\n" +
+	"\tDropIndex\x12\x1c.kvstore.v1.DropIndexRequest\x1a\x1d.kvstore.v1.DropIndexResponse\"\x1e\x82\xd3\xe4\x93\x02\x18*\x16/api/v1/indexes/{name}2\xc6\a\n" +
+	"\x0eHistoryService\x12w\n" +
+	"\rEnableHistory\x12 .kvstore.v1.EnableHistoryRequest\x1a!.kvstore.v1.EnableHistoryResponse\"!\x82\xd3\xe4\x93\x02\x1b:\x01*\"\x16/api/v1/history/enable\x12{\n" +
+	"\x0eDisableHistory\x12!.kvstore.v1.DisableHistoryRequest\x1a\".kvstore.v1.DisableHistoryResponse\"\"\x82\xd3\xe4\x93\x02\x1c:\x01*\"\x17/api/v1/history/disable\x12\x88\x01\n" +
+	"\x13ListHistoryPolicies\x12&.kvstore.v1.ListHistoryPoliciesRequest\x1a'.kvstore.v1.ListHistoryPoliciesResponse\" \x82\xd3\xe4\x93\x02\x1a\x12\x18/api/v1/history/policies\x12j\n" +
+	"\fListVersions\x12\x1f.kvstore.v1.ListVersionsRequest\x1a .kvstore.v1.ListVersionsResponse\"\x17\x82\xd3\xe4\x93\x02\x11\x12\x0f/api/v1/history\x12l\n" +
+	"\n" +
+	"GetVersion\x12\x1d.kvstore.v1.GetVersionRequest\x1a\x1e.kvstore.v1.GetVersionResponse\"\x1f\x82\xd3\xe4\x93\x02\x19\x12\x17/api/v1/history/version\x12x\n" +
+	"\fPlanRollback\x12\x1f.kvstore.v1.PlanRollbackRequest\x1a .kvstore.v1.PlanRollbackResponse\"%\x82\xd3\xe4\x93\x02\x1f\x12\x1d/api/v1/history/rollback-plan\x12j\n" +
+	"\bRollback\x12\x1b.kvstore.v1.RollbackRequest\x1a\x1c.kvstore.v1.RollbackResponse\"#\x82\xd3\xe4\x93\x02\x1d:\x01*\"\x18/api/v1/history/rollback\x12s\n" +
+	"\fPurgeHistory\x12\x1f.kvstore.v1.PurgeHistoryRequest\x1a .kvstore.v1.PurgeHistoryResponse\" \x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/api/v1/history/purgeBa\n" +
 	"\x14io.github.kvstore.v1B\aKvProtoP\x01Z>github.com/kvstore/kvstore/clients/go/gen/kvstore/v1;kvstorev1b\x06proto3"
 
 var (
@@ -7177,226 +8711,269 @@ func file_kvstore_v1_kv_proto_rawDescGZIP() []byte {
 	return file_kvstore_v1_kv_proto_rawDescData
 }
 
-var file_kvstore_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_kvstore_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 76)
+var file_kvstore_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_kvstore_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
 var file_kvstore_v1_kv_proto_goTypes = []any{
-	(Consistency)(0),            // 0: kvstore.v1.Consistency
-	(EventKind)(0),              // 1: kvstore.v1.EventKind
-	(*PutRequest)(nil),          // 2: kvstore.v1.PutRequest
-	(*PutResponse)(nil),         // 3: kvstore.v1.PutResponse
-	(*GetRequest)(nil),          // 4: kvstore.v1.GetRequest
-	(*GetResponse)(nil),         // 5: kvstore.v1.GetResponse
-	(*DeleteRequest)(nil),       // 6: kvstore.v1.DeleteRequest
-	(*DeleteResponse)(nil),      // 7: kvstore.v1.DeleteResponse
-	(*TouchRequest)(nil),        // 8: kvstore.v1.TouchRequest
-	(*TouchResponse)(nil),       // 9: kvstore.v1.TouchResponse
-	(*PatchRequest)(nil),        // 10: kvstore.v1.PatchRequest
-	(*PatchResponse)(nil),       // 11: kvstore.v1.PatchResponse
-	(*BatchPutRequest)(nil),     // 12: kvstore.v1.BatchPutRequest
-	(*BatchPutResponse)(nil),    // 13: kvstore.v1.BatchPutResponse
-	(*BatchGetRequest)(nil),     // 14: kvstore.v1.BatchGetRequest
-	(*BatchGetResponse)(nil),    // 15: kvstore.v1.BatchGetResponse
-	(*TxnRequest)(nil),          // 16: kvstore.v1.TxnRequest
-	(*Condition)(nil),           // 17: kvstore.v1.Condition
-	(*FieldTest)(nil),           // 18: kvstore.v1.FieldTest
-	(*Operation)(nil),           // 19: kvstore.v1.Operation
-	(*PutOperation)(nil),        // 20: kvstore.v1.PutOperation
-	(*DeleteOperation)(nil),     // 21: kvstore.v1.DeleteOperation
-	(*GetOperation)(nil),        // 22: kvstore.v1.GetOperation
-	(*AddOperation)(nil),        // 23: kvstore.v1.AddOperation
-	(*PatchOperation)(nil),      // 24: kvstore.v1.PatchOperation
-	(*TouchOperation)(nil),      // 25: kvstore.v1.TouchOperation
-	(*TxnResponse)(nil),         // 26: kvstore.v1.TxnResponse
-	(*OperationResult)(nil),     // 27: kvstore.v1.OperationResult
-	(*GetResult)(nil),           // 28: kvstore.v1.GetResult
-	(*AddResult)(nil),           // 29: kvstore.v1.AddResult
-	(*DeleteRangeRequest)(nil),  // 30: kvstore.v1.DeleteRangeRequest
-	(*DeleteRangeResponse)(nil), // 31: kvstore.v1.DeleteRangeResponse
-	(*Item)(nil),                // 32: kvstore.v1.Item
-	(*RangeRequest)(nil),        // 33: kvstore.v1.RangeRequest
-	(*RangeResponse)(nil),       // 34: kvstore.v1.RangeResponse
-	(*ScanRequest)(nil),         // 35: kvstore.v1.ScanRequest
-	(*ScanResponse)(nil),        // 36: kvstore.v1.ScanResponse
-	(*CountRequest)(nil),        // 37: kvstore.v1.CountRequest
-	(*CountResponse)(nil),       // 38: kvstore.v1.CountResponse
-	(*WatchRequest)(nil),        // 39: kvstore.v1.WatchRequest
-	(*WatchResponse)(nil),       // 40: kvstore.v1.WatchResponse
-	(*Event)(nil),               // 41: kvstore.v1.Event
-	(*PollRequest)(nil),         // 42: kvstore.v1.PollRequest
-	(*PollResponse)(nil),        // 43: kvstore.v1.PollResponse
-	(*GrantLeaseRequest)(nil),   // 44: kvstore.v1.GrantLeaseRequest
-	(*GrantLeaseResponse)(nil),  // 45: kvstore.v1.GrantLeaseResponse
-	(*RenewLeasesRequest)(nil),  // 46: kvstore.v1.RenewLeasesRequest
-	(*RenewLeasesResponse)(nil), // 47: kvstore.v1.RenewLeasesResponse
-	(*RevokeLeaseRequest)(nil),  // 48: kvstore.v1.RevokeLeaseRequest
-	(*RevokeLeaseResponse)(nil), // 49: kvstore.v1.RevokeLeaseResponse
-	(*GetLeaseRequest)(nil),     // 50: kvstore.v1.GetLeaseRequest
-	(*GetLeaseResponse)(nil),    // 51: kvstore.v1.GetLeaseResponse
-	(*ListLeasesRequest)(nil),   // 52: kvstore.v1.ListLeasesRequest
-	(*ListLeasesResponse)(nil),  // 53: kvstore.v1.ListLeasesResponse
-	(*Lease)(nil),               // 54: kvstore.v1.Lease
-	(*SessionRequest)(nil),      // 55: kvstore.v1.SessionRequest
-	(*SessionResponse)(nil),     // 56: kvstore.v1.SessionResponse
-	(*StatsRequest)(nil),        // 57: kvstore.v1.StatsRequest
-	(*StatsResponse)(nil),       // 58: kvstore.v1.StatsResponse
-	(*ShardStats)(nil),          // 59: kvstore.v1.ShardStats
-	(*GetRingRequest)(nil),      // 60: kvstore.v1.GetRingRequest
-	(*GetRingResponse)(nil),     // 61: kvstore.v1.GetRingResponse
-	(*KeyGroups)(nil),           // 62: kvstore.v1.KeyGroups
-	(*RingNode)(nil),            // 63: kvstore.v1.RingNode
-	(*RingShard)(nil),           // 64: kvstore.v1.RingShard
-	(*MembershipTest)(nil),      // 65: kvstore.v1.MembershipTest
-	(*QueryRequest)(nil),        // 66: kvstore.v1.QueryRequest
-	(*QueryResponse)(nil),       // 67: kvstore.v1.QueryResponse
-	(*QueryPlan)(nil),           // 68: kvstore.v1.QueryPlan
-	(*CreateIndexRequest)(nil),  // 69: kvstore.v1.CreateIndexRequest
-	(*CreateIndexResponse)(nil), // 70: kvstore.v1.CreateIndexResponse
-	(*Index)(nil),               // 71: kvstore.v1.Index
-	(*ListIndexesRequest)(nil),  // 72: kvstore.v1.ListIndexesRequest
-	(*ListIndexesResponse)(nil), // 73: kvstore.v1.ListIndexesResponse
-	(*DropIndexRequest)(nil),    // 74: kvstore.v1.DropIndexRequest
-	(*DropIndexResponse)(nil),   // 75: kvstore.v1.DropIndexResponse
-	nil,                         // 76: kvstore.v1.BatchPutRequest.EntriesEntry
-	nil,                         // 77: kvstore.v1.StatsResponse.OperationsEntry
-	(*status.Status)(nil),       // 78: google.rpc.Status
+	(Consistency)(0),                    // 0: kvstore.v1.Consistency
+	(EventKind)(0),                      // 1: kvstore.v1.EventKind
+	(HistoryOperation)(0),               // 2: kvstore.v1.HistoryOperation
+	(*PutRequest)(nil),                  // 3: kvstore.v1.PutRequest
+	(*PutResponse)(nil),                 // 4: kvstore.v1.PutResponse
+	(*GetRequest)(nil),                  // 5: kvstore.v1.GetRequest
+	(*GetResponse)(nil),                 // 6: kvstore.v1.GetResponse
+	(*DeleteRequest)(nil),               // 7: kvstore.v1.DeleteRequest
+	(*DeleteResponse)(nil),              // 8: kvstore.v1.DeleteResponse
+	(*TouchRequest)(nil),                // 9: kvstore.v1.TouchRequest
+	(*TouchResponse)(nil),               // 10: kvstore.v1.TouchResponse
+	(*PatchRequest)(nil),                // 11: kvstore.v1.PatchRequest
+	(*PatchResponse)(nil),               // 12: kvstore.v1.PatchResponse
+	(*BatchPutRequest)(nil),             // 13: kvstore.v1.BatchPutRequest
+	(*BatchPutResponse)(nil),            // 14: kvstore.v1.BatchPutResponse
+	(*BatchGetRequest)(nil),             // 15: kvstore.v1.BatchGetRequest
+	(*BatchGetResponse)(nil),            // 16: kvstore.v1.BatchGetResponse
+	(*TxnRequest)(nil),                  // 17: kvstore.v1.TxnRequest
+	(*Condition)(nil),                   // 18: kvstore.v1.Condition
+	(*FieldTest)(nil),                   // 19: kvstore.v1.FieldTest
+	(*Operation)(nil),                   // 20: kvstore.v1.Operation
+	(*PutOperation)(nil),                // 21: kvstore.v1.PutOperation
+	(*DeleteOperation)(nil),             // 22: kvstore.v1.DeleteOperation
+	(*GetOperation)(nil),                // 23: kvstore.v1.GetOperation
+	(*AddOperation)(nil),                // 24: kvstore.v1.AddOperation
+	(*PatchOperation)(nil),              // 25: kvstore.v1.PatchOperation
+	(*TouchOperation)(nil),              // 26: kvstore.v1.TouchOperation
+	(*TxnResponse)(nil),                 // 27: kvstore.v1.TxnResponse
+	(*OperationResult)(nil),             // 28: kvstore.v1.OperationResult
+	(*GetResult)(nil),                   // 29: kvstore.v1.GetResult
+	(*AddResult)(nil),                   // 30: kvstore.v1.AddResult
+	(*DeleteRangeRequest)(nil),          // 31: kvstore.v1.DeleteRangeRequest
+	(*DeleteRangeResponse)(nil),         // 32: kvstore.v1.DeleteRangeResponse
+	(*Item)(nil),                        // 33: kvstore.v1.Item
+	(*RangeRequest)(nil),                // 34: kvstore.v1.RangeRequest
+	(*RangeResponse)(nil),               // 35: kvstore.v1.RangeResponse
+	(*ScanRequest)(nil),                 // 36: kvstore.v1.ScanRequest
+	(*ScanResponse)(nil),                // 37: kvstore.v1.ScanResponse
+	(*CountRequest)(nil),                // 38: kvstore.v1.CountRequest
+	(*CountResponse)(nil),               // 39: kvstore.v1.CountResponse
+	(*WatchRequest)(nil),                // 40: kvstore.v1.WatchRequest
+	(*WatchResponse)(nil),               // 41: kvstore.v1.WatchResponse
+	(*Event)(nil),                       // 42: kvstore.v1.Event
+	(*PollRequest)(nil),                 // 43: kvstore.v1.PollRequest
+	(*PollResponse)(nil),                // 44: kvstore.v1.PollResponse
+	(*GrantLeaseRequest)(nil),           // 45: kvstore.v1.GrantLeaseRequest
+	(*GrantLeaseResponse)(nil),          // 46: kvstore.v1.GrantLeaseResponse
+	(*RenewLeasesRequest)(nil),          // 47: kvstore.v1.RenewLeasesRequest
+	(*RenewLeasesResponse)(nil),         // 48: kvstore.v1.RenewLeasesResponse
+	(*RevokeLeaseRequest)(nil),          // 49: kvstore.v1.RevokeLeaseRequest
+	(*RevokeLeaseResponse)(nil),         // 50: kvstore.v1.RevokeLeaseResponse
+	(*GetLeaseRequest)(nil),             // 51: kvstore.v1.GetLeaseRequest
+	(*GetLeaseResponse)(nil),            // 52: kvstore.v1.GetLeaseResponse
+	(*ListLeasesRequest)(nil),           // 53: kvstore.v1.ListLeasesRequest
+	(*ListLeasesResponse)(nil),          // 54: kvstore.v1.ListLeasesResponse
+	(*Lease)(nil),                       // 55: kvstore.v1.Lease
+	(*SessionRequest)(nil),              // 56: kvstore.v1.SessionRequest
+	(*SessionResponse)(nil),             // 57: kvstore.v1.SessionResponse
+	(*StatsRequest)(nil),                // 58: kvstore.v1.StatsRequest
+	(*StatsResponse)(nil),               // 59: kvstore.v1.StatsResponse
+	(*ShardStats)(nil),                  // 60: kvstore.v1.ShardStats
+	(*GetRingRequest)(nil),              // 61: kvstore.v1.GetRingRequest
+	(*GetRingResponse)(nil),             // 62: kvstore.v1.GetRingResponse
+	(*KeyGroups)(nil),                   // 63: kvstore.v1.KeyGroups
+	(*RingNode)(nil),                    // 64: kvstore.v1.RingNode
+	(*RingShard)(nil),                   // 65: kvstore.v1.RingShard
+	(*MembershipTest)(nil),              // 66: kvstore.v1.MembershipTest
+	(*QueryRequest)(nil),                // 67: kvstore.v1.QueryRequest
+	(*QueryResponse)(nil),               // 68: kvstore.v1.QueryResponse
+	(*QueryPlan)(nil),                   // 69: kvstore.v1.QueryPlan
+	(*CreateIndexRequest)(nil),          // 70: kvstore.v1.CreateIndexRequest
+	(*CreateIndexResponse)(nil),         // 71: kvstore.v1.CreateIndexResponse
+	(*Index)(nil),                       // 72: kvstore.v1.Index
+	(*ListIndexesRequest)(nil),          // 73: kvstore.v1.ListIndexesRequest
+	(*ListIndexesResponse)(nil),         // 74: kvstore.v1.ListIndexesResponse
+	(*DropIndexRequest)(nil),            // 75: kvstore.v1.DropIndexRequest
+	(*DropIndexResponse)(nil),           // 76: kvstore.v1.DropIndexResponse
+	(*HistoryPolicy)(nil),               // 77: kvstore.v1.HistoryPolicy
+	(*EnableHistoryRequest)(nil),        // 78: kvstore.v1.EnableHistoryRequest
+	(*EnableHistoryResponse)(nil),       // 79: kvstore.v1.EnableHistoryResponse
+	(*DisableHistoryRequest)(nil),       // 80: kvstore.v1.DisableHistoryRequest
+	(*DisableHistoryResponse)(nil),      // 81: kvstore.v1.DisableHistoryResponse
+	(*ListHistoryPoliciesRequest)(nil),  // 82: kvstore.v1.ListHistoryPoliciesRequest
+	(*ListHistoryPoliciesResponse)(nil), // 83: kvstore.v1.ListHistoryPoliciesResponse
+	(*KeyVersion)(nil),                  // 84: kvstore.v1.KeyVersion
+	(*ListVersionsRequest)(nil),         // 85: kvstore.v1.ListVersionsRequest
+	(*ListVersionsResponse)(nil),        // 86: kvstore.v1.ListVersionsResponse
+	(*GetVersionRequest)(nil),           // 87: kvstore.v1.GetVersionRequest
+	(*GetVersionResponse)(nil),          // 88: kvstore.v1.GetVersionResponse
+	(*RollbackStep)(nil),                // 89: kvstore.v1.RollbackStep
+	(*PlanRollbackRequest)(nil),         // 90: kvstore.v1.PlanRollbackRequest
+	(*PlanRollbackResponse)(nil),        // 91: kvstore.v1.PlanRollbackResponse
+	(*RollbackRequest)(nil),             // 92: kvstore.v1.RollbackRequest
+	(*RollbackResponse)(nil),            // 93: kvstore.v1.RollbackResponse
+	(*PurgeHistoryRequest)(nil),         // 94: kvstore.v1.PurgeHistoryRequest
+	(*PurgeHistoryResponse)(nil),        // 95: kvstore.v1.PurgeHistoryResponse
+	nil,                                 // 96: kvstore.v1.BatchPutRequest.EntriesEntry
+	nil,                                 // 97: kvstore.v1.StatsResponse.OperationsEntry
+	(*status.Status)(nil),               // 98: google.rpc.Status
 }
 var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	0,   // 0: kvstore.v1.GetRequest.consistency:type_name -> kvstore.v1.Consistency
-	76,  // 1: kvstore.v1.BatchPutRequest.entries:type_name -> kvstore.v1.BatchPutRequest.EntriesEntry
+	96,  // 1: kvstore.v1.BatchPutRequest.entries:type_name -> kvstore.v1.BatchPutRequest.EntriesEntry
 	0,   // 2: kvstore.v1.BatchGetRequest.consistency:type_name -> kvstore.v1.Consistency
-	32,  // 3: kvstore.v1.BatchGetResponse.items:type_name -> kvstore.v1.Item
-	17,  // 4: kvstore.v1.TxnRequest.conditions:type_name -> kvstore.v1.Condition
-	19,  // 5: kvstore.v1.TxnRequest.operations:type_name -> kvstore.v1.Operation
-	19,  // 6: kvstore.v1.TxnRequest.otherwise:type_name -> kvstore.v1.Operation
-	18,  // 7: kvstore.v1.Condition.field:type_name -> kvstore.v1.FieldTest
-	20,  // 8: kvstore.v1.Operation.put:type_name -> kvstore.v1.PutOperation
-	21,  // 9: kvstore.v1.Operation.delete:type_name -> kvstore.v1.DeleteOperation
-	22,  // 10: kvstore.v1.Operation.get:type_name -> kvstore.v1.GetOperation
-	23,  // 11: kvstore.v1.Operation.add:type_name -> kvstore.v1.AddOperation
-	24,  // 12: kvstore.v1.Operation.patch:type_name -> kvstore.v1.PatchOperation
-	25,  // 13: kvstore.v1.Operation.touch:type_name -> kvstore.v1.TouchOperation
-	27,  // 14: kvstore.v1.TxnResponse.results:type_name -> kvstore.v1.OperationResult
-	3,   // 15: kvstore.v1.OperationResult.put:type_name -> kvstore.v1.PutResponse
-	7,   // 16: kvstore.v1.OperationResult.delete:type_name -> kvstore.v1.DeleteResponse
-	28,  // 17: kvstore.v1.OperationResult.get:type_name -> kvstore.v1.GetResult
-	29,  // 18: kvstore.v1.OperationResult.add:type_name -> kvstore.v1.AddResult
-	11,  // 19: kvstore.v1.OperationResult.patch:type_name -> kvstore.v1.PatchResponse
-	9,   // 20: kvstore.v1.OperationResult.touch:type_name -> kvstore.v1.TouchResponse
-	32,  // 21: kvstore.v1.GetResult.item:type_name -> kvstore.v1.Item
+	33,  // 3: kvstore.v1.BatchGetResponse.items:type_name -> kvstore.v1.Item
+	18,  // 4: kvstore.v1.TxnRequest.conditions:type_name -> kvstore.v1.Condition
+	20,  // 5: kvstore.v1.TxnRequest.operations:type_name -> kvstore.v1.Operation
+	20,  // 6: kvstore.v1.TxnRequest.otherwise:type_name -> kvstore.v1.Operation
+	19,  // 7: kvstore.v1.Condition.field:type_name -> kvstore.v1.FieldTest
+	21,  // 8: kvstore.v1.Operation.put:type_name -> kvstore.v1.PutOperation
+	22,  // 9: kvstore.v1.Operation.delete:type_name -> kvstore.v1.DeleteOperation
+	23,  // 10: kvstore.v1.Operation.get:type_name -> kvstore.v1.GetOperation
+	24,  // 11: kvstore.v1.Operation.add:type_name -> kvstore.v1.AddOperation
+	25,  // 12: kvstore.v1.Operation.patch:type_name -> kvstore.v1.PatchOperation
+	26,  // 13: kvstore.v1.Operation.touch:type_name -> kvstore.v1.TouchOperation
+	28,  // 14: kvstore.v1.TxnResponse.results:type_name -> kvstore.v1.OperationResult
+	4,   // 15: kvstore.v1.OperationResult.put:type_name -> kvstore.v1.PutResponse
+	8,   // 16: kvstore.v1.OperationResult.delete:type_name -> kvstore.v1.DeleteResponse
+	29,  // 17: kvstore.v1.OperationResult.get:type_name -> kvstore.v1.GetResult
+	30,  // 18: kvstore.v1.OperationResult.add:type_name -> kvstore.v1.AddResult
+	12,  // 19: kvstore.v1.OperationResult.patch:type_name -> kvstore.v1.PatchResponse
+	10,  // 20: kvstore.v1.OperationResult.touch:type_name -> kvstore.v1.TouchResponse
+	33,  // 21: kvstore.v1.GetResult.item:type_name -> kvstore.v1.Item
 	0,   // 22: kvstore.v1.RangeRequest.consistency:type_name -> kvstore.v1.Consistency
-	18,  // 23: kvstore.v1.RangeRequest.filter:type_name -> kvstore.v1.FieldTest
-	32,  // 24: kvstore.v1.RangeResponse.items:type_name -> kvstore.v1.Item
+	19,  // 23: kvstore.v1.RangeRequest.filter:type_name -> kvstore.v1.FieldTest
+	33,  // 24: kvstore.v1.RangeResponse.items:type_name -> kvstore.v1.Item
 	0,   // 25: kvstore.v1.ScanRequest.consistency:type_name -> kvstore.v1.Consistency
-	18,  // 26: kvstore.v1.ScanRequest.filter:type_name -> kvstore.v1.FieldTest
-	18,  // 27: kvstore.v1.CountRequest.filter:type_name -> kvstore.v1.FieldTest
+	19,  // 26: kvstore.v1.ScanRequest.filter:type_name -> kvstore.v1.FieldTest
+	19,  // 27: kvstore.v1.CountRequest.filter:type_name -> kvstore.v1.FieldTest
 	0,   // 28: kvstore.v1.CountRequest.consistency:type_name -> kvstore.v1.Consistency
-	18,  // 29: kvstore.v1.WatchRequest.filter:type_name -> kvstore.v1.FieldTest
-	41,  // 30: kvstore.v1.WatchResponse.events:type_name -> kvstore.v1.Event
+	19,  // 29: kvstore.v1.WatchRequest.filter:type_name -> kvstore.v1.FieldTest
+	42,  // 30: kvstore.v1.WatchResponse.events:type_name -> kvstore.v1.Event
 	1,   // 31: kvstore.v1.Event.kind:type_name -> kvstore.v1.EventKind
-	32,  // 32: kvstore.v1.Event.item:type_name -> kvstore.v1.Item
-	18,  // 33: kvstore.v1.PollRequest.filter:type_name -> kvstore.v1.FieldTest
-	41,  // 34: kvstore.v1.PollResponse.events:type_name -> kvstore.v1.Event
-	54,  // 35: kvstore.v1.ListLeasesResponse.leases:type_name -> kvstore.v1.Lease
-	4,   // 36: kvstore.v1.SessionRequest.get:type_name -> kvstore.v1.GetRequest
-	2,   // 37: kvstore.v1.SessionRequest.put:type_name -> kvstore.v1.PutRequest
-	6,   // 38: kvstore.v1.SessionRequest.delete:type_name -> kvstore.v1.DeleteRequest
-	12,  // 39: kvstore.v1.SessionRequest.batch_put:type_name -> kvstore.v1.BatchPutRequest
-	14,  // 40: kvstore.v1.SessionRequest.batch_get:type_name -> kvstore.v1.BatchGetRequest
-	33,  // 41: kvstore.v1.SessionRequest.range:type_name -> kvstore.v1.RangeRequest
-	16,  // 42: kvstore.v1.SessionRequest.txn:type_name -> kvstore.v1.TxnRequest
-	10,  // 43: kvstore.v1.SessionRequest.patch:type_name -> kvstore.v1.PatchRequest
-	8,   // 44: kvstore.v1.SessionRequest.touch:type_name -> kvstore.v1.TouchRequest
-	37,  // 45: kvstore.v1.SessionRequest.count:type_name -> kvstore.v1.CountRequest
-	44,  // 46: kvstore.v1.SessionRequest.grant_lease:type_name -> kvstore.v1.GrantLeaseRequest
-	46,  // 47: kvstore.v1.SessionRequest.renew_leases:type_name -> kvstore.v1.RenewLeasesRequest
-	48,  // 48: kvstore.v1.SessionRequest.revoke_lease:type_name -> kvstore.v1.RevokeLeaseRequest
-	50,  // 49: kvstore.v1.SessionRequest.get_lease:type_name -> kvstore.v1.GetLeaseRequest
-	52,  // 50: kvstore.v1.SessionRequest.list_leases:type_name -> kvstore.v1.ListLeasesRequest
-	5,   // 51: kvstore.v1.SessionResponse.get:type_name -> kvstore.v1.GetResponse
-	3,   // 52: kvstore.v1.SessionResponse.put:type_name -> kvstore.v1.PutResponse
-	7,   // 53: kvstore.v1.SessionResponse.delete:type_name -> kvstore.v1.DeleteResponse
-	13,  // 54: kvstore.v1.SessionResponse.batch_put:type_name -> kvstore.v1.BatchPutResponse
-	15,  // 55: kvstore.v1.SessionResponse.batch_get:type_name -> kvstore.v1.BatchGetResponse
-	34,  // 56: kvstore.v1.SessionResponse.range:type_name -> kvstore.v1.RangeResponse
-	78,  // 57: kvstore.v1.SessionResponse.status:type_name -> google.rpc.Status
-	26,  // 58: kvstore.v1.SessionResponse.txn:type_name -> kvstore.v1.TxnResponse
-	11,  // 59: kvstore.v1.SessionResponse.patch:type_name -> kvstore.v1.PatchResponse
-	9,   // 60: kvstore.v1.SessionResponse.touch:type_name -> kvstore.v1.TouchResponse
-	38,  // 61: kvstore.v1.SessionResponse.count:type_name -> kvstore.v1.CountResponse
-	45,  // 62: kvstore.v1.SessionResponse.grant_lease:type_name -> kvstore.v1.GrantLeaseResponse
-	47,  // 63: kvstore.v1.SessionResponse.renew_leases:type_name -> kvstore.v1.RenewLeasesResponse
-	49,  // 64: kvstore.v1.SessionResponse.revoke_lease:type_name -> kvstore.v1.RevokeLeaseResponse
-	51,  // 65: kvstore.v1.SessionResponse.get_lease:type_name -> kvstore.v1.GetLeaseResponse
-	53,  // 66: kvstore.v1.SessionResponse.list_leases:type_name -> kvstore.v1.ListLeasesResponse
-	77,  // 67: kvstore.v1.StatsResponse.operations:type_name -> kvstore.v1.StatsResponse.OperationsEntry
-	59,  // 68: kvstore.v1.StatsResponse.shards:type_name -> kvstore.v1.ShardStats
-	63,  // 69: kvstore.v1.GetRingResponse.nodes:type_name -> kvstore.v1.RingNode
-	64,  // 70: kvstore.v1.GetRingResponse.placements:type_name -> kvstore.v1.RingShard
-	62,  // 71: kvstore.v1.GetRingResponse.key_groups:type_name -> kvstore.v1.KeyGroups
-	18,  // 72: kvstore.v1.QueryRequest.filter:type_name -> kvstore.v1.FieldTest
-	65,  // 73: kvstore.v1.QueryRequest.membership:type_name -> kvstore.v1.MembershipTest
+	33,  // 32: kvstore.v1.Event.item:type_name -> kvstore.v1.Item
+	19,  // 33: kvstore.v1.PollRequest.filter:type_name -> kvstore.v1.FieldTest
+	42,  // 34: kvstore.v1.PollResponse.events:type_name -> kvstore.v1.Event
+	55,  // 35: kvstore.v1.ListLeasesResponse.leases:type_name -> kvstore.v1.Lease
+	5,   // 36: kvstore.v1.SessionRequest.get:type_name -> kvstore.v1.GetRequest
+	3,   // 37: kvstore.v1.SessionRequest.put:type_name -> kvstore.v1.PutRequest
+	7,   // 38: kvstore.v1.SessionRequest.delete:type_name -> kvstore.v1.DeleteRequest
+	13,  // 39: kvstore.v1.SessionRequest.batch_put:type_name -> kvstore.v1.BatchPutRequest
+	15,  // 40: kvstore.v1.SessionRequest.batch_get:type_name -> kvstore.v1.BatchGetRequest
+	34,  // 41: kvstore.v1.SessionRequest.range:type_name -> kvstore.v1.RangeRequest
+	17,  // 42: kvstore.v1.SessionRequest.txn:type_name -> kvstore.v1.TxnRequest
+	11,  // 43: kvstore.v1.SessionRequest.patch:type_name -> kvstore.v1.PatchRequest
+	9,   // 44: kvstore.v1.SessionRequest.touch:type_name -> kvstore.v1.TouchRequest
+	38,  // 45: kvstore.v1.SessionRequest.count:type_name -> kvstore.v1.CountRequest
+	45,  // 46: kvstore.v1.SessionRequest.grant_lease:type_name -> kvstore.v1.GrantLeaseRequest
+	47,  // 47: kvstore.v1.SessionRequest.renew_leases:type_name -> kvstore.v1.RenewLeasesRequest
+	49,  // 48: kvstore.v1.SessionRequest.revoke_lease:type_name -> kvstore.v1.RevokeLeaseRequest
+	51,  // 49: kvstore.v1.SessionRequest.get_lease:type_name -> kvstore.v1.GetLeaseRequest
+	53,  // 50: kvstore.v1.SessionRequest.list_leases:type_name -> kvstore.v1.ListLeasesRequest
+	6,   // 51: kvstore.v1.SessionResponse.get:type_name -> kvstore.v1.GetResponse
+	4,   // 52: kvstore.v1.SessionResponse.put:type_name -> kvstore.v1.PutResponse
+	8,   // 53: kvstore.v1.SessionResponse.delete:type_name -> kvstore.v1.DeleteResponse
+	14,  // 54: kvstore.v1.SessionResponse.batch_put:type_name -> kvstore.v1.BatchPutResponse
+	16,  // 55: kvstore.v1.SessionResponse.batch_get:type_name -> kvstore.v1.BatchGetResponse
+	35,  // 56: kvstore.v1.SessionResponse.range:type_name -> kvstore.v1.RangeResponse
+	98,  // 57: kvstore.v1.SessionResponse.status:type_name -> google.rpc.Status
+	27,  // 58: kvstore.v1.SessionResponse.txn:type_name -> kvstore.v1.TxnResponse
+	12,  // 59: kvstore.v1.SessionResponse.patch:type_name -> kvstore.v1.PatchResponse
+	10,  // 60: kvstore.v1.SessionResponse.touch:type_name -> kvstore.v1.TouchResponse
+	39,  // 61: kvstore.v1.SessionResponse.count:type_name -> kvstore.v1.CountResponse
+	46,  // 62: kvstore.v1.SessionResponse.grant_lease:type_name -> kvstore.v1.GrantLeaseResponse
+	48,  // 63: kvstore.v1.SessionResponse.renew_leases:type_name -> kvstore.v1.RenewLeasesResponse
+	50,  // 64: kvstore.v1.SessionResponse.revoke_lease:type_name -> kvstore.v1.RevokeLeaseResponse
+	52,  // 65: kvstore.v1.SessionResponse.get_lease:type_name -> kvstore.v1.GetLeaseResponse
+	54,  // 66: kvstore.v1.SessionResponse.list_leases:type_name -> kvstore.v1.ListLeasesResponse
+	97,  // 67: kvstore.v1.StatsResponse.operations:type_name -> kvstore.v1.StatsResponse.OperationsEntry
+	60,  // 68: kvstore.v1.StatsResponse.shards:type_name -> kvstore.v1.ShardStats
+	64,  // 69: kvstore.v1.GetRingResponse.nodes:type_name -> kvstore.v1.RingNode
+	65,  // 70: kvstore.v1.GetRingResponse.placements:type_name -> kvstore.v1.RingShard
+	63,  // 71: kvstore.v1.GetRingResponse.key_groups:type_name -> kvstore.v1.KeyGroups
+	19,  // 72: kvstore.v1.QueryRequest.filter:type_name -> kvstore.v1.FieldTest
+	66,  // 73: kvstore.v1.QueryRequest.membership:type_name -> kvstore.v1.MembershipTest
 	0,   // 74: kvstore.v1.QueryRequest.consistency:type_name -> kvstore.v1.Consistency
-	32,  // 75: kvstore.v1.QueryResponse.items:type_name -> kvstore.v1.Item
-	68,  // 76: kvstore.v1.QueryResponse.plan:type_name -> kvstore.v1.QueryPlan
-	71,  // 77: kvstore.v1.CreateIndexResponse.index:type_name -> kvstore.v1.Index
-	71,  // 78: kvstore.v1.ListIndexesResponse.indexes:type_name -> kvstore.v1.Index
-	2,   // 79: kvstore.v1.KvService.Put:input_type -> kvstore.v1.PutRequest
-	4,   // 80: kvstore.v1.KvService.Get:input_type -> kvstore.v1.GetRequest
-	6,   // 81: kvstore.v1.KvService.Delete:input_type -> kvstore.v1.DeleteRequest
-	8,   // 82: kvstore.v1.KvService.Touch:input_type -> kvstore.v1.TouchRequest
-	10,  // 83: kvstore.v1.KvService.Patch:input_type -> kvstore.v1.PatchRequest
-	12,  // 84: kvstore.v1.KvService.BatchPut:input_type -> kvstore.v1.BatchPutRequest
-	14,  // 85: kvstore.v1.KvService.BatchGet:input_type -> kvstore.v1.BatchGetRequest
-	16,  // 86: kvstore.v1.KvService.Txn:input_type -> kvstore.v1.TxnRequest
-	30,  // 87: kvstore.v1.KvService.DeleteRange:input_type -> kvstore.v1.DeleteRangeRequest
-	33,  // 88: kvstore.v1.KvService.Range:input_type -> kvstore.v1.RangeRequest
-	35,  // 89: kvstore.v1.KvService.Scan:input_type -> kvstore.v1.ScanRequest
-	37,  // 90: kvstore.v1.KvService.Count:input_type -> kvstore.v1.CountRequest
-	39,  // 91: kvstore.v1.KvService.Watch:input_type -> kvstore.v1.WatchRequest
-	42,  // 92: kvstore.v1.KvService.Poll:input_type -> kvstore.v1.PollRequest
-	44,  // 93: kvstore.v1.KvService.GrantLease:input_type -> kvstore.v1.GrantLeaseRequest
-	46,  // 94: kvstore.v1.KvService.RenewLeases:input_type -> kvstore.v1.RenewLeasesRequest
-	48,  // 95: kvstore.v1.KvService.RevokeLease:input_type -> kvstore.v1.RevokeLeaseRequest
-	50,  // 96: kvstore.v1.KvService.GetLease:input_type -> kvstore.v1.GetLeaseRequest
-	52,  // 97: kvstore.v1.KvService.ListLeases:input_type -> kvstore.v1.ListLeasesRequest
-	55,  // 98: kvstore.v1.KvService.Session:input_type -> kvstore.v1.SessionRequest
-	57,  // 99: kvstore.v1.KvService.Stats:input_type -> kvstore.v1.StatsRequest
-	60,  // 100: kvstore.v1.KvService.GetRing:input_type -> kvstore.v1.GetRingRequest
-	66,  // 101: kvstore.v1.QueryService.Query:input_type -> kvstore.v1.QueryRequest
-	69,  // 102: kvstore.v1.QueryService.CreateIndex:input_type -> kvstore.v1.CreateIndexRequest
-	72,  // 103: kvstore.v1.QueryService.ListIndexes:input_type -> kvstore.v1.ListIndexesRequest
-	74,  // 104: kvstore.v1.QueryService.DropIndex:input_type -> kvstore.v1.DropIndexRequest
-	3,   // 105: kvstore.v1.KvService.Put:output_type -> kvstore.v1.PutResponse
-	5,   // 106: kvstore.v1.KvService.Get:output_type -> kvstore.v1.GetResponse
-	7,   // 107: kvstore.v1.KvService.Delete:output_type -> kvstore.v1.DeleteResponse
-	9,   // 108: kvstore.v1.KvService.Touch:output_type -> kvstore.v1.TouchResponse
-	11,  // 109: kvstore.v1.KvService.Patch:output_type -> kvstore.v1.PatchResponse
-	13,  // 110: kvstore.v1.KvService.BatchPut:output_type -> kvstore.v1.BatchPutResponse
-	15,  // 111: kvstore.v1.KvService.BatchGet:output_type -> kvstore.v1.BatchGetResponse
-	26,  // 112: kvstore.v1.KvService.Txn:output_type -> kvstore.v1.TxnResponse
-	31,  // 113: kvstore.v1.KvService.DeleteRange:output_type -> kvstore.v1.DeleteRangeResponse
-	34,  // 114: kvstore.v1.KvService.Range:output_type -> kvstore.v1.RangeResponse
-	36,  // 115: kvstore.v1.KvService.Scan:output_type -> kvstore.v1.ScanResponse
-	38,  // 116: kvstore.v1.KvService.Count:output_type -> kvstore.v1.CountResponse
-	40,  // 117: kvstore.v1.KvService.Watch:output_type -> kvstore.v1.WatchResponse
-	43,  // 118: kvstore.v1.KvService.Poll:output_type -> kvstore.v1.PollResponse
-	45,  // 119: kvstore.v1.KvService.GrantLease:output_type -> kvstore.v1.GrantLeaseResponse
-	47,  // 120: kvstore.v1.KvService.RenewLeases:output_type -> kvstore.v1.RenewLeasesResponse
-	49,  // 121: kvstore.v1.KvService.RevokeLease:output_type -> kvstore.v1.RevokeLeaseResponse
-	51,  // 122: kvstore.v1.KvService.GetLease:output_type -> kvstore.v1.GetLeaseResponse
-	53,  // 123: kvstore.v1.KvService.ListLeases:output_type -> kvstore.v1.ListLeasesResponse
-	56,  // 124: kvstore.v1.KvService.Session:output_type -> kvstore.v1.SessionResponse
-	58,  // 125: kvstore.v1.KvService.Stats:output_type -> kvstore.v1.StatsResponse
-	61,  // 126: kvstore.v1.KvService.GetRing:output_type -> kvstore.v1.GetRingResponse
-	67,  // 127: kvstore.v1.QueryService.Query:output_type -> kvstore.v1.QueryResponse
-	70,  // 128: kvstore.v1.QueryService.CreateIndex:output_type -> kvstore.v1.CreateIndexResponse
-	73,  // 129: kvstore.v1.QueryService.ListIndexes:output_type -> kvstore.v1.ListIndexesResponse
-	75,  // 130: kvstore.v1.QueryService.DropIndex:output_type -> kvstore.v1.DropIndexResponse
-	105, // [105:131] is the sub-list for method output_type
-	79,  // [79:105] is the sub-list for method input_type
-	79,  // [79:79] is the sub-list for extension type_name
-	79,  // [79:79] is the sub-list for extension extendee
-	0,   // [0:79] is the sub-list for field type_name
+	33,  // 75: kvstore.v1.QueryResponse.items:type_name -> kvstore.v1.Item
+	69,  // 76: kvstore.v1.QueryResponse.plan:type_name -> kvstore.v1.QueryPlan
+	72,  // 77: kvstore.v1.CreateIndexResponse.index:type_name -> kvstore.v1.Index
+	72,  // 78: kvstore.v1.ListIndexesResponse.indexes:type_name -> kvstore.v1.Index
+	77,  // 79: kvstore.v1.EnableHistoryResponse.policy:type_name -> kvstore.v1.HistoryPolicy
+	77,  // 80: kvstore.v1.ListHistoryPoliciesResponse.policies:type_name -> kvstore.v1.HistoryPolicy
+	2,   // 81: kvstore.v1.KeyVersion.operation:type_name -> kvstore.v1.HistoryOperation
+	84,  // 82: kvstore.v1.ListVersionsResponse.versions:type_name -> kvstore.v1.KeyVersion
+	84,  // 83: kvstore.v1.GetVersionResponse.version:type_name -> kvstore.v1.KeyVersion
+	89,  // 84: kvstore.v1.PlanRollbackResponse.steps:type_name -> kvstore.v1.RollbackStep
+	89,  // 85: kvstore.v1.RollbackRequest.steps:type_name -> kvstore.v1.RollbackStep
+	3,   // 86: kvstore.v1.KvService.Put:input_type -> kvstore.v1.PutRequest
+	5,   // 87: kvstore.v1.KvService.Get:input_type -> kvstore.v1.GetRequest
+	7,   // 88: kvstore.v1.KvService.Delete:input_type -> kvstore.v1.DeleteRequest
+	9,   // 89: kvstore.v1.KvService.Touch:input_type -> kvstore.v1.TouchRequest
+	11,  // 90: kvstore.v1.KvService.Patch:input_type -> kvstore.v1.PatchRequest
+	13,  // 91: kvstore.v1.KvService.BatchPut:input_type -> kvstore.v1.BatchPutRequest
+	15,  // 92: kvstore.v1.KvService.BatchGet:input_type -> kvstore.v1.BatchGetRequest
+	17,  // 93: kvstore.v1.KvService.Txn:input_type -> kvstore.v1.TxnRequest
+	31,  // 94: kvstore.v1.KvService.DeleteRange:input_type -> kvstore.v1.DeleteRangeRequest
+	34,  // 95: kvstore.v1.KvService.Range:input_type -> kvstore.v1.RangeRequest
+	36,  // 96: kvstore.v1.KvService.Scan:input_type -> kvstore.v1.ScanRequest
+	38,  // 97: kvstore.v1.KvService.Count:input_type -> kvstore.v1.CountRequest
+	40,  // 98: kvstore.v1.KvService.Watch:input_type -> kvstore.v1.WatchRequest
+	43,  // 99: kvstore.v1.KvService.Poll:input_type -> kvstore.v1.PollRequest
+	45,  // 100: kvstore.v1.KvService.GrantLease:input_type -> kvstore.v1.GrantLeaseRequest
+	47,  // 101: kvstore.v1.KvService.RenewLeases:input_type -> kvstore.v1.RenewLeasesRequest
+	49,  // 102: kvstore.v1.KvService.RevokeLease:input_type -> kvstore.v1.RevokeLeaseRequest
+	51,  // 103: kvstore.v1.KvService.GetLease:input_type -> kvstore.v1.GetLeaseRequest
+	53,  // 104: kvstore.v1.KvService.ListLeases:input_type -> kvstore.v1.ListLeasesRequest
+	56,  // 105: kvstore.v1.KvService.Session:input_type -> kvstore.v1.SessionRequest
+	58,  // 106: kvstore.v1.KvService.Stats:input_type -> kvstore.v1.StatsRequest
+	61,  // 107: kvstore.v1.KvService.GetRing:input_type -> kvstore.v1.GetRingRequest
+	67,  // 108: kvstore.v1.QueryService.Query:input_type -> kvstore.v1.QueryRequest
+	70,  // 109: kvstore.v1.QueryService.CreateIndex:input_type -> kvstore.v1.CreateIndexRequest
+	73,  // 110: kvstore.v1.QueryService.ListIndexes:input_type -> kvstore.v1.ListIndexesRequest
+	75,  // 111: kvstore.v1.QueryService.DropIndex:input_type -> kvstore.v1.DropIndexRequest
+	78,  // 112: kvstore.v1.HistoryService.EnableHistory:input_type -> kvstore.v1.EnableHistoryRequest
+	80,  // 113: kvstore.v1.HistoryService.DisableHistory:input_type -> kvstore.v1.DisableHistoryRequest
+	82,  // 114: kvstore.v1.HistoryService.ListHistoryPolicies:input_type -> kvstore.v1.ListHistoryPoliciesRequest
+	85,  // 115: kvstore.v1.HistoryService.ListVersions:input_type -> kvstore.v1.ListVersionsRequest
+	87,  // 116: kvstore.v1.HistoryService.GetVersion:input_type -> kvstore.v1.GetVersionRequest
+	90,  // 117: kvstore.v1.HistoryService.PlanRollback:input_type -> kvstore.v1.PlanRollbackRequest
+	92,  // 118: kvstore.v1.HistoryService.Rollback:input_type -> kvstore.v1.RollbackRequest
+	94,  // 119: kvstore.v1.HistoryService.PurgeHistory:input_type -> kvstore.v1.PurgeHistoryRequest
+	4,   // 120: kvstore.v1.KvService.Put:output_type -> kvstore.v1.PutResponse
+	6,   // 121: kvstore.v1.KvService.Get:output_type -> kvstore.v1.GetResponse
+	8,   // 122: kvstore.v1.KvService.Delete:output_type -> kvstore.v1.DeleteResponse
+	10,  // 123: kvstore.v1.KvService.Touch:output_type -> kvstore.v1.TouchResponse
+	12,  // 124: kvstore.v1.KvService.Patch:output_type -> kvstore.v1.PatchResponse
+	14,  // 125: kvstore.v1.KvService.BatchPut:output_type -> kvstore.v1.BatchPutResponse
+	16,  // 126: kvstore.v1.KvService.BatchGet:output_type -> kvstore.v1.BatchGetResponse
+	27,  // 127: kvstore.v1.KvService.Txn:output_type -> kvstore.v1.TxnResponse
+	32,  // 128: kvstore.v1.KvService.DeleteRange:output_type -> kvstore.v1.DeleteRangeResponse
+	35,  // 129: kvstore.v1.KvService.Range:output_type -> kvstore.v1.RangeResponse
+	37,  // 130: kvstore.v1.KvService.Scan:output_type -> kvstore.v1.ScanResponse
+	39,  // 131: kvstore.v1.KvService.Count:output_type -> kvstore.v1.CountResponse
+	41,  // 132: kvstore.v1.KvService.Watch:output_type -> kvstore.v1.WatchResponse
+	44,  // 133: kvstore.v1.KvService.Poll:output_type -> kvstore.v1.PollResponse
+	46,  // 134: kvstore.v1.KvService.GrantLease:output_type -> kvstore.v1.GrantLeaseResponse
+	48,  // 135: kvstore.v1.KvService.RenewLeases:output_type -> kvstore.v1.RenewLeasesResponse
+	50,  // 136: kvstore.v1.KvService.RevokeLease:output_type -> kvstore.v1.RevokeLeaseResponse
+	52,  // 137: kvstore.v1.KvService.GetLease:output_type -> kvstore.v1.GetLeaseResponse
+	54,  // 138: kvstore.v1.KvService.ListLeases:output_type -> kvstore.v1.ListLeasesResponse
+	57,  // 139: kvstore.v1.KvService.Session:output_type -> kvstore.v1.SessionResponse
+	59,  // 140: kvstore.v1.KvService.Stats:output_type -> kvstore.v1.StatsResponse
+	62,  // 141: kvstore.v1.KvService.GetRing:output_type -> kvstore.v1.GetRingResponse
+	68,  // 142: kvstore.v1.QueryService.Query:output_type -> kvstore.v1.QueryResponse
+	71,  // 143: kvstore.v1.QueryService.CreateIndex:output_type -> kvstore.v1.CreateIndexResponse
+	74,  // 144: kvstore.v1.QueryService.ListIndexes:output_type -> kvstore.v1.ListIndexesResponse
+	76,  // 145: kvstore.v1.QueryService.DropIndex:output_type -> kvstore.v1.DropIndexResponse
+	79,  // 146: kvstore.v1.HistoryService.EnableHistory:output_type -> kvstore.v1.EnableHistoryResponse
+	81,  // 147: kvstore.v1.HistoryService.DisableHistory:output_type -> kvstore.v1.DisableHistoryResponse
+	83,  // 148: kvstore.v1.HistoryService.ListHistoryPolicies:output_type -> kvstore.v1.ListHistoryPoliciesResponse
+	86,  // 149: kvstore.v1.HistoryService.ListVersions:output_type -> kvstore.v1.ListVersionsResponse
+	88,  // 150: kvstore.v1.HistoryService.GetVersion:output_type -> kvstore.v1.GetVersionResponse
+	91,  // 151: kvstore.v1.HistoryService.PlanRollback:output_type -> kvstore.v1.PlanRollbackResponse
+	93,  // 152: kvstore.v1.HistoryService.Rollback:output_type -> kvstore.v1.RollbackResponse
+	95,  // 153: kvstore.v1.HistoryService.PurgeHistory:output_type -> kvstore.v1.PurgeHistoryResponse
+	120, // [120:154] is the sub-list for method output_type
+	86,  // [86:120] is the sub-list for method input_type
+	86,  // [86:86] is the sub-list for extension type_name
+	86,  // [86:86] is the sub-list for extension extendee
+	0,   // [0:86] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_v1_kv_proto_init() }
@@ -7522,15 +9099,26 @@ func file_kvstore_v1_kv_proto_init() {
 	}
 	file_kvstore_v1_kv_proto_msgTypes[64].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[69].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[74].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[75].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[77].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[81].OneofWrappers = []any{
+		(*KeyVersion_Value)(nil),
+		(*KeyVersion_Raw)(nil),
+	}
+	file_kvstore_v1_kv_proto_msgTypes[82].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[86].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[87].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[89].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_v1_kv_proto_rawDesc), len(file_kvstore_v1_kv_proto_rawDesc)),
-			NumEnums:      2,
-			NumMessages:   76,
+			NumEnums:      3,
+			NumMessages:   95,
 			NumExtensions: 0,
-			NumServices:   2,
+			NumServices:   3,
 		},
 		GoTypes:           file_kvstore_v1_kv_proto_goTypes,
 		DependencyIndexes: file_kvstore_v1_kv_proto_depIdxs,

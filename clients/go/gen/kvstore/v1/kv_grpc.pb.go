@@ -1362,3 +1362,415 @@ var QueryService_ServiceDesc = grpc.ServiceDesc{
 	Streams:  []grpc.StreamDesc{},
 	Metadata: "kvstore/v1/kv.proto",
 }
+
+const (
+	HistoryService_EnableHistory_FullMethodName       = "/kvstore.v1.HistoryService/EnableHistory"
+	HistoryService_DisableHistory_FullMethodName      = "/kvstore.v1.HistoryService/DisableHistory"
+	HistoryService_ListHistoryPolicies_FullMethodName = "/kvstore.v1.HistoryService/ListHistoryPolicies"
+	HistoryService_ListVersions_FullMethodName        = "/kvstore.v1.HistoryService/ListVersions"
+	HistoryService_GetVersion_FullMethodName          = "/kvstore.v1.HistoryService/GetVersion"
+	HistoryService_PlanRollback_FullMethodName        = "/kvstore.v1.HistoryService/PlanRollback"
+	HistoryService_Rollback_FullMethodName            = "/kvstore.v1.HistoryService/Rollback"
+	HistoryService_PurgeHistory_FullMethodName        = "/kvstore.v1.HistoryService/PurgeHistory"
+)
+
+// HistoryServiceClient is the client API for HistoryService service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
+// Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
+type HistoryServiceClient interface {
+	// Creates the history policy of a prefix, or changes its limits. The shards first record the
+	// current values, and ListHistoryPolicies reports when the policy is ready. The call waits up to
+	// two seconds for that. Needs the admin permission. A prefix that overlaps the prefix of another
+	// policy returns FAILED_PRECONDITION.
+	EnableHistory(ctx context.Context, in *EnableHistoryRequest, opts ...grpc.CallOption) (*EnableHistoryResponse, error)
+	// Removes a policy, and deletes its history. Current values stay. Needs the admin permission.
+	DisableHistory(ctx context.Context, in *DisableHistoryRequest, opts ...grpc.CallOption) (*DisableHistoryResponse, error)
+	// Lists the policies that cover keys which the user may read, in prefix order. Administrators see
+	// all policies.
+	ListHistoryPolicies(ctx context.Context, in *ListHistoryPoliciesRequest, opts ...grpc.CallOption) (*ListHistoryPoliciesResponse, error)
+	// Reads one page of the versions of a key or a prefix: in key order, and each key's newest version
+	// first. The read is linearizable, and needs the permission to read the keys. Returns
+	// FAILED_PRECONDITION if no policy covers any of the keys.
+	ListVersions(ctx context.Context, in *ListVersionsRequest, opts ...grpc.CallOption) (*ListVersionsResponse, error)
+	// Reads one version of a key. Returns NOT_FOUND if the history does not have that version.
+	GetVersion(ctx context.Context, in *GetVersionRequest, opts ...grpc.CallOption) (*GetVersionResponse, error)
+	// Computes one page of the steps that would return a prefix to its state at a time, and changes
+	// nothing. The steps of a page fit into one Rollback. Returns FAILED_PRECONDITION if no policy
+	// covers the entire prefix, or if the policy's history starts after that time.
+	PlanRollback(ctx context.Context, in *PlanRollbackRequest, opts ...grpc.CallOption) (*PlanRollbackResponse, error)
+	// Writes past versions again, as one transaction. If a key does not have the expected version,
+	// nothing changes, and the call returns ABORTED with reason VERSION_MISMATCH. Needs the permissions
+	// to read and to write the keys.
+	Rollback(ctx context.Context, in *RollbackRequest, opts ...grpc.CallOption) (*RollbackResponse, error)
+	// Deletes all versions of a key except the newest, and the comment of the newest. Needs the admin
+	// permission.
+	PurgeHistory(ctx context.Context, in *PurgeHistoryRequest, opts ...grpc.CallOption) (*PurgeHistoryResponse, error)
+}
+
+type historyServiceClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewHistoryServiceClient(cc grpc.ClientConnInterface) HistoryServiceClient {
+	return &historyServiceClient{cc}
+}
+
+func (c *historyServiceClient) EnableHistory(ctx context.Context, in *EnableHistoryRequest, opts ...grpc.CallOption) (*EnableHistoryResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(EnableHistoryResponse)
+	err := c.cc.Invoke(ctx, HistoryService_EnableHistory_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *historyServiceClient) DisableHistory(ctx context.Context, in *DisableHistoryRequest, opts ...grpc.CallOption) (*DisableHistoryResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DisableHistoryResponse)
+	err := c.cc.Invoke(ctx, HistoryService_DisableHistory_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *historyServiceClient) ListHistoryPolicies(ctx context.Context, in *ListHistoryPoliciesRequest, opts ...grpc.CallOption) (*ListHistoryPoliciesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListHistoryPoliciesResponse)
+	err := c.cc.Invoke(ctx, HistoryService_ListHistoryPolicies_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *historyServiceClient) ListVersions(ctx context.Context, in *ListVersionsRequest, opts ...grpc.CallOption) (*ListVersionsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListVersionsResponse)
+	err := c.cc.Invoke(ctx, HistoryService_ListVersions_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *historyServiceClient) GetVersion(ctx context.Context, in *GetVersionRequest, opts ...grpc.CallOption) (*GetVersionResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetVersionResponse)
+	err := c.cc.Invoke(ctx, HistoryService_GetVersion_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *historyServiceClient) PlanRollback(ctx context.Context, in *PlanRollbackRequest, opts ...grpc.CallOption) (*PlanRollbackResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PlanRollbackResponse)
+	err := c.cc.Invoke(ctx, HistoryService_PlanRollback_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *historyServiceClient) Rollback(ctx context.Context, in *RollbackRequest, opts ...grpc.CallOption) (*RollbackResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RollbackResponse)
+	err := c.cc.Invoke(ctx, HistoryService_Rollback_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *historyServiceClient) PurgeHistory(ctx context.Context, in *PurgeHistoryRequest, opts ...grpc.CallOption) (*PurgeHistoryResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PurgeHistoryResponse)
+	err := c.cc.Invoke(ctx, HistoryService_PurgeHistory_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// HistoryServiceServer is the server API for HistoryService service.
+// All implementations must embed UnimplementedHistoryServiceServer
+// for forward compatibility.
+//
+// Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
+// Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
+type HistoryServiceServer interface {
+	// Creates the history policy of a prefix, or changes its limits. The shards first record the
+	// current values, and ListHistoryPolicies reports when the policy is ready. The call waits up to
+	// two seconds for that. Needs the admin permission. A prefix that overlaps the prefix of another
+	// policy returns FAILED_PRECONDITION.
+	EnableHistory(context.Context, *EnableHistoryRequest) (*EnableHistoryResponse, error)
+	// Removes a policy, and deletes its history. Current values stay. Needs the admin permission.
+	DisableHistory(context.Context, *DisableHistoryRequest) (*DisableHistoryResponse, error)
+	// Lists the policies that cover keys which the user may read, in prefix order. Administrators see
+	// all policies.
+	ListHistoryPolicies(context.Context, *ListHistoryPoliciesRequest) (*ListHistoryPoliciesResponse, error)
+	// Reads one page of the versions of a key or a prefix: in key order, and each key's newest version
+	// first. The read is linearizable, and needs the permission to read the keys. Returns
+	// FAILED_PRECONDITION if no policy covers any of the keys.
+	ListVersions(context.Context, *ListVersionsRequest) (*ListVersionsResponse, error)
+	// Reads one version of a key. Returns NOT_FOUND if the history does not have that version.
+	GetVersion(context.Context, *GetVersionRequest) (*GetVersionResponse, error)
+	// Computes one page of the steps that would return a prefix to its state at a time, and changes
+	// nothing. The steps of a page fit into one Rollback. Returns FAILED_PRECONDITION if no policy
+	// covers the entire prefix, or if the policy's history starts after that time.
+	PlanRollback(context.Context, *PlanRollbackRequest) (*PlanRollbackResponse, error)
+	// Writes past versions again, as one transaction. If a key does not have the expected version,
+	// nothing changes, and the call returns ABORTED with reason VERSION_MISMATCH. Needs the permissions
+	// to read and to write the keys.
+	Rollback(context.Context, *RollbackRequest) (*RollbackResponse, error)
+	// Deletes all versions of a key except the newest, and the comment of the newest. Needs the admin
+	// permission.
+	PurgeHistory(context.Context, *PurgeHistoryRequest) (*PurgeHistoryResponse, error)
+	mustEmbedUnimplementedHistoryServiceServer()
+}
+
+// UnimplementedHistoryServiceServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedHistoryServiceServer struct{}
+
+func (UnimplementedHistoryServiceServer) EnableHistory(context.Context, *EnableHistoryRequest) (*EnableHistoryResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method EnableHistory not implemented")
+}
+func (UnimplementedHistoryServiceServer) DisableHistory(context.Context, *DisableHistoryRequest) (*DisableHistoryResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method DisableHistory not implemented")
+}
+func (UnimplementedHistoryServiceServer) ListHistoryPolicies(context.Context, *ListHistoryPoliciesRequest) (*ListHistoryPoliciesResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ListHistoryPolicies not implemented")
+}
+func (UnimplementedHistoryServiceServer) ListVersions(context.Context, *ListVersionsRequest) (*ListVersionsResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ListVersions not implemented")
+}
+func (UnimplementedHistoryServiceServer) GetVersion(context.Context, *GetVersionRequest) (*GetVersionResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method GetVersion not implemented")
+}
+func (UnimplementedHistoryServiceServer) PlanRollback(context.Context, *PlanRollbackRequest) (*PlanRollbackResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method PlanRollback not implemented")
+}
+func (UnimplementedHistoryServiceServer) Rollback(context.Context, *RollbackRequest) (*RollbackResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method Rollback not implemented")
+}
+func (UnimplementedHistoryServiceServer) PurgeHistory(context.Context, *PurgeHistoryRequest) (*PurgeHistoryResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method PurgeHistory not implemented")
+}
+func (UnimplementedHistoryServiceServer) mustEmbedUnimplementedHistoryServiceServer() {}
+func (UnimplementedHistoryServiceServer) testEmbeddedByValue()                        {}
+
+// UnsafeHistoryServiceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to HistoryServiceServer will
+// result in compilation errors.
+type UnsafeHistoryServiceServer interface {
+	mustEmbedUnimplementedHistoryServiceServer()
+}
+
+func RegisterHistoryServiceServer(s grpc.ServiceRegistrar, srv HistoryServiceServer) {
+	// If the following call pancis, it indicates UnimplementedHistoryServiceServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&HistoryService_ServiceDesc, srv)
+}
+
+func _HistoryService_EnableHistory_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(EnableHistoryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HistoryServiceServer).EnableHistory(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HistoryService_EnableHistory_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HistoryServiceServer).EnableHistory(ctx, req.(*EnableHistoryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HistoryService_DisableHistory_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DisableHistoryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HistoryServiceServer).DisableHistory(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HistoryService_DisableHistory_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HistoryServiceServer).DisableHistory(ctx, req.(*DisableHistoryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HistoryService_ListHistoryPolicies_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListHistoryPoliciesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HistoryServiceServer).ListHistoryPolicies(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HistoryService_ListHistoryPolicies_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HistoryServiceServer).ListHistoryPolicies(ctx, req.(*ListHistoryPoliciesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HistoryService_ListVersions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListVersionsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HistoryServiceServer).ListVersions(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HistoryService_ListVersions_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HistoryServiceServer).ListVersions(ctx, req.(*ListVersionsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HistoryService_GetVersion_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetVersionRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HistoryServiceServer).GetVersion(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HistoryService_GetVersion_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HistoryServiceServer).GetVersion(ctx, req.(*GetVersionRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HistoryService_PlanRollback_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PlanRollbackRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HistoryServiceServer).PlanRollback(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HistoryService_PlanRollback_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HistoryServiceServer).PlanRollback(ctx, req.(*PlanRollbackRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HistoryService_Rollback_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RollbackRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HistoryServiceServer).Rollback(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HistoryService_Rollback_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HistoryServiceServer).Rollback(ctx, req.(*RollbackRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HistoryService_PurgeHistory_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PurgeHistoryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HistoryServiceServer).PurgeHistory(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HistoryService_PurgeHistory_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HistoryServiceServer).PurgeHistory(ctx, req.(*PurgeHistoryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// HistoryService_ServiceDesc is the grpc.ServiceDesc for HistoryService service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var HistoryService_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "kvstore.v1.HistoryService",
+	HandlerType: (*HistoryServiceServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "EnableHistory",
+			Handler:    _HistoryService_EnableHistory_Handler,
+		},
+		{
+			MethodName: "DisableHistory",
+			Handler:    _HistoryService_DisableHistory_Handler,
+		},
+		{
+			MethodName: "ListHistoryPolicies",
+			Handler:    _HistoryService_ListHistoryPolicies_Handler,
+		},
+		{
+			MethodName: "ListVersions",
+			Handler:    _HistoryService_ListVersions_Handler,
+		},
+		{
+			MethodName: "GetVersion",
+			Handler:    _HistoryService_GetVersion_Handler,
+		},
+		{
+			MethodName: "PlanRollback",
+			Handler:    _HistoryService_PlanRollback_Handler,
+		},
+		{
+			MethodName: "Rollback",
+			Handler:    _HistoryService_Rollback_Handler,
+		},
+		{
+			MethodName: "PurgeHistory",
+			Handler:    _HistoryService_PurgeHistory_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "kvstore/v1/kv.proto",
+}

@@ -161,7 +161,8 @@ type AdminServiceClient interface {
 	// running nodes can use the same target, during a restore, and below cluster version 3.
 	StartBackup(ctx context.Context, in *StartBackupRequest, opts ...grpc.CallOption) (*StartBackupResponse, error)
 	// Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
-	// EndBackup, or until it has not been read for 10 minutes.
+	// EndBackup, or until it has not been read for 10 minutes. FAILED_PRECONDITION if the cluster has
+	// history policies; use BeginHistoryBackup then.
 	BeginBackup(ctx context.Context, in *BeginBackupRequest, opts ...grpc.CallOption) (*BeginBackupResponse, error)
 	// Streams a file of a backup snapshot, from an offset to its end. Any node serves this call.
 	ReadBackup(ctx context.Context, in *ReadBackupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadBackupResponse], error)
@@ -787,7 +788,8 @@ type AdminServiceServer interface {
 	// running nodes can use the same target, during a restore, and below cluster version 3.
 	StartBackup(context.Context, *StartBackupRequest) (*StartBackupResponse, error)
 	// Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
-	// EndBackup, or until it has not been read for 10 minutes.
+	// EndBackup, or until it has not been read for 10 minutes. FAILED_PRECONDITION if the cluster has
+	// history policies; use BeginHistoryBackup then.
 	BeginBackup(context.Context, *BeginBackupRequest) (*BeginBackupResponse, error)
 	// Streams a file of a backup snapshot, from an offset to its end. Any node serves this call.
 	ReadBackup(*ReadBackupRequest, grpc.ServerStreamingServer[ReadBackupResponse]) error
@@ -3260,6 +3262,200 @@ var SecurityService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetEncryption",
 			Handler:    _SecurityService_GetEncryption_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "kvstore/admin/v1/admin.proto",
+}
+
+const (
+	HistoryBackupService_BeginHistoryBackup_FullMethodName  = "/kvstore.admin.v1.HistoryBackupService/BeginHistoryBackup"
+	HistoryBackupService_LoadHistoryPolicies_FullMethodName = "/kvstore.admin.v1.HistoryBackupService/LoadHistoryPolicies"
+	HistoryBackupService_LoadHistory_FullMethodName         = "/kvstore.admin.v1.HistoryBackupService/LoadHistory"
+)
+
+// HistoryBackupServiceClient is the client API for HistoryBackupService service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Backs up and restores the history of keys. Release 0.5.0 lacks this service.
+type HistoryBackupServiceClient interface {
+	// Like BeginBackup, which a cluster with history policies rejects. The client must store the
+	// backup in a format that releases without key history reject.
+	BeginHistoryBackup(ctx context.Context, in *BeginHistoryBackupRequest, opts ...grpc.CallOption) (*BeginHistoryBackupResponse, error)
+	// Creates the history policies of a backup, after BeginRestore and before the first batch. They
+	// replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode, and below
+	// cluster version 6.
+	LoadHistoryPolicies(ctx context.Context, in *LoadHistoryPoliciesRequest, opts ...grpc.CallOption) (*LoadHistoryPoliciesResponse, error)
+	// Like LoadRows, for the history of keys that those policies cover.
+	LoadHistory(ctx context.Context, in *LoadHistoryRequest, opts ...grpc.CallOption) (*LoadHistoryResponse, error)
+}
+
+type historyBackupServiceClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewHistoryBackupServiceClient(cc grpc.ClientConnInterface) HistoryBackupServiceClient {
+	return &historyBackupServiceClient{cc}
+}
+
+func (c *historyBackupServiceClient) BeginHistoryBackup(ctx context.Context, in *BeginHistoryBackupRequest, opts ...grpc.CallOption) (*BeginHistoryBackupResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(BeginHistoryBackupResponse)
+	err := c.cc.Invoke(ctx, HistoryBackupService_BeginHistoryBackup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *historyBackupServiceClient) LoadHistoryPolicies(ctx context.Context, in *LoadHistoryPoliciesRequest, opts ...grpc.CallOption) (*LoadHistoryPoliciesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LoadHistoryPoliciesResponse)
+	err := c.cc.Invoke(ctx, HistoryBackupService_LoadHistoryPolicies_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *historyBackupServiceClient) LoadHistory(ctx context.Context, in *LoadHistoryRequest, opts ...grpc.CallOption) (*LoadHistoryResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LoadHistoryResponse)
+	err := c.cc.Invoke(ctx, HistoryBackupService_LoadHistory_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// HistoryBackupServiceServer is the server API for HistoryBackupService service.
+// All implementations must embed UnimplementedHistoryBackupServiceServer
+// for forward compatibility.
+//
+// Backs up and restores the history of keys. Release 0.5.0 lacks this service.
+type HistoryBackupServiceServer interface {
+	// Like BeginBackup, which a cluster with history policies rejects. The client must store the
+	// backup in a format that releases without key history reject.
+	BeginHistoryBackup(context.Context, *BeginHistoryBackupRequest) (*BeginHistoryBackupResponse, error)
+	// Creates the history policies of a backup, after BeginRestore and before the first batch. They
+	// replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode, and below
+	// cluster version 6.
+	LoadHistoryPolicies(context.Context, *LoadHistoryPoliciesRequest) (*LoadHistoryPoliciesResponse, error)
+	// Like LoadRows, for the history of keys that those policies cover.
+	LoadHistory(context.Context, *LoadHistoryRequest) (*LoadHistoryResponse, error)
+	mustEmbedUnimplementedHistoryBackupServiceServer()
+}
+
+// UnimplementedHistoryBackupServiceServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedHistoryBackupServiceServer struct{}
+
+func (UnimplementedHistoryBackupServiceServer) BeginHistoryBackup(context.Context, *BeginHistoryBackupRequest) (*BeginHistoryBackupResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method BeginHistoryBackup not implemented")
+}
+func (UnimplementedHistoryBackupServiceServer) LoadHistoryPolicies(context.Context, *LoadHistoryPoliciesRequest) (*LoadHistoryPoliciesResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method LoadHistoryPolicies not implemented")
+}
+func (UnimplementedHistoryBackupServiceServer) LoadHistory(context.Context, *LoadHistoryRequest) (*LoadHistoryResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method LoadHistory not implemented")
+}
+func (UnimplementedHistoryBackupServiceServer) mustEmbedUnimplementedHistoryBackupServiceServer() {}
+func (UnimplementedHistoryBackupServiceServer) testEmbeddedByValue()                              {}
+
+// UnsafeHistoryBackupServiceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to HistoryBackupServiceServer will
+// result in compilation errors.
+type UnsafeHistoryBackupServiceServer interface {
+	mustEmbedUnimplementedHistoryBackupServiceServer()
+}
+
+func RegisterHistoryBackupServiceServer(s grpc.ServiceRegistrar, srv HistoryBackupServiceServer) {
+	// If the following call pancis, it indicates UnimplementedHistoryBackupServiceServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&HistoryBackupService_ServiceDesc, srv)
+}
+
+func _HistoryBackupService_BeginHistoryBackup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(BeginHistoryBackupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HistoryBackupServiceServer).BeginHistoryBackup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HistoryBackupService_BeginHistoryBackup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HistoryBackupServiceServer).BeginHistoryBackup(ctx, req.(*BeginHistoryBackupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HistoryBackupService_LoadHistoryPolicies_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LoadHistoryPoliciesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HistoryBackupServiceServer).LoadHistoryPolicies(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HistoryBackupService_LoadHistoryPolicies_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HistoryBackupServiceServer).LoadHistoryPolicies(ctx, req.(*LoadHistoryPoliciesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HistoryBackupService_LoadHistory_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LoadHistoryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HistoryBackupServiceServer).LoadHistory(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HistoryBackupService_LoadHistory_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HistoryBackupServiceServer).LoadHistory(ctx, req.(*LoadHistoryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// HistoryBackupService_ServiceDesc is the grpc.ServiceDesc for HistoryBackupService service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var HistoryBackupService_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "kvstore.admin.v1.HistoryBackupService",
+	HandlerType: (*HistoryBackupServiceServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "BeginHistoryBackup",
+			Handler:    _HistoryBackupService_BeginHistoryBackup_Handler,
+		},
+		{
+			MethodName: "LoadHistoryPolicies",
+			Handler:    _HistoryBackupService_LoadHistoryPolicies_Handler,
+		},
+		{
+			MethodName: "LoadHistory",
+			Handler:    _HistoryBackupService_LoadHistory_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
