@@ -28,6 +28,7 @@ MODULE_RULES = {
         # The constructor of the blocking cache loads it.
         r"\._load\(\)": "",
     },
+    "_history_methods.py": {},
     "_lock.py": {r"for asyncio": "for the blocking client", r"\bwatch_in_task\b": "watch_in_thread"},
     "_session_operations.py": {
         r"(?=from typing )": "from concurrent.futures import Future\n",

@@ -24,11 +24,13 @@ from kvstore._fields import (
     field_one_of_text,
     field_text,
 )
+from kvstore._history import HistoryOperation, HistoryPolicy, KeyVersion
 from kvstore._keep_alive import AsyncLease, Lease
 from kvstore._leases import LeaseInfo
 from kvstore._lock import Election, Leadership, Lock
 from kvstore._operations import Consistency, Entry, ShardStats, Stats
 from kvstore._queries import IndexInfo, QueryPage, QueryPlan
+from kvstore._rollback import RollbackPlan, RollbackStep
 from kvstore._session import Session
 from kvstore._transact import AsyncTransaction, Transaction
 from kvstore._txn import (
@@ -98,9 +100,12 @@ __all__ = [
     "Election",
     "Entry",
     "FieldNotFound",
+    "HistoryOperation",
+    "HistoryPolicy",
     "IndexInfo",
     "InvalidArgument",
     "KeyNotFound",
+    "KeyVersion",
     "KvError",
     "Leadership",
     "Lease",
@@ -114,6 +119,8 @@ __all__ = [
     "PermissionDenied",
     "QueryPage",
     "QueryPlan",
+    "RollbackPlan",
+    "RollbackStep",
     "Session",
     "ShardStats",
     "Stats",

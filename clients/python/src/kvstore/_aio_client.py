@@ -14,6 +14,7 @@ from kvstore import _arguments as arguments
 from kvstore import _leases as leases
 from kvstore import _operations as operations
 from kvstore import _queries as queries
+from kvstore._aio_history_methods import AsyncHistoryMethods
 from kvstore._aio_lock import AsyncElection, AsyncLock, acquire
 from kvstore._aio_session import AsyncSession
 from kvstore._aio_transport import Interceptor
@@ -25,14 +26,28 @@ from kvstore._leases import LeaseInfo
 from kvstore._locking import Acquisition
 from kvstore._loops import LoopBinding
 from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions, OnChange
-from kvstore._operations import UNSET, Consistency, CountPages, Entry, FolderPages, Operation, Stats, Unset, Walk
-from kvstore._queries import BuildWait, IndexInfo, QueryCountPages, QueryPage, QueryPages, QueryPlan
+from kvstore._operations import (
+    DOCUMENTS_VERSION,
+    HISTORY_VERSION,
+    UNSET,
+    Consistency,
+    CountPages,
+    Entry,
+    FolderPages,
+    Operation,
+    Pages,
+    Stats,
+    Unset,
+    Walk,
+)
+from kvstore._queries import IndexInfo, QueryCountPages, QueryPage, QueryPages, QueryPlan
+from kvstore._readiness import BuildWait
 from kvstore._routing import LoopRouter
 from kvstore._security import security_of
 from kvstore._streams import Slot, StreamPool
 from kvstore._transact import AsyncTransaction, Runs
 from kvstore._txn import TxnResult, txn
-from kvstore._version import CLUSTER_VERSION, REQUIRED_VERSION, VersionCheck
+from kvstore._version import CLUSTER_VERSION, VersionCheck
 from kvstore._watch import Change, Watching
 from kvstore.errors import KvError, VersionMismatch
 from kvstore.v1.kv_pb2 import Condition, FieldTest, MembershipTest
@@ -44,7 +59,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class AsyncClient:
+class AsyncClient(AsyncHistoryMethods):
     """The asyncio version of `Client`, for use on one event loop at a time. Call `close`, or use `async with`.
 
     Every call has a deadline that covers its retries: the `timeout` of the call or the client, in seconds. Every
@@ -91,7 +106,8 @@ class AsyncClient:
         )
         self._streams = StreamPool(connect.for_streams, transport.new_stub, directory)
         self._binding = LoopBinding(self._endpoints, self._streams)
-        self._version_checked = False
+        #: The result of the last successful version check, or 0.
+        self._cluster_version = 0
         #: The leases that are being renewed.
         self._leases: set[BaseLease] = set()
         if root_certificates is not None and not self._endpoints.secure:
@@ -125,6 +141,7 @@ class AsyncClient:
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Stores a value as JSON, including the types of `Entry.decode`, and returns the key's new version.
@@ -139,13 +156,14 @@ class AsyncClient:
         must still be missing.
         request_id: an idempotency key. Retries with the same id are applied only once. Reusing the id of a different
         write raises `InvalidArgument` with reason INVALID_REQUEST_ID.
+        comment: a comment for the key history, 1 to 256 bytes. The write fails if no history policy covers the key.
         timeout: the time limit in seconds for this call, including its retries.
         """
         if_version = operations.expected_version(key, if_version, if_unchanged)
         operation = operations.put(
             key, value, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
-        return await self._run(operation, timeout)
+        return await self._run(operation.with_comment(comment), timeout)
 
     async def put_text(
         self,
@@ -158,6 +176,7 @@ class AsyncClient:
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Like `put`, but stores already encoded JSON text byte for byte."""
@@ -165,7 +184,7 @@ class AsyncClient:
         operation = operations.put_text(
             key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
-        return await self._run(operation, timeout)
+        return await self._run(operation.with_comment(comment), timeout)
 
     async def put_raw(
         self,
@@ -178,6 +197,7 @@ class AsyncClient:
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Like `put`, but stores arbitrary bytes."""
@@ -185,7 +205,7 @@ class AsyncClient:
         operation = operations.put_raw(
             key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
-        return await self._run(operation, timeout)
+        return await self._run(operation.with_comment(comment), timeout)
 
     async def get(
         self,
@@ -229,6 +249,7 @@ class AsyncClient:
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Atomically applies a JSON Merge Patch (RFC 7396). Returns the key's new version.
@@ -239,7 +260,8 @@ class AsyncClient:
         """
         if_version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
-        return await self._run(operations.patch(key, "merge", text, create, if_version, request_id), timeout)
+        operation = operations.patch(key, "merge", text, create, if_version, request_id)
+        return await self._run(operation.with_comment(comment), timeout)
 
     async def merge_patch_text(
         self,
@@ -250,11 +272,13 @@ class AsyncClient:
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Applies an already encoded JSON Merge Patch (RFC 7396). See `merge_patch`."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
-        return await self._run(operations.patch(key, "merge", text, create, if_version, request_id), timeout)
+        operation = operations.patch(key, "merge", text, create, if_version, request_id)
+        return await self._run(operation.with_comment(comment), timeout)
 
     async def json_patch(
         self,
@@ -265,6 +289,7 @@ class AsyncClient:
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Atomically applies a JSON Patch (RFC 6902). Returns the key's new version.
@@ -275,7 +300,8 @@ class AsyncClient:
         """
         if_version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
-        return await self._run(operations.patch(key, "json_patch", text, create, if_version, request_id), timeout)
+        operation = operations.patch(key, "json_patch", text, create, if_version, request_id)
+        return await self._run(operation.with_comment(comment), timeout)
 
     async def json_patch_text(
         self,
@@ -286,11 +312,13 @@ class AsyncClient:
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Applies an already encoded JSON Patch (RFC 6902). See `json_patch`."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
-        return await self._run(operations.patch(key, "json_patch", text, create, if_version, request_id), timeout)
+        operation = operations.patch(key, "json_patch", text, create, if_version, request_id)
+        return await self._run(operation.with_comment(comment), timeout)
 
     async def delete(
         self,
@@ -299,11 +327,13 @@ class AsyncClient:
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> bool:
         """Deletes one key and returns whether it existed. See `put` for the conditions."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
-        return await self._run(operations.delete(key, if_version=if_version, request_id=request_id), timeout)
+        operation = operations.delete(key, if_version=if_version, request_id=request_id)
+        return await self._run(operation.with_comment(comment), timeout)
 
     async def delete_range(
         self,
@@ -312,6 +342,7 @@ class AsyncClient:
         start: str | None = None,
         end: str | None = None,
         all: bool = False,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Deletes the keys in a range that exist when the call starts, and returns how many it deleted.
@@ -322,7 +353,8 @@ class AsyncClient:
         see a partly deleted range. If the deadline expires partway, it raises `OutcomeUnknown`, and a retry deletes
         the rest. Keys deleted by a failed attempt are not counted.
         """
-        return await self._run(operations.delete_range(prefix, start, end, all), timeout)
+        operation = operations.delete_range(prefix, start, end, all)
+        return await self._run(operation.with_comment(comment), timeout)
 
     async def batch_put(
         self,
@@ -331,15 +363,15 @@ class AsyncClient:
         ttl: Ttl | None = None,
         request_id: str | None = None,
         per_shard: bool = False,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Stores multiple values atomically and returns the number stored.
 
         per_shard: make the batch atomic per shard only, which is faster for bulk loading.
         """
-        return await self._run(
-            operations.batch_put(values, ttl=ttl, request_id=request_id, per_shard=per_shard), timeout
-        )
+        operation = operations.batch_put(values, ttl=ttl, request_id=request_id, per_shard=per_shard)
+        return await self._run(operation.with_comment(comment), timeout)
 
     async def batch_put_text(
         self,
@@ -348,12 +380,12 @@ class AsyncClient:
         ttl: Ttl | None = None,
         request_id: str | None = None,
         per_shard: bool = False,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Like `batch_put`, but stores already encoded JSON texts."""
-        return await self._run(
-            operations.batch_put_text(texts, ttl=ttl, request_id=request_id, per_shard=per_shard), timeout
-        )
+        operation = operations.batch_put_text(texts, ttl=ttl, request_id=request_id, per_shard=per_shard)
+        return await self._run(operation.with_comment(comment), timeout)
 
     async def batch_get(
         self, keys: Iterable[str], *, consistency: Consistency = "linearizable", timeout: float | None = None
@@ -368,6 +400,7 @@ class AsyncClient:
         do: Iterable[TxnOperation] = (),
         otherwise: Iterable[TxnOperation] = (),
         request_id: str | None = None,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> TxnResult:
         """Atomically runs `do` if all conditions in `when` hold, and `otherwise` if not.
@@ -375,10 +408,15 @@ class AsyncClient:
         Build conditions and operations with this package's functions, such as `absent("lock")` and `put("lock", "me",
         ttl=30)`. The result is truthy if the conditions held.
         """
-        return await self._run(txn(when, do, otherwise, request_id), timeout)
+        operation = txn(when, do, otherwise, request_id)
+        return await self._run(operation.with_comment(comment), timeout)
 
     async def transact(
-        self, function: Callable[[AsyncTransaction], Awaitable[T]], *, timeout: float | None = None
+        self,
+        function: Callable[[AsyncTransaction], Awaitable[T]],
+        *,
+        comment: str | None = None,
+        timeout: float | None = None,
     ) -> T:
         """Runs `function` in an optimistic transaction and returns its result. Its reads and writes are atomic.
 
@@ -387,6 +425,7 @@ class AsyncClient:
         if it raises. Returning while other code still waits for one of its reads raises `RuntimeError`, as does any
         later use of the transaction.
 
+        comment: a comment for the history of the written keys; see `put`.
         timeout: the time limit in seconds for all runs. If conflicts persist until then, raises `VersionMismatch`.
         """
         runs = Runs(self._timeout if timeout is None else timeout)
@@ -399,7 +438,7 @@ class AsyncClient:
                 if transaction.failure or await self._counts(transaction.ended(well=False), runs):
                     raise
             else:
-                if await self._counts(transaction.ended(well=True), runs):
+                if await self._counts(transaction.ended(well=True, comment=comment), runs):
                     return result
             await asyncio.sleep(runs.wait())
 
@@ -434,7 +473,7 @@ class AsyncClient:
         timeout: the time limit in seconds for each page.
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, page_size, filter=filter, fields=fields)
-        return transport.items(self, walk, self._call_timeout(timeout))
+        return self._paged_items(walk, timeout)
 
     def list_folder(
         self,
@@ -458,7 +497,7 @@ class AsyncClient:
         delimiter. Prefixes count towards `limit`, and `filter` applies only to entries.
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, page_size, filter=filter, fields=fields)
-        return transport.items(self, FolderPages(walk, delimiter), self._call_timeout(timeout))
+        return self._paged_items(FolderPages(walk, delimiter), timeout)
 
     async def count(
         self,
@@ -499,7 +538,7 @@ class AsyncClient:
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, filter=filter, fields=fields)
         if not walk.streamable:
-            return transport.items(self, walk, self._call_timeout(timeout))
+            return self._paged_items(walk, timeout)
         return transport.scan(self, walk, None if timeout is None else arguments.timeout(timeout))
 
     def query(
@@ -549,7 +588,7 @@ class AsyncClient:
             keys_only=keys_only,
             fields=fields,
         )
-        return transport.items(self, QueryPages(request, limit, page_size), self._call_timeout(timeout))
+        return self._paged_items(QueryPages(request, limit, page_size), timeout)
 
     async def query_page(
         self,
@@ -677,7 +716,7 @@ class AsyncClient:
         request, and the wait is unlimited. The build continues after a timeout.
         """
         waits = arguments.flag("wait", wait)
-        build = BuildWait(name, timeout)
+        build = BuildWait("index", name, timeout)
         index = await self._run(queries.create_index(name, prefix, fields, segments, delimiter), timeout)
 
         while waits and not index.ready:
@@ -688,7 +727,7 @@ class AsyncClient:
             except KvError as error:
                 build.poll_failed(error)
             else:
-                index = build.find(indexes)
+                index = build.find({each.name: each for each in indexes})
         return index
 
     async def list_indexes(self, *, timeout: float | None = None) -> list[IndexInfo]:
@@ -777,7 +816,7 @@ class AsyncClient:
         self, *, page_size: int | None = None, timeout: float | None = None
     ) -> AsyncGenerator[LeaseInfo, None]:
         """Iterates over the user's leases, or all leases for an administrator. `timeout` applies to each page."""
-        return transport.items(self, leases.LeasePages(page_size), self._call_timeout(timeout))
+        return self._paged_items(leases.LeasePages(page_size), timeout)
 
     async def lease(self, ttl: Ttl, *, timeout: float | None = None) -> AsyncLease:
         """Grants a lease, and renews it in the background until it is closed or lost."""
@@ -837,22 +876,27 @@ class AsyncClient:
         number, address = self._endpoints.current_address()
         return number, self._streams.acquire(address)
 
+    def _paged_items(self, pages: Pages[T], timeout: float | None) -> AsyncGenerator[T, None]:
+        return transport.items(self, pages, self._call_timeout(timeout))
+
     def _call_timeout(self, timeout: float | None) -> float:
         return self._timeout if timeout is None else arguments.timeout(timeout)
 
-    async def _check_version(self, timeout: float | None = None) -> float | None:
+    async def _check_version(self, timeout: float | None = None, required: int = DOCUMENTS_VERSION) -> float | None:
         """Raises `Unsupported` if the cluster version is too low. Returns the rest of the call's timeout."""
-        if self._version_checked:
+        if self._cluster_version >= required:
             return timeout
-        check = VersionCheck(self._call_timeout(timeout))
-        while (version := await self._run(CLUSTER_VERSION, check.time_left())) < REQUIRED_VERSION:  # noqa: ASYNC110
+        check = VersionCheck(self._call_timeout(timeout), required)
+        while (version := await self._run(CLUSTER_VERSION, check.time_left())) < required:  # noqa: ASYNC110
             await asyncio.sleep(check.wait_after(version))
-        self._version_checked = True
+        self._cluster_version = version
         return check.time_left()
 
     async def _run(self, operation: Operation[T], timeout: float | None) -> T:
         self._binding.enter()
-        if operation.needs_v3:
+        if operation.needs_v6:
+            timeout = await self._check_version(timeout, HISTORY_VERSION)
+        elif operation.needs_v3:
             timeout = await self._check_version(timeout)
         with self._endpoints.spreading(operation) as spread:
             return await transport.retry(self, operation, timeout, spread)

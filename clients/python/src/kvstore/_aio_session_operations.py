@@ -33,14 +33,14 @@ class AsyncSessionOperations(ABC):
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
     ) -> int:
         """Stores a JSON-serializable value, like `AsyncClient.put`. Returns the key's new version."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
-        return await self._run(
-            operations.put(
-                key, value, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
-            )
+        operation = operations.put(
+            key, value, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
+        return await self._run(operation.with_comment(comment))
 
     async def put_text(
         self,
@@ -53,14 +53,14 @@ class AsyncSessionOperations(ABC):
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
     ) -> int:
         """Stores encoded JSON text, like `AsyncClient.put_text`. Returns the key's new version."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
-        return await self._run(
-            operations.put_text(
-                key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
-            )
+        operation = operations.put_text(
+            key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
+        return await self._run(operation.with_comment(comment))
 
     async def put_raw(
         self,
@@ -73,14 +73,14 @@ class AsyncSessionOperations(ABC):
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
     ) -> int:
         """Stores arbitrary bytes, like `AsyncClient.put_raw`. Returns the key's new version."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
-        return await self._run(
-            operations.put_raw(
-                key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
-            )
+        operation = operations.put_raw(
+            key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
+        return await self._run(operation.with_comment(comment))
 
     async def get(
         self, key: str, *, pointer: str | None = None, consistency: Consistency = "linearizable"
@@ -110,11 +110,13 @@ class AsyncSessionOperations(ABC):
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
     ) -> int:
         """Atomically applies a JSON Merge Patch (RFC 7396), like `AsyncClient.merge_patch`."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
-        return await self._run(operations.patch(key, "merge", text, create, if_version, request_id))
+        operation = operations.patch(key, "merge", text, create, if_version, request_id)
+        return await self._run(operation.with_comment(comment))
 
     async def merge_patch_text(
         self,
@@ -125,10 +127,12 @@ class AsyncSessionOperations(ABC):
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
     ) -> int:
         """Applies an already encoded JSON Merge Patch (RFC 7396), like `AsyncClient.merge_patch_text`."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
-        return await self._run(operations.patch(key, "merge", text, create, if_version, request_id))
+        operation = operations.patch(key, "merge", text, create, if_version, request_id)
+        return await self._run(operation.with_comment(comment))
 
     async def json_patch(
         self,
@@ -139,11 +143,13 @@ class AsyncSessionOperations(ABC):
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
     ) -> int:
         """Atomically applies a JSON Patch (RFC 6902), like `AsyncClient.json_patch`."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
-        return await self._run(operations.patch(key, "json_patch", text, create, if_version, request_id))
+        operation = operations.patch(key, "json_patch", text, create, if_version, request_id)
+        return await self._run(operation.with_comment(comment))
 
     async def json_patch_text(
         self,
@@ -154,10 +160,12 @@ class AsyncSessionOperations(ABC):
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
     ) -> int:
         """Applies an already encoded JSON Patch (RFC 6902), like `AsyncClient.json_patch_text`."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
-        return await self._run(operations.patch(key, "json_patch", text, create, if_version, request_id))
+        operation = operations.patch(key, "json_patch", text, create, if_version, request_id)
+        return await self._run(operation.with_comment(comment))
 
     async def delete(
         self,
@@ -166,10 +174,12 @@ class AsyncSessionOperations(ABC):
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
     ) -> bool:
         """Deletes one key, like `AsyncClient.delete`. Returns whether it existed."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
-        return await self._run(operations.delete(key, if_version=if_version, request_id=request_id))
+        operation = operations.delete(key, if_version=if_version, request_id=request_id)
+        return await self._run(operation.with_comment(comment))
 
     async def batch_put(
         self,
@@ -178,9 +188,11 @@ class AsyncSessionOperations(ABC):
         ttl: Ttl | None = None,
         request_id: str | None = None,
         per_shard: bool = False,
+        comment: str | None = None,
     ) -> int:
         """Stores multiple values, like `AsyncClient.batch_put`. Returns the number stored."""
-        return await self._run(operations.batch_put(values, ttl=ttl, request_id=request_id, per_shard=per_shard))
+        operation = operations.batch_put(values, ttl=ttl, request_id=request_id, per_shard=per_shard)
+        return await self._run(operation.with_comment(comment))
 
     async def batch_put_text(
         self,
@@ -189,9 +201,11 @@ class AsyncSessionOperations(ABC):
         ttl: Ttl | None = None,
         request_id: str | None = None,
         per_shard: bool = False,
+        comment: str | None = None,
     ) -> int:
         """Stores multiple JSON texts, like `AsyncClient.batch_put_text`. Returns the number stored."""
-        return await self._run(operations.batch_put_text(texts, ttl=ttl, request_id=request_id, per_shard=per_shard))
+        operation = operations.batch_put_text(texts, ttl=ttl, request_id=request_id, per_shard=per_shard)
+        return await self._run(operation.with_comment(comment))
 
     async def batch_get(self, keys: Iterable[str], *, consistency: Consistency = "linearizable") -> list[Entry]:
         """Reads multiple keys, like `AsyncClient.batch_get`. Returns their entries in request order."""

@@ -17,13 +17,28 @@ from kvstore import _transport as transport
 from kvstore._arguments import Ttl
 from kvstore._cache import Cache
 from kvstore._channels import THREAD_INTERCEPTORS, ThreadConnector, certificates
+from kvstore._history_methods import HistoryMethods
 from kvstore._keep_alive import BaseLease, Lease
 from kvstore._leases import LeaseInfo
 from kvstore._lock import Election, Lock, acquire
 from kvstore._locking import Acquisition
 from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions, OnChange
-from kvstore._operations import UNSET, Consistency, CountPages, Entry, FolderPages, Operation, Stats, Unset, Walk
-from kvstore._queries import BuildWait, IndexInfo, QueryCountPages, QueryPage, QueryPages, QueryPlan
+from kvstore._operations import (
+    DOCUMENTS_VERSION,
+    HISTORY_VERSION,
+    UNSET,
+    Consistency,
+    CountPages,
+    Entry,
+    FolderPages,
+    Operation,
+    Pages,
+    Stats,
+    Unset,
+    Walk,
+)
+from kvstore._queries import IndexInfo, QueryCountPages, QueryPage, QueryPages, QueryPlan
+from kvstore._readiness import BuildWait
 from kvstore._routing import ThreadRouter
 from kvstore._security import security_of
 from kvstore._session import Session
@@ -31,7 +46,7 @@ from kvstore._streams import Slot, StreamPool
 from kvstore._transact import Runs, Transaction
 from kvstore._transport import Interceptor
 from kvstore._txn import TxnResult, txn
-from kvstore._version import CLUSTER_VERSION, REQUIRED_VERSION, VersionCheck
+from kvstore._version import CLUSTER_VERSION, VersionCheck
 from kvstore._watch import Change, Watching
 from kvstore.errors import KvError, VersionMismatch
 from kvstore.v1.kv_pb2 import Condition, FieldTest, MembershipTest
@@ -43,7 +58,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class Client:
+class Client(HistoryMethods):
     """A thread-safe kvstore client that connects on first use. Call `close`, or use it as a context manager.
 
     Every call has a deadline that covers its retries: the `timeout` of the call or the client, in seconds. Every
@@ -89,7 +104,8 @@ class Client:
             security=directory,
         )
         self._streams = StreamPool(connect.for_streams, transport.new_stub, directory)
-        self._version_checked = False
+        #: The result of the last successful version check, or 0.
+        self._cluster_version = 0
         #: The leases that are being renewed.
         self._leases: set[BaseLease] = set()
         if root_certificates is not None and not self._endpoints.secure:
@@ -122,6 +138,7 @@ class Client:
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Stores a value as JSON, including the types of `Entry.decode`, and returns the key's new version.
@@ -136,13 +153,14 @@ class Client:
         must still be missing.
         request_id: an idempotency key. Retries with the same id are applied only once. Reusing the id of a different
         write raises `InvalidArgument` with reason INVALID_REQUEST_ID.
+        comment: a comment for the key history, 1 to 256 bytes. The write fails if no history policy covers the key.
         timeout: the time limit in seconds for this call, including its retries.
         """
         if_version = operations.expected_version(key, if_version, if_unchanged)
         operation = operations.put(
             key, value, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
-        return self._run(operation, timeout)
+        return self._run(operation.with_comment(comment), timeout)
 
     def put_text(
         self,
@@ -155,6 +173,7 @@ class Client:
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Like `put`, but stores already encoded JSON text byte for byte."""
@@ -162,7 +181,7 @@ class Client:
         operation = operations.put_text(
             key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
-        return self._run(operation, timeout)
+        return self._run(operation.with_comment(comment), timeout)
 
     def put_raw(
         self,
@@ -175,6 +194,7 @@ class Client:
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Like `put`, but stores arbitrary bytes."""
@@ -182,7 +202,7 @@ class Client:
         operation = operations.put_raw(
             key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
-        return self._run(operation, timeout)
+        return self._run(operation.with_comment(comment), timeout)
 
     def get(
         self,
@@ -226,6 +246,7 @@ class Client:
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Atomically applies a JSON Merge Patch (RFC 7396). Returns the key's new version.
@@ -236,7 +257,8 @@ class Client:
         """
         if_version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
-        return self._run(operations.patch(key, "merge", text, create, if_version, request_id), timeout)
+        operation = operations.patch(key, "merge", text, create, if_version, request_id)
+        return self._run(operation.with_comment(comment), timeout)
 
     def merge_patch_text(
         self,
@@ -247,11 +269,13 @@ class Client:
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Applies an already encoded JSON Merge Patch (RFC 7396). See `merge_patch`."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
-        return self._run(operations.patch(key, "merge", text, create, if_version, request_id), timeout)
+        operation = operations.patch(key, "merge", text, create, if_version, request_id)
+        return self._run(operation.with_comment(comment), timeout)
 
     def json_patch(
         self,
@@ -262,6 +286,7 @@ class Client:
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Atomically applies a JSON Patch (RFC 6902). Returns the key's new version.
@@ -272,7 +297,8 @@ class Client:
         """
         if_version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
-        return self._run(operations.patch(key, "json_patch", text, create, if_version, request_id), timeout)
+        operation = operations.patch(key, "json_patch", text, create, if_version, request_id)
+        return self._run(operation.with_comment(comment), timeout)
 
     def json_patch_text(
         self,
@@ -283,11 +309,13 @@ class Client:
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Applies an already encoded JSON Patch (RFC 6902). See `json_patch`."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
-        return self._run(operations.patch(key, "json_patch", text, create, if_version, request_id), timeout)
+        operation = operations.patch(key, "json_patch", text, create, if_version, request_id)
+        return self._run(operation.with_comment(comment), timeout)
 
     def delete(
         self,
@@ -296,11 +324,13 @@ class Client:
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> bool:
         """Deletes one key and returns whether it existed. See `put` for the conditions."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
-        return self._run(operations.delete(key, if_version=if_version, request_id=request_id), timeout)
+        operation = operations.delete(key, if_version=if_version, request_id=request_id)
+        return self._run(operation.with_comment(comment), timeout)
 
     def delete_range(
         self,
@@ -309,6 +339,7 @@ class Client:
         start: str | None = None,
         end: str | None = None,
         all: bool = False,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Deletes the keys in a range that exist when the call starts, and returns how many it deleted.
@@ -319,7 +350,8 @@ class Client:
         see a partly deleted range. If the deadline expires partway, it raises `OutcomeUnknown`, and a retry deletes
         the rest. Keys deleted by a failed attempt are not counted.
         """
-        return self._run(operations.delete_range(prefix, start, end, all), timeout)
+        operation = operations.delete_range(prefix, start, end, all)
+        return self._run(operation.with_comment(comment), timeout)
 
     def batch_put(
         self,
@@ -328,13 +360,15 @@ class Client:
         ttl: Ttl | None = None,
         request_id: str | None = None,
         per_shard: bool = False,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Stores multiple values atomically and returns the number stored.
 
         per_shard: make the batch atomic per shard only, which is faster for bulk loading.
         """
-        return self._run(operations.batch_put(values, ttl=ttl, request_id=request_id, per_shard=per_shard), timeout)
+        operation = operations.batch_put(values, ttl=ttl, request_id=request_id, per_shard=per_shard)
+        return self._run(operation.with_comment(comment), timeout)
 
     def batch_put_text(
         self,
@@ -343,10 +377,12 @@ class Client:
         ttl: Ttl | None = None,
         request_id: str | None = None,
         per_shard: bool = False,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> int:
         """Like `batch_put`, but stores already encoded JSON texts."""
-        return self._run(operations.batch_put_text(texts, ttl=ttl, request_id=request_id, per_shard=per_shard), timeout)
+        operation = operations.batch_put_text(texts, ttl=ttl, request_id=request_id, per_shard=per_shard)
+        return self._run(operation.with_comment(comment), timeout)
 
     def batch_get(
         self, keys: Iterable[str], *, consistency: Consistency = "linearizable", timeout: float | None = None
@@ -361,6 +397,7 @@ class Client:
         do: Iterable[TxnOperation] = (),
         otherwise: Iterable[TxnOperation] = (),
         request_id: str | None = None,
+        comment: str | None = None,
         timeout: float | None = None,
     ) -> TxnResult:
         """Atomically runs `do` if all conditions in `when` hold, and `otherwise` if not.
@@ -368,9 +405,12 @@ class Client:
         Build conditions and operations with this package's functions, such as `absent("lock")` and `put("lock", "me",
         ttl=30)`. The result is truthy if the conditions held.
         """
-        return self._run(txn(when, do, otherwise, request_id), timeout)
+        operation = txn(when, do, otherwise, request_id)
+        return self._run(operation.with_comment(comment), timeout)
 
-    def transact(self, function: Callable[[Transaction], T], *, timeout: float | None = None) -> T:
+    def transact(
+        self, function: Callable[[Transaction], T], *, comment: str | None = None, timeout: float | None = None
+    ) -> T:
         """Runs `function` in an optimistic transaction and returns its result. Its reads and writes are atomic.
 
         **The function may run several times**: it is rerun whenever another client has changed a key that it read, so
@@ -378,6 +418,7 @@ class Client:
         if it raises. Returning while other code still waits for one of its reads raises `RuntimeError`, as does any
         later use of the transaction.
 
+        comment: a comment for the history of the written keys; see `put`.
         timeout: the time limit in seconds for all runs. If conflicts persist until then, raises `VersionMismatch`.
         """
         runs = Runs(self._timeout if timeout is None else timeout)
@@ -390,7 +431,7 @@ class Client:
                 if transaction.failure or self._counts(transaction.ended(well=False), runs):
                     raise
             else:
-                if self._counts(transaction.ended(well=True), runs):
+                if self._counts(transaction.ended(well=True, comment=comment), runs):
                     return result
             time.sleep(runs.wait())
 
@@ -425,7 +466,7 @@ class Client:
         timeout: the time limit in seconds for each page.
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, page_size, filter=filter, fields=fields)
-        return transport.items(self, walk, self._call_timeout(timeout))
+        return self._paged_items(walk, timeout)
 
     def list_folder(
         self,
@@ -449,7 +490,7 @@ class Client:
         delimiter. Prefixes count towards `limit`, and `filter` applies only to entries.
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, page_size, filter=filter, fields=fields)
-        return transport.items(self, FolderPages(walk, delimiter), self._call_timeout(timeout))
+        return self._paged_items(FolderPages(walk, delimiter), timeout)
 
     def count(
         self,
@@ -490,7 +531,7 @@ class Client:
         """
         walk = Walk(prefix, start, end, limit, reverse, keys_only, consistency, filter=filter, fields=fields)
         if not walk.streamable:
-            return transport.items(self, walk, self._call_timeout(timeout))
+            return self._paged_items(walk, timeout)
         return transport.scan(self, walk, None if timeout is None else arguments.timeout(timeout))
 
     def query(
@@ -540,7 +581,7 @@ class Client:
             keys_only=keys_only,
             fields=fields,
         )
-        return transport.items(self, QueryPages(request, limit, page_size), self._call_timeout(timeout))
+        return self._paged_items(QueryPages(request, limit, page_size), timeout)
 
     def query_page(
         self,
@@ -668,7 +709,7 @@ class Client:
         request, and the wait is unlimited. The build continues after a timeout.
         """
         waits = arguments.flag("wait", wait)
-        build = BuildWait(name, timeout)
+        build = BuildWait("index", name, timeout)
         index = self._run(queries.create_index(name, prefix, fields, segments, delimiter), timeout)
 
         while waits and not index.ready:
@@ -679,7 +720,7 @@ class Client:
             except KvError as error:
                 build.poll_failed(error)
             else:
-                index = build.find(indexes)
+                index = build.find({each.name: each for each in indexes})
         return index
 
     def list_indexes(self, *, timeout: float | None = None) -> list[IndexInfo]:
@@ -768,7 +809,7 @@ class Client:
         self, *, page_size: int | None = None, timeout: float | None = None
     ) -> Generator[LeaseInfo, None, None]:
         """Iterates over the user's leases, or all leases for an administrator. `timeout` applies to each page."""
-        return transport.items(self, leases.LeasePages(page_size), self._call_timeout(timeout))
+        return self._paged_items(leases.LeasePages(page_size), timeout)
 
     def lease(self, ttl: Ttl, *, timeout: float | None = None) -> Lease:
         """Grants a lease, and renews it in the background until it is closed or lost."""
@@ -825,21 +866,26 @@ class Client:
         number, address = self._endpoints.current_address()
         return number, self._streams.acquire(address)
 
+    def _paged_items(self, pages: Pages[T], timeout: float | None) -> Generator[T, None, None]:
+        return transport.items(self, pages, self._call_timeout(timeout))
+
     def _call_timeout(self, timeout: float | None) -> float:
         return self._timeout if timeout is None else arguments.timeout(timeout)
 
-    def _check_version(self, timeout: float | None = None) -> float | None:
+    def _check_version(self, timeout: float | None = None, required: int = DOCUMENTS_VERSION) -> float | None:
         """Raises `Unsupported` if the cluster version is too low. Returns the rest of the call's timeout."""
-        if self._version_checked:
+        if self._cluster_version >= required:
             return timeout
-        check = VersionCheck(self._call_timeout(timeout))
-        while (version := self._run(CLUSTER_VERSION, check.time_left())) < REQUIRED_VERSION:
+        check = VersionCheck(self._call_timeout(timeout), required)
+        while (version := self._run(CLUSTER_VERSION, check.time_left())) < required:
             time.sleep(check.wait_after(version))
-        self._version_checked = True
+        self._cluster_version = version
         return check.time_left()
 
     def _run(self, operation: Operation[T], timeout: float | None) -> T:
-        if operation.needs_v3:
+        if operation.needs_v6:
+            timeout = self._check_version(timeout, HISTORY_VERSION)
+        elif operation.needs_v3:
             timeout = self._check_version(timeout)
         with self._endpoints.spreading(operation) as spread:
             return transport.retry(self, operation, timeout, spread)

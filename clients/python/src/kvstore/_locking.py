@@ -129,7 +129,7 @@ class Acquisition:
                 return True
 
         # A cluster that has responded before may be electing a leader, which takes less than its default lock TTL.
-        reachable = self._client._version_checked and not error._all_unreachable
+        reachable = self._client._cluster_version > 0 and not error._all_unreachable
         return reachable and time.monotonic() - self._started < endpoints.lock_ttl
 
 

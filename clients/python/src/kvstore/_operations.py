@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import secrets
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Any, Generic, Literal, Protocol, TypeVar, overload
 
@@ -36,6 +36,11 @@ _CONSISTENCY = {
 
 #: The replicas of a shard that may receive a call's first attempt. See `Router.spreading`.
 RoutePolicy = Literal["leader", "any-replica", "leader-unless-busy"]
+
+#: The cluster version of patches, filters and leases.
+DOCUMENTS_VERSION = 3
+#: The cluster version of key history and comments.
+HISTORY_VERSION = 6
 
 #: The server's default page size, unless its operator has changed it.
 PAGE_SIZE_USUAL = 1_000
@@ -164,6 +169,17 @@ class Operation(Generic[T]):
     missing: str | None = None
     #: True if the request may be sent only after the cluster version check.
     needs_v3: bool = False
+    #: Like `needs_v3`, for `HISTORY_VERSION`.
+    needs_v6: bool = False
+
+    def with_comment(self, comment: str | None) -> Operation[T]:
+        """Adds a comment for the key history to a write's request, unless the comment is `None`."""
+        if comment is None:
+            return self
+
+        request: Any = self.request
+        request.comment = arguments.text("comment", comment)
+        return replace(self, needs_v6=True)
 
     @property
     def method(self) -> str:

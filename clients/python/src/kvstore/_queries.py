@@ -5,24 +5,17 @@ This module does no I/O and does not sleep.
 
 from __future__ import annotations
 
-import math
-import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from kvstore import _arguments as arguments
 from kvstore._operations import PAGE_SIZE_USUAL, Consistency, Entry, Operation, _consistency, _lower_bound, _read, entry
-from kvstore._retry import may_be_retried
-from kvstore.errors import DeadlineExceeded, KvError, Unsupported
+from kvstore.errors import Unsupported
 from kvstore.v1 import kv_pb2
 from kvstore.v1.kv_pb2 import FieldTest, MembershipTest
 
 T = TypeVar("T")
-
-#: The delay between polls of an index build doubles, because each poll contacts every shard.
-POLL_FIRST_SECONDS = 0.02
-POLL_MAX_SECONDS = 1.0
 
 #: The first `QueryResponse.query_version` of nodes that apply `sort`, `ignore_case` and `index`.
 _QUERY_VERSION_WITH_OPTIONS = 2
@@ -229,42 +222,6 @@ def drop_index(name: str) -> Operation[bool]:
     request = kv_pb2.DropIndexRequest(name=arguments.text("name", name))
     decode = _supported(lambda response: bool(response.dropped))
     return Operation("drop_index", request, decode, write=True, missing=_UNIMPLEMENTED)
-
-
-class BuildWait:
-    """The wait for an index build. Without a timeout, it lasts until the index is ready or dropped."""
-
-    def __init__(self, name: str, timeout: float | None) -> None:
-        self._name = name
-        self._deadline = math.inf if timeout is None else time.monotonic() + arguments.timeout(timeout)
-        self._delay = POLL_FIRST_SECONDS
-
-    def delay(self) -> float:
-        """Returns the seconds until the next poll."""
-        delay = min(self._delay, self.time_left(math.inf))
-        self._delay = min(2 * self._delay, POLL_MAX_SECONDS)
-        return delay
-
-    def time_left(self, longest: float) -> float:
-        """Returns the seconds left, but at most `longest`. Raises if the deadline has passed."""
-        left = self._deadline - time.monotonic()
-        if left <= 0:
-            message = f"timed out waiting for index {self._name!r}; its build continues"
-            raise DeadlineExceeded(message, "DEADLINE_EXCEEDED", metadata={"index": self._name})
-        return min(left, longest)
-
-    def poll_failed(self, error: KvError) -> None:
-        """Raises `error` unless it is transient, so that the wait outlasts elections and restarts."""
-        if not (may_be_retried(error) or isinstance(error, DeadlineExceeded)):
-            raise error
-
-    def find(self, indexes: Iterable[IndexInfo]) -> IndexInfo:
-        """Returns the awaited index, or raises if it was dropped."""
-        for index in indexes:
-            if index.name == self._name:
-                return index
-        message = f"index {self._name!r} was dropped before its build was complete"
-        raise KvError(message, "FAILED_PRECONDITION", "FAILED_PRECONDITION", {"index": self._name})
 
 
 def _query(request: kv_pb2.QueryRequest, decode: Callable[[kv_pb2.QueryResponse], T]) -> Operation[T]:

@@ -16,7 +16,7 @@ from kvstore import _green as green
 from kvstore._endpoints import Headers
 from kvstore._fork import FORKS
 from kvstore._liveness import PROBE_MAX_SECONDS, Liveness
-from kvstore._operations import Operation
+from kvstore._operations import HISTORY_VERSION, Operation
 from kvstore._renewal import Handover
 from kvstore._session_operations import SessionOperations
 from kvstore._streams import Slot
@@ -27,7 +27,7 @@ from kvstore.v1.kv_pb2_grpc import KvServiceStub
 T = TypeVar("T")
 
 
-def unchecked() -> NoReturn:
+def unchecked(required: int = 0) -> NoReturn:
     """Replaces the cluster version check in a session that has no client."""
     raise RuntimeError("this operation needs a cluster version check; open the session with client.session()")
 
@@ -50,7 +50,7 @@ class Session(SessionOperations):
         on_broken: Callable[[KvError], None],
         headers: Headers = (),
         on_ended: Callable[[], None] = lambda: None,
-        check_version: Callable[[], object] = unchecked,
+        check_version: Callable[..., object] = unchecked,
         timeout: float = PROBE_MAX_SECONDS,
         slot: Slot[Any] | None = None,
     ) -> None:
@@ -126,7 +126,9 @@ class Session(SessionOperations):
             raise self._broken
 
     def _run(self, operation: Operation[T]) -> Future[T]:
-        if operation.needs_v3:
+        if operation.needs_v6:
+            self._check_version(required=HISTORY_VERSION)
+        elif operation.needs_v3:
             self._check_version()
         future: Future[T] = Future()
         # The operation cannot be cancelled once it is queued, so cancelling the future would only hide its result.

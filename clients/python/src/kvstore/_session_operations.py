@@ -35,14 +35,14 @@ class SessionOperations(ABC):
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
     ) -> Future[int]:
         """Stores a JSON-serializable value, like `Client.put`. Returns a future of the key's new version."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
-        return self._run(
-            operations.put(
-                key, value, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
-            )
+        operation = operations.put(
+            key, value, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
+        return self._run(operation.with_comment(comment))
 
     def put_text(
         self,
@@ -55,14 +55,14 @@ class SessionOperations(ABC):
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
     ) -> Future[int]:
         """Stores encoded JSON text, like `Client.put_text`. Returns a future of the key's new version."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
-        return self._run(
-            operations.put_text(
-                key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
-            )
+        operation = operations.put_text(
+            key, text, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
+        return self._run(operation.with_comment(comment))
 
     def put_raw(
         self,
@@ -75,14 +75,14 @@ class SessionOperations(ABC):
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
     ) -> Future[int]:
         """Stores arbitrary bytes, like `Client.put_raw`. Returns a future of the key's new version."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
-        return self._run(
-            operations.put_raw(
-                key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
-            )
+        operation = operations.put_raw(
+            key, raw, ttl=ttl, keep_ttl=keep_ttl, lease=lease, if_version=if_version, request_id=request_id
         )
+        return self._run(operation.with_comment(comment))
 
     def get(
         self, key: str, *, pointer: str | None = None, consistency: Consistency = "linearizable"
@@ -112,11 +112,13 @@ class SessionOperations(ABC):
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
     ) -> Future[int]:
         """Atomically applies a JSON Merge Patch (RFC 7396), like `Client.merge_patch`."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
-        return self._run(operations.patch(key, "merge", text, create, if_version, request_id))
+        operation = operations.patch(key, "merge", text, create, if_version, request_id)
+        return self._run(operation.with_comment(comment))
 
     def merge_patch_text(
         self,
@@ -127,10 +129,12 @@ class SessionOperations(ABC):
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
     ) -> Future[int]:
         """Applies an already encoded JSON Merge Patch (RFC 7396), like `Client.merge_patch_text`."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
-        return self._run(operations.patch(key, "merge", text, create, if_version, request_id))
+        operation = operations.patch(key, "merge", text, create, if_version, request_id)
+        return self._run(operation.with_comment(comment))
 
     def json_patch(
         self,
@@ -141,11 +145,13 @@ class SessionOperations(ABC):
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
     ) -> Future[int]:
         """Atomically applies a JSON Patch (RFC 6902), like `Client.json_patch`."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
         text = arguments.json_text("patch", patch)
-        return self._run(operations.patch(key, "json_patch", text, create, if_version, request_id))
+        operation = operations.patch(key, "json_patch", text, create, if_version, request_id)
+        return self._run(operation.with_comment(comment))
 
     def json_patch_text(
         self,
@@ -156,10 +162,12 @@ class SessionOperations(ABC):
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
     ) -> Future[int]:
         """Applies an already encoded JSON Patch (RFC 6902), like `Client.json_patch_text`."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
-        return self._run(operations.patch(key, "json_patch", text, create, if_version, request_id))
+        operation = operations.patch(key, "json_patch", text, create, if_version, request_id)
+        return self._run(operation.with_comment(comment))
 
     def delete(
         self,
@@ -168,10 +176,12 @@ class SessionOperations(ABC):
         if_version: int | None = None,
         if_unchanged: Entry | Unset | None = UNSET,
         request_id: str | None = None,
+        comment: str | None = None,
     ) -> Future[bool]:
         """Deletes one key, like `Client.delete`. Returns a future of whether it existed."""
         if_version = operations.expected_version(key, if_version, if_unchanged)
-        return self._run(operations.delete(key, if_version=if_version, request_id=request_id))
+        operation = operations.delete(key, if_version=if_version, request_id=request_id)
+        return self._run(operation.with_comment(comment))
 
     def batch_put(
         self,
@@ -180,9 +190,11 @@ class SessionOperations(ABC):
         ttl: Ttl | None = None,
         request_id: str | None = None,
         per_shard: bool = False,
+        comment: str | None = None,
     ) -> Future[int]:
         """Stores multiple values, like `Client.batch_put`. Returns a future of the number stored."""
-        return self._run(operations.batch_put(values, ttl=ttl, request_id=request_id, per_shard=per_shard))
+        operation = operations.batch_put(values, ttl=ttl, request_id=request_id, per_shard=per_shard)
+        return self._run(operation.with_comment(comment))
 
     def batch_put_text(
         self,
@@ -191,9 +203,11 @@ class SessionOperations(ABC):
         ttl: Ttl | None = None,
         request_id: str | None = None,
         per_shard: bool = False,
+        comment: str | None = None,
     ) -> Future[int]:
         """Stores multiple JSON texts, like `Client.batch_put_text`. Returns a future of the number stored."""
-        return self._run(operations.batch_put_text(texts, ttl=ttl, request_id=request_id, per_shard=per_shard))
+        operation = operations.batch_put_text(texts, ttl=ttl, request_id=request_id, per_shard=per_shard)
+        return self._run(operation.with_comment(comment))
 
     def batch_get(self, keys: Iterable[str], *, consistency: Consistency = "linearizable") -> Future[list[Entry]]:
         """Reads multiple keys, like `Client.batch_get`. Returns a future of their entries in request order."""

@@ -151,7 +151,7 @@ class Writes:
             lease=put.lease or None,
         )
 
-    def ended(self, *, well: bool) -> Operation[TxnResult] | None:
+    def ended(self, *, well: bool, comment: str | None = None) -> Operation[TxnResult] | None:
         """Returns the Txn operation that validates the run's reads.
 
         If the function succeeded (`well`), the operation also commits the writes. Returns `None` if there is nothing
@@ -166,8 +166,10 @@ class Writes:
             when = [txn.has_version(key, 0 if found is None else found.version) for key, found in self._found.items()]
 
         do = list(self._writes.values()) if well else []
+        if do:
+            return txn.txn(when, do).with_comment(comment)
         # A single read is consistent without validation.
-        return txn.txn(when, do) if do or len(when) > 1 else None
+        return txn.txn(when, do) if len(when) > 1 else None
 
 
 class Transaction(Writes):

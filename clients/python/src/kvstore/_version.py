@@ -12,7 +12,6 @@ from kvstore._operations import Operation
 from kvstore.errors import DeadlineExceeded, Unsupported
 from kvstore.v1 import kv_pb2
 
-REQUIRED_VERSION = 3
 #: How long a node that has just started may report a lower version.
 STARTUP_SECONDS = 3.0
 RETRY_SECONDS = 0.1
@@ -28,7 +27,8 @@ CLUSTER_VERSION: Operation[int] = Operation(
 class VersionCheck:
     """One check, which shares the timeout of the call that needs it."""
 
-    def __init__(self, timeout: float) -> None:
+    def __init__(self, timeout: float, required: int) -> None:
+        self._required = required
         now = time.monotonic()
         self._deadline = now + arguments.timeout(timeout)
         self._retry_until = now + min(STARTUP_SECONDS, timeout / 2)
@@ -45,7 +45,7 @@ class VersionCheck:
         if time.monotonic() + RETRY_SECONDS < self._retry_until:
             return RETRY_SECONDS
         message = (
-            f"this request needs cluster version {REQUIRED_VERSION}, but the node reports {version};"
+            f"this request needs cluster version {self._required}, but the node reports {version};"
             " upgrade all nodes and run `kvstore cluster upgrade`"
         )
         raise Unsupported(message, "FAILED_PRECONDITION", "FAILED_PRECONDITION")

@@ -109,6 +109,58 @@ cache must drop the key.
 """
 global___EventKind = EventKind
 
+class _HistoryOperation:
+    ValueType = typing.NewType("ValueType", builtins.int)
+    V: typing_extensions.TypeAlias = ValueType
+
+class _HistoryOperationEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_HistoryOperation.ValueType], builtins.type):
+    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    HISTORY_OPERATION_UNSPECIFIED: _HistoryOperation.ValueType  # 0
+    """Not used."""
+    HISTORY_OPERATION_EXISTING: _HistoryOperation.ValueType  # 1
+    """The value was written before the policy existed, so its author and time are unknown. The version
+    has the time at which it was recorded.
+    """
+    HISTORY_OPERATION_PUT: _HistoryOperation.ValueType  # 2
+    """A put, also within a batch or a transaction."""
+    HISTORY_OPERATION_PATCH: _HistoryOperation.ValueType  # 3
+    """A merge patch or a JSON Patch."""
+    HISTORY_OPERATION_ADD: _HistoryOperation.ValueType  # 4
+    """An addition to a number."""
+    HISTORY_OPERATION_DELETE: _HistoryOperation.ValueType  # 5
+    """A delete, also of a range."""
+    HISTORY_OPERATION_EXPIRE: _HistoryOperation.ValueType  # 6
+    """The key's TTL elapsed."""
+    HISTORY_OPERATION_LEASE_END: _HistoryOperation.ValueType  # 7
+    """The key's lease expired or was revoked."""
+    HISTORY_OPERATION_ROLLBACK: _HistoryOperation.ValueType  # 8
+    """A rollback, which either stored a past value or deleted the key."""
+
+class HistoryOperation(_HistoryOperation, metaclass=_HistoryOperationEnumTypeWrapper):
+    """The operation that created a version."""
+
+HISTORY_OPERATION_UNSPECIFIED: HistoryOperation.ValueType  # 0
+"""Not used."""
+HISTORY_OPERATION_EXISTING: HistoryOperation.ValueType  # 1
+"""The value was written before the policy existed, so its author and time are unknown. The version
+has the time at which it was recorded.
+"""
+HISTORY_OPERATION_PUT: HistoryOperation.ValueType  # 2
+"""A put, also within a batch or a transaction."""
+HISTORY_OPERATION_PATCH: HistoryOperation.ValueType  # 3
+"""A merge patch or a JSON Patch."""
+HISTORY_OPERATION_ADD: HistoryOperation.ValueType  # 4
+"""An addition to a number."""
+HISTORY_OPERATION_DELETE: HistoryOperation.ValueType  # 5
+"""A delete, also of a range."""
+HISTORY_OPERATION_EXPIRE: HistoryOperation.ValueType  # 6
+"""The key's TTL elapsed."""
+HISTORY_OPERATION_LEASE_END: HistoryOperation.ValueType  # 7
+"""The key's lease expired or was revoked."""
+HISTORY_OPERATION_ROLLBACK: HistoryOperation.ValueType  # 8
+"""A rollback, which either stored a past value or deleted the key."""
+global___HistoryOperation = HistoryOperation
+
 @typing.final
 class PutRequest(google.protobuf.message.Message):
     """Stores one value."""
@@ -123,6 +175,7 @@ class PutRequest(google.protobuf.message.Message):
     REQUEST_ID_FIELD_NUMBER: builtins.int
     KEEP_TTL_FIELD_NUMBER: builtins.int
     LEASE_FIELD_NUMBER: builtins.int
+    COMMENT_FIELD_NUMBER: builtins.int
     key: builtins.str
     """The key, 1 to 4096 bytes of UTF-8."""
     value: builtins.str
@@ -153,6 +206,10 @@ class PutRequest(google.protobuf.message.Message):
     """Attaches the key to this lease. Returns NOT_FOUND with reason LEASE_NOT_FOUND if the lease has
     ended. Cannot be combined with `ttl`. Needs cluster version 3.
     """
+    comment: builtins.str
+    """A comment for the key's history, 1 to 256 bytes. Returns FAILED_PRECONDITION if no history policy
+    covers a written key, because the comment would be lost. Needs cluster version 6.
+    """
     def __init__(
         self,
         *,
@@ -164,9 +221,12 @@ class PutRequest(google.protobuf.message.Message):
         request_id: builtins.str | None = ...,
         keep_ttl: builtins.bool = ...,
         lease: builtins.int | None = ...,
+        comment: builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_if_version", b"_if_version", "_lease", b"_lease", "_request_id", b"_request_id", "_ttl", b"_ttl", "content", b"content", "if_version", b"if_version", "lease", b"lease", "raw", b"raw", "request_id", b"request_id", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_if_version", b"_if_version", "_lease", b"_lease", "_request_id", b"_request_id", "_ttl", b"_ttl", "content", b"content", "if_version", b"if_version", "keep_ttl", b"keep_ttl", "key", b"key", "lease", b"lease", "raw", b"raw", "request_id", b"request_id", "ttl", b"ttl", "value", b"value"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_lease", b"_lease", "_request_id", b"_request_id", "_ttl", b"_ttl", "comment", b"comment", "content", b"content", "if_version", b"if_version", "lease", b"lease", "raw", b"raw", "request_id", b"request_id", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_lease", b"_lease", "_request_id", b"_request_id", "_ttl", b"_ttl", "comment", b"comment", "content", b"content", "if_version", b"if_version", "keep_ttl", b"keep_ttl", "key", b"key", "lease", b"lease", "raw", b"raw", "request_id", b"request_id", "ttl", b"ttl", "value", b"value"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_comment", b"_comment"]) -> typing.Literal["comment"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_if_version", b"_if_version"]) -> typing.Literal["if_version"] | None: ...
     @typing.overload
@@ -284,6 +344,7 @@ class DeleteRequest(google.protobuf.message.Message):
     KEY_FIELD_NUMBER: builtins.int
     IF_VERSION_FIELD_NUMBER: builtins.int
     REQUEST_ID_FIELD_NUMBER: builtins.int
+    COMMENT_FIELD_NUMBER: builtins.int
     key: builtins.str
     """The key, 1 to 4096 bytes of UTF-8."""
     if_version: builtins.int
@@ -293,15 +354,20 @@ class DeleteRequest(google.protobuf.message.Message):
     """
     request_id: builtins.str
     """An idempotency key; see PutRequest. If absent, retries are not deduplicated."""
+    comment: builtins.str
+    """A comment for the history; see PutRequest."""
     def __init__(
         self,
         *,
         key: builtins.str = ...,
         if_version: builtins.int | None = ...,
         request_id: builtins.str | None = ...,
+        comment: builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_if_version", b"_if_version", "_request_id", b"_request_id", "if_version", b"if_version", "request_id", b"request_id"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_if_version", b"_if_version", "_request_id", b"_request_id", "if_version", b"if_version", "key", b"key", "request_id", b"request_id"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_request_id", b"_request_id", "comment", b"comment", "if_version", b"if_version", "request_id", b"request_id"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_request_id", b"_request_id", "comment", b"comment", "if_version", b"if_version", "key", b"key", "request_id", b"request_id"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_comment", b"_comment"]) -> typing.Literal["comment"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_if_version", b"_if_version"]) -> typing.Literal["if_version"] | None: ...
     @typing.overload
@@ -394,6 +460,7 @@ class PatchRequest(google.protobuf.message.Message):
     IF_VERSION_FIELD_NUMBER: builtins.int
     REQUEST_ID_FIELD_NUMBER: builtins.int
     CREATE_FIELD_NUMBER: builtins.int
+    COMMENT_FIELD_NUMBER: builtins.int
     key: builtins.str
     """The key."""
     merge: builtins.str
@@ -406,6 +473,8 @@ class PatchRequest(google.protobuf.message.Message):
     """An idempotency key; see PutRequest. If absent, retries are not deduplicated."""
     create: builtins.bool
     """Treats a missing key as `{}`. By default, a missing key fails with KEY_NOT_FOUND."""
+    comment: builtins.str
+    """A comment for the history; see PutRequest."""
     def __init__(
         self,
         *,
@@ -415,9 +484,12 @@ class PatchRequest(google.protobuf.message.Message):
         if_version: builtins.int | None = ...,
         request_id: builtins.str | None = ...,
         create: builtins.bool = ...,
+        comment: builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_if_version", b"_if_version", "_request_id", b"_request_id", "if_version", b"if_version", "json_patch", b"json_patch", "merge", b"merge", "patch", b"patch", "request_id", b"request_id"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_if_version", b"_if_version", "_request_id", b"_request_id", "create", b"create", "if_version", b"if_version", "json_patch", b"json_patch", "key", b"key", "merge", b"merge", "patch", b"patch", "request_id", b"request_id"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_request_id", b"_request_id", "comment", b"comment", "if_version", b"if_version", "json_patch", b"json_patch", "merge", b"merge", "patch", b"patch", "request_id", b"request_id"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_comment", b"_comment", "_if_version", b"_if_version", "_request_id", b"_request_id", "comment", b"comment", "create", b"create", "if_version", b"if_version", "json_patch", b"json_patch", "key", b"key", "merge", b"merge", "patch", b"patch", "request_id", b"request_id"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_comment", b"_comment"]) -> typing.Literal["comment"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_if_version", b"_if_version"]) -> typing.Literal["if_version"] | None: ...
     @typing.overload
@@ -471,6 +543,7 @@ class BatchPutRequest(google.protobuf.message.Message):
     TTL_FIELD_NUMBER: builtins.int
     REQUEST_ID_FIELD_NUMBER: builtins.int
     PER_SHARD_FIELD_NUMBER: builtins.int
+    COMMENT_FIELD_NUMBER: builtins.int
     ttl: builtins.int
     """Seconds until these keys expire, at least 1. If absent, the keys do not expire."""
     request_id: builtins.str
@@ -483,6 +556,8 @@ class BatchPutRequest(google.protobuf.message.Message):
     keys were not stored, and can be retried. During an upgrade, all batches behave this way until
     every node supports transactions.
     """
+    comment: builtins.str
+    """A comment for the history; see PutRequest."""
     @property
     def entries(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
         """A map from key to JSON text. By default, at most 10,000 entries and 8 MiB of keys and values."""
@@ -494,9 +569,12 @@ class BatchPutRequest(google.protobuf.message.Message):
         ttl: builtins.int | None = ...,
         request_id: builtins.str | None = ...,
         per_shard: builtins.bool = ...,
+        comment: builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_request_id", b"_request_id", "_ttl", b"_ttl", "request_id", b"request_id", "ttl", b"ttl"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_request_id", b"_request_id", "_ttl", b"_ttl", "entries", b"entries", "per_shard", b"per_shard", "request_id", b"request_id", "ttl", b"ttl"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_comment", b"_comment", "_request_id", b"_request_id", "_ttl", b"_ttl", "comment", b"comment", "request_id", b"request_id", "ttl", b"ttl"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_comment", b"_comment", "_request_id", b"_request_id", "_ttl", b"_ttl", "comment", b"comment", "entries", b"entries", "per_shard", b"per_shard", "request_id", b"request_id", "ttl", b"ttl"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_comment", b"_comment"]) -> typing.Literal["comment"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_request_id", b"_request_id"]) -> typing.Literal["request_id"] | None: ...
     @typing.overload
@@ -580,10 +658,13 @@ class TxnRequest(google.protobuf.message.Message):
     OPERATIONS_FIELD_NUMBER: builtins.int
     OTHERWISE_FIELD_NUMBER: builtins.int
     REQUEST_ID_FIELD_NUMBER: builtins.int
+    COMMENT_FIELD_NUMBER: builtins.int
     request_id: builtins.str
     """An idempotency key for the whole transaction; see PutRequest. A retry does not write again, but
     its get operations read the current values. If absent, retries are not deduplicated.
     """
+    comment: builtins.str
+    """A comment for the history; see PutRequest."""
     @property
     def conditions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Condition]:
         """The conditions that must all hold for `operations` to run. An empty list always holds."""
@@ -603,9 +684,13 @@ class TxnRequest(google.protobuf.message.Message):
         operations: collections.abc.Iterable[global___Operation] | None = ...,
         otherwise: collections.abc.Iterable[global___Operation] | None = ...,
         request_id: builtins.str | None = ...,
+        comment: builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_request_id", b"_request_id", "request_id", b"request_id"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_request_id", b"_request_id", "conditions", b"conditions", "operations", b"operations", "otherwise", b"otherwise", "request_id", b"request_id"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_comment", b"_comment", "_request_id", b"_request_id", "comment", b"comment", "request_id", b"request_id"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_comment", b"_comment", "_request_id", b"_request_id", "comment", b"comment", "conditions", b"conditions", "operations", b"operations", "otherwise", b"otherwise", "request_id", b"request_id"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_comment", b"_comment"]) -> typing.Literal["comment"] | None: ...
+    @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_request_id", b"_request_id"]) -> typing.Literal["request_id"] | None: ...
 
 global___TxnRequest = TxnRequest
@@ -1079,6 +1164,7 @@ class DeleteRangeRequest(google.protobuf.message.Message):
     END_KEY_FIELD_NUMBER: builtins.int
     PREFIX_FIELD_NUMBER: builtins.int
     ALL_FIELD_NUMBER: builtins.int
+    COMMENT_FIELD_NUMBER: builtins.int
     start_key: builtins.str
     """The start of the range, inclusive. If empty, the range has no lower bound."""
     end_key: builtins.str
@@ -1091,6 +1177,8 @@ class DeleteRangeRequest(google.protobuf.message.Message):
     """Must be true to delete every key, when no bound or prefix is set. This prevents an empty
     variable in a script from wiping the store.
     """
+    comment: builtins.str
+    """A comment for the history; see PutRequest."""
     def __init__(
         self,
         *,
@@ -1098,9 +1186,13 @@ class DeleteRangeRequest(google.protobuf.message.Message):
         end_key: builtins.str = ...,
         prefix: builtins.str | None = ...,
         all: builtins.bool = ...,
+        comment: builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_prefix", b"_prefix", "all", b"all", "end_key", b"end_key", "prefix", b"prefix", "start_key", b"start_key"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_comment", b"_comment", "_prefix", b"_prefix", "comment", b"comment", "prefix", b"prefix"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_comment", b"_comment", "_prefix", b"_prefix", "all", b"all", "comment", b"comment", "end_key", b"end_key", "prefix", b"prefix", "start_key", b"start_key"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_comment", b"_comment"]) -> typing.Literal["comment"] | None: ...
+    @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
 
 global___DeleteRangeRequest = DeleteRangeRequest
@@ -2911,3 +3003,575 @@ class DropIndexResponse(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["dropped", b"dropped"]) -> None: ...
 
 global___DropIndexResponse = DropIndexResponse
+
+@typing.final
+class HistoryPolicy(google.protobuf.message.Message):
+    """The limits and the state of the history of a prefix."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: builtins.int
+    VERSIONS_FIELD_NUMBER: builtins.int
+    KEEP_SECONDS_FIELD_NUMBER: builtins.int
+    READY_FIELD_NUMBER: builtins.int
+    EARLIEST_MS_FIELD_NUMBER: builtins.int
+    SIZE_BYTES_FIELD_NUMBER: builtins.int
+    prefix: builtins.str
+    """The prefix of the covered keys."""
+    versions: builtins.int
+    """The number of versions that each key keeps, including the newest."""
+    keep_seconds: builtins.int
+    """How long a version is kept after it was replaced or deleted, in seconds."""
+    ready: builtins.bool
+    """True once all shards have recorded the values that existed when the policy was created."""
+    earliest_ms: builtins.int
+    """The earliest time that PlanRollback accepts, in milliseconds since 1970. Absent until the policy
+    is ready.
+    """
+    size_bytes: builtins.int
+    """The estimated size of one replica of the history. Absent if a shard did not respond, or if the
+    user is no administrator and may not read the entire prefix.
+    """
+    def __init__(
+        self,
+        *,
+        prefix: builtins.str = ...,
+        versions: builtins.int = ...,
+        keep_seconds: builtins.int = ...,
+        ready: builtins.bool = ...,
+        earliest_ms: builtins.int | None = ...,
+        size_bytes: builtins.int | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_earliest_ms", b"_earliest_ms", "_size_bytes", b"_size_bytes", "earliest_ms", b"earliest_ms", "size_bytes", b"size_bytes"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_earliest_ms", b"_earliest_ms", "_size_bytes", b"_size_bytes", "earliest_ms", b"earliest_ms", "keep_seconds", b"keep_seconds", "prefix", b"prefix", "ready", b"ready", "size_bytes", b"size_bytes", "versions", b"versions"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_earliest_ms", b"_earliest_ms"]) -> typing.Literal["earliest_ms"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_size_bytes", b"_size_bytes"]) -> typing.Literal["size_bytes"] | None: ...
+
+global___HistoryPolicy = HistoryPolicy
+
+@typing.final
+class EnableHistoryRequest(google.protobuf.message.Message):
+    """Creates or changes a history policy."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: builtins.int
+    VERSIONS_FIELD_NUMBER: builtins.int
+    KEEP_SECONDS_FIELD_NUMBER: builtins.int
+    prefix: builtins.str
+    """The prefix of the keys to cover. Required; the empty prefix covers all keys."""
+    versions: builtins.int
+    """The number of versions to keep for each key, from 2 to 250. Defaults to the policy's current
+    value, or to 20.
+    """
+    keep_seconds: builtins.int
+    """How long to keep a replaced or deleted version, in seconds, at least 1. Defaults to the policy's
+    current value, or to 90 days.
+    """
+    def __init__(
+        self,
+        *,
+        prefix: builtins.str | None = ...,
+        versions: builtins.int | None = ...,
+        keep_seconds: builtins.int | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_keep_seconds", b"_keep_seconds", "_prefix", b"_prefix", "_versions", b"_versions", "keep_seconds", b"keep_seconds", "prefix", b"prefix", "versions", b"versions"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_keep_seconds", b"_keep_seconds", "_prefix", b"_prefix", "_versions", b"_versions", "keep_seconds", b"keep_seconds", "prefix", b"prefix", "versions", b"versions"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_keep_seconds", b"_keep_seconds"]) -> typing.Literal["keep_seconds"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_versions", b"_versions"]) -> typing.Literal["versions"] | None: ...
+
+global___EnableHistoryRequest = EnableHistoryRequest
+
+@typing.final
+class EnableHistoryResponse(google.protobuf.message.Message):
+    """The outcome of an EnableHistory."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    POLICY_FIELD_NUMBER: builtins.int
+    CREATED_FIELD_NUMBER: builtins.int
+    created: builtins.bool
+    """False if the prefix already had a policy."""
+    @property
+    def policy(self) -> global___HistoryPolicy:
+        """The policy."""
+
+    def __init__(
+        self,
+        *,
+        policy: global___HistoryPolicy | None = ...,
+        created: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["policy", b"policy"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["created", b"created", "policy", b"policy"]) -> None: ...
+
+global___EnableHistoryResponse = EnableHistoryResponse
+
+@typing.final
+class DisableHistoryRequest(google.protobuf.message.Message):
+    """Removes a history policy."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: builtins.int
+    prefix: builtins.str
+    """The policy's prefix. Required."""
+    def __init__(
+        self,
+        *,
+        prefix: builtins.str | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+
+global___DisableHistoryRequest = DisableHistoryRequest
+
+@typing.final
+class DisableHistoryResponse(google.protobuf.message.Message):
+    """The outcome of a DisableHistory."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    DISABLED_FIELD_NUMBER: builtins.int
+    disabled: builtins.bool
+    """False if no policy had this prefix."""
+    def __init__(
+        self,
+        *,
+        disabled: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["disabled", b"disabled"]) -> None: ...
+
+global___DisableHistoryResponse = DisableHistoryResponse
+
+@typing.final
+class ListHistoryPoliciesRequest(google.protobuf.message.Message):
+    """Lists the history policies."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___ListHistoryPoliciesRequest = ListHistoryPoliciesRequest
+
+@typing.final
+class ListHistoryPoliciesResponse(google.protobuf.message.Message):
+    """The history policies."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    POLICIES_FIELD_NUMBER: builtins.int
+    @property
+    def policies(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___HistoryPolicy]:
+        """The policies, in prefix order."""
+
+    def __init__(
+        self,
+        *,
+        policies: collections.abc.Iterable[global___HistoryPolicy] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["policies", b"policies"]) -> None: ...
+
+global___ListHistoryPoliciesResponse = ListHistoryPoliciesResponse
+
+@typing.final
+class KeyVersion(google.protobuf.message.Message):
+    """One change of a key, and the value that it left."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: builtins.int
+    VALUE_FIELD_NUMBER: builtins.int
+    RAW_FIELD_NUMBER: builtins.int
+    VERSION_FIELD_NUMBER: builtins.int
+    TTL_FIELD_NUMBER: builtins.int
+    LEASE_FIELD_NUMBER: builtins.int
+    DELETED_FIELD_NUMBER: builtins.int
+    OPERATION_FIELD_NUMBER: builtins.int
+    TIME_MS_FIELD_NUMBER: builtins.int
+    USER_FIELD_NUMBER: builtins.int
+    COMMENT_FIELD_NUMBER: builtins.int
+    PREVIOUS_VERSION_FIELD_NUMBER: builtins.int
+    TRUNCATED_FIELD_NUMBER: builtins.int
+    RESTORED_VERSION_FIELD_NUMBER: builtins.int
+    key: builtins.str
+    """The key."""
+    value: builtins.str
+    """JSON text."""
+    raw: builtins.bytes
+    """Arbitrary bytes. In REST: base64."""
+    version: builtins.int
+    """The version, which orders the key's changes. A removal has a version too."""
+    ttl: builtins.int
+    """The TTL that the value had when it was written, in seconds."""
+    lease: builtins.int
+    """The lease to which the value was attached."""
+    deleted: builtins.bool
+    """True if the change removed the key."""
+    operation: global___HistoryOperation.ValueType
+    """The operation."""
+    time_ms: builtins.int
+    """The time of the change, in milliseconds since 1970, by the clock of the node that received it."""
+    user: builtins.str
+    """The authenticated user. Empty without authentication, and if no user made the change."""
+    comment: builtins.str
+    """The write's comment."""
+    previous_version: builtins.int
+    """The version before this one, if the history has it."""
+    truncated: builtins.bool
+    """True for the oldest retained version, if earlier versions were trimmed or purged."""
+    restored_version: builtins.int
+    """The version that a rollback of one key has restored."""
+    def __init__(
+        self,
+        *,
+        key: builtins.str = ...,
+        value: builtins.str = ...,
+        raw: builtins.bytes = ...,
+        version: builtins.int = ...,
+        ttl: builtins.int | None = ...,
+        lease: builtins.int | None = ...,
+        deleted: builtins.bool = ...,
+        operation: global___HistoryOperation.ValueType = ...,
+        time_ms: builtins.int = ...,
+        user: builtins.str = ...,
+        comment: builtins.str = ...,
+        previous_version: builtins.int | None = ...,
+        truncated: builtins.bool = ...,
+        restored_version: builtins.int | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_lease", b"_lease", "_previous_version", b"_previous_version", "_restored_version", b"_restored_version", "_ttl", b"_ttl", "content", b"content", "lease", b"lease", "previous_version", b"previous_version", "raw", b"raw", "restored_version", b"restored_version", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_lease", b"_lease", "_previous_version", b"_previous_version", "_restored_version", b"_restored_version", "_ttl", b"_ttl", "comment", b"comment", "content", b"content", "deleted", b"deleted", "key", b"key", "lease", b"lease", "operation", b"operation", "previous_version", b"previous_version", "raw", b"raw", "restored_version", b"restored_version", "time_ms", b"time_ms", "truncated", b"truncated", "ttl", b"ttl", "user", b"user", "value", b"value", "version", b"version"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_lease", b"_lease"]) -> typing.Literal["lease"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_previous_version", b"_previous_version"]) -> typing.Literal["previous_version"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_restored_version", b"_restored_version"]) -> typing.Literal["restored_version"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["content", b"content"]) -> typing.Literal["value", "raw"] | None: ...
+
+global___KeyVersion = KeyVersion
+
+@typing.final
+class ListVersionsRequest(google.protobuf.message.Message):
+    """Reads versions. Exactly one of `key` and `prefix` must be set."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: builtins.int
+    PREFIX_FIELD_NUMBER: builtins.int
+    SINCE_MS_FIELD_NUMBER: builtins.int
+    DELETED_ONLY_FIELD_NUMBER: builtins.int
+    OMIT_VALUES_FIELD_NUMBER: builtins.int
+    LIMIT_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    key: builtins.str
+    """The key."""
+    prefix: builtins.str
+    """The prefix of the keys."""
+    since_ms: builtins.int
+    """Omits the changes before this time, in milliseconds since 1970."""
+    deleted_only: builtins.bool
+    """Returns only the newest version of each key, and only if that version removed the key."""
+    omit_values: builtins.bool
+    """Omits the values."""
+    limit: builtins.int
+    """The maximum number of versions in the page, from 1 to 1,000. Defaults to 100."""
+    page_token: builtins.str
+    """The `next_page_token` of the previous page."""
+    def __init__(
+        self,
+        *,
+        key: builtins.str | None = ...,
+        prefix: builtins.str | None = ...,
+        since_ms: builtins.int | None = ...,
+        deleted_only: builtins.bool = ...,
+        omit_values: builtins.bool = ...,
+        limit: builtins.int | None = ...,
+        page_token: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_key", b"_key", "_limit", b"_limit", "_prefix", b"_prefix", "_since_ms", b"_since_ms", "key", b"key", "limit", b"limit", "prefix", b"prefix", "since_ms", b"since_ms"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_key", b"_key", "_limit", b"_limit", "_prefix", b"_prefix", "_since_ms", b"_since_ms", "deleted_only", b"deleted_only", "key", b"key", "limit", b"limit", "omit_values", b"omit_values", "page_token", b"page_token", "prefix", b"prefix", "since_ms", b"since_ms"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_key", b"_key"]) -> typing.Literal["key"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_limit", b"_limit"]) -> typing.Literal["limit"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_since_ms", b"_since_ms"]) -> typing.Literal["since_ms"] | None: ...
+
+global___ListVersionsRequest = ListVersionsRequest
+
+@typing.final
+class ListVersionsResponse(google.protobuf.message.Message):
+    """One page of versions."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    VERSIONS_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    next_page_token: builtins.str
+    """Empty on the last page."""
+    @property
+    def versions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KeyVersion]:
+        """The versions. A page can be short or empty although more pages follow."""
+
+    def __init__(
+        self,
+        *,
+        versions: collections.abc.Iterable[global___KeyVersion] | None = ...,
+        next_page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "versions", b"versions"]) -> None: ...
+
+global___ListVersionsResponse = ListVersionsResponse
+
+@typing.final
+class GetVersionRequest(google.protobuf.message.Message):
+    """Reads one version of a key."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: builtins.int
+    VERSION_FIELD_NUMBER: builtins.int
+    key: builtins.str
+    """The key."""
+    version: builtins.int
+    """The version."""
+    def __init__(
+        self,
+        *,
+        key: builtins.str = ...,
+        version: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["key", b"key", "version", b"version"]) -> None: ...
+
+global___GetVersionRequest = GetVersionRequest
+
+@typing.final
+class GetVersionResponse(google.protobuf.message.Message):
+    """One version of a key."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    VERSION_FIELD_NUMBER: builtins.int
+    @property
+    def version(self) -> global___KeyVersion:
+        """The version and its value."""
+
+    def __init__(
+        self,
+        *,
+        version: global___KeyVersion | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["version", b"version"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["version", b"version"]) -> None: ...
+
+global___GetVersionResponse = GetVersionResponse
+
+@typing.final
+class RollbackStep(google.protobuf.message.Message):
+    """Returns one key to a past version."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: builtins.int
+    TO_VERSION_FIELD_NUMBER: builtins.int
+    IF_VERSION_FIELD_NUMBER: builtins.int
+    TTL_FIELD_NUMBER: builtins.int
+    key: builtins.str
+    """The key."""
+    to_version: builtins.int
+    """The version to restore. Required. The key is deleted if that version removed it, or if this
+    field is 0.
+    """
+    if_version: builtins.int
+    """The version that the key must have now; 0 means that the key must not exist. Required."""
+    ttl: builtins.int
+    """Seconds until the restored value expires; 0 means never. If absent, the version's own TTL starts
+    again. A version with a lease needs this field, unless the key is still attached to that lease.
+    """
+    def __init__(
+        self,
+        *,
+        key: builtins.str = ...,
+        to_version: builtins.int | None = ...,
+        if_version: builtins.int | None = ...,
+        ttl: builtins.int | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_if_version", b"_if_version", "_to_version", b"_to_version", "_ttl", b"_ttl", "if_version", b"if_version", "to_version", b"to_version", "ttl", b"ttl"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_if_version", b"_if_version", "_to_version", b"_to_version", "_ttl", b"_ttl", "if_version", b"if_version", "key", b"key", "to_version", b"to_version", "ttl", b"ttl"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_if_version", b"_if_version"]) -> typing.Literal["if_version"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_to_version", b"_to_version"]) -> typing.Literal["to_version"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
+
+global___RollbackStep = RollbackStep
+
+@typing.final
+class PlanRollbackRequest(google.protobuf.message.Message):
+    """Plans the rollback of a prefix."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: builtins.int
+    TIME_MS_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    prefix: builtins.str
+    """The prefix of the keys. Required."""
+    time_ms: builtins.int
+    """The time to return to, in milliseconds since 1970."""
+    page_token: builtins.str
+    """The `next_page_token` of the previous page."""
+    def __init__(
+        self,
+        *,
+        prefix: builtins.str | None = ...,
+        time_ms: builtins.int = ...,
+        page_token: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_prefix", b"_prefix", "page_token", b"page_token", "prefix", b"prefix", "time_ms", b"time_ms"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+
+global___PlanRollbackRequest = PlanRollbackRequest
+
+@typing.final
+class PlanRollbackResponse(google.protobuf.message.Message):
+    """One page of a rollback plan. It omits the keys that already have the value of that time."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    STEPS_FIELD_NUMBER: builtins.int
+    UNREACHABLE_KEYS_FIELD_NUMBER: builtins.int
+    LEASED_KEYS_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    next_page_token: builtins.str
+    """Empty on the last page."""
+    @property
+    def steps(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RollbackStep]:
+        """The steps, in key order. `to_version` is 0 for a key that did not exist."""
+
+    @property
+    def unreachable_keys(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The keys whose history does not reach that time, because versions were trimmed or purged."""
+
+    @property
+    def leased_keys(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The changed keys that the plan leaves alone, because they had a lease then or have one now."""
+
+    def __init__(
+        self,
+        *,
+        steps: collections.abc.Iterable[global___RollbackStep] | None = ...,
+        unreachable_keys: collections.abc.Iterable[builtins.str] | None = ...,
+        leased_keys: collections.abc.Iterable[builtins.str] | None = ...,
+        next_page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["leased_keys", b"leased_keys", "next_page_token", b"next_page_token", "steps", b"steps", "unreachable_keys", b"unreachable_keys"]) -> None: ...
+
+global___PlanRollbackResponse = PlanRollbackResponse
+
+@typing.final
+class RollbackRequest(google.protobuf.message.Message):
+    """Rolls keys back atomically."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    STEPS_FIELD_NUMBER: builtins.int
+    COMMENT_FIELD_NUMBER: builtins.int
+    REQUEST_ID_FIELD_NUMBER: builtins.int
+    comment: builtins.str
+    """A comment for the history; see PutRequest."""
+    request_id: builtins.str
+    """An idempotency key; see PutRequest."""
+    @property
+    def steps(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RollbackStep]:
+        """The steps, with different keys. The limits of a transaction apply to the restored values."""
+
+    def __init__(
+        self,
+        *,
+        steps: collections.abc.Iterable[global___RollbackStep] | None = ...,
+        comment: builtins.str | None = ...,
+        request_id: builtins.str | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_comment", b"_comment", "_request_id", b"_request_id", "comment", b"comment", "request_id", b"request_id"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_comment", b"_comment", "_request_id", b"_request_id", "comment", b"comment", "request_id", b"request_id", "steps", b"steps"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_comment", b"_comment"]) -> typing.Literal["comment"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_request_id", b"_request_id"]) -> typing.Literal["request_id"] | None: ...
+
+global___RollbackRequest = RollbackRequest
+
+@typing.final
+class RollbackResponse(google.protobuf.message.Message):
+    """The outcome of a Rollback."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    VERSIONS_FIELD_NUMBER: builtins.int
+    @property
+    def versions(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """The new version of each step's key, or 0 if the key is now absent."""
+
+    def __init__(
+        self,
+        *,
+        versions: collections.abc.Iterable[builtins.int] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["versions", b"versions"]) -> None: ...
+
+global___RollbackResponse = RollbackResponse
+
+@typing.final
+class PurgeHistoryRequest(google.protobuf.message.Message):
+    """Purges the history of a key."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: builtins.int
+    key: builtins.str
+    """The key."""
+    def __init__(
+        self,
+        *,
+        key: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["key", b"key"]) -> None: ...
+
+global___PurgeHistoryRequest = PurgeHistoryRequest
+
+@typing.final
+class PurgeHistoryResponse(google.protobuf.message.Message):
+    """The outcome of a PurgeHistory."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PURGED_FIELD_NUMBER: builtins.int
+    purged: builtins.int
+    """The number of versions that were deleted."""
+    def __init__(
+        self,
+        *,
+        purged: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["purged", b"purged"]) -> None: ...
+
+global___PurgeHistoryResponse = PurgeHistoryResponse

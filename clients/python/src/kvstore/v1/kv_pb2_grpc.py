@@ -1064,3 +1064,320 @@ class QueryService(object):
             kvstore_dot_v1_dot_kv__pb2.DropIndexResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+
+class HistoryServiceStub(object):
+    """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
+    Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
+    """
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.EnableHistory = channel.unary_unary(
+                '/kvstore.v1.HistoryService/EnableHistory',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.EnableHistoryRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.EnableHistoryResponse.FromString,
+                )
+        self.DisableHistory = channel.unary_unary(
+                '/kvstore.v1.HistoryService/DisableHistory',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.DisableHistoryRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.DisableHistoryResponse.FromString,
+                )
+        self.ListHistoryPolicies = channel.unary_unary(
+                '/kvstore.v1.HistoryService/ListHistoryPolicies',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.ListHistoryPoliciesRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.ListHistoryPoliciesResponse.FromString,
+                )
+        self.ListVersions = channel.unary_unary(
+                '/kvstore.v1.HistoryService/ListVersions',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.ListVersionsRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.ListVersionsResponse.FromString,
+                )
+        self.GetVersion = channel.unary_unary(
+                '/kvstore.v1.HistoryService/GetVersion',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.GetVersionRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.GetVersionResponse.FromString,
+                )
+        self.PlanRollback = channel.unary_unary(
+                '/kvstore.v1.HistoryService/PlanRollback',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.PlanRollbackRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.PlanRollbackResponse.FromString,
+                )
+        self.Rollback = channel.unary_unary(
+                '/kvstore.v1.HistoryService/Rollback',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.RollbackRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.RollbackResponse.FromString,
+                )
+        self.PurgeHistory = channel.unary_unary(
+                '/kvstore.v1.HistoryService/PurgeHistory',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.PurgeHistoryRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.PurgeHistoryResponse.FromString,
+                )
+
+
+class HistoryServiceServicer(object):
+    """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
+    Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
+    """
+
+    def EnableHistory(self, request, context):
+        """Creates the history policy of a prefix, or changes its limits. The shards first record the
+        current values, and ListHistoryPolicies reports when the policy is ready. The call waits up to
+        two seconds for that. Needs the admin permission. A prefix that overlaps the prefix of another
+        policy returns FAILED_PRECONDITION.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DisableHistory(self, request, context):
+        """Removes a policy, and deletes its history. Current values stay. Needs the admin permission.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListHistoryPolicies(self, request, context):
+        """Lists the policies that cover keys which the user may read, in prefix order. Administrators see
+        all policies.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListVersions(self, request, context):
+        """Reads one page of the versions of a key or a prefix: in key order, and each key's newest version
+        first. The read is linearizable, and needs the permission to read the keys. Returns
+        FAILED_PRECONDITION if no policy covers any of the keys.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetVersion(self, request, context):
+        """Reads one version of a key. Returns NOT_FOUND if the history does not have that version.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PlanRollback(self, request, context):
+        """Computes one page of the steps that would return a prefix to its state at a time, and changes
+        nothing. The steps of a page fit into one Rollback. Returns FAILED_PRECONDITION if no policy
+        covers the entire prefix, or if the policy's history starts after that time.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Rollback(self, request, context):
+        """Writes past versions again, as one transaction. If a key does not have the expected version,
+        nothing changes, and the call returns ABORTED with reason VERSION_MISMATCH. Needs the permissions
+        to read and to write the keys.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PurgeHistory(self, request, context):
+        """Deletes all versions of a key except the newest, and the comment of the newest. Needs the admin
+        permission.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_HistoryServiceServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'EnableHistory': grpc.unary_unary_rpc_method_handler(
+                    servicer.EnableHistory,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.EnableHistoryRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.EnableHistoryResponse.SerializeToString,
+            ),
+            'DisableHistory': grpc.unary_unary_rpc_method_handler(
+                    servicer.DisableHistory,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.DisableHistoryRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.DisableHistoryResponse.SerializeToString,
+            ),
+            'ListHistoryPolicies': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListHistoryPolicies,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.ListHistoryPoliciesRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.ListHistoryPoliciesResponse.SerializeToString,
+            ),
+            'ListVersions': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListVersions,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.ListVersionsRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.ListVersionsResponse.SerializeToString,
+            ),
+            'GetVersion': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetVersion,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.GetVersionRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.GetVersionResponse.SerializeToString,
+            ),
+            'PlanRollback': grpc.unary_unary_rpc_method_handler(
+                    servicer.PlanRollback,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.PlanRollbackRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.PlanRollbackResponse.SerializeToString,
+            ),
+            'Rollback': grpc.unary_unary_rpc_method_handler(
+                    servicer.Rollback,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.RollbackRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.RollbackResponse.SerializeToString,
+            ),
+            'PurgeHistory': grpc.unary_unary_rpc_method_handler(
+                    servicer.PurgeHistory,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.PurgeHistoryRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.PurgeHistoryResponse.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'kvstore.v1.HistoryService', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+
+
+ # This class is part of an EXPERIMENTAL API.
+class HistoryService(object):
+    """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
+    Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
+    """
+
+    @staticmethod
+    def EnableHistory(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.HistoryService/EnableHistory',
+            kvstore_dot_v1_dot_kv__pb2.EnableHistoryRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.EnableHistoryResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def DisableHistory(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.HistoryService/DisableHistory',
+            kvstore_dot_v1_dot_kv__pb2.DisableHistoryRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.DisableHistoryResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListHistoryPolicies(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.HistoryService/ListHistoryPolicies',
+            kvstore_dot_v1_dot_kv__pb2.ListHistoryPoliciesRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.ListHistoryPoliciesResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListVersions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.HistoryService/ListVersions',
+            kvstore_dot_v1_dot_kv__pb2.ListVersionsRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.ListVersionsResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def GetVersion(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.HistoryService/GetVersion',
+            kvstore_dot_v1_dot_kv__pb2.GetVersionRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.GetVersionResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def PlanRollback(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.HistoryService/PlanRollback',
+            kvstore_dot_v1_dot_kv__pb2.PlanRollbackRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.PlanRollbackResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def Rollback(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.HistoryService/Rollback',
+            kvstore_dot_v1_dot_kv__pb2.RollbackRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.RollbackResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def PurgeHistory(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.HistoryService/PurgeHistory',
+            kvstore_dot_v1_dot_kv__pb2.PurgeHistoryRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.PurgeHistoryResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

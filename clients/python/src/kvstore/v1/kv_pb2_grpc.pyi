@@ -875,3 +875,232 @@ class QueryServiceServicer(metaclass=abc.ABCMeta):
         """
 
 def add_QueryServiceServicer_to_server(servicer: QueryServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+
+class HistoryServiceStub:
+    """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
+    Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
+    """
+
+    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
+    EnableHistory: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.EnableHistoryRequest,
+        kvstore.v1.kv_pb2.EnableHistoryResponse,
+    ]
+    """Creates the history policy of a prefix, or changes its limits. The shards first record the
+    current values, and ListHistoryPolicies reports when the policy is ready. The call waits up to
+    two seconds for that. Needs the admin permission. A prefix that overlaps the prefix of another
+    policy returns FAILED_PRECONDITION.
+    """
+
+    DisableHistory: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.DisableHistoryRequest,
+        kvstore.v1.kv_pb2.DisableHistoryResponse,
+    ]
+    """Removes a policy, and deletes its history. Current values stay. Needs the admin permission."""
+
+    ListHistoryPolicies: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.ListHistoryPoliciesRequest,
+        kvstore.v1.kv_pb2.ListHistoryPoliciesResponse,
+    ]
+    """Lists the policies that cover keys which the user may read, in prefix order. Administrators see
+    all policies.
+    """
+
+    ListVersions: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.ListVersionsRequest,
+        kvstore.v1.kv_pb2.ListVersionsResponse,
+    ]
+    """Reads one page of the versions of a key or a prefix: in key order, and each key's newest version
+    first. The read is linearizable, and needs the permission to read the keys. Returns
+    FAILED_PRECONDITION if no policy covers any of the keys.
+    """
+
+    GetVersion: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.GetVersionRequest,
+        kvstore.v1.kv_pb2.GetVersionResponse,
+    ]
+    """Reads one version of a key. Returns NOT_FOUND if the history does not have that version."""
+
+    PlanRollback: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.PlanRollbackRequest,
+        kvstore.v1.kv_pb2.PlanRollbackResponse,
+    ]
+    """Computes one page of the steps that would return a prefix to its state at a time, and changes
+    nothing. The steps of a page fit into one Rollback. Returns FAILED_PRECONDITION if no policy
+    covers the entire prefix, or if the policy's history starts after that time.
+    """
+
+    Rollback: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.RollbackRequest,
+        kvstore.v1.kv_pb2.RollbackResponse,
+    ]
+    """Writes past versions again, as one transaction. If a key does not have the expected version,
+    nothing changes, and the call returns ABORTED with reason VERSION_MISMATCH. Needs the permissions
+    to read and to write the keys.
+    """
+
+    PurgeHistory: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.PurgeHistoryRequest,
+        kvstore.v1.kv_pb2.PurgeHistoryResponse,
+    ]
+    """Deletes all versions of a key except the newest, and the comment of the newest. Needs the admin
+    permission.
+    """
+
+class HistoryServiceAsyncStub:
+    """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
+    Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
+    """
+
+    EnableHistory: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.EnableHistoryRequest,
+        kvstore.v1.kv_pb2.EnableHistoryResponse,
+    ]
+    """Creates the history policy of a prefix, or changes its limits. The shards first record the
+    current values, and ListHistoryPolicies reports when the policy is ready. The call waits up to
+    two seconds for that. Needs the admin permission. A prefix that overlaps the prefix of another
+    policy returns FAILED_PRECONDITION.
+    """
+
+    DisableHistory: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.DisableHistoryRequest,
+        kvstore.v1.kv_pb2.DisableHistoryResponse,
+    ]
+    """Removes a policy, and deletes its history. Current values stay. Needs the admin permission."""
+
+    ListHistoryPolicies: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.ListHistoryPoliciesRequest,
+        kvstore.v1.kv_pb2.ListHistoryPoliciesResponse,
+    ]
+    """Lists the policies that cover keys which the user may read, in prefix order. Administrators see
+    all policies.
+    """
+
+    ListVersions: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.ListVersionsRequest,
+        kvstore.v1.kv_pb2.ListVersionsResponse,
+    ]
+    """Reads one page of the versions of a key or a prefix: in key order, and each key's newest version
+    first. The read is linearizable, and needs the permission to read the keys. Returns
+    FAILED_PRECONDITION if no policy covers any of the keys.
+    """
+
+    GetVersion: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.GetVersionRequest,
+        kvstore.v1.kv_pb2.GetVersionResponse,
+    ]
+    """Reads one version of a key. Returns NOT_FOUND if the history does not have that version."""
+
+    PlanRollback: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.PlanRollbackRequest,
+        kvstore.v1.kv_pb2.PlanRollbackResponse,
+    ]
+    """Computes one page of the steps that would return a prefix to its state at a time, and changes
+    nothing. The steps of a page fit into one Rollback. Returns FAILED_PRECONDITION if no policy
+    covers the entire prefix, or if the policy's history starts after that time.
+    """
+
+    Rollback: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.RollbackRequest,
+        kvstore.v1.kv_pb2.RollbackResponse,
+    ]
+    """Writes past versions again, as one transaction. If a key does not have the expected version,
+    nothing changes, and the call returns ABORTED with reason VERSION_MISMATCH. Needs the permissions
+    to read and to write the keys.
+    """
+
+    PurgeHistory: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.PurgeHistoryRequest,
+        kvstore.v1.kv_pb2.PurgeHistoryResponse,
+    ]
+    """Deletes all versions of a key except the newest, and the comment of the newest. Needs the admin
+    permission.
+    """
+
+class HistoryServiceServicer(metaclass=abc.ABCMeta):
+    """Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
+    Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
+    """
+
+    @abc.abstractmethod
+    def EnableHistory(
+        self,
+        request: kvstore.v1.kv_pb2.EnableHistoryRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.EnableHistoryResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.EnableHistoryResponse]]:
+        """Creates the history policy of a prefix, or changes its limits. The shards first record the
+        current values, and ListHistoryPolicies reports when the policy is ready. The call waits up to
+        two seconds for that. Needs the admin permission. A prefix that overlaps the prefix of another
+        policy returns FAILED_PRECONDITION.
+        """
+
+    @abc.abstractmethod
+    def DisableHistory(
+        self,
+        request: kvstore.v1.kv_pb2.DisableHistoryRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.DisableHistoryResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.DisableHistoryResponse]]:
+        """Removes a policy, and deletes its history. Current values stay. Needs the admin permission."""
+
+    @abc.abstractmethod
+    def ListHistoryPolicies(
+        self,
+        request: kvstore.v1.kv_pb2.ListHistoryPoliciesRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.ListHistoryPoliciesResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.ListHistoryPoliciesResponse]]:
+        """Lists the policies that cover keys which the user may read, in prefix order. Administrators see
+        all policies.
+        """
+
+    @abc.abstractmethod
+    def ListVersions(
+        self,
+        request: kvstore.v1.kv_pb2.ListVersionsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.ListVersionsResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.ListVersionsResponse]]:
+        """Reads one page of the versions of a key or a prefix: in key order, and each key's newest version
+        first. The read is linearizable, and needs the permission to read the keys. Returns
+        FAILED_PRECONDITION if no policy covers any of the keys.
+        """
+
+    @abc.abstractmethod
+    def GetVersion(
+        self,
+        request: kvstore.v1.kv_pb2.GetVersionRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.GetVersionResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.GetVersionResponse]]:
+        """Reads one version of a key. Returns NOT_FOUND if the history does not have that version."""
+
+    @abc.abstractmethod
+    def PlanRollback(
+        self,
+        request: kvstore.v1.kv_pb2.PlanRollbackRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.PlanRollbackResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.PlanRollbackResponse]]:
+        """Computes one page of the steps that would return a prefix to its state at a time, and changes
+        nothing. The steps of a page fit into one Rollback. Returns FAILED_PRECONDITION if no policy
+        covers the entire prefix, or if the policy's history starts after that time.
+        """
+
+    @abc.abstractmethod
+    def Rollback(
+        self,
+        request: kvstore.v1.kv_pb2.RollbackRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.RollbackResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.RollbackResponse]]:
+        """Writes past versions again, as one transaction. If a key does not have the expected version,
+        nothing changes, and the call returns ABORTED with reason VERSION_MISMATCH. Needs the permissions
+        to read and to write the keys.
+        """
+
+    @abc.abstractmethod
+    def PurgeHistory(
+        self,
+        request: kvstore.v1.kv_pb2.PurgeHistoryRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.PurgeHistoryResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.PurgeHistoryResponse]]:
+        """Deletes all versions of a key except the newest, and the comment of the newest. Needs the admin
+        permission.
+        """
+
+def add_HistoryServiceServicer_to_server(servicer: HistoryServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

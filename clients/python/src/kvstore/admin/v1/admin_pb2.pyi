@@ -5366,3 +5366,182 @@ class CertificateCutoff(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["allowed", b"allowed", "cutoff_ms", b"cutoff_ms", "user", b"user"]) -> None: ...
 
 global___CertificateCutoff = CertificateCutoff
+
+@typing.final
+class BeginHistoryBackupRequest(google.protobuf.message.Message):
+    """Requests a backup snapshot. The client must support key groups."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___BeginHistoryBackupRequest = BeginHistoryBackupRequest
+
+@typing.final
+class BeginHistoryBackupResponse(google.protobuf.message.Message):
+    """Describes a backup snapshot that may contain the history of keys."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    BACKUP_FIELD_NUMBER: builtins.int
+    @property
+    def backup(self) -> global___BeginBackupResponse:
+        """The snapshot."""
+
+    def __init__(
+        self,
+        *,
+        backup: global___BeginBackupResponse | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["backup", b"backup"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["backup", b"backup"]) -> None: ...
+
+global___BeginHistoryBackupResponse = BeginHistoryBackupResponse
+
+@typing.final
+class LoadHistoryPoliciesRequest(google.protobuf.message.Message):
+    """The history policies of a backup."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    RUN_FIELD_NUMBER: builtins.int
+    POLICIES_FIELD_NUMBER: builtins.int
+    run: builtins.int
+    """The restore's id, from BeginRestoreResponse."""
+    @property
+    def policies(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___LoadedHistoryPolicy]:
+        """The policies, whose prefixes must not overlap."""
+
+    def __init__(
+        self,
+        *,
+        run: builtins.int = ...,
+        policies: collections.abc.Iterable[global___LoadedHistoryPolicy] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["policies", b"policies", "run", b"run"]) -> None: ...
+
+global___LoadHistoryPoliciesRequest = LoadHistoryPoliciesRequest
+
+@typing.final
+class LoadedHistoryPolicy(google.protobuf.message.Message):
+    """A history policy from a backup."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: builtins.int
+    VERSIONS_FIELD_NUMBER: builtins.int
+    KEEP_SECONDS_FIELD_NUMBER: builtins.int
+    COMPLETE_SINCE_MS_FIELD_NUMBER: builtins.int
+    prefix: builtins.str
+    """The prefix of the covered keys."""
+    versions: builtins.int
+    """The number of versions that each key keeps."""
+    keep_seconds: builtins.int
+    """How long a replaced version is kept, in seconds."""
+    complete_since_ms: builtins.int
+    """The time since which the history is complete, in milliseconds since the Unix epoch. Absent if
+    the policy was not ready.
+    """
+    def __init__(
+        self,
+        *,
+        prefix: builtins.str = ...,
+        versions: builtins.int = ...,
+        keep_seconds: builtins.int = ...,
+        complete_since_ms: builtins.int | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_complete_since_ms", b"_complete_since_ms", "complete_since_ms", b"complete_since_ms"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_complete_since_ms", b"_complete_since_ms", "complete_since_ms", b"complete_since_ms", "keep_seconds", b"keep_seconds", "prefix", b"prefix", "versions", b"versions"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_complete_since_ms", b"_complete_since_ms"]) -> typing.Literal["complete_since_ms"] | None: ...
+
+global___LoadedHistoryPolicy = LoadedHistoryPolicy
+
+@typing.final
+class LoadHistoryPoliciesResponse(google.protobuf.message.Message):
+    """All shards have the policies."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___LoadHistoryPoliciesResponse = LoadHistoryPoliciesResponse
+
+@typing.final
+class LoadHistoryRequest(google.protobuf.message.Message):
+    """A batch of history records for one slice."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    RUN_FIELD_NUMBER: builtins.int
+    SLICE_FIELD_NUMBER: builtins.int
+    NUMBER_FIELD_NUMBER: builtins.int
+    RECORDS_FIELD_NUMBER: builtins.int
+    run: builtins.int
+    """The restore's id, from BeginRestoreResponse."""
+    slice: builtins.int
+    """The slice, from 0."""
+    number: builtins.int
+    """The batch's sequence number, in the same numbering as the slice's LoadRows batches."""
+    @property
+    def records(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___LoadedHistoryRecord]:
+        """The records."""
+
+    def __init__(
+        self,
+        *,
+        run: builtins.int = ...,
+        slice: builtins.int = ...,
+        number: builtins.int = ...,
+        records: collections.abc.Iterable[global___LoadedHistoryRecord] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["number", b"number", "records", b"records", "run", b"run", "slice", b"slice"]) -> None: ...
+
+global___LoadHistoryRequest = LoadHistoryRequest
+
+@typing.final
+class LoadedHistoryRecord(google.protobuf.message.Message):
+    """One version of a key, or the key's timeline, which lists its versions."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: builtins.int
+    VERSION_FIELD_NUMBER: builtins.int
+    RECORD_FIELD_NUMBER: builtins.int
+    CLOCK_MS_FIELD_NUMBER: builtins.int
+    key: builtins.str
+    """The key."""
+    version: builtins.int
+    """The version, or 0 for the timeline."""
+    record: builtins.bytes
+    """The record, in the storage format of the backup."""
+    clock_ms: builtins.int
+    """For a timeline, the reading of its shard's clock from which the ages of the versions are
+    measured, in milliseconds.
+    """
+    def __init__(
+        self,
+        *,
+        key: builtins.str = ...,
+        version: builtins.int = ...,
+        record: builtins.bytes = ...,
+        clock_ms: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["clock_ms", b"clock_ms", "key", b"key", "record", b"record", "version", b"version"]) -> None: ...
+
+global___LoadedHistoryRecord = LoadedHistoryRecord
+
+@typing.final
+class LoadHistoryResponse(google.protobuf.message.Message):
+    """The batch is stored."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___LoadHistoryResponse = LoadHistoryResponse

@@ -468,7 +468,8 @@ class AdminServiceServicer(object):
 
     def BeginBackup(self, request, context):
         """Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
-        EndBackup, or until it has not been read for 10 minutes.
+        EndBackup, or until it has not been read for 10 minutes. FAILED_PRECONDITION if the cluster has
+        history policies; use BeginHistoryBackup then.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2611,5 +2612,141 @@ class SecurityService(object):
         return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.SecurityService/GetEncryption',
             kvstore_dot_admin_dot_v1_dot_admin__pb2.GetEncryptionRequest.SerializeToString,
             kvstore_dot_admin_dot_v1_dot_admin__pb2.GetEncryptionResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+
+class HistoryBackupServiceStub(object):
+    """Backs up and restores the history of keys. Release 0.5.0 lacks this service.
+    """
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.BeginHistoryBackup = channel.unary_unary(
+                '/kvstore.admin.v1.HistoryBackupService/BeginHistoryBackup',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.BeginHistoryBackupRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.BeginHistoryBackupResponse.FromString,
+                )
+        self.LoadHistoryPolicies = channel.unary_unary(
+                '/kvstore.admin.v1.HistoryBackupService/LoadHistoryPolicies',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadHistoryPoliciesRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadHistoryPoliciesResponse.FromString,
+                )
+        self.LoadHistory = channel.unary_unary(
+                '/kvstore.admin.v1.HistoryBackupService/LoadHistory',
+                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadHistoryRequest.SerializeToString,
+                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadHistoryResponse.FromString,
+                )
+
+
+class HistoryBackupServiceServicer(object):
+    """Backs up and restores the history of keys. Release 0.5.0 lacks this service.
+    """
+
+    def BeginHistoryBackup(self, request, context):
+        """Like BeginBackup, which a cluster with history policies rejects. The client must store the
+        backup in a format that releases without key history reject.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def LoadHistoryPolicies(self, request, context):
+        """Creates the history policies of a backup, after BeginRestore and before the first batch. They
+        replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode, and below
+        cluster version 6.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def LoadHistory(self, request, context):
+        """Like LoadRows, for the history of keys that those policies cover.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_HistoryBackupServiceServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'BeginHistoryBackup': grpc.unary_unary_rpc_method_handler(
+                    servicer.BeginHistoryBackup,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.BeginHistoryBackupRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.BeginHistoryBackupResponse.SerializeToString,
+            ),
+            'LoadHistoryPolicies': grpc.unary_unary_rpc_method_handler(
+                    servicer.LoadHistoryPolicies,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadHistoryPoliciesRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadHistoryPoliciesResponse.SerializeToString,
+            ),
+            'LoadHistory': grpc.unary_unary_rpc_method_handler(
+                    servicer.LoadHistory,
+                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadHistoryRequest.FromString,
+                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadHistoryResponse.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'kvstore.admin.v1.HistoryBackupService', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+
+
+ # This class is part of an EXPERIMENTAL API.
+class HistoryBackupService(object):
+    """Backs up and restores the history of keys. Release 0.5.0 lacks this service.
+    """
+
+    @staticmethod
+    def BeginHistoryBackup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.HistoryBackupService/BeginHistoryBackup',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.BeginHistoryBackupRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.BeginHistoryBackupResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def LoadHistoryPolicies(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.HistoryBackupService/LoadHistoryPolicies',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadHistoryPoliciesRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadHistoryPoliciesResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def LoadHistory(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.HistoryBackupService/LoadHistory',
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadHistoryRequest.SerializeToString,
+            kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadHistoryResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

@@ -233,7 +233,8 @@ class AdminServiceStub:
         kvstore.admin.v1.admin_pb2.BeginBackupResponse,
     ]
     """Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
-    EndBackup, or until it has not been read for 10 minutes.
+    EndBackup, or until it has not been read for 10 minutes. FAILED_PRECONDITION if the cluster has
+    history policies; use BeginHistoryBackup then.
     """
 
     ReadBackup: grpc.UnaryStreamMultiCallable[
@@ -585,7 +586,8 @@ class AdminServiceAsyncStub:
         kvstore.admin.v1.admin_pb2.BeginBackupResponse,
     ]
     """Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
-    EndBackup, or until it has not been read for 10 minutes.
+    EndBackup, or until it has not been read for 10 minutes. FAILED_PRECONDITION if the cluster has
+    history policies; use BeginHistoryBackup then.
     """
 
     ReadBackup: grpc.aio.UnaryStreamMultiCallable[
@@ -991,7 +993,8 @@ class AdminServiceServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[kvstore.admin.v1.admin_pb2.BeginBackupResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.BeginBackupResponse]]:
         """Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
-        EndBackup, or until it has not been read for 10 minutes.
+        EndBackup, or until it has not been read for 10 minutes. FAILED_PRECONDITION if the cluster has
+        history policies; use BeginHistoryBackup then.
         """
 
     @abc.abstractmethod
@@ -1820,3 +1823,90 @@ class SecurityServiceServicer(metaclass=abc.ABCMeta):
         """
 
 def add_SecurityServiceServicer_to_server(servicer: SecurityServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+
+class HistoryBackupServiceStub:
+    """Backs up and restores the history of keys. Release 0.5.0 lacks this service."""
+
+    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
+    BeginHistoryBackup: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.BeginHistoryBackupRequest,
+        kvstore.admin.v1.admin_pb2.BeginHistoryBackupResponse,
+    ]
+    """Like BeginBackup, which a cluster with history policies rejects. The client must store the
+    backup in a format that releases without key history reject.
+    """
+
+    LoadHistoryPolicies: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.LoadHistoryPoliciesRequest,
+        kvstore.admin.v1.admin_pb2.LoadHistoryPoliciesResponse,
+    ]
+    """Creates the history policies of a backup, after BeginRestore and before the first batch. They
+    replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode, and below
+    cluster version 6.
+    """
+
+    LoadHistory: grpc.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.LoadHistoryRequest,
+        kvstore.admin.v1.admin_pb2.LoadHistoryResponse,
+    ]
+    """Like LoadRows, for the history of keys that those policies cover."""
+
+class HistoryBackupServiceAsyncStub:
+    """Backs up and restores the history of keys. Release 0.5.0 lacks this service."""
+
+    BeginHistoryBackup: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.BeginHistoryBackupRequest,
+        kvstore.admin.v1.admin_pb2.BeginHistoryBackupResponse,
+    ]
+    """Like BeginBackup, which a cluster with history policies rejects. The client must store the
+    backup in a format that releases without key history reject.
+    """
+
+    LoadHistoryPolicies: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.LoadHistoryPoliciesRequest,
+        kvstore.admin.v1.admin_pb2.LoadHistoryPoliciesResponse,
+    ]
+    """Creates the history policies of a backup, after BeginRestore and before the first batch. They
+    replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode, and below
+    cluster version 6.
+    """
+
+    LoadHistory: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.admin.v1.admin_pb2.LoadHistoryRequest,
+        kvstore.admin.v1.admin_pb2.LoadHistoryResponse,
+    ]
+    """Like LoadRows, for the history of keys that those policies cover."""
+
+class HistoryBackupServiceServicer(metaclass=abc.ABCMeta):
+    """Backs up and restores the history of keys. Release 0.5.0 lacks this service."""
+
+    @abc.abstractmethod
+    def BeginHistoryBackup(
+        self,
+        request: kvstore.admin.v1.admin_pb2.BeginHistoryBackupRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.BeginHistoryBackupResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.BeginHistoryBackupResponse]]:
+        """Like BeginBackup, which a cluster with history policies rejects. The client must store the
+        backup in a format that releases without key history reject.
+        """
+
+    @abc.abstractmethod
+    def LoadHistoryPolicies(
+        self,
+        request: kvstore.admin.v1.admin_pb2.LoadHistoryPoliciesRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.LoadHistoryPoliciesResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.LoadHistoryPoliciesResponse]]:
+        """Creates the history policies of a backup, after BeginRestore and before the first batch. They
+        replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode, and below
+        cluster version 6.
+        """
+
+    @abc.abstractmethod
+    def LoadHistory(
+        self,
+        request: kvstore.admin.v1.admin_pb2.LoadHistoryRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.admin.v1.admin_pb2.LoadHistoryResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.LoadHistoryResponse]]:
+        """Like LoadRows, for the history of keys that those policies cover."""
+
+def add_HistoryBackupServiceServicer_to_server(servicer: HistoryBackupServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

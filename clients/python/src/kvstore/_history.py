@@ -1,0 +1,181 @@
+"""The operations and results for history policies and past versions."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from datetime import datetime, timedelta, timezone
+from typing import Literal
+
+from kvstore import _arguments as arguments
+from kvstore._operations import Entry, Operation, entry
+from kvstore.v1 import kv_pb2
+
+#: What created a version. "existing" is a value from before the policy, and "unknown" an operation of a newer server.
+HistoryOperation = Literal["unknown", "existing", "put", "patch", "add", "delete", "expire", "lease_end", "rollback"]
+
+_OPERATIONS: dict[int, HistoryOperation] = {
+    kv_pb2.HISTORY_OPERATION_EXISTING: "existing",
+    kv_pb2.HISTORY_OPERATION_PUT: "put",
+    kv_pb2.HISTORY_OPERATION_PATCH: "patch",
+    kv_pb2.HISTORY_OPERATION_ADD: "add",
+    kv_pb2.HISTORY_OPERATION_DELETE: "delete",
+    kv_pb2.HISTORY_OPERATION_EXPIRE: "expire",
+    kv_pb2.HISTORY_OPERATION_LEASE_END: "lease_end",
+    kv_pb2.HISTORY_OPERATION_ROLLBACK: "rollback",
+}
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+_MILLISECOND = timedelta(milliseconds=1)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HistoryPolicy:
+    """The limits and the state of the history of a prefix."""
+
+    prefix: str
+    #: The number of versions that each key keeps, including the newest.
+    versions: int
+    #: How long a version is kept after it was replaced or deleted.
+    keep: timedelta
+    #: True once the values that existed before the policy have been recorded.
+    ready: bool
+    #: The earliest time that `plan_rollback` accepts; `None` until the policy is ready.
+    earliest: datetime | None
+    #: The estimated size of one replica; `None` if it is unknown, or if the user may not see it.
+    size_bytes: int | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeyVersion:
+    """One change of a key."""
+
+    key: str
+    #: Orders the key's changes. A removal has a version too.
+    version: int
+    #: What the change stored, with the TTL that it had then; `None` if the change removed the key.
+    entry: Entry | None
+    operation: HistoryOperation
+    #: The time of the change in UTC, by the clock of the node that received it.
+    time: datetime
+    #: The authenticated user. Empty without authentication, and if no user made the change.
+    user: str
+    comment: str
+    #: The version before this one, if the history has it.
+    previous_version: int | None
+    #: The version that a rollback of one key has restored.
+    restored_version: int | None
+    #: True for the oldest retained version, if earlier versions were trimmed or purged.
+    truncated: bool
+
+
+def unix_ms(name: str, value: object) -> int:
+    """Converts a time. A naive time is rejected, because it may be local or UTC."""
+    if not isinstance(value, datetime):
+        raise arguments.wrong_type(name, "a datetime", value)
+    if value.utcoffset() is None:
+        raise ValueError(f"{name} has no time zone; use datetime.now(timezone.utc), or astimezone() for a local time")
+    if value < _EPOCH:
+        raise ValueError(f"{name} is {value}; it must be in 1970 or later")
+
+    return (value - _EPOCH) // _MILLISECOND
+
+
+def enable(prefix: str, versions: int | None, keep: int | timedelta | None) -> Operation[HistoryPolicy]:
+    """Creates or changes a policy, which may not be ready yet."""
+    seconds = math.ceil(keep.total_seconds()) if isinstance(keep, timedelta) else keep
+    request = kv_pb2.EnableHistoryRequest(
+        prefix=arguments.text("prefix", prefix),
+        versions=arguments.whole("versions", versions),
+        keep_seconds=arguments.whole("keep", seconds),
+    )
+    return Operation("enable_history", request, lambda response: _policy(response.policy), write=True, needs_v6=True)
+
+
+def disable(prefix: str) -> Operation[bool]:
+    """Removes a policy. The result is whether it existed."""
+    request = kv_pb2.DisableHistoryRequest(prefix=arguments.text("prefix", prefix))
+    return Operation("disable_history", request, lambda response: bool(response.disabled), write=True, needs_v6=True)
+
+
+def policies() -> Operation[list[HistoryPolicy]]:
+    """Lists the policies."""
+    request = kv_pb2.ListHistoryPoliciesRequest()
+    return Operation(
+        "list_history_policies", request, lambda response: list(map(_policy, response.policies)), needs_v6=True
+    )
+
+
+def get_version(key: str, version: int) -> Operation[KeyVersion | None]:
+    """Reads one version of a key."""
+
+    def decode(response: kv_pb2.GetVersionResponse | None) -> KeyVersion | None:
+        return None if response is None else _key_version(response.version)
+
+    request = kv_pb2.GetVersionRequest(
+        key=arguments.text("key", key), version=arguments.number("version", version, 0, arguments.U64_MAX)
+    )
+    return Operation("get_version", request, decode, missing="KEY_NOT_FOUND", needs_v6=True)
+
+
+def purge(key: str) -> Operation[int]:
+    """Purges a key's history. The result is the number of deleted versions."""
+    request = kv_pb2.PurgeHistoryRequest(key=arguments.text("key", key))
+    return Operation("purge_history", request, lambda response: int(response.purged), write=True, needs_v6=True)
+
+
+class VersionPages:
+    """A cursor over the versions of a key or a prefix."""
+
+    def __init__(
+        self,
+        kind: Literal["key", "prefix"],
+        text: str,
+        since: datetime | None,
+        deleted_only: bool,
+        omit_values: bool,
+        page_size: int | None,
+    ) -> None:
+        self._request = kv_pb2.ListVersionsRequest(
+            since_ms=None if since is None else unix_ms("since", since),
+            deleted_only=arguments.flag("deleted_only", deleted_only),
+            omit_values=arguments.flag("omit_values", omit_values),
+            limit=arguments.whole("page_size", page_size),
+        )
+        setattr(self._request, kind, arguments.text(kind, text))
+        self.finished = False
+
+    def page(self) -> Operation[list[KeyVersion]]:
+        """Reads the next page."""
+        return Operation("list_versions", self._request, self._decode, needs_v6=True)
+
+    def _decode(self, response: kv_pb2.ListVersionsResponse) -> list[KeyVersion]:
+        self._request.page_token = response.next_page_token
+        self.finished = not response.next_page_token
+        return list(map(_key_version, response.versions))
+
+
+def _policy(message: kv_pb2.HistoryPolicy) -> HistoryPolicy:
+    return HistoryPolicy(
+        prefix=message.prefix,
+        versions=message.versions,
+        keep=timedelta(seconds=message.keep_seconds),
+        ready=message.ready,
+        earliest=_EPOCH + message.earliest_ms * _MILLISECOND if message.HasField("earliest_ms") else None,
+        size_bytes=message.size_bytes if message.HasField("size_bytes") else None,
+    )
+
+
+def _key_version(message: kv_pb2.KeyVersion) -> KeyVersion:
+    return KeyVersion(
+        key=message.key,
+        version=message.version,
+        entry=None if message.deleted else entry(message),
+        operation=_OPERATIONS.get(message.operation, "unknown"),
+        time=_EPOCH + message.time_ms * _MILLISECOND,
+        user=message.user,
+        comment=message.comment,
+        previous_version=message.previous_version or None,
+        restored_version=message.restored_version or None,
+        truncated=message.truncated,
+    )

@@ -1,0 +1,161 @@
+# Generated from _aio_history_methods.py by clients/python/generate. Do not edit.
+"""The key history methods of `Client`."""
+
+from __future__ import annotations
+
+import time
+from abc import abstractmethod
+from collections.abc import Generator
+from datetime import datetime, timedelta
+from typing import TypeVar
+
+from kvstore import _history as key_history
+from kvstore import _rollback as rollbacks
+from kvstore._arguments import Ttl
+from kvstore._history import HistoryPolicy, KeyVersion, VersionPages
+from kvstore._operations import UNSET, Entry, Operation, Pages, Unset, expected_version
+from kvstore._readiness import BuildWait
+from kvstore._rollback import PlanPages, RollbackPlan
+from kvstore.errors import KvError
+
+T = TypeVar("T")
+
+
+class HistoryMethods:
+    """Manages history policies, reads past versions, and rolls keys back. Needs cluster version 6."""
+
+    _timeout: float
+
+    @abstractmethod
+    def _run(self, operation: Operation[T], timeout: float | None) -> T: ...
+
+    @abstractmethod
+    def _paged_items(self, pages: Pages[T], timeout: float | None) -> Generator[T, None, None]: ...
+
+    def enable_history(
+        self,
+        prefix: str,
+        *,
+        versions: int | None = None,
+        keep: int | timedelta | None = None,
+        timeout: float | None = None,
+    ) -> HistoryPolicy:
+        """Creates the history policy of a prefix or changes its limits. Needs the admin permission.
+
+        It waits until the existing values are recorded. An omitted limit keeps the policy's current value.
+
+        versions: the number of versions to keep for each key, from 2 to 250. Defaults to 20.
+        keep: how long to keep a replaced or deleted version, in seconds or as a `timedelta`. Defaults to 90 days.
+        timeout: the time limit in seconds, including the wait, which is otherwise unlimited.
+        """
+        build = BuildWait("policy", prefix, timeout)
+        policy = self._run(key_history.enable(prefix, versions, keep), timeout)
+
+        while not policy.ready:
+            time.sleep(build.delay())
+            poll_timeout = build.time_left(self._timeout)
+            try:
+                policies = self.history_policies(timeout=poll_timeout)
+            except KvError as error:
+                build.poll_failed(error)
+            else:
+                policy = build.find({each.prefix: each for each in policies})
+        return policy
+
+    def disable_history(self, prefix: str, *, timeout: float | None = None) -> bool:
+        """Removes a policy and deletes its history. Returns whether the policy existed. Needs the admin permission."""
+        return self._run(key_history.disable(prefix), timeout)
+
+    def history_policies(self, *, timeout: float | None = None) -> list[HistoryPolicy]:
+        """Lists the policies that cover keys which the user may read, in prefix order."""
+        return self._run(key_history.policies(), timeout)
+
+    def history(
+        self,
+        key: str,
+        *,
+        since: datetime | None = None,
+        deleted_only: bool = False,
+        omit_values: bool = False,
+        page_size: int | None = None,
+        timeout: float | None = None,
+    ) -> Generator[KeyVersion, None, None]:
+        """Iterates over the versions of a key, newest first. `timeout` applies to each page.
+
+        since: omit the changes before this time, which needs a time zone.
+        deleted_only: return only the newest version, and only if that version removed the key.
+        page_size: the number of versions per page, from 1 to 1,000. Defaults to 100.
+        """
+        return self._paged_items(VersionPages("key", key, since, deleted_only, omit_values, page_size), timeout)
+
+    def history_prefix(
+        self,
+        prefix: str,
+        *,
+        since: datetime | None = None,
+        deleted_only: bool = False,
+        omit_values: bool = False,
+        page_size: int | None = None,
+        timeout: float | None = None,
+    ) -> Generator[KeyVersion, None, None]:
+        """Like `history`, for all keys under a prefix, in key order."""
+        return self._paged_items(VersionPages("prefix", prefix, since, deleted_only, omit_values, page_size), timeout)
+
+    def get_version(self, key: str, version: int, *, timeout: float | None = None) -> KeyVersion | None:
+        """Reads one version of a key. Returns `None` if the history does not have that version."""
+        return self._run(key_history.get_version(key, version), timeout)
+
+    def rollback(
+        self,
+        key: str,
+        to_version: int,
+        *,
+        if_version: int | None = None,
+        if_unchanged: Entry | Unset | None = UNSET,
+        ttl: Ttl | None = None,
+        request_id: str | None = None,
+        comment: str | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Writes a past version of a key again. Returns the new version, or 0 if the restored version is a removal.
+
+        if_version, if_unchanged: as for `put`, but one of them is required. `if_version=0` revives a deleted key.
+        ttl: the restored value's time to live, where 0 means none. By default, the version's own TTL starts again.
+        """
+        if_version = expected_version(key, if_version, if_unchanged)
+        operation = rollbacks.rollback(key, to_version, if_version, ttl, request_id)
+        return self._run(operation.with_comment(comment), timeout)
+
+    def plan_rollback(self, prefix: str, to: datetime, *, timeout: float | None = None) -> RollbackPlan:
+        """Plans the return of a prefix to its state at a time, and changes nothing. `timeout` applies to each page."""
+        pages = PlanPages(prefix, to)
+        while not pages.finished:
+            pages.add(self._run(pages.page(), timeout))
+        return pages.plan()
+
+    def apply_rollback(
+        self,
+        plan: RollbackPlan,
+        *,
+        skip_unreachable: bool = False,
+        comment: str | None = None,
+        timeout: float | None = None,
+    ) -> int:
+        """Applies a plan, and returns the number of restored keys.
+
+        Each page is atomic, and has its own `timeout`. If a page fails, the earlier pages stay applied, and the error's
+        `metadata["restored"]` counts their keys. Plan again to continue.
+
+        skip_unreachable: apply a plan that has unreachable keys, and leave those keys alone.
+        """
+        restored = 0
+        for operation in rollbacks.page_rollbacks(plan, skip_unreachable):
+            try:
+                restored += self._run(operation.with_comment(comment), timeout)
+            except KvError as error:
+                raise rollbacks.with_progress(error, restored) from error
+        return restored
+
+    def purge_history(self, key: str, *, timeout: float | None = None) -> int:
+        """Deletes all versions of a key except the newest, and returns their number. Needs the admin permission."""
+        return self._run(key_history.purge(key), timeout)

@@ -1,0 +1,164 @@
+"""Key history, rollbacks and comments."""
+
+import asyncio
+import time
+from collections.abc import Callable, Iterator
+from datetime import datetime, timedelta, timezone
+from typing import Any
+
+import pytest
+from fake import Act, Fake, answer, refuse
+
+import kvstore
+from kvstore import AsyncClient, Client, KvError, Unsupported, VersionMismatch
+from kvstore.v1 import kv_pb2
+
+Open = Callable[..., Any]
+Serve = Callable[..., Fake]
+
+NOW = datetime.now(timezone.utc)
+
+
+@pytest.fixture
+def cluster(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> Serve:
+    """Starts a fake with a cluster version."""
+    monkeypatch.setattr("kvstore._version.STARTUP_SECONDS", 0)
+
+    def start(version: int, *acts: Act) -> Fake:
+        server = serve(*acts)
+        server.ring = answer(kv_pb2.GetRingResponse(cluster_version=version))
+        return server
+
+    return start
+
+
+def test_old_cluster_receives_no_comment(open_client: Open, cluster: Serve) -> None:
+    server = cluster(5, answer(kv_pb2.PutResponse()))
+    kv = open_client(server, route=False)
+    kv.put("a", 1, keep_ttl=True)  # A successful check for a lower version must not count.
+
+    calls: list[Callable[[], object]] = [
+        lambda: kv.put("a", 1, comment="why"),
+        lambda: kv.merge_patch("a", {}, comment="why"),
+        lambda: kv.delete("a", comment="why"),
+        lambda: kv.delete_range(prefix="a", comment="why"),
+        lambda: kv.batch_put({"a": 1}, comment="why"),
+        lambda: kv.txn(do=[kvstore.delete("a")], comment="why"),
+        lambda: next(kv.history("a")),
+    ]
+    for call in calls:
+        with pytest.raises(Unsupported, match="cluster version 6"):
+            call()
+    assert len(server.requests) == 1
+
+
+def test_unsupported_comment_fails_only_its_session_operation(cluster: Serve) -> None:
+    def respond(requests: Any, context: Any) -> Iterator[Any]:
+        for request in requests:
+            yield kv_pb2.SessionResponse(id=request.id, put=kv_pb2.PutResponse())
+
+    async def run() -> None:
+        async with AsyncClient(server.endpoint, route=False) as kv, kv.session() as session:
+            puts = [session.put("a", 1, comment="why"), session.put("a", 2, keep_ttl=True)]
+            results = await asyncio.gather(*puts, return_exceptions=True)
+            assert list(map(type, results)) == [Unsupported, int]
+
+    server = cluster(5, respond)
+    asyncio.run(run())
+    with Client(server.endpoint, route=False) as kv, kv.session() as session, pytest.raises(Unsupported):
+        session.put("a", 1, comment="why")
+
+
+def test_unsafe_arguments_are_rejected(open_client: Open, cluster: Serve) -> None:
+    kv = open_client(cluster(6), route=False)
+
+    with pytest.raises(TypeError, match="needs if_unchanged or if_version"):
+        kv.rollback("a", 1)
+    with pytest.raises(ValueError, match="to_version is 0"):
+        kv.rollback("a", 0, if_version=1)
+    with pytest.raises(ValueError, match="no time zone"):
+        kv.plan_rollback("a", datetime.now())
+
+
+def test_enable_waits_for_its_policy(open_client: Open, cluster: Serve) -> None:
+    other = kv_pb2.HistoryPolicy(prefix="o/", ready=True)
+    states = [kv_pb2.HistoryPolicy(prefix="p/", ready=ready) for ready in (False, True)]
+    polls = [answer(kv_pb2.ListHistoryPoliciesResponse(policies=[other, state])) for state in states]
+    server = cluster(6, answer(kv_pb2.EnableHistoryResponse(policy=states[0])), *polls)
+
+    assert open_client(server, route=False).enable_history("p/").ready
+    assert len(server.requests) == 3
+
+
+def test_apply_retries_a_page_and_reports_its_progress(open_client: Open, cluster: Serve) -> None:
+    steps = [kv_pb2.RollbackStep(key=key, to_version=0, if_version=1) for key in "abd"]
+    server = cluster(
+        6,
+        answer(kv_pb2.PlanRollbackResponse(steps=steps[:2], next_page_token="1")),
+        answer(kv_pb2.PlanRollbackResponse(unreachable_keys=["c"], next_page_token="2")),
+        answer(kv_pb2.PlanRollbackResponse(steps=steps[2:])),
+        refuse("UNAVAILABLE"),
+        answer(kv_pb2.RollbackResponse()),
+        refuse("ABORTED", "VERSION_MISMATCH"),
+    )
+    kv = open_client(server, route=False)
+    plan = kv.plan_rollback("", NOW)
+
+    with pytest.raises(KvError, match="skip_unreachable"):
+        kv.apply_rollback(plan)
+    with pytest.raises(VersionMismatch) as raised:
+        kv.apply_rollback(plan, skip_unreachable=True, comment="undo")
+
+    lost, retried, rejected = server.requests[3:]
+    assert lost.request_id == retried.request_id != rejected.request_id
+    assert (list(rejected.steps), rejected.comment) == (steps[2:], "undo")
+    assert raised.value.metadata["restored"] == "2"
+
+
+def test_plan_is_bounded(open_client: Open, cluster: Serve) -> None:
+    server = cluster(6, answer(kv_pb2.PlanRollbackResponse(leased_keys=["a"] * 30_000, next_page_token="1")))
+
+    with pytest.raises(KvError, match="more than 100000 keys"):
+        open_client(server, route=False).plan_rollback("", NOW)
+
+
+def test_node_records_and_rolls_back(open_client: Open, endpoints: str, key: str) -> None:
+    kv = open_client(endpoints, timeout=30)
+    first = kv.put_text(key, '{ "n": 1 }', ttl=3600)
+    policy = kv.enable_history(key, versions=9, keep=timedelta(hours=1))
+    assert (policy.ready, policy.versions, policy.keep) == (True, 9, timedelta(hours=1))
+
+    second = kv.put_raw(key, b"\xff", comment="break")
+    kv.delete(key, comment="remove")
+    assert kv.get_version(key, second).entry.raw == b"\xff"
+    assert [each.entry for each in kv.history_prefix(key, deleted_only=True)] == [None]
+
+    with pytest.raises(VersionMismatch):
+        kv.rollback(key, first, if_version=second)
+    newest = kv.get_version(key, kv.rollback(key, first, if_unchanged=None, ttl=0, comment="fix"))
+    assert (newest.entry.text, newest.entry.ttl, newest.restored_version) == ('{ "n": 1 }', None, first)
+
+    changes = [f"{each.operation}:{each.comment}" for each in kv.history(key, page_size=3)]
+    assert changes == ["rollback:fix", "delete:remove", "put:break", "existing:"]
+
+    time.sleep(0.002)  # Times have a resolution of one millisecond.
+    kv.batch_put({key: 2, f"{key}/new": 3})
+    later = kv.history_prefix(key, since=newest.time + timedelta(milliseconds=1), omit_values=True)
+    assert [each.entry.text for each in later] == [None, None]
+    assert kv.apply_rollback(kv.plan_rollback(key, newest.time)) == 2
+    assert [each.text for each in kv.range(prefix=key)] == ['{ "n": 1 }']
+
+    assert kv.purge_history(key) == 5
+    assert kv.get_version(key, first) is None
+    assert kv.disable_history(key)
+
+
+def test_node_records_comments_of_transactions_and_sessions(endpoints: str, key: str) -> None:
+    with Client(endpoints, timeout=30) as kv, kv.session() as session:
+        kv.enable_history(key)
+
+        kv.transact(lambda t: t.put(key, {}), comment="transaction")
+        kv.transact(lambda t: (t.get(key), t.get(f"{key}/other")), comment="no write")
+        session.merge_patch(key, {"n": 1}, comment="session").result()
+
+        assert [each.comment for each in kv.history(key)] == ["session", "transaction"]
