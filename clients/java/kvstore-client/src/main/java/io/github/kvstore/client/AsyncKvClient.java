@@ -3,6 +3,7 @@ package io.github.kvstore.client;
 import io.github.kvstore.v1.GetRingResponse;
 import io.github.kvstore.v1.StatsResponse;
 import java.time.Duration;
+import java.time.Instant;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
@@ -124,7 +125,7 @@ public final class AsyncKvClient extends AsyncKvCommands {
    * wait, but not the build.
    */
   public CompletableFuture<IndexInfo> createIndex(String name, IndexOptions options) {
-    return new IndexCreation(this, name).start(options);
+    return BackgroundBuild.ofIndex(this, name, options).start();
   }
 
   /** Lists the indexes that the user can query, in name order. */
@@ -155,7 +156,84 @@ public final class AsyncKvClient extends AsyncKvCommands {
    * omits keys that a failed attempt deleted. Deleting every key requires {@link KeyRange#all}.
    */
   public CompletableFuture<Long> deleteRange(KeyRange range) {
-    return submit(() -> calls.deleteRange(range));
+    return submit(() -> calls.deleteRange(range, null));
+  }
+
+  /** Like {@link #deleteRange(KeyRange)}, with a {@linkplain PutOptions#withComment comment}. */
+  public CompletableFuture<Long> deleteRange(KeyRange range, String comment) {
+    return submit(() -> calls.deleteRange(range, Checks.comment(comment)));
+  }
+
+  /** Creates or changes a history policy; see {@link KvClient#enableHistory}. */
+  public CompletableFuture<HistoryPolicy> enableHistory(String prefix, HistoryLimits limits) {
+    return BackgroundBuild.ofHistory(this, prefix, limits).start();
+  }
+
+  /** Removes a policy and its history; see {@link KvClient#disableHistory}. */
+  public CompletableFuture<Boolean> disableHistory(String prefix) {
+    return submit(() -> HistoryCalls.disable(prefix));
+  }
+
+  /** Lists the policies that cover keys which the user may read, in prefix order. */
+  public CompletableFuture<List<HistoryPolicy>> historyPolicies() {
+    return submit(() -> HistoryCalls.policies());
+  }
+
+  /** Reads the first page of the versions of a key, newest first. */
+  public CompletableFuture<Page<KeyVersion>> history(String key) {
+    return history(key, HistoryOptions.defaults());
+  }
+
+  /** Like {@link #history(String)}, with options. */
+  public CompletableFuture<Page<KeyVersion>> history(String key, HistoryOptions options) {
+    return submit(() -> VersionCursor.ofKey(key, options).page(this));
+  }
+
+  /** Like {@link #history(String)}, for all keys under a prefix, in key order. */
+  public CompletableFuture<Page<KeyVersion>> historyPrefix(String prefix) {
+    return historyPrefix(prefix, HistoryOptions.defaults());
+  }
+
+  /** Like {@link #historyPrefix(String)}, with options. */
+  public CompletableFuture<Page<KeyVersion>> historyPrefix(String prefix, HistoryOptions options) {
+    return submit(() -> VersionCursor.ofPrefix(prefix, options).page(this));
+  }
+
+  /** Reads one version of a key. The result is empty if the history does not have it. */
+  public CompletableFuture<Optional<KeyVersion>> getVersion(String key, long version) {
+    return submit(() -> HistoryCalls.getVersion(key, version, transport.json()));
+  }
+
+  /** Writes a past version of a key again; see {@link KvClient#rollback}. */
+  public CompletableFuture<Long> rollback(String key, long toVersion, RollbackOptions options) {
+    return submit(() -> HistoryCalls.rollback(key, toVersion, options));
+  }
+
+  /** Runs {@link KvClient#planRollback} on the client's executor. */
+  public CompletableFuture<RollbackPlan> planRollback(String prefix, Instant time) {
+    var result = new CompletableFuture<RollbackPlan>();
+    var rollback = new PrefixRollback(this, result::isDone);
+    return result.completeAsync(() -> rollback.plan(prefix, time), transport.executor());
+  }
+
+  /**
+   * Runs {@link KvClient#applyRollback(RollbackPlan)} on the client's executor. Cancelling the
+   * future skips the remaining pages.
+   */
+  public CompletableFuture<Integer> applyRollback(RollbackPlan plan) {
+    return applyRollback(plan, ApplyRollbackOptions.defaults());
+  }
+
+  /** Like {@link #applyRollback(RollbackPlan)}, with options. */
+  public CompletableFuture<Integer> applyRollback(RollbackPlan plan, ApplyRollbackOptions options) {
+    var result = new CompletableFuture<Integer>();
+    var rollback = new PrefixRollback(this, result::isDone);
+    return result.completeAsync(() -> rollback.apply(plan, options), transport.executor());
+  }
+
+  /** Deletes a key's past versions; see {@link KvClient#purgeHistory}. */
+  public CompletableFuture<Integer> purgeHistory(String key) {
+    return submit(() -> HistoryCalls.purge(key));
   }
 
   /** Returns storage and operation statistics. */

@@ -36,7 +36,8 @@ record Call<Q, R, T>(
         || request instanceof GrantLeaseRequest
         || request instanceof RevokeLeaseRequest
         || request instanceof CreateIndexRequest
-        || request instanceof DropIndexRequest;
+        || request instanceof DropIndexRequest
+        || HistoryCalls.isWrite(request);
   }
 
   /** Replaces the UNIMPLEMENTED of a node that lacks QueryService, and keeps other errors. */

@@ -92,6 +92,9 @@ final class Calls {
     if (options.ifVersion != null) {
       request.setIfVersion(options.ifVersion.forKey(key));
     }
+    if (options.comment != null) {
+      request.setComment(options.comment);
+    }
     return Call.of(KvServiceGrpc.getPutMethod(), request.build(), PutResponse::getVersion);
   }
 
@@ -102,6 +105,9 @@ final class Calls {
             .setRequestId(Checks.requestId(options.requestId));
     if (options.ifVersion != null) {
       request.setIfVersion(options.ifVersion.forKey(key));
+    }
+    if (options.comment != null) {
+      request.setComment(options.comment);
     }
     return Call.of(KvServiceGrpc.getDeleteMethod(), request.build(), DeleteResponse::getDeleted);
   }
@@ -116,6 +122,11 @@ final class Calls {
 
   private static Call<?, ?, Long> touchCall(
       String key, TouchRequest.Builder request, WriteOptions options) {
+    if (options.comment != null) {
+      throw Errors.invalid(
+          "INVALID_OPTION", "a TTL change creates no version, so it takes no comment");
+    }
+
     request.setKey(Checks.key(key)).setRequestId(Checks.requestId(options.requestId));
     if (options.ifVersion != null) {
       request.setIfVersion(options.ifVersion.forKey(key));
@@ -140,6 +151,9 @@ final class Calls {
     if (options.ifVersion != null) {
       request.setIfVersion(options.ifVersion.forKey(key));
     }
+    if (options.comment != null) {
+      request.setComment(options.comment);
+    }
     return Call.of(KvServiceGrpc.getPatchMethod(), request.build(), PatchResponse::getVersion);
   }
 
@@ -161,6 +175,9 @@ final class Calls {
     if (options.ttl != 0) {
       request.setTtl(options.ttl);
     }
+    if (options.comment != null) {
+      request.setComment(options.comment);
+    }
     return Call.of(KvServiceGrpc.getBatchPutMethod(), request.build(), BatchPutResponse::getCount);
   }
 
@@ -178,13 +195,17 @@ final class Calls {
         KvServiceGrpc.getTxnMethod(), txn.toProto(json), response -> TxnResult.of(response, json));
   }
 
-  Call<?, ?, Long> deleteRange(KeyRange range) {
+  /** The comment may be null. */
+  Call<?, ?, Long> deleteRange(KeyRange range, String comment) {
     var request =
         DeleteRangeRequest.newBuilder()
             .setPrefix(range.prefix)
             .setStartKey(range.start)
             .setEndKey(range.end)
             .setAll(range.all);
+    if (comment != null) {
+      request.setComment(comment);
+    }
     return Call.of(
         KvServiceGrpc.getDeleteRangeMethod(), request.build(), DeleteRangeResponse::getDeleted);
   }

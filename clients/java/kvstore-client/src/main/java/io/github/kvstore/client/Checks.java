@@ -2,12 +2,14 @@ package io.github.kvstore.client;
 
 import java.security.SecureRandom;
 import java.time.Duration;
+import java.time.Instant;
 import java.util.HexFormat;
 import java.util.Objects;
 
 /** Validates arguments that protobuf would otherwise alter silently. The server checks the rest. */
 final class Checks {
-  private static final Duration MAX_TTL = Duration.ofSeconds(0xffff_ffffL);
+  private static final Instant MAX_TIME = Instant.ofEpochMilli(Long.MAX_VALUE);
+  static final Duration MAX_TTL = Duration.ofSeconds(0xffff_ffffL);
 
   /** Longer timeouts are clamped, so that nanosecond arithmetic cannot overflow. */
   private static final Duration MAX_TIMEOUT = Duration.ofDays(36_500);
@@ -18,6 +20,22 @@ final class Checks {
 
   static String key(String key) {
     return text("INVALID_KEY", "the key", key);
+  }
+
+  static String prefix(String prefix) {
+    return text("INVALID_KEY", "the prefix", prefix);
+  }
+
+  static String comment(String comment) {
+    return text("INVALID_REQUEST", "the comment", comment);
+  }
+
+  static long unixMillis(Instant time) {
+    if (time.isBefore(Instant.EPOCH) || time.isAfter(MAX_TIME)) {
+      throw Errors.invalid(
+          "INVALID_REQUEST", "the time is " + time + "; it must be from 1970 to " + MAX_TIME);
+    }
+    return time.toEpochMilli();
   }
 
   static String pointer(String pointer) {

@@ -135,6 +135,23 @@ final class Errors {
     };
   }
 
+  /** Returns an error of the same category, with another message and other metadata. */
+  static KvException wrap(KvException error, String message, Map<String, String> metadata) {
+    // The code and the reason do not identify the categories that the client assigns.
+    Category category = category(error.code(), error.reason());
+    if (error instanceof OutcomeUnknownException) {
+      category = OutcomeUnknownException::new;
+    } else if (error instanceof UnsupportedException) {
+      category = UnsupportedException::new;
+    } else if (error instanceof ClientClosedException) {
+      category = ClientClosedException::new;
+    }
+
+    KvException wrapped = category.create(error.code(), error.reason(), message, metadata);
+    wrapped.initCause(error);
+    return wrapped;
+  }
+
   static KvException invalid(String reason, String message) {
     return new InvalidArgumentException(Code.INVALID_ARGUMENT, reason, message, Map.of());
   }

@@ -3,6 +3,7 @@ package io.github.kvstore.client;
 import io.github.kvstore.v1.GetRingResponse;
 import io.github.kvstore.v1.StatsResponse;
 import java.time.Duration;
+import java.time.Instant;
 import java.util.Collection;
 import java.util.List;
 import java.util.Map;
@@ -307,7 +308,7 @@ public final class KvClient implements AutoCloseable {
    */
   public IndexInfo createIndex(String name, IndexOptions options) {
     Threads.checkMayBlock();
-    return new IndexCreation(async, name).run(options);
+    return BackgroundBuild.ofIndex(async, name, options).run();
   }
 
   /** Lists the indexes that the user can query, in name order. */
@@ -341,7 +342,94 @@ public final class KvClient implements AutoCloseable {
    * omits keys that a failed attempt deleted. Deleting every key requires {@link KeyRange#all}.
    */
   public long deleteRange(KeyRange range) {
-    return execute(calls.deleteRange(range));
+    return execute(calls.deleteRange(range, null));
+  }
+
+  /** Like {@link #deleteRange(KeyRange)}, with a {@linkplain PutOptions#withComment comment}. */
+  public long deleteRange(KeyRange range, String comment) {
+    return execute(calls.deleteRange(range, Checks.comment(comment)));
+  }
+
+  /**
+   * Creates the history policy of a prefix or changes its limits, and waits until the existing
+   * values are recorded. Only {@link #withTimeout} limits the wait. Needs the admin permission.
+   */
+  public HistoryPolicy enableHistory(String prefix, HistoryLimits limits) {
+    Threads.checkMayBlock();
+    return BackgroundBuild.ofHistory(async, prefix, limits).run();
+  }
+
+  /**
+   * Removes a policy, deletes its history, and returns whether the policy existed. Needs the admin
+   * permission.
+   */
+  public boolean disableHistory(String prefix) {
+    return execute(HistoryCalls.disable(prefix));
+  }
+
+  /** Lists the policies that cover keys which the user may read, in prefix order. */
+  public List<HistoryPolicy> historyPolicies() {
+    return execute(HistoryCalls.policies());
+  }
+
+  /** Reads the versions of a key lazily, newest first. */
+  public Stream<KeyVersion> history(String key) {
+    return history(key, HistoryOptions.defaults());
+  }
+
+  /** Like {@link #history(String)}, with options. */
+  public Stream<KeyVersion> history(String key, HistoryOptions options) {
+    return VersionCursor.ofKey(key, options).stream(this);
+  }
+
+  /** Like {@link #history(String)}, for all keys under a prefix, in key order. */
+  public Stream<KeyVersion> historyPrefix(String prefix) {
+    return historyPrefix(prefix, HistoryOptions.defaults());
+  }
+
+  /** Like {@link #historyPrefix(String)}, with options. */
+  public Stream<KeyVersion> historyPrefix(String prefix, HistoryOptions options) {
+    return VersionCursor.ofPrefix(prefix, options).stream(this);
+  }
+
+  /** Reads one version of a key. The result is empty if the history does not have it. */
+  public Optional<KeyVersion> getVersion(String key, long version) {
+    return execute(HistoryCalls.getVersion(key, version, transport.json()));
+  }
+
+  /**
+   * Writes a past version of a key again, if the condition in the options holds. Returns the key's
+   * new version, or 0 if the restored version is a removal.
+   */
+  public long rollback(String key, long toVersion, RollbackOptions options) {
+    return execute(HistoryCalls.rollback(key, toVersion, options));
+  }
+
+  /** Plans the return of a prefix to its state at a time, and changes nothing. */
+  public RollbackPlan planRollback(String prefix, Instant time) {
+    return new PrefixRollback(async, () -> false).plan(prefix, time);
+  }
+
+  /**
+   * Applies a plan, and returns the number of restored keys. Each page is atomic. If a page fails,
+   * the earlier pages stay applied, and the exception's metadata {@code restored} counts their
+   * keys. Plan again to continue.
+   */
+  public int applyRollback(RollbackPlan plan) {
+    return applyRollback(plan, ApplyRollbackOptions.defaults());
+  }
+
+  /** Like {@link #applyRollback(RollbackPlan)}, with options. */
+  public int applyRollback(RollbackPlan plan, ApplyRollbackOptions options) {
+    return new PrefixRollback(async, () -> false).apply(plan, options);
+  }
+
+  /**
+   * Deletes all versions of a key except the newest, and returns their number. Needs the admin
+   * permission.
+   */
+  public int purgeHistory(String key) {
+    return execute(HistoryCalls.purge(key));
   }
 
   /** Returns storage and operation statistics. */

@@ -146,7 +146,7 @@ public final class Op {
   }
 
   private static PutOperation putOperation(String key, PutOptions options) {
-    rejectCallOptions(options.ifVersion, options.requestId);
+    rejectCallOptions(options.ifVersion, options.requestId, options.comment);
     var put = PutOperation.newBuilder().setKey(Checks.key(key)).setKeepTtl(options.keepTtl);
     if (options.ttl != 0) {
       put.setTtl(options.ttl);
@@ -158,11 +158,18 @@ public final class Op {
   }
 
   private static PatchOperation patchOperation(String key, PatchOptions options) {
-    rejectCallOptions(options.ifVersion, options.requestId);
+    rejectCallOptions(options.ifVersion, options.requestId, options.comment);
     return PatchOperation.newBuilder().setKey(Checks.key(key)).setCreate(options.create).build();
   }
 
-  private static void rejectCallOptions(ExpectedVersion ifVersion, String requestId) {
+  private static void rejectCallOptions(
+      ExpectedVersion ifVersion, String requestId, String comment) {
+    if (comment != null) {
+      throw Errors.invalid(
+          "INVALID_OPTION",
+          "an operation in a transaction takes no comment;"
+              + " use Txn.withComment or Transaction.setComment");
+    }
     if (ifVersion != null || requestId != null) {
       throw Errors.invalid(
           "INVALID_OPTION",

@@ -3,7 +3,7 @@ package io.github.kvstore.client;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 
-/** One page of an asynchronous range read or query. */
+/** One page of an asynchronous range read, query or history. */
 public final class Page<T> {
   private final List<T> items;
   private final AsyncKvClient client;

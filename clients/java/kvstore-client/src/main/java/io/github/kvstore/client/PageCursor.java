@@ -8,7 +8,7 @@ import java.util.function.Consumer;
 import java.util.stream.Stream;
 import java.util.stream.StreamSupport;
 
-/** The unread part of a paged range or query. */
+/** The unread part of a paged range, query or history. */
 interface PageCursor<T> {
   /** The server's default page size, unless its operator has changed it. */
   int USUAL_PAGE_SIZE = 1000;

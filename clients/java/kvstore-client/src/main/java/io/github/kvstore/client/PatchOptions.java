@@ -4,16 +4,19 @@ import java.util.Optional;
 
 /** Immutable options for a patch. */
 public final class PatchOptions {
-  private static final PatchOptions DEFAULTS = new PatchOptions(false, null, null);
+  private static final PatchOptions DEFAULTS = new PatchOptions(false, null, null, null);
 
   final boolean create;
   final ExpectedVersion ifVersion; // null if unset
   final String requestId; // null if unset
+  final String comment; // null if unset
 
-  private PatchOptions(boolean create, ExpectedVersion ifVersion, String requestId) {
+  private PatchOptions(
+      boolean create, ExpectedVersion ifVersion, String requestId, String comment) {
     this.create = create;
     this.ifVersion = ifVersion;
     this.requestId = requestId;
+    this.comment = comment;
   }
 
   /** Returns the default options. */
@@ -33,7 +36,7 @@ public final class PatchOptions {
 
   /** Treats a missing key as an empty object. */
   public PatchOptions withCreate() {
-    return new PatchOptions(true, ifVersion, requestId);
+    return new PatchOptions(true, ifVersion, requestId, comment);
   }
 
   /**
@@ -41,7 +44,7 @@ public final class PatchOptions {
    * the call fails with {@link VersionMismatchException}.
    */
   public PatchOptions withIfVersion(long version) {
-    return new PatchOptions(create, ExpectedVersion.of(version), requestId);
+    return new PatchOptions(create, ExpectedVersion.of(version), requestId, comment);
   }
 
   /**
@@ -49,12 +52,17 @@ public final class PatchOptions {
    * entry's version, or still missing.
    */
   public PatchOptions withIfUnchanged(Optional<Entry> entry) {
-    return new PatchOptions(create, ExpectedVersion.of(entry), requestId);
+    return new PatchOptions(create, ExpectedVersion.of(entry), requestId, comment);
+  }
+
+  /** Sets a comment for the key history; see {@link PutOptions#withComment}. */
+  public PatchOptions withComment(String comment) {
+    return new PatchOptions(create, ifVersion, requestId, Checks.comment(comment));
   }
 
   /** Sets the idempotency key, of 1 to 64 bytes. By default, each call generates a random id. */
   public PatchOptions withRequestId(String requestId) {
     return new PatchOptions(
-        create, ifVersion, Checks.text("INVALID_REQUEST_ID", "the request id", requestId));
+        create, ifVersion, Checks.text("INVALID_REQUEST_ID", "the request id", requestId), comment);
   }
 }

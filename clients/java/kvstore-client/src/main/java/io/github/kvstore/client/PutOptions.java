@@ -5,21 +5,28 @@ import java.util.Optional;
 
 /** Immutable options for a put. */
 public final class PutOptions {
-  private static final PutOptions DEFAULTS = new PutOptions(0, false, null, null, null);
+  private static final PutOptions DEFAULTS = new PutOptions(0, false, null, null, null, null);
 
   final int ttl; // 0 if unset
   final boolean keepTtl;
   final Long lease; // null if unset
   final ExpectedVersion ifVersion; // null if unset
   final String requestId; // null if unset
+  final String comment; // null if unset
 
   private PutOptions(
-      int ttl, boolean keepTtl, Long lease, ExpectedVersion ifVersion, String requestId) {
+      int ttl,
+      boolean keepTtl,
+      Long lease,
+      ExpectedVersion ifVersion,
+      String requestId,
+      String comment) {
     this.ttl = ttl;
     this.keepTtl = keepTtl;
     this.lease = lease;
     this.ifVersion = ifVersion;
     this.requestId = requestId;
+    this.comment = comment;
   }
 
   /** Returns the default options. */
@@ -49,17 +56,17 @@ public final class PutOptions {
 
   /** Sets the time to live, which is rounded up to whole seconds. */
   public PutOptions withTtl(Duration ttl) {
-    return new PutOptions(Checks.ttlSeconds(ttl), keepTtl, lease, ifVersion, requestId);
+    return new PutOptions(Checks.ttlSeconds(ttl), keepTtl, lease, ifVersion, requestId, comment);
   }
 
   /** Keeps the key's current TTL or lease. Cannot be combined with a new TTL or lease. */
   public PutOptions withKeepTtl() {
-    return new PutOptions(ttl, true, lease, ifVersion, requestId);
+    return new PutOptions(ttl, true, lease, ifVersion, requestId, comment);
   }
 
   /** Attaches the key to a lease. Cannot be combined with a TTL. */
   public PutOptions withLease(long lease) {
-    return new PutOptions(ttl, keepTtl, lease, ifVersion, requestId);
+    return new PutOptions(ttl, keepTtl, lease, ifVersion, requestId, comment);
   }
 
   /**
@@ -67,7 +74,7 @@ public final class PutOptions {
    * the call fails with {@link VersionMismatchException}.
    */
   public PutOptions withIfVersion(long version) {
-    return new PutOptions(ttl, keepTtl, lease, ExpectedVersion.of(version), requestId);
+    return new PutOptions(ttl, keepTtl, lease, ExpectedVersion.of(version), requestId, comment);
   }
 
   /**
@@ -75,7 +82,15 @@ public final class PutOptions {
    * entry's version, or still missing.
    */
   public PutOptions withIfUnchanged(Optional<Entry> entry) {
-    return new PutOptions(ttl, keepTtl, lease, ExpectedVersion.of(entry), requestId);
+    return new PutOptions(ttl, keepTtl, lease, ExpectedVersion.of(entry), requestId, comment);
+  }
+
+  /**
+   * Sets a comment for the key history, of 1 to 256 bytes. The write fails if no history policy
+   * covers any of its keys.
+   */
+  public PutOptions withComment(String comment) {
+    return new PutOptions(ttl, keepTtl, lease, ifVersion, requestId, Checks.comment(comment));
   }
 
   /** Sets the idempotency key, of 1 to 64 bytes. By default, each call generates a random id. */
@@ -85,7 +100,8 @@ public final class PutOptions {
         keepTtl,
         lease,
         ifVersion,
-        Checks.text("INVALID_REQUEST_ID", "the request id", requestId));
+        Checks.text("INVALID_REQUEST_ID", "the request id", requestId),
+        comment);
   }
 
   /** Returns options that write only if the key does not exist. */

@@ -40,6 +40,7 @@ public final class Transaction {
   private final Map<String, Optional<Entry>> reads = new LinkedHashMap<>();
   private final Map<String, Operation> writes = new LinkedHashMap<>();
   private KvException failure; // Fails the transaction even if the function catches it.
+  private String comment; // null if unset
   private int pendingCalls;
   private boolean usedByFunctionThread;
   private boolean lateUseLogged;
@@ -94,6 +95,16 @@ public final class Transaction {
   /** Deletes a key on commit. */
   public void delete(String key) {
     write(key, () -> Op.delete(key));
+  }
+
+  /** Sets the comment of the transaction's writes; see {@link PutOptions#withComment}. */
+  public void setComment(String comment) {
+    String checked = track(() -> Checks.comment(comment));
+
+    synchronized (lock) {
+      checkOpen();
+      this.comment = checked;
+    }
   }
 
   static <T> T run(
@@ -184,6 +195,9 @@ public final class Transaction {
         TxnRequest.newBuilder()
             .addAllOperations(writes.values())
             .setRequestId(Checks.requestId(null));
+    if (comment != null && !writes.isEmpty()) {
+      request.setComment(comment);
+    }
     reads.forEach(
         (key, entry) ->
             request

@@ -17,39 +17,50 @@ public final class Txn {
   private final List<Op> operations;
   private final List<Op> otherwise;
   private final String requestId;
+  private final String comment;
 
   private Txn(
-      List<Condition> conditions, List<Op> operations, List<Op> otherwise, String requestId) {
+      List<Condition> conditions,
+      List<Op> operations,
+      List<Op> otherwise,
+      String requestId,
+      String comment) {
     this.conditions = conditions;
     this.operations = operations;
     this.otherwise = otherwise;
     this.requestId = requestId;
+    this.comment = comment;
   }
 
   /** Returns an empty transaction. */
   public static Txn create() {
-    return new Txn(List.of(), List.of(), List.of(), null);
+    return new Txn(List.of(), List.of(), List.of(), null, null);
   }
 
   /** Returns a copy with further conditions, all of which must hold. */
   public Txn when(Condition... added) {
-    return new Txn(concat(conditions, added), operations, otherwise, requestId);
+    return new Txn(concat(conditions, added), operations, otherwise, requestId, comment);
   }
 
   /** Returns a copy with further operations that run if all conditions hold. */
   public Txn then(Op... added) {
-    return new Txn(conditions, concat(operations, added), otherwise, requestId);
+    return new Txn(conditions, concat(operations, added), otherwise, requestId, comment);
   }
 
   /** Returns a copy with further operations that run if a condition fails. */
   public Txn otherwise(Op... added) {
-    return new Txn(conditions, operations, concat(otherwise, added), requestId);
+    return new Txn(conditions, operations, concat(otherwise, added), requestId, comment);
+  }
+
+  /** Returns a copy with a comment; see {@link PutOptions#withComment}. */
+  public Txn withComment(String comment) {
+    return new Txn(conditions, operations, otherwise, requestId, Checks.comment(comment));
   }
 
   /** Returns a copy with an idempotency key. By default, each call generates a random id. */
   public Txn withRequestId(String requestId) {
     return new Txn(
-        conditions, operations, otherwise, Objects.requireNonNull(requestId, "requestId"));
+        conditions, operations, otherwise, Objects.requireNonNull(requestId, "requestId"), comment);
   }
 
   TxnRequest toProto(Json json) {
@@ -57,6 +68,9 @@ public final class Txn {
     conditions.forEach(condition -> request.addConditions(condition.toProto(json)));
     operations.forEach(op -> request.addOperations(op.toProto(json)));
     otherwise.forEach(op -> request.addOtherwise(op.toProto(json)));
+    if (comment != null) {
+      request.setComment(comment);
+    }
     return request.build();
   }
 

@@ -1,6 +1,9 @@
 package io.github.kvstore.client;
 
+import io.github.kvstore.v1.BatchPutRequest;
 import io.github.kvstore.v1.CountRequest;
+import io.github.kvstore.v1.DeleteRangeRequest;
+import io.github.kvstore.v1.DeleteRequest;
 import io.github.kvstore.v1.GetLeaseRequest;
 import io.github.kvstore.v1.GetRequest;
 import io.github.kvstore.v1.GrantLeaseRequest;
@@ -28,7 +31,8 @@ import java.util.concurrent.TimeUnit;
  * effect.
  */
 final class VersionCheck {
-  private static final int REQUIRED = 3;
+  private static final int DOCUMENTS_VERSION = 3;
+  private static final int HISTORY_VERSION = 6;
 
   // A node that has just started may briefly report a lower version.
   private static final long MAX_WAIT = TimeUnit.SECONDS.toNanos(3);
@@ -46,27 +50,29 @@ final class VersionCheck {
           ListLeasesRequest.class);
 
   private final Transport transport;
-  private volatile boolean passed;
+  private volatile int clusterVersion; // from the last successful check, or 0
 
   VersionCheck(Transport transport) {
     this.transport = transport;
   }
 
   boolean hasPassed() {
-    return passed;
+    return clusterVersion >= DOCUMENTS_VERSION;
   }
 
   CompletableFuture<Void> check(Object request, Duration timeout) {
-    if (passed || !isNeeded(request)) {
+    int required = requiredVersion(request);
+    if (clusterVersion >= required) {
       return CompletableFuture.completedFuture(null);
     }
     var result = new CompletableFuture<Void>();
     long now = System.nanoTime();
-    poll(result, now + timeout.toNanos(), now + Math.min(MAX_WAIT, timeout.toNanos() / 2));
+    poll(
+        result, required, now + timeout.toNanos(), now + Math.min(MAX_WAIT, timeout.toNanos() / 2));
     return result;
   }
 
-  private void poll(CompletableFuture<Void> result, long deadline, long lastPoll) {
+  private void poll(CompletableFuture<Void> result, int required, long deadline, long lastPoll) {
     Duration remaining = Duration.ofNanos(deadline - System.nanoTime());
     transport
         .invokeWithFailoverLimit(transport.calls().ring(), remaining)
@@ -75,30 +81,47 @@ final class VersionCheck {
               int version = error == null ? ring.getClusterVersion() : 0;
               if (error instanceof KvException e && e.code() != Code.UNIMPLEMENTED) {
                 result.completeExceptionally(e);
-              } else if (version >= REQUIRED) {
-                passed = true;
+              } else if (version >= required) {
+                clusterVersion = version;
                 result.complete(null);
               } else if (lastPoll - System.nanoTime() < INTERVAL) {
-                result.completeExceptionally(unsupported(version));
+                result.completeExceptionally(unsupported(required, version));
               } else if (!result.isDone()) {
-                Threads.schedule(() -> poll(result, deadline, lastPoll), INTERVAL);
+                Threads.schedule(() -> poll(result, required, deadline, lastPoll), INTERVAL);
               }
             });
   }
 
-  private static KvException unsupported(int version) {
+  private static KvException unsupported(int required, int version) {
     return new UnsupportedException(
         Code.FAILED_PRECONDITION,
         "FAILED_PRECONDITION",
         "this call needs cluster version "
-            + REQUIRED
+            + required
             + ", but the cluster reports version "
             + version
             + "; update all nodes and run `kvstore cluster upgrade`",
         Map.of());
   }
 
-  static boolean isNeeded(Object request) {
+  /** Returns 0 if the request needs no check. */
+  private static int requiredVersion(Object request) {
+    if (hasComment(request) || HistoryCalls.isRead(request) || HistoryCalls.isWrite(request)) {
+      return HISTORY_VERSION;
+    }
+    return needsDocumentsVersion(request) ? DOCUMENTS_VERSION : 0;
+  }
+
+  private static boolean hasComment(Object request) {
+    return (request instanceof PutRequest put && put.hasComment())
+        || (request instanceof DeleteRequest delete && delete.hasComment())
+        || (request instanceof PatchRequest patch && patch.hasComment())
+        || (request instanceof BatchPutRequest batch && batch.hasComment())
+        || (request instanceof TxnRequest txn && txn.hasComment())
+        || (request instanceof DeleteRangeRequest range && range.hasComment());
+  }
+
+  private static boolean needsDocumentsVersion(Object request) {
     if (request instanceof GetRequest get) {
       return get.hasPointer();
     }

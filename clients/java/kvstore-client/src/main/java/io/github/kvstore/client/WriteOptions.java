@@ -4,14 +4,16 @@ import java.util.Optional;
 
 /** Immutable options for a delete or a TTL change. */
 public final class WriteOptions {
-  private static final WriteOptions DEFAULTS = new WriteOptions(null, null);
+  private static final WriteOptions DEFAULTS = new WriteOptions(null, null, null);
 
   final ExpectedVersion ifVersion; // null if unset
   final String requestId; // null if unset
+  final String comment; // null if unset
 
-  private WriteOptions(ExpectedVersion ifVersion, String requestId) {
+  private WriteOptions(ExpectedVersion ifVersion, String requestId, String comment) {
     this.ifVersion = ifVersion;
     this.requestId = requestId;
+    this.comment = comment;
   }
 
   /** Returns the default options. */
@@ -34,7 +36,7 @@ public final class WriteOptions {
    * the call fails with {@link VersionMismatchException}.
    */
   public WriteOptions withIfVersion(long version) {
-    return new WriteOptions(ExpectedVersion.of(version), requestId);
+    return new WriteOptions(ExpectedVersion.of(version), requestId, comment);
   }
 
   /**
@@ -42,12 +44,17 @@ public final class WriteOptions {
    * entry's version, or still missing.
    */
   public WriteOptions withIfUnchanged(Optional<Entry> entry) {
-    return new WriteOptions(ExpectedVersion.of(entry), requestId);
+    return new WriteOptions(ExpectedVersion.of(entry), requestId, comment);
+  }
+
+  /** Sets the comment of a delete; see {@link PutOptions#withComment}. */
+  public WriteOptions withComment(String comment) {
+    return new WriteOptions(ifVersion, requestId, Checks.comment(comment));
   }
 
   /** Sets the idempotency key, of 1 to 64 bytes. By default, each call generates a random id. */
   public WriteOptions withRequestId(String requestId) {
     return new WriteOptions(
-        ifVersion, Checks.text("INVALID_REQUEST_ID", "the request id", requestId));
+        ifVersion, Checks.text("INVALID_REQUEST_ID", "the request id", requestId), comment);
   }
 }

@@ -7,31 +7,67 @@ import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.TimeUnit;
+import java.util.function.Function;
+import java.util.function.Predicate;
+import java.util.function.Supplier;
 
-/** Creates an index, and polls until the index is ready or dropped, or the caller gives up. */
-final class IndexCreation {
+/**
+ * Creates an index or a history policy, and polls until it is ready or dropped, or the caller gives
+ * up.
+ */
+final class BackgroundBuild<T> {
+  private record Kind<B>(
+      String noun, Call<?, ?, List<B>> list, Function<B, String> name, Predicate<B> isReady) {}
+
   // The delay between polls doubles, because each poll contacts every shard.
   private static final long FIRST_DELAY_NANOS = TimeUnit.MILLISECONDS.toNanos(20);
   private static final long MAX_DELAY_NANOS = TimeUnit.SECONDS.toNanos(1);
 
   private final AsyncKvClient client;
+  private final Kind<T> kind;
   private final String name;
+  private final Supplier<Call<?, ?, T>> create;
+  private final boolean waits;
   private final long started = System.nanoTime();
-  private final CompletableFuture<IndexInfo> result = new CompletableFuture<>();
+  private final CompletableFuture<T> result = new CompletableFuture<>();
 
   // Only one poll runs at a time.
   private volatile long delayNanos = FIRST_DELAY_NANOS;
 
-  IndexCreation(AsyncKvClient client, String name) {
+  private BackgroundBuild(
+      AsyncKvClient client,
+      Kind<T> kind,
+      String name,
+      Supplier<Call<?, ?, T>> create,
+      boolean waits) {
     this.client = client;
+    this.kind = kind;
     this.name = name;
+    this.create = create;
+    this.waits = waits;
+  }
+
+  static BackgroundBuild<IndexInfo> ofIndex(
+      AsyncKvClient client, String name, IndexOptions options) {
+    var kind = new Kind<>("index", IndexCalls.list(), IndexInfo::name, IndexInfo::ready);
+    // Null options fail in the supplier, so that an asynchronous call returns a failed future.
+    boolean waits = options != null && options.waits;
+    return new BackgroundBuild<>(client, kind, name, () -> IndexCalls.create(name, options), waits);
+  }
+
+  static BackgroundBuild<HistoryPolicy> ofHistory(
+      AsyncKvClient client, String prefix, HistoryLimits limits) {
+    var kind =
+        new Kind<>("policy", HistoryCalls.policies(), HistoryPolicy::prefix, HistoryPolicy::ready);
+    return new BackgroundBuild<>(
+        client, kind, prefix, () -> HistoryCalls.enable(prefix, limits), true);
   }
 
   /** Runs on the calling thread, which may be the only thread of the client's executor. */
-  IndexInfo run(IndexOptions options) {
-    IndexInfo index = client.transport.execute(IndexCalls.create(name, options), client.timeout);
+  T run() {
+    T build = client.transport.execute(create.get(), client.timeout);
 
-    while (options.waits && !index.ready()) {
+    while (waits && !kind.isReady().test(build)) {
       try {
         TimeUnit.NANOSECONDS.sleep(nextDelayNanos());
       } catch (InterruptedException e) {
@@ -40,27 +76,27 @@ final class IndexCreation {
 
       Duration timeout = pollTimeout();
       try {
-        index = find(client.transport.execute(IndexCalls.list(), timeout));
+        build = find(client.transport.execute(kind.list(), timeout));
       } catch (KvException e) {
         if (!isTransient(e)) {
           throw e;
         }
       }
     }
-    return index;
+    return build;
   }
 
   /** Returns a future that completes on the client's executor. Cancelling it ends the wait. */
-  CompletableFuture<IndexInfo> start(IndexOptions options) {
-    CompletableFuture<IndexInfo> created = client.submit(() -> IndexCalls.create(name, options));
-    result.whenComplete((index, error) -> created.cancel(false));
+  CompletableFuture<T> start() {
+    CompletableFuture<T> created = client.submit(create);
+    result.whenComplete((build, error) -> created.cancel(false));
 
     created.whenComplete(
-        (index, error) -> {
+        (build, error) -> {
           if (error != null) {
             result.completeExceptionally(error);
-          } else if (!options.waits || index.ready()) {
-            result.complete(index);
+          } else if (!waits || kind.isReady().test(build)) {
+            result.complete(build);
           } else {
             schedulePoll();
           }
@@ -81,7 +117,7 @@ final class IndexCreation {
     try {
       client
           .transport
-          .submit(IndexCalls.list(), pollTimeout())
+          .submit(kind.list(), pollTimeout())
           .thenApply(this::find)
           .whenComplete(this::onPolled);
     } catch (RuntimeException e) {
@@ -89,12 +125,12 @@ final class IndexCreation {
     }
   }
 
-  private void onPolled(IndexInfo index, Throwable thrown) {
+  private void onPolled(T build, Throwable thrown) {
     Throwable error = Futures.unwrap(thrown);
     if (error != null && !isTransient(error)) {
       result.completeExceptionally(error);
-    } else if (error == null && index.ready()) {
-      result.complete(index);
+    } else if (error == null && kind.isReady().test(build)) {
+      result.complete(build);
     } else {
       schedulePoll();
     }
@@ -115,23 +151,24 @@ final class IndexCreation {
   private Duration pollTimeout() {
     long remaining = remainingNanos();
     if (remaining <= 0) {
-      String message = "timed out waiting for index " + name + "; its build continues";
+      String message =
+          "timed out waiting for " + kind.noun() + " " + name + "; its build continues";
       throw new DeadlineExceededException(
-          Code.DEADLINE_EXCEEDED, "", message, Map.of("index", name));
+          Code.DEADLINE_EXCEEDED, "", message, Map.of(kind.noun(), name));
     }
     return Duration.ofNanos(Math.min(remaining, client.transport.timeout().toNanos()));
   }
 
-  private IndexInfo find(List<IndexInfo> indexes) {
-    for (IndexInfo index : indexes) {
-      if (index.name().equals(name)) {
-        return index;
+  private T find(List<T> builds) {
+    for (T build : builds) {
+      if (kind.name().apply(build).equals(name)) {
+        return build;
       }
     }
 
-    String message = "index " + name + " was dropped before its build was complete";
+    String message = kind.noun() + " " + name + " was dropped before its build was complete";
     throw new KvException(
-        Code.FAILED_PRECONDITION, "FAILED_PRECONDITION", message, Map.of("index", name));
+        Code.FAILED_PRECONDITION, "FAILED_PRECONDITION", message, Map.of(kind.noun(), name));
   }
 
   /** The wait ignores these errors, so that it outlasts elections and restarts. */
