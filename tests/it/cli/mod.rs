@@ -7,6 +7,7 @@ mod dev;
 pub(crate) mod documents;
 pub(crate) mod engine;
 mod indexes;
+mod key_history;
 pub(crate) mod lock;
 mod narrow_link;
 mod retries;

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::cli::key_history::{mark_time, node_with_history};
 use crate::harness::{CLI_TIMEOUT, PROGRAM};
 use crate::server::signals::wait_for;
 use crate::support::cli::{kvstore, program};
@@ -54,6 +55,30 @@ async fn prefix_delete_asks_for_confirmation() {
     client.get(get("b")).await.expect("it has another prefix");
     let refused = kvstore(&node, &["delete", "--prefix", "b"], b"y\n").failed(2);
     assert!(refused.contains("--yes"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn prefix_rollback_applies_only_the_plan_that_was_confirmed() {
+    let node = node_with_history().await;
+    let time = mark_time(&node);
+    kvstore(&node, &["put", "config/a", "1"], b"").done();
+    let rollback = format!("rollback --prefix config/ --to-time {time}");
+
+    let (code, shown) = said(client_on_terminal(&node, &rollback), "n\n");
+    assert!(code == Some(1) && shown.contains("nothing was changed"), "{shown}");
+
+    // The key changes while the command waits for the answer.
+    let mut script = client_on_terminal(&node, &rollback);
+    let mut screen = BufReader::new(script.stdout.as_mut().expect("a pipe"));
+    screen.skip_until(b'?').expect("the question");
+    kvstore(&node, &["put", "config/a", "2"], b"").done();
+
+    let (code, shown) = said(script, "y\n");
+    assert!(code == Some(1) && shown.contains("VERSION_MISMATCH"), "{shown}");
+    assert_eq!(kvstore(&node, &["get", "config/a"], b"").done(), "2");
+
+    assert_eq!(said(client_on_terminal(&node, &rollback), "y\n").0, Some(0));
+    kvstore(&node, &["get", "config/a"], b"").failed(3);
 }
 
 #[test]

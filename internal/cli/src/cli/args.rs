@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::ValueEnum;
-use clap::builder::ArgPredicate;
+use clap::builder::{ArgPredicate, NonEmptyStringValueParser};
 
 use super::error::Result;
 use super::notation::etcd_lease_id;
@@ -169,6 +169,14 @@ impl OutputArgs {
     pub(super) fn is_json(&self) -> bool {
         self.form == Some(OutputFormat::Json)
     }
+}
+
+/// `--comment`.
+#[derive(clap::Args)]
+pub(super) struct CommentArgs {
+    /// Comment for `kvstore history`, up to 256 bytes; the keys need a history policy
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    pub(super) comment: Option<String>,
 }
 
 /// The consistency level of a read.

@@ -2,7 +2,7 @@
 //! verified and restored offline, on the machine that stores them.
 
 mod metadata;
-mod points;
+pub(super) mod points;
 mod restore;
 mod schedule;
 

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _};
 use futures::{StreamExt as _, stream};
 use serde_json::json;
 
-use super::args::{Connection, OutputArgs};
+use super::args::{CommentArgs, Connection, OutputArgs};
 use super::error::{Error, Result};
 use super::notation::Notation;
 use super::output::{Output, count, is_confirmed};
@@ -57,6 +57,8 @@ pub(super) struct Delete {
     #[arg(long, value_name = "ID", conflicts_with_all = RANGE)]
     request_id: Option<String>,
     #[command(flatten)]
+    history: CommentArgs,
+    #[command(flatten)]
     form: OutputArgs,
     #[command(flatten)]
     pub(super) connection: Connection,
@@ -79,7 +81,7 @@ impl Delete {
                 let message = "--if-version and --request-id can only be used for one key";
                 return Err(Error::Usage(message.to_owned()));
             }
-            _ => delete_each(&client, &self.keys).await?,
+            _ => delete_each(&client, &self.keys, &self.history).await?,
         };
         let missing = match deleted.missing {
             0 => String::new(),
@@ -90,9 +92,10 @@ impl Delete {
     }
 
     async fn one(self, client: &Client, output: &mut Output) -> Result<()> {
-        let Self { keys, if_version, request_id, form, .. } = self;
+        let Self { keys, if_version, request_id, history, form, .. } = self;
         let key = keys.into_iter().next().unwrap_or_default();
-        let deleted = client.delete(DeleteRequest { key, if_version, request_id }).await?.deleted;
+        let request = DeleteRequest { key, if_version, request_id, comment: history.comment };
+        let deleted = client.delete_message(&request).await?.deleted;
         let said = if deleted { "deleted" } else { "there was no such key" };
         form.done(output, said, &json!({ "deleted": deleted }))
     }
@@ -103,20 +106,26 @@ impl Delete {
             end_key: self.end.clone().unwrap_or_default(),
             prefix: self.prefix.clone(),
             all: self.all,
+            comment: self.history.comment.clone(),
         };
         if !self.yes {
             confirm(client, &range, notation).await?;
         }
-        Ok(DeleteCounts { there: client.delete_range(range).await?, missing: 0 })
+        Ok(DeleteCounts { there: client.delete_range_message(&range).await?, missing: 0 })
     }
 }
 
 /// Deletes `keys` concurrently, stopping at the first failure.
-async fn delete_each(client: &Client, keys: &[String]) -> Result<DeleteCounts> {
+async fn delete_each(
+    client: &Client,
+    keys: &[String],
+    history: &CommentArgs,
+) -> Result<DeleteCounts> {
     let (mut deleted, mut failure) = (DeleteCounts::default(), None);
     let delete = |key: &String| {
-        let request = DeleteRequest { key: key.clone(), ..DeleteRequest::default() };
-        async move { client.delete(request).await.map(|answer| answer.deleted) }
+        let comment = history.comment.clone();
+        let request = DeleteRequest { key: key.clone(), comment, ..DeleteRequest::default() };
+        async move { client.delete_message(&request).await.map(|answer| answer.deleted) }
     };
     let mut answers = stream::iter(keys.iter().map(delete)).buffer_unordered(DELETES_MAX);
     while let Some(answer) = answers.next().await {

@@ -10,7 +10,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         "Read and write",
         &[
             "put", "get", "patch", "touch", "delete", "txn", "batch", "range", "scan", "count",
-            "watch", "index",
+            "watch", "index", "history", "rollback",
         ],
     ),
     ("Coordinate", &["lease", "lock"]),

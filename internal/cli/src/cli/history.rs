@@ -25,7 +25,7 @@ With `--output json`, each line has the exact value of one revision.";
 const PAGE_CHANGES_MAX: u32 = 100;
 
 /// After this time, a diff reports larger blocks as changed than necessary.
-const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// `kvstore etcd history`.
 #[derive(clap::Args)]
@@ -159,7 +159,7 @@ fn difference(previous: Option<&KeyChange>, change: &KeyChange) -> String {
 }
 
 /// Returns the text to compare, or `None` for a binary value.
-fn comparable(value: &[u8]) -> Option<Cow<'_, str>> {
+pub(super) fn comparable(value: &[u8]) -> Option<Cow<'_, str>> {
     let text = as_text(value)?;
     let is_json = serde_json::from_str::<IgnoredAny>(text).is_ok();
     Some(if is_json { indent(text).into() } else { text.into() })

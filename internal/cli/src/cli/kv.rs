@@ -8,12 +8,14 @@ use std::path::Path;
 
 use serde_json::json;
 
-use super::args::{Connection, ConsistencyArgs, OutputArgs, lease_id, ttl};
+use super::args::{CommentArgs, Connection, ConsistencyArgs, OutputArgs, lease_id, ttl};
 use super::error::{Error, Result};
 use super::filter::field;
+use super::key_history::past_item;
 use super::notation::Notation;
 use super::output::{Content, Item, Output};
 use crate::api::etcd_value;
+use crate::net::Client;
 use crate::proto::v1::{GetRequest, PutRequest, put_request};
 use crate::types::Value;
 use crate::util::text;
@@ -56,6 +58,8 @@ pub(super) struct Put {
     #[arg(long)]
     raw: bool,
     #[command(flatten)]
+    history: CommentArgs,
+    #[command(flatten)]
     form: OutputArgs,
     #[command(flatten)]
     pub(super) connection: Connection,
@@ -88,8 +92,9 @@ impl Put {
             lease: self.lease,
             if_version: self.if_version,
             request_id: self.request_id,
+            comment: self.history.comment,
         };
-        let stored = self.connection.client().put(request).await.map_err(with_hint)?;
+        let stored = self.connection.client().put_message(&request).await.map_err(with_hint)?;
         print_version(stored.version, &self.form, output)
     }
 }
@@ -145,6 +150,9 @@ pub(super) struct Get {
     /// Print only this part of the document, such as /address/city or address.city
     #[arg(long, value_name = "FIELD", value_parser = field)]
     pointer: Option<String>,
+    /// Print this past version; `kvstore history show` lists the versions
+    #[arg(long, value_name = "VERSION", conflicts_with = "consistency")]
+    version: Option<u64>,
     #[command(flatten)]
     reading: ConsistencyArgs,
     #[command(flatten)]
@@ -155,16 +163,14 @@ pub(super) struct Get {
 
 impl Get {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
-        let consistency = self.reading.consistency();
-        let request = GetRequest { key: self.key.clone(), consistency, pointer: self.pointer };
-        let found = self.connection.client().get(request).await?;
-        let Some(found) = found else {
-            return Err(Error::KeyNotFound(match output.notation {
-                Notation::Native => self.key,
-                Notation::Etcd => Notation::Etcd.key(&self.key).into_owned(),
-            }));
+        let client = self.connection.client();
+        let item = match self.version {
+            Some(version) => {
+                past_item(&client, &self.key, version, self.pointer.as_deref()).await?
+            }
+            None => self.current_item(&client, output.notation).await?,
         };
-        let item = Item::from(found);
+
         if self.form.is_json() {
             return output.line(&item.to_json());
         }
@@ -176,5 +182,18 @@ impl Get {
         // On a terminal, end the line so that the prompt starts on a new one. A pipe gets only the
         // value.
         if Output::is_terminal() { output.line("") } else { Ok(()) }
+    }
+
+    async fn current_item(&self, client: &Client, notation: Notation) -> Result<Item> {
+        let consistency = self.reading.consistency();
+        let request =
+            GetRequest { key: self.key.clone(), consistency, pointer: self.pointer.clone() };
+        let found = client.get(request).await?;
+        found.map(Item::from).ok_or_else(|| {
+            Error::KeyNotFound(match notation {
+                Notation::Native => self.key.clone(),
+                Notation::Etcd => Notation::Etcd.key(&self.key).into_owned(),
+            })
+        })
     }
 }

@@ -31,6 +31,7 @@ mod findings;
 mod help;
 mod history;
 mod index;
+mod key_history;
 mod kv;
 mod lease;
 mod links;
@@ -83,7 +84,7 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
 
 const EXIT_CODES: &str = "Aliases: set, del, rm, ls, import, export.
 --endpoint, --security, --timeout and --output may precede the command.
-Exit codes: 0 success, 1 failure, 2 usage error, 3 key, field or lease not found.
+Exit codes: 0 success, 1 failure, 2 usage error, 3 key, version, field or lease not found.
 Without a command, kvstore runs `kvstore serve`.";
 
 const SERVE_HELP: &str =
@@ -146,6 +147,11 @@ enum Command {
     /// Create, list and drop secondary indexes
     #[command(subcommand)]
     Index(index::Command),
+    /// Keep past versions of keys, and show who changed what
+    #[command(subcommand)]
+    History(key_history::Command),
+    /// Return a key to a past version, or a prefix to a past time
+    Rollback(key_history::Rollback),
     /// Grant, renew, revoke and inspect leases
     #[command(subcommand)]
     Lease(lease::Command),
@@ -319,6 +325,8 @@ fn execute(command: Command, output: &mut Output) -> Result<()> {
         Command::Watch(watch) => block_on(watch.run(output)),
         Command::Count(count) => block_on(count.run(output)),
         Command::Index(index) => block_on(index.run(output)),
+        Command::History(history) => block_on(history.run(output)),
+        Command::Rollback(rollback) => block_on(rollback.run(output)),
         Command::Lease(lease) => block_on(lease.run(output)),
         Command::Lock(lock) => block_on(lock.run()),
         Command::Supervise(supervisor) => block_on(supervisor.run()),

@@ -115,6 +115,7 @@ fn failed(error: &io::Error) -> Error {
 }
 
 /// A stored value.
+#[derive(PartialEq, Eq)]
 pub(super) enum Content {
     /// JSON text.
     Json(String),
@@ -162,6 +163,19 @@ impl From<crate::proto::v1::Item> for Item {
 impl From<crate::proto::v1::ScanResponse> for Item {
     fn from(item: crate::proto::v1::ScanResponse) -> Self {
         let content = content!(scan_response, item.content);
+        Self { key: item.key, content, version: item.version, ttl: item.ttl, lease: item.lease }
+    }
+}
+
+impl From<crate::proto::v1::KeyVersion> for Item {
+    fn from(item: crate::proto::v1::KeyVersion) -> Self {
+        use crate::proto::v1::key_version;
+
+        let content = match item.content {
+            Some(key_version::Content::Value(text)) => Some(Content::Json(text)),
+            Some(key_version::Content::Raw(bytes)) => Some(Content::Raw(bytes.into())),
+            _ => None,
+        };
         Self { key: item.key, content, version: item.version, ttl: item.ttl, lease: item.lease }
     }
 }

@@ -5,7 +5,7 @@ mod changes;
 use std::io::{self, Read as _};
 
 use self::changes::Changes;
-use super::args::{Connection, OutputArgs};
+use super::args::{CommentArgs, Connection, OutputArgs};
 use super::document::compact;
 use super::error::{Error, Result};
 use super::output::{Content, Item, Output, print_message};
@@ -44,6 +44,8 @@ pub(super) struct Txn {
     #[arg(long, value_name = "ID")]
     request_id: Option<String>,
     #[command(flatten)]
+    history: CommentArgs,
+    #[command(flatten)]
     form: OutputArgs,
     #[command(flatten)]
     connection: Connection,
@@ -61,16 +63,16 @@ impl Txn {
             return Err(Error::Usage(message.to_owned()));
         }
         request.request_id = self.request_id.or(request.request_id);
+        request.comment = self.history.comment.or(request.comment);
 
-        let asked = request.clone();
         let client = self.connection.client();
-        let response = client.txn(request).await?;
+        let response = client.txn_message(&request).await?;
         let succeeded = response.succeeded;
 
         if self.form.is_json() {
             output.line(&to_json(response))?;
         } else {
-            let done = if succeeded { asked.operations } else { asked.otherwise };
+            let done = if succeeded { request.operations } else { request.otherwise };
             for (operation, result) in done.into_iter().zip(response.results) {
                 output.line(&to_text(&operation, result))?;
             }
@@ -78,7 +80,7 @@ impl Txn {
             let failed = response
                 .failed_conditions
                 .iter()
-                .filter_map(|position| asked.conditions.get(*position as usize));
+                .filter_map(|position| request.conditions.get(*position as usize));
             for (count, condition) in failed.enumerate() {
                 let cause = if count < EXPLAINED_MAX {
                     hidden_difference(&client, condition).await

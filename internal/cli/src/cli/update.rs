@@ -5,7 +5,7 @@ use std::ffi::OsString;
 
 use serde_json::value::RawValue;
 
-use super::args::{Connection, OutputArgs, ttl};
+use super::args::{CommentArgs, Connection, OutputArgs, ttl};
 use super::error::{Error, Result};
 use super::kv::{print_version, value};
 use super::output::Output;
@@ -85,6 +85,8 @@ pub(super) struct Patch {
     #[arg(long, value_name = "ID")]
     request_id: Option<String>,
     #[command(flatten)]
+    history: CommentArgs,
+    #[command(flatten)]
     form: OutputArgs,
     #[command(flatten)]
     pub(super) connection: Connection,
@@ -108,8 +110,9 @@ impl Patch {
             if_version: self.if_version,
             request_id: self.request_id,
             create: self.create,
+            comment: self.history.comment,
         };
-        let patched = self.connection.client().patch(request).await?;
+        let patched = self.connection.client().patch_message(&request).await?;
         print_version(patched.version, &self.form, output)
     }
 }

@@ -52,8 +52,15 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<()> {
         ["ls"] | ["etcd", "ls"] => line.reject(&["fields"], "ls prints only keys; use scan")?,
         ["txn"] => txn(&line)?,
         ["batch"] if line.has("dry-run") => {
-            line.reject(&["endpoint", "security", "timeout"], "--dry-run contacts no node")?;
+            line.reject(
+                &["endpoint", "security", "timeout", "comment"],
+                "--dry-run contacts no node",
+            )?;
         }
+        ["history", "enable" | "disable"] => {
+            line.reject_empty("prefix", "for every key, use --all")?;
+        }
+        ["rollback"] => rollback(&line)?,
         ["config"] => config(&line)?,
         ["doctor"] => doctor(&line)?,
         ["bench"] => bench(&line)?,
@@ -98,6 +105,20 @@ fn txn(line: &Invocation<'_>) -> Result<()> {
         line.reject(&otherwise, why)?;
     }
     Ok(())
+}
+
+fn rollback(line: &Invocation<'_>) -> Result<()> {
+    if line.has("dry-run") {
+        line.reject(&["yes", "comment"], "--dry-run changes nothing")?;
+    }
+    if line.has("key") {
+        let why = "it applies only to --prefix; roll back one key with --to VERSION";
+        return line.reject(&["to-time", "skip-unreachable"], why);
+    }
+
+    let why = "it applies only to one key; roll back a prefix with --to-time TIME";
+    line.reject(&["to", "if-version", "ttl"], why)?;
+    line.reject_empty("prefix", "to roll back every key, use --all")
 }
 
 fn config(line: &Invocation<'_>) -> Result<()> {

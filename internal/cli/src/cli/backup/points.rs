@@ -11,7 +11,7 @@ use crate::cli::output::{Output, age, print_message};
 use crate::util::time::{Clock as _, SystemClock};
 
 /// Parses `--at`.
-pub(super) fn restore_time(text: &str) -> Result<RestoreTime, String> {
+pub(in crate::cli) fn restore_time(text: &str) -> Result<RestoreTime, String> {
     parse_time(text, SystemClock.now().as_millis())
 }
 

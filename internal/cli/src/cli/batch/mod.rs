@@ -52,7 +52,7 @@ use self::pack::{Batch, Packer, Sizes};
 use self::projection::ProjectionCheck;
 use self::report::Report;
 use self::source::Source;
-use super::args::{Connection, OutputArgs, ttl};
+use super::args::{CommentArgs, Connection, OutputArgs, ttl};
 use super::document::compact;
 use super::error::{Error, Result};
 use super::output::{Output, count, print_message, visible};
@@ -101,6 +101,8 @@ pub(super) struct Args {
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     ttl: Option<u32>,
     #[command(flatten)]
+    history: CommentArgs,
+    #[command(flatten)]
     form: OutputArgs,
     #[command(flatten)]
     connection: Connection,
@@ -108,7 +110,7 @@ pub(super) struct Args {
 
 impl Args {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
-        let Self { file, options, dry_run, ttl, form, connection } = self;
+        let Self { file, options, dry_run, ttl, history, form, connection } = self;
         let mut input = Input::open(&file)?;
         let name = input.name.clone();
         let checks_first = options.checks_first();
@@ -135,8 +137,10 @@ impl Args {
             let (mut input, sizes) = (bar.wrap_read(input), Arc::clone(&sizes));
             move || read_batches(&source, &mut input, ttl, &sizes, &sender)
         });
+        let comment = history.comment.as_deref();
         let totals =
-            send::all(&connection.client(), batches, &sizes, &name, &bar, skip_invalid).await;
+            send::all(&connection.client(), batches, &sizes, &name, &bar, skip_invalid, comment)
+                .await;
         bar.finish_and_clear();
         // Do not join the reader thread after a failure, because it may be blocked on a pipe. It
         // ends with the process.

@@ -47,12 +47,13 @@ pub(super) async fn store(
     sizes: &Sizes,
     batch: &Batch,
     skip_invalid: bool,
+    comment: Option<&str>,
 ) -> Outcome {
     let mut pending: Vec<Vec<&Item>> = vec![batch.items.iter().collect()];
     let mut outcome = Outcome::default();
     while !pending.is_empty() && outcome.rejection.is_none() {
         let parts = pending.split_off(pending.len().saturating_sub(PARTS_MAX));
-        let results = join_all(parts.iter().map(|part| call(client, part))).await;
+        let results = join_all(parts.iter().map(|part| call(client, part, comment))).await;
         for (part, result) in parts.iter().zip(results) {
             let Err(mut failure) = result else {
                 outcome.stored += part.iter().map(|item| item.occurrences).sum::<u64>();
@@ -109,7 +110,8 @@ fn without_transactions<'a>(items: &[&'a Item]) -> Vec<Vec<&'a Item>> {
 }
 
 /// Sends `items`, which is not empty, in one request.
-async fn call(client: &Client, items: &[&Item]) -> Result<(), Failure> {
+async fn call(client: &Client, items: &[&Item], comment: Option<&str>) -> Result<(), Failure> {
+    let comment = comment.map(str::to_owned);
     let Entry { key, content, ttl } = &items[0].entry;
     let entries = items.iter().map(|item| item.entry.clone());
 
@@ -123,14 +125,20 @@ async fn call(client: &Client, items: &[&Item]) -> Result<(), Failure> {
             ttl: *ttl,
             request_id: None,
             per_shard: true,
+            comment,
         };
-        return client.batch_put(request).await.map(drop);
+        if request.comment.is_some() {
+            return client.batch_put_message(&request).await.map(drop);
+        }
+        // This conversion copies no entries, which matters in a large import.
+        return client.batch_put(request.into_released()).await.map(drop);
     }
 
     if let (1, Content::Raw(bytes)) = (items.len(), content) {
         let content = Some(put_request::Content::Raw(bytes.clone()));
-        let request = PutRequest { key: key.clone(), content, ttl: *ttl, ..PutRequest::default() };
-        return client.put(request).await.map(drop);
+        let request =
+            PutRequest { key: key.clone(), content, ttl: *ttl, comment, ..PutRequest::default() };
+        return client.put_message(&request).await.map(drop);
     }
 
     let puts = entries.map(|Entry { key, content, ttl }| {
@@ -147,7 +155,8 @@ async fn call(client: &Client, items: &[&Item]) -> Result<(), Failure> {
             })),
         }
     });
-    client.txn(TxnRequest { operations: puts.collect(), ..TxnRequest::default() }).await.map(drop)
+    let request = TxnRequest { operations: puts.collect(), comment, ..TxnRequest::default() };
+    client.txn_message(&request).await.map(drop)
 }
 
 /// Returns the input line of the entry that the node rejected, and adds the entry's key to the

@@ -100,6 +100,7 @@ pub(super) async fn all(
     name: &str,
     bar: &ProgressBar,
     skip_invalid: bool,
+    comment: Option<&str>,
 ) -> Result<Totals> {
     let mut tally = Tally::default();
     let mut in_flight = FuturesUnordered::new();
@@ -141,7 +142,7 @@ pub(super) async fn all(
         tally.bytes += bytes;
         tally.in_flight += 1;
         in_flight.push(async move {
-            let outcome = request::store(client, sizes, &batch, skip_invalid).await;
+            let outcome = request::store(client, sizes, &batch, skip_invalid, comment).await;
             ImportResult { keys, bytes, first_line: batch.first_line, outcome }
         });
     }

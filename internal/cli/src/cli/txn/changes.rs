@@ -140,7 +140,7 @@ impl Changes {
         self.if_value.into_iter().for_each(|(key, value)| add(key, Test::Value(value)));
         self.if_field.into_iter().for_each(|(key, test)| add(key, Test::Field(test)));
         self.if_lease.into_iter().for_each(|(key, id)| add(key, Test::Lease(id)));
-        TxnRequest { conditions, operations, otherwise, request_id: None }
+        TxnRequest { conditions, operations, otherwise, request_id: None, comment: None }
     }
 
     fn operations(&self, branch: &Branch<'_>) -> Vec<Operation> {

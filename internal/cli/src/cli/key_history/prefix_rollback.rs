@@ -1,0 +1,134 @@
+//! `rollback --prefix`: prints a plan, asks for confirmation, and applies exactly that plan.
+
+use serde_json::{Value, json};
+
+use super::{Rollback, confirm, difference, scope, versions};
+use crate::backup::points::format_time;
+use crate::cli::error::{Error, Result};
+use crate::cli::output::{Content, Output, count, visible};
+use crate::net::{Client, RollbackPlan};
+use crate::proto::v1::{PlanRollbackRequest, RollbackStep};
+
+/// The number of steps that are printed with their differences.
+const DIFFERENCES_MAX: usize = 20;
+
+pub(super) async fn run(
+    options: &Rollback,
+    prefix: &str,
+    time_ms: u64,
+    output: &mut Output,
+) -> Result<()> {
+    let mut request = PlanRollbackRequest::default();
+    request.prefix = Some(prefix.to_owned());
+    request.time_ms = time_ms;
+
+    let client = options.common.connection.client();
+    let mut plan = client.plan_rollback(request).await?;
+
+    let form = &options.common.form;
+    let time = format_time(time_ms);
+    let mut object = to_json(&plan, &time);
+    if !form.is_json() {
+        match print_plan(&client, &plan, output).await {
+            // A closed pipe normally ends a command with success, but nothing is rolled back yet.
+            Err(Error::ClosedPipe) if !options.dry_run => {
+                return Err(Error::Failed(
+                    "the output was closed, so nothing was changed".to_owned(),
+                ));
+            }
+            printed => printed?,
+        }
+    }
+
+    let unreachable = std::mem::take(&mut plan.unreachable_keys);
+    if !unreachable.is_empty() && !options.skip_unreachable {
+        if form.is_json() {
+            output.json(&object)?;
+        }
+        return Err(Error::Failed(format!(
+            "FAILED_PRECONDITION: the history of {} does not reach {time}, so nothing was changed; \
+             choose a later time, or add --skip-unreachable",
+            keys(unreachable.len())
+        )));
+    }
+
+    let changes = format!("{} to {time}", keys(plan.steps().count()));
+    let skipped = match unreachable.len() + plan.leased_keys.len() {
+        0 => String::new(),
+        skipped => format!("; {} skipped", keys(skipped)),
+    };
+    if options.dry_run {
+        return form.done(output, &format!("would roll back {changes}{skipped}"), &object);
+    }
+    if !options.yes && !plan.pages.is_empty() {
+        confirm(&format!("roll back {changes} in {}", scope(prefix)))?;
+    }
+
+    if let Err(mut failure) = client.apply_rollback(plan, options.history.comment.clone()).await {
+        failure.message = format!("{}; to plan the rest, use --to-time {time}", failure.message);
+        return Err(failure.into());
+    }
+    object["applied"] = true.into();
+    form.done(output, &format!("rolled back {changes}{skipped}"), &object)
+}
+
+async fn print_plan(client: &Client, plan: &RollbackPlan, output: &mut Output) -> Result<()> {
+    for (index, step) in plan.steps().enumerate() {
+        let versions = match (step.if_version(), step.to_version()) {
+            (version, 0) | (0, version) => format!("version {version}"),
+            (from, to) => format!("version {to} in place of {from}"),
+        };
+        output.line(&format!("{} {} ({versions})", action(step), visible(&step.key, false)))?;
+
+        if index < DIFFERENCES_MAX {
+            let old = content(client, &step.key, step.if_version()).await?;
+            let new = content(client, &step.key, step.to_version()).await?;
+            difference::print(old.as_ref(), new.as_ref(), output)?;
+        }
+    }
+
+    for key in &plan.leased_keys {
+        output.line(&format!("skip {} (it has or had a lease)", visible(key, false)))?;
+    }
+    for key in &plan.unreachable_keys {
+        output.line(&format!("unreachable {} (trimmed or purged)", visible(key, false)))?;
+    }
+    output.finish()
+}
+
+async fn content(client: &Client, key: &str, version: u64) -> Result<Option<Content>> {
+    if version == 0 {
+        return Ok(None);
+    }
+    Ok(versions::require(client, key, version).await?.content)
+}
+
+fn action(step: &RollbackStep) -> &'static str {
+    match (step.if_version(), step.to_version()) {
+        (_, 0) => "delete",
+        (0, _) => "revive",
+        _ => "restore",
+    }
+}
+
+fn keys(number: usize) -> String {
+    count(number as u64, "key", "keys")
+}
+
+fn to_json(plan: &RollbackPlan, time: &str) -> Value {
+    let steps = plan.steps().map(|step| {
+        json!({
+            "key": step.key,
+            "action": action(step),
+            "ifVersion": step.if_version(),
+            "toVersion": step.to_version(),
+        })
+    });
+    json!({
+        "time": time,
+        "steps": steps.collect::<Value>(),
+        "unreachableKeys": plan.unreachable_keys,
+        "leasedKeys": plan.leased_keys,
+        "applied": false,
+    })
+}

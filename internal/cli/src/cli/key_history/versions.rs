@@ -1,0 +1,58 @@
+//! Reads single versions.
+
+use kvstore_json::{Pointer, select};
+
+use crate::cli::error::{Error, Result};
+use crate::cli::output::{Content, Item};
+use crate::net::Client;
+use crate::proto::v1::GetVersionRequest;
+
+/// Returns a version if the history has it. A removal has no content.
+pub(super) async fn find(client: &Client, key: &str, version: u64) -> Result<Option<Item>> {
+    let mut request = GetVersionRequest::default();
+    key.clone_into(&mut request.key);
+    request.version = version;
+    Ok(client.get_version(request).await?.map(Item::from))
+}
+
+/// Like [`find`], but fails if the version is missing.
+pub(super) async fn require(client: &Client, key: &str, version: u64) -> Result<Item> {
+    find(client, key, version).await?.ok_or_else(|| {
+        not_found(format!(
+            "KEY_NOT_FOUND: the history of {key:?} has no version {version}; `kvstore history show` lists its versions"
+        ))
+    })
+}
+
+/// Returns the value of a version, or its part at `pointer`.
+pub(in crate::cli) async fn past_item(
+    client: &Client,
+    key: &str,
+    version: u64,
+    pointer: Option<&str>,
+) -> Result<Item> {
+    let item = require(client, key, version).await?;
+    let Some(content) = &item.content else {
+        return Err(not_found(format!(
+            "KEY_NOT_FOUND: version {version} removed {key:?}, so it has no value"
+        )));
+    };
+    let Some(pointer) = pointer else { return Ok(item) };
+
+    let parsed = Pointer::parse(pointer).map_err(|error| Error::Usage(error.to_string()))?;
+    let Content::Json(text) = content else {
+        return Err(Error::Failed(format!(
+            "version {version} of {key:?} is raw bytes, so it has no fields"
+        )));
+    };
+    let part = select(text.as_bytes(), &parsed).ok_or_else(|| {
+        not_found(format!("FIELD_NOT_FOUND: version {version} of {key:?} has no field {pointer:?}"))
+    })?;
+
+    let part = String::from_utf8_lossy(part).into_owned();
+    Ok(Item { content: Some(Content::Json(part)), ..item })
+}
+
+pub(super) fn not_found(message: String) -> Error {
+    Error::Failed(message).with_code(Error::NOT_FOUND)
+}
