@@ -270,6 +270,12 @@ pub enum Bug {
     ExpiryInReceivingTarget,
     /// A copier does not forward its source's expiries, so the targets log them again.
     UnforwardedExpiry,
+    /// The key history omits the writes of a cross-shard transaction in its participants.
+    UnrecordedIntent,
+    /// A prepared transaction does not store its user and comment.
+    UnattributedIntent,
+    /// The key history omits the removal of a key whose TTL or lease has run out.
+    UnrecordedExpiry,
     /// A watcher continues in the next layout before it has finished the retired change logs.
     SkippedRetiredLog,
     /// A watcher enters the next layout at the ends of its change logs instead of their starts.

@@ -13,8 +13,9 @@
 //!
 //! | bytes | what |
 //! |---|---|
-//! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` change log update, `8` two-phase commit step, `9` delete many, `10` consistency check, `11` a command with a subtag, `12` reshard |
-//! | 1 | flags: bit 0 a request id follows, bit 1 a ttl, bit 2 a condition |
+//! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` change log update, `8` two-phase commit step, `9` delete many, `10` consistency check, `11` a command with a subtag, `12` reshard, `13` key history |
+//! | 1 | flags: bit 0 a request id follows, bit 1 a ttl, bit 2 a condition, bit 3 an attribution |
+//! | slice | attribution, see `attribution.rs` |
 //! | slice | request id |
 //! | varint | ttl in seconds, at least 1 |
 //! | varint | the version that the key must have; delete many: the highest version to delete |
@@ -24,6 +25,7 @@
 //! | delete many | number of keys (varint), each a slice |
 //! | split | step (1), attempt (varint); steps: `1` begin, `2` close, `3` receive, `4` rows, `5` serve, `6` align clock |
 //! | reshard | see `encoding/reshard.rs` |
+//! | key history | see `key_history.rs` |
 //! | rows | batch number (varint), row count (varint), each: key (slice), flags (1): bit 0 it has a value, bit 1 it expires; value (slice), remaining lifetime in milliseconds (varint) |
 //! | serve | last version (varint) |
 //! | align clock | elapsed milliseconds (varint) |
@@ -41,7 +43,7 @@
 //! |---|---|
 //! | 0 | version, `1` |
 //! | varint | number of outcomes |
-//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` done; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn_encoding.rs`; `10` two-phase commit step, see `txn_step.rs`; `11` locked; `12` delete many: keys processed, keys deleted, highest version to delete (varints); `13` deferred; `14` too large; `15` retry too large; `16` and a subtag (1): `1` to `6` lease outcomes, see `lease.rs`; `7` etcd, see `etcd/encoding.rs`; `17` draining; `18` retry in doubt |
+//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` done; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn_encoding.rs`; `10` two-phase commit step, see `txn_step.rs`; `11` locked; `12` delete many: keys processed, keys deleted, highest version to delete (varints); `13` deferred; `14` too large; `15` retry too large; `16` and a subtag (1): `1` to `6` lease outcomes, see `lease.rs`; `7` etcd, see `etcd/encoding.rs`; `17` draining; `18` retry in doubt; `19` reconciled, keys processed (varint); `20` purged, count (varint) |
 //!
 //! Fixed-width numbers are little-endian, varints LEB128. Tags and versions are never reused for
 //! something else. Decoding never panics on invalid input, and never allocates more memory than the
@@ -56,8 +58,9 @@ use bytes::Bytes;
 use super::etcd::{EtcdCommand, EtcdOutcome};
 use super::fields::{put_value, read_bool, read_key, read_many, read_text, read_value};
 use super::{
-    Change, ChangeLogUpdate, Command, CopiedRow, IndexCommand, LeaseCommand, LeaseOutcome, Outcome,
-    Split, TtlSeconds, Txn, TxnOutcome, TxnStep, TxnStepResult,
+    Attribution, Change, ChangeLogUpdate, Command, CopiedRow, IndexCommand, KeyHistoryCommand,
+    LeaseCommand, LeaseOutcome, Outcome, Split, TtlSeconds, Txn, TxnOutcome, TxnStep,
+    TxnStepResult,
 };
 use crate::types::{Key, RequestId, Value, Version};
 use crate::util::coding::{Cursor, put_slice, put_varint};
@@ -82,6 +85,7 @@ const CHECK: u8 = 10;
 /// Stored logs use this tag for lease, etcd and index commands. A new command gets its own tag.
 const SUBTAGGED: u8 = 11;
 const RESHARD: u8 = 12;
+const KEY_HISTORY: u8 = 13;
 
 const SUBTAG_ETCD: u8 = 7;
 const SUBTAG_INDEX: u8 = 8;
@@ -99,6 +103,7 @@ const WITH_LIFE: u8 = 2;
 const WITH_REQUEST_ID: u8 = 1;
 const WITH_TTL: u8 = 2;
 const WITH_CONDITION: u8 = 4;
+const WITH_ATTRIBUTION: u8 = 8;
 
 const OUTCOME_PUT: u8 = 1;
 const OUTCOME_DELETE: u8 = 2;
@@ -118,6 +123,8 @@ const OUTCOME_RETRY_TOO_LARGE: u8 = 15;
 const OUTCOME_SUBTAGGED: u8 = 16;
 const OUTCOME_DRAINING: u8 = 17;
 const OUTCOME_RETRY_IN_DOUBT: u8 = 18;
+const OUTCOME_RECONCILED: u8 = 19;
+const OUTCOME_PURGED: u8 = 20;
 
 /// The input is not a valid proposal or outcome list in a supported version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -196,6 +203,12 @@ impl Proposal {
 
     fn command(&self, cursor: &mut Cursor<'_>) -> Option<Command> {
         let (tag, flags) = (cursor.u8()?, cursor.u8()?);
+        let attribution = match flags & WITH_ATTRIBUTION {
+            0 => None,
+            _ => Some(Attribution::decode(self.0.slice_ref(cursor.slice()?))?),
+        };
+
+        let flags = flags & !WITH_ATTRIBUTION;
         if flags > (WITH_REQUEST_ID | WITH_TTL | WITH_CONDITION) {
             return None;
         }
@@ -218,6 +231,9 @@ impl Proposal {
             CHECK if flags == 0 => Change::Check { id: cursor.varint()? },
             SPLIT if flags == 0 => Change::Split(self.split(cursor)?),
             RESHARD if flags == 0 => Change::Reshard(self.reshard(cursor)?),
+            KEY_HISTORY if flags == 0 => {
+                Change::KeyHistory(Box::new(KeyHistoryCommand::read(cursor)?))
+            }
             TXN if ttl.is_none() && if_version.is_none() => {
                 Change::Txn(Box::new(Txn::read(&self.0, cursor)?))
             }
@@ -235,7 +251,7 @@ impl Proposal {
             }
             _ => return None,
         };
-        Some(Command { change, request_id })
+        Some(Command { change, request_id, attribution })
     }
 
     fn split(&self, cursor: &mut Cursor<'_>) -> Option<Split> {
@@ -305,7 +321,8 @@ pub fn encode_proposal_with<'a>(
             matches!(command.change, Change::Txn(_) | Change::TxnStep(_) | Change::History(_))
         });
 
-    let size: usize = commands.clone().map(|command| command.change.size_bytes() + 32).sum();
+    let size: usize =
+        commands.clone().map(|it| it.change.size_bytes() + it.attribution_bytes() + 32).sum();
     let count = commands.clone().count();
     let mut buffer = Vec::with_capacity(16 + size);
     buffer.push(match rules {
@@ -349,6 +366,7 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
         Change::Lease(_) | Change::Etcd(_) | Change::Index(_) => (SUBTAGGED, None, None),
         Change::Split(_) => (SPLIT, None, None),
         Change::Reshard(_) => (RESHARD, None, None),
+        Change::KeyHistory(_) => (KEY_HISTORY, None, None),
         Change::Txn(_) => (TXN, None, None),
         Change::TxnStep(_) => (TXN_STEP, None, None),
         Change::History(_) => (HISTORY, None, None),
@@ -357,8 +375,12 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
     let flag = |present: bool, flag: u8| if present { flag } else { 0 };
     let flags = flag(command.request_id.is_some(), WITH_REQUEST_ID)
         | flag(ttl.is_some(), WITH_TTL)
-        | flag(if_version.is_some(), WITH_CONDITION);
+        | flag(if_version.is_some(), WITH_CONDITION)
+        | flag(command.attribution.is_some(), WITH_ATTRIBUTION);
     buffer.extend_from_slice(&[tag, flags]);
+    if let Some(attribution) = &command.attribution {
+        put_slice(buffer, attribution.as_bytes());
+    }
     if let Some(id) = &command.request_id {
         put_slice(buffer, id.as_bytes());
     }
@@ -382,6 +404,7 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
         Change::Split(step) => put_split(buffer, step),
         Change::Reshard(step) => reshard::put(buffer, step),
         Change::Lease(command) => command.put(buffer),
+        Change::KeyHistory(command) => command.put(buffer),
         Change::Etcd(command) => {
             buffer.push(SUBTAG_ETCD);
             command.put(buffer);
@@ -401,7 +424,7 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
     }
 }
 
-fn put_keys(buffer: &mut Vec<u8>, keys: &[Key]) {
+pub(super) fn put_keys(buffer: &mut Vec<u8>, keys: &[Key]) {
     put_varint(buffer, keys.len() as u64);
     for key in keys {
         put_slice(buffer, key.as_bytes());
@@ -515,6 +538,14 @@ pub fn encode_outcomes(outcomes: &[Outcome]) -> Bytes {
             Outcome::RetryTooLarge => buffer.push(OUTCOME_RETRY_TOO_LARGE),
             Outcome::Draining => buffer.push(OUTCOME_DRAINING),
             Outcome::RetryInDoubt => buffer.push(OUTCOME_RETRY_IN_DOUBT),
+            Outcome::Reconciled { done } => {
+                buffer.push(OUTCOME_RECONCILED);
+                put_varint(&mut buffer, (*done).into());
+            }
+            Outcome::Purged { count } => {
+                buffer.push(OUTCOME_PURGED);
+                put_varint(&mut buffer, (*count).into());
+            }
         }
     }
     buffer.into()
@@ -567,6 +598,8 @@ fn outcome(cursor: &mut Cursor<'_>) -> Option<Outcome> {
         OUTCOME_RETRY_TOO_LARGE => Outcome::RetryTooLarge,
         OUTCOME_DRAINING => Outcome::Draining,
         OUTCOME_RETRY_IN_DOUBT => Outcome::RetryInDoubt,
+        OUTCOME_RECONCILED => Outcome::Reconciled { done: u32::try_from(cursor.varint()?).ok()? },
+        OUTCOME_PURGED => Outcome::Purged { count: u32::try_from(cursor.varint()?).ok()? },
         _ => return None,
     })
 }
@@ -633,14 +666,14 @@ mod tests {
             step.prop_map(Command::from),
             (change, id).prop_map(|(change, id)| {
                 let request_id = id.map(|id| RequestId::new(&id).expect("1 to 64 bytes"));
-                Command { change, request_id }
+                Command { change, request_id, attribution: None }
             }),
-            Just(Command { change: Change::Tick, request_id: None }),
-            any::<u64>().prop_map(|id| Command { change: Change::Check { id }, request_id: None }),
+            Just(Command::from(Change::Tick)),
+            any::<u64>().prop_map(|id| Command::from(Change::Check { id })),
             (any::<u64>(), any::<bool>(), proptest::collection::vec(keys(), 0..3)).prop_map(
                 |(from, is_whole, expiring)| {
                     let change = Change::History(ChangeLogUpdate { from, expiring, is_whole });
-                    Command { change, request_id: None }
+                    Command::from(change)
                 }
             ),
         ]

@@ -6,6 +6,7 @@
 //! [`Change`], [`Outcome`] and the lease enums may gain variants, because programs use their released
 //! counterparts in [`crate::compat::commands`].
 
+mod attribution;
 mod change_log;
 mod encoding;
 #[doc(hidden)]
@@ -13,6 +14,7 @@ pub mod etcd;
 #[doc(hidden)]
 pub mod fields;
 mod index;
+mod key_history;
 mod lease;
 mod lease_scope;
 mod split;
@@ -21,6 +23,8 @@ mod txn_encoding;
 mod txn_step;
 mod txn_update;
 
+#[doc(hidden)]
+pub use self::attribution::{Attribution, AttributionFields, COMMENT_BYTES_MAX};
 pub use self::change_log::ChangeLogUpdate;
 #[doc(hidden)]
 pub use self::encoding::EntryRules;
@@ -30,6 +34,8 @@ pub use self::encoding::{
 };
 #[doc(hidden)]
 pub use self::index::{Backfill, IndexCommand};
+#[doc(hidden)]
+pub use self::key_history::KeyHistoryCommand;
 #[doc(hidden)]
 pub use self::lease::MIGRATED_OWNER;
 pub use self::lease::{
@@ -64,9 +70,16 @@ pub struct Command {
     /// Makes retries idempotent: a retry returns the original outcome, and a different command with
     /// the same id is rejected.
     pub request_id: Option<RequestId>,
+    /// The author of the change, for the key history. A retry may have another attribution.
+    pub attribution: Option<Attribution>,
 }
 
 impl Command {
+    /// Returns the size of the attribution in bytes, or 0 if there is none.
+    pub fn attribution_bytes(&self) -> usize {
+        self.attribution.as_ref().map_or(0, |attribution| attribution.as_bytes().len())
+    }
+
     /// True if the command only removes data. Such commands are allowed even when the disk is
     /// nearly full.
     pub fn is_delete(&self) -> bool {
@@ -84,6 +97,9 @@ impl Command {
             // A full disk pauses a build, but an index can always be dropped.
             Change::Index(command) => {
                 matches!(**command, IndexCommand::SetCatalog(_))
+            }
+            Change::KeyHistory(command) => {
+                !matches!(**command, KeyHistoryCommand::Reconcile { records_values: true, .. })
             }
             // A renewal only replaces a row, and rejecting it would expire the lease.
             Change::Lease(command) => !command.is_grant(),
@@ -121,6 +137,8 @@ impl Command {
             Change::TxnStep(step) => !matches!(**step, TxnStep::Prepare(_) | TxnStep::Commit(_)),
             Change::Etcd(_) => false,
             Change::Index(_) => true,
+            // A second purge would report that it has deleted nothing.
+            Change::KeyHistory(command) => !matches!(**command, KeyHistoryCommand::Purge { .. }),
             Change::Lease(command) => !command.is_grant() || self.request_id.is_some(),
             Change::Put { .. }
             | Change::Delete { .. }
@@ -137,9 +155,9 @@ impl Command {
 }
 
 impl From<Change> for Command {
-    /// Returns a command without a request id.
+    /// Returns a command without a request id or an attribution.
     fn from(change: Change) -> Self {
-        Self { change, request_id: None }
+        Self { change, request_id: None, attribution: None }
     }
 }
 
@@ -205,6 +223,8 @@ pub enum Change {
     Index(Box<IndexCommand>),
     /// Executes a step of a resharding with several sources. Needs cluster version 5.
     Reshard(Reshard),
+    /// Maintains the past versions of keys. Needs cluster version 6.
+    KeyHistory(Box<KeyHistoryCommand>),
 }
 
 impl Change {
@@ -230,6 +250,7 @@ impl Change {
             | Self::Check { .. }
             | Self::Lease(_)
             | Self::Etcd(_)
+            | Self::KeyHistory(_)
             | Self::Index(_) => Vec::new(),
         }
     }
@@ -262,6 +283,7 @@ impl Change {
             Self::Lease(command) => command.size_bytes(),
             Self::Etcd(command) => command.size_bytes(),
             Self::Index(command) => command.size_bytes(),
+            Self::KeyHistory(command) => command.size_bytes(),
         }
     }
 }
@@ -337,6 +359,16 @@ pub enum Outcome {
     /// The request id was recorded in shards that have since been merged, and the merged record
     /// does not show whether this write was applied. The command itself changed nothing.
     RetryInDoubt,
+    /// The result of [`KeyHistoryCommand::Reconcile`].
+    Reconciled {
+        /// The number of keys processed, at least 1 unless the list is empty.
+        done: u32,
+    },
+    /// The result of [`KeyHistoryCommand::Purge`].
+    Purged {
+        /// The number of versions that were deleted.
+        count: u32,
+    },
 }
 
 impl Outcome {

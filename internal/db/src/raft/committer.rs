@@ -298,7 +298,7 @@ impl QueueState {
             if let Item::Commands(replica, queued) = item {
                 bytes += queued.size_bytes();
                 index_bytes += queued.index_bytes_max(&catalog);
-                has_many_keys = index_bytes > BATCHED_BYTES_MAX && replica.may_have_indexes();
+                has_many_keys = index_bytes > BATCHED_BYTES_MAX && replica.may_have_derived_rows();
             }
             if count > 0 && (bytes > ROUND_BYTES_MAX || has_many_keys) {
                 break;

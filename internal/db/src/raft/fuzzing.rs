@@ -7,8 +7,9 @@ use super::health::HealthReport;
 use super::message::{Reply, Request};
 use crate::cluster::ShardLayout;
 use crate::command::{
-    Proposal, decode_outcomes, decode_proposal, encode_outcomes, encode_proposal,
+    CopiedRow, Proposal, decode_outcomes, decode_proposal, encode_outcomes, encode_proposal,
 };
+use crate::state_machine::key_history::rows::{HistoryRowKey, Timeline, VersionRow};
 use crate::state_machine::row_router::RowRouter;
 
 /// Fuzzes the request decoder.
@@ -41,6 +42,7 @@ pub fn proposal(data: &[u8]) {
     // Copied rows have their own encodings. Whatever a target receives must be valid there.
     let router = RowRouter::new(1, ShardLayout::ungrouped(3), ShardLayout::ungrouped(4));
     for row in commands.iter().filter_map(|command| command.change.copied_rows()).flatten() {
+        history_row(row);
         let _ = router.route(&row.key, row.value.as_deref(), |_, value| {
             router.route(&row.key, value.as_deref(), |_, _| {}).expect("just routed");
         });
@@ -48,6 +50,18 @@ pub fn proposal(data: &[u8]) {
 
     let encoded = encode_proposal(stamp, commands.iter());
     assert_eq!(decode_proposal(&encoded), Ok((stamp, commands)));
+}
+
+fn history_row(row: &CopiedRow) {
+    if let Some(parts) = HistoryRowKey::decode(&row.key) {
+        assert_eq!(parts.encode()[..], row.key[..]);
+    }
+    if let Some(timeline) = row.value.as_deref().and_then(Timeline::decode) {
+        assert_eq!(Timeline::decode(&timeline.encode()), Some(timeline));
+    }
+    if let Some(version) = row.value.as_ref().and_then(VersionRow::decode) {
+        assert_eq!(VersionRow::decode(&version.encode().into()), Some(version));
+    }
 }
 
 /// Fuzzes the decoder of the commands' outcomes.

@@ -24,8 +24,9 @@ use crate::cluster::IndexCatalog;
 use crate::command::{Change, Command, Commit, LeaseCommand, Outcome, Prepare, TxnStep};
 use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::blocking;
-use crate::state_machine::indexes::{self, ShardCatalog};
-use crate::state_machine::{EntryLimit, disk_cost, write_too_large};
+use crate::state_machine::{
+    EntryLimit, ShardHeader, disk_cost, indexes, key_history, write_too_large,
+};
 use crate::telemetry::traces::{TraceContext, current};
 use crate::telemetry::{EntryTimings, StageTimings};
 use crate::ticket::Caller;
@@ -222,11 +223,11 @@ impl QueuedCommands {
     }
 
     /// Returns the disk space that the commands need, excluding rewrites of stored documents.
-    fn disk_bytes(&self, indexes: Option<&ShardCatalog>) -> u64 {
-        self.commands().iter().map(|command| disk_bytes(command, indexes)).sum()
+    fn disk_bytes(&self, head: &ShardHeader) -> u64 {
+        self.commands().iter().map(|command| disk_bytes(command, head)).sum()
     }
 
-    /// Bounds the index rows that the commands write.
+    /// Bounds the index and history rows that the commands write.
     pub(crate) fn index_bytes_max(&self, catalog: &IndexCatalog) -> usize {
         self.commands().iter().map(|command| indexes::cost::worst_case(command, catalog)).sum()
     }
@@ -417,10 +418,10 @@ pub(crate) fn count_stages(
 pub(crate) fn reject_if_disk_full(
     room: &DiskSpace,
     group: GroupId,
-    indexes: Option<&ShardCatalog>,
+    head: &ShardHeader,
     commands: Vec<QueuedCommands>,
 ) -> Vec<QueuedCommands> {
-    let bytes = disk_charge(room, indexes, &commands);
+    let bytes = disk_charge(room, head, &commands);
     let is_copy = commands.iter().flat_map(QueuedCommands::commands).any(carries_rows)
         && room.is_copy_target(group);
 
@@ -435,14 +436,17 @@ pub(crate) fn reject_if_disk_full(
 /// size, so they are measured before the bound could cause a rejection.
 pub(crate) fn disk_charge(
     disk: &DiskSpace,
-    indexes: Option<&ShardCatalog>,
+    head: &ShardHeader,
     commands: &[QueuedCommands],
 ) -> u64 {
-    let bound = commands.iter().map(|queued| queued.disk_bytes(indexes)).sum();
-    let Some(catalog) = indexes.filter(|_| !disk.easily_fits(bound)) else { return bound };
+    let bound = commands.iter().map(|queued| queued.disk_bytes(head)).sum();
+    let Some(catalog) = head.indexes.as_ref().filter(|_| !disk.easily_fits(bound)) else {
+        return bound;
+    };
 
-    let measure =
-        |command| disk_bytes(command, None) + indexes::cost::measure(command, catalog) as u64;
+    let measure = |command| {
+        unindexed_disk_bytes(command, head) + indexes::cost::measure(command, catalog) as u64
+    };
     blocking(|| commands.iter().flat_map(QueuedCommands::commands).map(measure).sum())
 }
 
@@ -457,13 +461,20 @@ pub(crate) fn keep_deletes(commands: Vec<QueuedCommands>, full: &Error) -> Vec<Q
 }
 
 pub(crate) fn size_bytes(command: &Command) -> usize {
-    command.change.size_bytes() + COMMAND_OVERHEAD_BYTES
+    command.change.size_bytes() + command.attribution_bytes() + COMMAND_OVERHEAD_BYTES
 }
 
 /// Returns the estimated size of `command` in the Raft log and in the engine.
-pub(crate) fn disk_bytes(command: &Command, indexes: Option<&ShardCatalog>) -> u64 {
-    let index_bytes = indexes.map_or(0, |catalog| indexes::cost::estimate(command, catalog));
-    (size_bytes(command) + disk_cost::estimate(command) + index_bytes) as u64
+pub(crate) fn disk_bytes(command: &Command, head: &ShardHeader) -> u64 {
+    let index_bytes =
+        head.indexes.as_ref().map_or(0, |catalog| indexes::cost::estimate(command, catalog));
+    unindexed_disk_bytes(command, head) + index_bytes as u64
+}
+
+fn unindexed_disk_bytes(command: &Command, head: &ShardHeader) -> u64 {
+    let history_bytes =
+        head.key_history.as_ref().map_or(0, |it| key_history::cost::estimate(command, it));
+    (size_bytes(command) + disk_cost::estimate(command) + history_bytes) as u64
 }
 
 pub(crate) fn unknown(why: &str) -> Error {

@@ -23,6 +23,7 @@ use smallvec::SmallVec;
 
 use super::entry_batch::EntryBatch;
 use super::events::{Header, put_gone, put_leased, put_stored, put_touched};
+use super::key_history::rows::VersionOperation;
 use super::record::{EXPIRIES_END, EXPIRY, HISTORY, RowKey};
 use super::{CommandBatch, Lifetime, Removal};
 use crate::command::etcd::Revision;
@@ -38,6 +39,9 @@ use crate::util::time::Timestamp;
 /// Maximum number of keys that are expired while one log entry is applied. Keys that expire in the
 /// same millisecond are always processed by the same entry.
 const EXPIRED_MAX: usize = 2_000;
+
+/// As [`EXPIRED_MAX`], for the bytes of key history that the expired keys write.
+const EXPIRED_HISTORY_BYTES_MAX: usize = 4 << 20;
 
 /// Maximum total size of the events in one change log record. A larger change is stored as a record
 /// without events, which makes watchers reread the shard's state. In etcd mode it is rejected.
@@ -417,11 +421,14 @@ impl CommandBatch<'_> {
         }
 
         self.read_expiries(upto)?;
+        let history_bytes_max = self.history_work.written_bytes + EXPIRED_HISTORY_BYTES_MAX;
         let mut reached = None;
         let mut count = 0;
         while let Some(row) = self.writing.expiring.first_entry() {
             let Some(time) = time_of(row.key()) else { return Err(malformed()) };
-            if time > upto || (count >= EXPIRED_MAX && reached != Some(time)) {
+            let is_spent =
+                count >= EXPIRED_MAX || self.history_work.written_bytes >= history_bytes_max;
+            if time > upto || (is_spent && reached != Some(time)) {
                 break;
             }
 
@@ -431,6 +438,7 @@ impl CommandBatch<'_> {
             // the value, a touch may have moved its expiry, or a lock may have suspended it.
             if self.version_and_expiry(&key)? == Some((version, Some(time))) {
                 put_gone(&mut self.writing.events, key.as_bytes(), version, true);
+                self.record_expiry(&key, VersionOperation::Expire, time)?;
             }
 
             reached = Some(time);

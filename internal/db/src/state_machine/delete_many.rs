@@ -3,14 +3,15 @@
 //! Checking a key's version reads its entire row, including the value. A command therefore stops
 //! once it has read [`READ_BYTES_MAX`] of values, so that large values do not delay later commands.
 
+use super::key_history::rows::VersionOperation;
 use super::{CommandBatch, record};
 use crate::command::Outcome;
 use crate::error::Result;
 use crate::injected_bugs;
 use crate::types::{Key, Version};
 
-/// A command stops after reading this many bytes of values, or writing as many of index rows. All
-/// replicas must stop at the same key, so changing this needs a new cluster version.
+/// A command stops after reading this many bytes of values, or writing as many of index and history
+/// rows. All replicas must stop at the same key, so changing this needs a new cluster version.
 const READ_BYTES_MAX: usize = 4 << 20;
 
 impl CommandBatch<'_> {
@@ -19,7 +20,7 @@ impl CommandBatch<'_> {
     pub(super) fn delete_many(&mut self, keys: &[Key], upto: Option<Version>) -> Result<Outcome> {
         let upto = upto.unwrap_or(self.head.last_version);
 
-        let index_bytes = self.index_work.written_bytes;
+        let derived_bytes = self.derived_bytes();
         let mut done = 0;
         let mut deleted = 0;
         let mut read = 0;
@@ -27,13 +28,13 @@ impl CommandBatch<'_> {
             if let Some((version, bytes)) = self.version_and_bytes(key)? {
                 read += bytes;
                 if version <= upto {
-                    self.delete(key)?;
+                    self.delete(key, VersionOperation::Delete)?;
                     deleted += 1;
                 }
             }
 
             done += 1;
-            if read + (self.index_work.written_bytes - index_bytes) >= READ_BYTES_MAX {
+            if read + (self.derived_bytes() - derived_bytes) >= READ_BYTES_MAX {
                 break;
             }
         }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | all | [`estimate`], which depends only on the command |
 //! | those that write indexed keys | also `indexes::cost::estimate`, or `measure` if space is scarce |
+//! | those that write keys with a history | also `key_history::cost::estimate` |
 //! | those that rewrite stored documents ([`may_rewrite`]) | also [`rewrite_cost`], from executing the command without writing its batch |
 //!
 //! Work that must not be rejected is paid in advance. A Prepare pays for its Finish, a Commit for
@@ -70,7 +71,7 @@ pub(crate) fn estimate(command: &Command) -> usize {
         }
         // A key is also in the revision index, and in the rows that attach it to a lease.
         Change::Etcd(_) => size + OPERATION_BYTES,
-        Change::Index(_) => size,
+        Change::Index(_) | Change::KeyHistory(_) => size,
         Change::Lease(_) => size * LEASE_BYTES_PER_BYTE,
         Change::Delete { .. }
         | Change::Tick
@@ -110,6 +111,8 @@ pub(crate) fn may_rewrite(command: &Command, rules: EntryRules) -> bool {
         | Change::Delete { .. }
         | Change::DeleteMany { .. } => rules.is_etcd(),
         Change::Etcd(etcd) => matches!(**etcd, EtcdCommand::Txn { .. }),
+        // A backfill copies documents. Trimming and purging must not be rejected.
+        Change::KeyHistory(_) => !command.is_delete(),
         Change::Txn(txn) => rules.is_etcd() || has_rewrite(txn),
         Change::TxnStep(step) => match &**step {
             // Locking a key that has a TTL rewrites its value.
@@ -130,12 +133,14 @@ pub(crate) fn may_rewrite(command: &Command, rules: EntryRules) -> bool {
     }
 }
 
-/// Returns the additional cost, if any, of a command that has added `written` bytes to its batch.
+/// Returns the additional cost, if any, of a command that has added `written` bytes to its batch,
+/// and has `reserved` more for the key history of its Finish step.
 pub(super) fn rewrite_cost(
     command: &Command,
     rules: EntryRules,
     position: usize,
     written: usize,
+    reserved: usize,
 ) -> Option<RewriteCost> {
     if !may_rewrite(command, rules) {
         return None;
@@ -146,6 +151,6 @@ pub(super) fn rewrite_cost(
     let is_prepare =
         matches!(&command.change, Change::TxnStep(step) if matches!(**step, TxnStep::Prepare(_)));
     let copies = if is_prepare { 4 } else { 2 };
-    let bytes = (copies * written).checked_sub(estimate(command))?;
+    let bytes = (copies * written + reserved).checked_sub(estimate(command))?;
     Some(RewriteCost { position, bytes: bytes as u64 })
 }

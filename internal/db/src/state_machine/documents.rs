@@ -36,8 +36,8 @@ pub(super) enum DocumentWrite<'a> {
 
 impl CommandBatch<'_> {
     /// Changes the row of the document `key` without reading it, and updates its secondary indexes.
-    /// Later commands of the entry see the change. The caller records the watch event and attaches
-    /// the key to its lease.
+    /// Later commands of the entry see the change. The caller records the watch event and the key's
+    /// history, and attaches the key to its lease.
     pub(super) fn write_document(&mut self, key: &[u8], write: DocumentWrite<'_>) -> Result<()> {
         self.check_memory()?;
         let row_key = record::document_key(key);

@@ -18,6 +18,8 @@
 //! for indexes is treated like one that writes too much. So is a command of etcd mode whose events
 //! do not fit into one change row.
 //!
+//! The rows of the key history count too, except for those of plain writes and of expired keys.
+//!
 //! All later commands of the entry are deferred too. The limit is compatible with replicas of
 //! cluster version 2, which stop with an error on a batch above the same size: every entry that
 //! those replicas can apply has the same result in this release.
@@ -33,7 +35,9 @@ use super::memory::{MemoryOverflow, MemoryPlan};
 use super::retention::Retention;
 use super::{CommandBatch, EntryLimit, ShardHeader};
 use crate::command::etcd::EtcdCommand;
-use crate::command::{Change, Command, EntryRules, Outcome, Reshard, Split, TxnStep};
+use crate::command::{
+    Change, Command, EntryRules, KeyHistoryCommand, Outcome, Reshard, Split, TxnStep,
+};
 use crate::error::Error;
 use crate::injected_bugs::{self, Bug};
 use crate::storage::{BATCH_BYTES_MAX, Reader, VALUE_BYTES_MAX, WriteBatch};
@@ -123,6 +127,8 @@ pub(crate) fn apply_entry_with<'c>(
     'pass: loop {
         let mut applying = CommandBatch::new(engine, head.clone(), plan);
         applying.rules = rules;
+        applying.history_work.reads_versions =
+            blind_bytes.is_none() && commands.clone().any(is_purge);
         if keeps_all_values {
             applying.retention = Retention::new(usize::MAX);
         }
@@ -157,6 +163,7 @@ pub(crate) fn apply_entry_with<'c>(
                 matches!(command.change, Change::Put { .. } | Change::Delete { .. });
             let had_full_budget = applying.work.is_unused();
             let bytes_before = applying.batch.size_bytes();
+            let reserved_before = applying.history_work.reserved_bytes;
 
             applying.meter_memory_of(command);
             let outcome = applying.apply(command);
@@ -189,7 +196,8 @@ pub(crate) fn apply_entry_with<'c>(
 
             applying.check_memory().map_err(failed)?;
             let written = applying.batch.size_bytes() - bytes_before;
-            rewrites.extend(rewrite_cost(command, rules, position, written));
+            let reserved = applying.history_work.reserved_bytes - reserved_before;
+            rewrites.extend(rewrite_cost(command, rules, position, written, reserved));
         }
         debug_assert_eq!(outcomes.len(), commands.count(), "each command has one outcome");
         debug_assert_eq!(limit.is_some(), outcomes.contains(&Outcome::TooLarge));
@@ -212,6 +220,10 @@ fn blind_write_bytes(command: &Command) -> Option<usize> {
 fn is_metered(command: &Command, rules: EntryRules) -> bool {
     is_etcd_txn(command)
         || command.txn().is_some_and(|txn| rules >= EntryRules::Version4 || txn.needs_version_3())
+}
+
+fn is_purge(command: &Command) -> bool {
+    matches!(&command.change, Change::KeyHistory(it) if matches!(**it, KeyHistoryCommand::Purge { .. }))
 }
 
 fn is_etcd_txn(command: &Command) -> bool {
@@ -238,8 +250,10 @@ impl CommandBatch<'_> {
     }
 
     fn exceeded_limit(&self) -> Option<EntryLimit> {
-        let written =
-            self.batch.size_bytes() + self.index_work.reserved_bytes - self.index_work.exempt_bytes;
+        let reserved = self.index_work.reserved_bytes + self.history_work.reserved_bytes;
+        let exempt = self.index_work.exempt_bytes + self.history_work.exempt_bytes;
+        let written = self.batch.size_bytes() + reserved - exempt;
+
         if self.work.is_exceeded() {
             self.work.exceeded_limit()
         } else if self.etcd.is_oversized {

@@ -78,7 +78,7 @@ impl EntryLimit {
             Self::Writes => (
                 "bytes written to one shard",
                 ENTRY_WRITE_BYTES_MAX,
-                "use fewer keys or smaller values (index rows count too, and a cross-shard transaction rewrites each of its values that has a TTL)",
+                "use fewer keys or smaller values (index rows and key history count too, and a cross-shard transaction rewrites each of its values that has a TTL)",
             ),
             Self::Record => (
                 "bytes in one stored record",

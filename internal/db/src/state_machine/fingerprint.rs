@@ -24,6 +24,7 @@ const HISTORY: u8 = 7;
 const DELETE_MANY: u8 = 9;
 const TXN_STEP: u8 = 8;
 const LEASE: u8 = 11;
+const ROLLBACK: u8 = 20;
 
 const JSON: u8 = 1;
 const RAW: u8 = 2;
@@ -52,7 +53,9 @@ impl Fingerprint {
             // Each attempt of a grant proposes a different id.
             Change::Lease(LeaseCommand::Grant { ttl, .. }) => (LEASE, 0, Some(*ttl), None),
             // The server proposes these commands without a request id.
-            Change::Lease(_) | Change::Etcd(_) | Change::Index(_) => (LEASE, 0, None, None),
+            Change::Lease(_) | Change::Etcd(_) | Change::Index(_) | Change::KeyHistory(_) => {
+                (LEASE, 0, None, None)
+            }
             Change::Txn(txn) => return Self::of_txn(txn),
             Change::DeleteMany { keys, upto } => {
                 let hashes = keys.iter().map(|key| xxh3_128(key.as_bytes()));
@@ -76,6 +79,11 @@ impl Fingerprint {
     /// The fingerprint of [`Change::Txn`].
     pub(crate) fn of_txn(txn: &Txn) -> Self {
         Self::new(TXN, xxh3_128(&txn.fingerprint_input()), None, None)
+    }
+
+    /// The fingerprint of a rollback, given its encoded steps.
+    pub(crate) fn of_rollback(steps: &[u8]) -> Self {
+        Self::new(ROLLBACK, xxh3_128(steps), None, None)
     }
 
     /// The fingerprint of [`Change::PutMany`].

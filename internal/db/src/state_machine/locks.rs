@@ -11,13 +11,21 @@
 //! (slice, empty for a delete). The id is big-endian, other numbers are little-endian, and counts
 //! are varints. A touch is a write that keeps its version, which is thus below the prepare number.
 //!
+//! From cluster version 6, a prepared transaction may end with the fields for the key history: the
+//! attribution (slice, empty for none), and the operation of each write (1).
+//!
 //! While a shard has no cross-shard transactions, checking for locks costs one comparison per
 //! command.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+
+use super::key_history::rows::VersionOperation;
 use super::record::{RowKey, StoredDocument, document_row};
-use crate::command::{PrepareNumber, PrepareNumbers, TxnId, TxnOutcome, put_votes, read_votes};
+use crate::command::{
+    Attribution, PrepareNumber, PrepareNumbers, TxnId, TxnOutcome, put_votes, read_votes,
+};
 use crate::error::{Error, Reason, Result};
 use crate::storage::{Direction, KeyRange, RESERVED_PREFIX, Reader};
 use crate::types::{Key, LeaseId, ShardId, Value, Version};
@@ -75,6 +83,9 @@ pub(crate) struct PreparedTxn {
     /// The writes to apply if the transaction's conditions hold (`operations`), and the writes to
     /// apply if they do not (`otherwise`). Each write already has its version.
     pub(super) writes: [Vec<Write>; 2],
+    /// True if the row stores the attribution and the operations.
+    pub(super) has_history: bool,
+    pub(super) attribution: Option<Attribution>,
 }
 
 /// A write intent, which is applied if the transaction commits.
@@ -86,6 +97,7 @@ pub(super) struct Write {
     pub(super) lease: Option<LeaseId>,
     /// `None` for a delete.
     pub(super) value: Option<Value>,
+    pub(super) operation: VersionOperation,
 }
 
 /// The commit record of a transaction, which its primary shard stores.
@@ -161,7 +173,9 @@ impl PreparedTxn {
         let writes = self.writes.iter().flatten().map(|Write { key, value, .. }| {
             key.as_bytes().len() + value.as_ref().map_or(0, |value| value.bytes().len())
         });
-        FIELDS_BYTES + keys.chain(writes).map(|bytes| bytes + FIELDS_BYTES).sum::<usize>()
+        let attribution = self.attribution.iter().map(|it| it.as_bytes().len());
+        let parts = keys.chain(writes).chain(attribution);
+        FIELDS_BYTES + parts.map(|bytes| bytes + FIELDS_BYTES).sum::<usize>()
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -178,13 +192,18 @@ impl PreparedTxn {
 
         for writes in &self.writes {
             put_varint(&mut row, writes.len() as u64);
-            for Write { key, version, expires_at, lease, value } in writes {
+            for Write { key, version, expires_at, lease, value, .. } in writes {
                 put_slice(&mut row, key.as_bytes());
                 put_varint(&mut row, version.0);
                 put_varint(&mut row, expires_at.map_or(0, Timestamp::as_millis));
                 let document = value.as_ref().map(|value| document_row(value, *version, *lease));
                 put_slice(&mut row, &document.unwrap_or_default());
             }
+        }
+
+        if self.has_history {
+            put_slice(&mut row, self.attribution.as_ref().map_or(&[], Attribution::as_bytes));
+            row.extend(self.writes.iter().flatten().map(|write| write.operation as u8));
         }
         row
     }
@@ -205,13 +224,32 @@ impl PreparedTxn {
                 };
                 let lease = stored.and_then(|stored| stored.lease);
                 let value = stored.map(|stored| stored.value());
-                writes.push(Write { key, version, expires_at, lease, value });
+                let operation =
+                    if value.is_some() { VersionOperation::Put } else { VersionOperation::Delete };
+                writes.push(Write { key, version, expires_at, lease, value, operation });
             }
             Some(writes)
         };
         let writes = [writes()?, writes()?];
 
-        cursor.is_empty().then_some(Self { writes, ..header })
+        let mut txn = Self { writes, ..header };
+        if !cursor.is_empty() {
+            txn.read_history(&mut cursor)?;
+        }
+        cursor.is_empty().then_some(txn)
+    }
+
+    fn read_history(&mut self, cursor: &mut Cursor<'_>) -> Option<()> {
+        self.has_history = true;
+        self.attribution = match cursor.slice()? {
+            [] => None,
+            encoded => Some(Attribution::decode(Bytes::copy_from_slice(encoded))?),
+        };
+
+        for write in self.writes.iter_mut().flatten() {
+            write.operation = VersionOperation::from_tag(cursor.u8()?)?;
+        }
+        Some(())
     }
 
     fn read_header(cursor: &mut Cursor<'_>) -> Option<Self> {
@@ -222,6 +260,8 @@ impl PreparedTxn {
             home: ShardId(cursor.u32()?),
             keys: (0..cursor.varint()?).map(|_| read_key(cursor)).collect::<Option<_>>()?,
             writes: Default::default(),
+            has_history: false,
+            attribution: None,
         })
     }
 }
@@ -322,7 +362,7 @@ impl ResolvedIntent {
 
         let [operations, otherwise] = held.writes;
         for write in if succeeded { operations } else { otherwise } {
-            let Write { key, version, expires_at, lease, value } = write;
+            let Write { key, version, expires_at, lease, value, .. } = write;
             let stored = |value| Self::Stored { value, version, expires_at, lease };
             fates.insert(key.into_string(), value.map_or(Self::Removed, stored));
         }
@@ -475,7 +515,7 @@ fn of_id(prefix: [u8; 2], id: TxnId) -> RowKey {
     row
 }
 
-fn id_of(row: &[u8]) -> Option<TxnId> {
+pub(super) fn id_of(row: &[u8]) -> Option<TxnId> {
     Some(TxnId(u128::from_be_bytes(row.get(HELD.len()..)?.try_into().ok()?)))
 }
 
@@ -521,12 +561,16 @@ mod tests {
                 Lock { id, vote: 9, age: 5, not_after: TIME, home, is_written: true, expires_at };
             check(lock, &lock.encode(), Lock::decode);
         }
-        let write = |name, value| {
+        let write = |name, value: Option<Value>| {
+            let operation =
+                if value.is_some() { VersionOperation::Put } else { VersionOperation::Delete };
             let (version, expires_at) = (Version(300), Some(TIME));
-            Write { key: key(name), version, expires_at, lease: None, value }
+            Write { key: key(name), version, expires_at, lease: None, value, operation }
         };
         let held = PreparedTxn {
             vote: 300,
+            has_history: false,
+            attribution: None,
             since: TIME,
             not_after: Timestamp::NEVER,
             home: ShardId(0),
@@ -537,6 +581,15 @@ mod tests {
             ],
         };
         check(held.clone(), &held.encode(), PreparedTxn::decode);
+
+        let attribution = Attribution::decode(Bytes::from_static(&[0, 9, 1, b'u', 0]));
+        let mut attributed = PreparedTxn { has_history: true, attribution, ..held.clone() };
+        attributed.writes[0][0].operation = VersionOperation::Patch;
+        let row = [&held.encode()[..], &[5, 0, 9, 1, b'u', 0, 3, 5, 2]].concat();
+        assert_eq!(attributed.encode(), row);
+        assert_eq!(PreparedTxn::decode(&row), Some(attributed));
+        assert_eq!(PreparedTxn::decode(&row[..row.len() - 1]), None);
+
         let outcome = TxnOutcome::Done {
             succeeded: false,
             failed: vec![1],
@@ -555,13 +608,21 @@ mod tests {
         let key = |text: &str| Key::new(text.to_owned()).expect("a key");
         let (id, vote, home, version) = (TxnId(7), 9, ShardId(3), Version(5));
         let value = Value::Json("1".into());
-        let write =
-            |name, value| Write { key: key(name), version, expires_at: None, lease: None, value };
+        let write = |name, value| Write {
+            key: key(name),
+            version,
+            expires_at: None,
+            lease: None,
+            value,
+            operation: VersionOperation::Put,
+        };
         let held = PreparedTxn {
             vote,
             since: TIME,
             not_after: TIME,
             home,
+            has_history: false,
+            attribution: None,
             keys: ["checked", "gone", "stored"].map(key).to_vec(),
             writes: [vec![write("stored", Some(value.clone())), write("gone", None)], vec![]],
         };

@@ -4,10 +4,10 @@
 //! changes a result, so replicas may use different plans, and the numbers here need no cluster
 //! version.
 
-use std::cell::Cell;
+use std::cell::{Cell, LazyCell};
 
-use super::CommandBatch;
 use super::entry_batch::{EntryBatch, PartSink};
+use super::{CommandBatch, ShardHeader, key_history};
 use crate::cluster::INDEXES_PER_KEY_MAX;
 use crate::command::etcd::{EtcdCommand, EtcdOperation, EtcdTxn};
 use crate::command::{Change, Command, LeaseCommand, Operation, Txn, TxnStep, Update};
@@ -200,8 +200,9 @@ pub(crate) fn is_rejectable(command: &Command) -> bool {
 pub(crate) fn may_exceed<'c>(
     commands: impl Iterator<Item = &'c Command>,
     bytes_max: usize,
-    has_indexes: impl Fn() -> bool,
+    head: impl FnOnce() -> ShardHeader,
 ) -> bool {
+    let head = LazyCell::new(head);
     let mut held = 0_usize;
     let mut largest_row = 0;
     for command in commands.filter(|command| is_rejectable(command)) {
@@ -218,9 +219,14 @@ pub(crate) fn may_exceed<'c>(
 
         // A key is in the command, and takes up to twice its size in the rows of its document, of a
         // lock or a lease, and of each index.
-        let maps = 5 + if has_indexes() { 2 * INDEXES_PER_KEY_MAX } else { 0 };
+        let maps = 5 + if head.indexes.is_some() { 2 * INDEXES_PER_KEY_MAX } else { 0 };
         let lease_keys = if ends_leases(command) { LEASE_STEP_BYTES } else { 0 };
         held = held.saturating_add(maps * (size + keys * KEY_OVERHEAD_BYTES) + lease_keys);
+        if let Some(catalog) = &head.key_history {
+            // A lease step counts its timelines towards its size, which bounds them like its keys.
+            held = held
+                .saturating_add(key_history::cost::memory_bytes(command, catalog) + lease_keys / 2);
+        }
         largest_row = largest_row.max(rewritten.saturating_add(size));
     }
     held.saturating_add(largest_row.saturating_mul(ROW_COPIES + 1)) > bytes_max

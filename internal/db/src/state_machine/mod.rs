@@ -8,6 +8,7 @@
 //! `raft/state` uses it to apply committed entries, and `shard/` to decode document rows.
 
 pub(crate) mod change_log;
+pub mod copied_history;
 pub mod copied_leases;
 mod coverage;
 mod delete_many;
@@ -22,6 +23,7 @@ mod fingerprint;
 pub(crate) mod footprint;
 mod held_expiry;
 pub mod indexes;
+pub mod key_history;
 pub mod leases;
 pub mod locks;
 pub(crate) mod log_copy;
@@ -66,6 +68,8 @@ use self::documents::DocumentWrite;
 use self::entry_batch::EntryBatch;
 use self::etcd::RevisionWriter;
 use self::indexes::IndexWork;
+use self::key_history::HistoryWork;
+use self::key_history::rows::VersionOperation;
 use self::memory::MemoryPlan;
 use self::record::{RowKey, StoredDocument};
 use self::request_rows::RequestRecord;
@@ -166,7 +170,7 @@ struct CommandBatch<'a> {
     pending: HashMap<RowKey, RowOverlay>,
     /// True if no command of the entry reads a document, so that `pending` can omit the documents.
     is_blind: bool,
-    /// Two-phase commit, lease and index rows that the batch has changed.
+    /// Two-phase commit, lease, index and timeline rows that the batch has changed.
     rows: HashMap<RowKey, Option<WrittenRow>>,
     clock: Timestamp,
     /// The current entry's timestamp, or the shard's clock if that is later.
@@ -176,6 +180,7 @@ struct CommandBatch<'a> {
     etcd: RevisionWriter,
     work: WorkBudget,
     index_work: IndexWork,
+    history_work: HistoryWork,
     rules: EntryRules,
     /// The large documents that were read from `engine`, which returns even a version only by
     /// reading the whole row.
@@ -209,6 +214,7 @@ impl<'a> CommandBatch<'a> {
             etcd: RevisionWriter::default(),
             work,
             index_work: IndexWork::default(),
+            history_work: HistoryWork::default(),
             rules: EntryRules::Version3,
             large_documents: RefCell::default(),
             forgets: false,
@@ -225,6 +231,7 @@ impl<'a> CommandBatch<'a> {
     /// Engine read errors, after which the batch must be discarded.
     fn begin(&mut self, stamp: Timestamp) -> Result<()> {
         self.advance_to(stamp)?;
+        self.history_work.exempt_bytes = self.history_work.written_bytes;
         if self.rules.is_etcd() {
             self.enter_etcd_mode();
         }
@@ -255,6 +262,7 @@ impl<'a> CommandBatch<'a> {
             | Change::Split(_)
             | Change::Reshard(_)
             | Change::History(_)
+            | Change::KeyHistory(_)
             | Change::Index(_) => self.execute_command(command),
             // Two-phase commit has its own rules for locks and retries.
             Change::TxnStep(_) => self.apply_write(command, Self::execute_command),
@@ -284,8 +292,16 @@ impl<'a> CommandBatch<'a> {
             return Ok(rejection);
         }
 
+        if self.head.key_history.is_some() {
+            self.history_work.attribution.clone_from(&command.attribution);
+        }
+        let history_bytes = self.history_work.written_bytes;
+
         let outcome = execute(self, command)?;
         self.end_change();
+        if self.index_work.is_plain_write {
+            self.history_work.exempt_bytes += self.history_work.written_bytes - history_bytes;
+        }
         Ok(outcome)
     }
 
@@ -310,6 +326,13 @@ impl<'a> CommandBatch<'a> {
             && self.head.indexes != before.indexes
         {
             self.batch.put(&[&indexes::rows::CATALOG], &[&catalog.encode()], None);
+        }
+        if let Some(catalog) = &self.head.key_history
+            && self.head.key_history != before.key_history
+        {
+            let mut row = Vec::new();
+            catalog.put(&mut row);
+            self.batch.put(&[&key_history::rows::CATALOG], &[&row], None);
         }
 
         (self.batch.into_last_part(), self.head)
@@ -350,6 +373,7 @@ impl<'a> CommandBatch<'a> {
             Change::TxnStep(step) => self.txn_step(command, step),
             Change::Etcd(command) => self.etcd_command(command).map(Outcome::from),
             Change::Index(command) => self.index_command(command).map(|()| Outcome::Done),
+            Change::KeyHistory(command) => self.key_history_command(command),
             Change::Split(step) => Ok(Outcome::Split { done: self.split(step)? }),
             Change::Reshard(step) => Ok(Outcome::Split { done: self.reshard(step)? }),
             Change::History(update) => self.update_change_log(update).map(|()| Outcome::Done),
@@ -358,7 +382,7 @@ impl<'a> CommandBatch<'a> {
     }
 
     fn put(&mut self, key: &Key, value: &Value, ttl: Option<TtlSeconds>) -> Result<Version> {
-        self.store(key, value, Lifetime::until(self.end_of(ttl)))
+        self.store(key, value, Lifetime::until(self.end_of(ttl)), VersionOperation::Put)
     }
 
     /// The time when a value with this ttl expires, if it is stored now.
@@ -366,7 +390,13 @@ impl<'a> CommandBatch<'a> {
         ttl.map(|seconds| self.now.saturating_add(Duration::from_secs(u64::from(seconds.get()))))
     }
 
-    fn store(&mut self, key: &Key, value: &Value, lifetime: Lifetime) -> Result<Version> {
+    fn store(
+        &mut self,
+        key: &Key,
+        value: &Value,
+        lifetime: Lifetime,
+        operation: VersionOperation,
+    ) -> Result<Version> {
         if self.is_etcd() {
             debug_assert!(lifetime.expires_at.is_none(), "keys have no ttl in etcd mode");
             self.put_revision(key, value, lifetime.lease)?;
@@ -375,10 +405,11 @@ impl<'a> CommandBatch<'a> {
 
         let version = self.next_version();
         self.store_as(key, value, lifetime, version)?;
+        self.record_value(key, value, lifetime, version, operation)?;
         Ok(version)
     }
 
-    /// Stores a value with an already assigned `version`.
+    /// Stores a value with an already assigned `version`. The caller records it in the key history.
     fn store_as(
         &mut self,
         key: &Key,
@@ -404,26 +435,33 @@ impl<'a> CommandBatch<'a> {
     fn delete_if_there(&mut self, key: &Key) -> Result<bool> {
         let deleted = self.version_of(key)? != Version::ABSENT;
         if deleted {
-            self.delete(key)?;
+            self.delete(key, VersionOperation::Delete)?;
         }
         Ok(deleted)
     }
 
-    fn delete(&mut self, key: &Key) -> Result<()> {
+    fn delete(&mut self, key: &Key, operation: VersionOperation) -> Result<()> {
         if self.is_etcd() {
             return self.remove_revision(key, Removal::Deleted);
         }
 
         // A delete consumes a version too, so a key's versions keep increasing across deletes.
         let version = self.next_version();
-        self.remove(key, version, Removal::Deleted)
+        self.remove(key, version, Removal::Deleted)?;
+        self.record_removal(key, version, operation)
     }
 
-    /// Removes a key. `version` is that of the delete, or of the value that has expired.
+    /// Removes a key. `version` is that of the delete, or of the value that has expired. The caller
+    /// records the removal in the key history.
     fn remove(&mut self, key: &Key, version: Version, removal: Removal) -> Result<()> {
         self.write_document(key.as_bytes(), DocumentWrite::Delete)?;
         self.note_removed(key, version, removal);
         Ok(())
+    }
+
+    /// Returns the size of the index and history rows that the batch has written.
+    const fn derived_bytes(&self) -> usize {
+        self.index_work.written_bytes + self.history_work.written_bytes
     }
 
     fn mismatch(&self, key: &Key, if_version: Option<Version>) -> Result<Option<Outcome>> {

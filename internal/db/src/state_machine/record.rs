@@ -10,6 +10,7 @@
 //! | change | `00 68`, change number (8, big-endian) | see `events.rs` |
 //! | expiry index | `00 65`, time (8, big-endian milliseconds), document key | version (8) |
 //! | cross-shard transactions | `00 64`, `00 6b`, `00 6c` | see `locks.rs` |
+//! | key history | `00 46` to `00 48` | see `key_history/rows.rs` |
 //! | leases | `00 4c` to `00 50` | see `leases/rows.rs` |
 //! | revision index | `00 70` | see `etcd/index.rs` |
 //! | detached values | `00 71` | see `etcd/detached.rs` |
@@ -283,6 +284,7 @@ impl RecordedOutcome {
             | Change::Lease(_)
             | Change::Etcd(_)
             | Change::Index(_)
+            | Change::KeyHistory(_)
             | Change::Tick
             | Change::Check { .. }
             | Change::Split(_)
@@ -364,6 +366,8 @@ impl RecordedOutcome {
             | Outcome::RetryTooLarge
             | Outcome::RetryInDoubt
             | Outcome::Draining
+            | Outcome::Reconciled { .. }
+            | Outcome::Purged { .. }
             | Outcome::Locked => return None,
         }
 

@@ -14,9 +14,11 @@ use std::sync::Arc;
 
 use super::change_log::ChangeLogBounds;
 use super::indexes::ShardCatalog;
+use super::key_history::rows::{TIMELINE, VERSION};
 use super::leases::rows as lease_rows;
 use super::locks::UnresolvedCounts;
 use super::record::{DOCUMENT, REQUEST, RowKey, SPLIT};
+use crate::cluster::HistoryCatalog;
 use crate::command::{Reshard, Split};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
@@ -44,6 +46,8 @@ pub(crate) struct ShardHeader {
     pub(crate) unfinished: UnresolvedCounts,
     /// The secondary indexes; `None` if the shard never had one.
     pub(crate) indexes: Option<Arc<ShardCatalog>>,
+    /// The history policies; `None` if the shard never had one.
+    pub(crate) key_history: Option<Arc<HistoryCatalog>>,
 }
 
 /// A shard's state after the last split step that it applied.
@@ -77,10 +81,11 @@ impl ShardHeader {
         let history = ChangeLogBounds::read(engine)?;
         let unfinished = UnresolvedCounts::read(engine)?;
         let indexes = ShardCatalog::read(engine)?.map(Arc::new);
+        let key_history = super::key_history::rows::read_catalog(engine)?.map(Arc::new);
         let row = engine.get(&SPLIT)?;
         let mark =
             row.map(|row| SplitState::decode(&row.value).ok_or_else(malformed)).transpose()?;
-        Ok(Self { last_version, mark, history, unfinished, indexes })
+        Ok(Self { last_version, mark, history, unfinished, indexes, key_history })
     }
 
     /// If a split has closed the shard to writes, returns the sequence number of that split
@@ -237,7 +242,8 @@ impl SplitState {
 }
 
 /// The key prefixes of the rows that a resharding copies, in ascending order.
-pub(crate) const COPIED_PREFIXES: [&[u8]; 3] = [&lease_rows::LEASE, &REQUEST, &[DOCUMENT]];
+pub(crate) const COPIED_PREFIXES: [&[u8]; 5] =
+    [&TIMELINE, &VERSION, &lease_rows::LEASE, &REQUEST, &[DOCUMENT]];
 
 /// Returns true if a resharding copies the row with this key.
 pub(crate) fn is_copied(key: &[u8]) -> bool {

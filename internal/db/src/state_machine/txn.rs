@@ -4,6 +4,7 @@
 //! Every operation is validated before the first write, because a batch cannot be rolled back. This
 //! makes a transaction atomic.
 
+use super::key_history::rows::VersionOperation;
 use super::update::json_of;
 use super::{CommandBatch, Lifetime, PendingRow, record};
 use crate::command::{
@@ -61,6 +62,14 @@ pub(super) enum StoreKind {
 }
 
 impl StoreKind {
+    pub(super) const fn operation(self) -> VersionOperation {
+        match self {
+            Self::Put | Self::PutLeased(_) => VersionOperation::Put,
+            Self::Patch => VersionOperation::Patch,
+            Self::Add { .. } => VersionOperation::Add,
+        }
+    }
+
     pub(super) const fn result(self, version: Version) -> OperationResult {
         match self {
             Self::Put | Self::PutLeased(_) => OperationResult::Put(version),
@@ -227,7 +236,7 @@ impl CommandBatch<'_> {
                 if let StoreKind::PutLeased(lease) = kind {
                     self.attach(key, lease)?;
                 }
-                kind.result(self.store(key, &value, lifetime)?)
+                kind.result(self.store(key, &value, lifetime, kind.operation())?)
             }
             ValidatedOperation::Touch { key, value, version, expires_at } => {
                 self.set_expiry(key, &value, version, expires_at)?;

@@ -17,6 +17,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::key_history::NewVersion;
+use super::key_history::rows::VersionOperation;
 use super::locks::{
     Decision, Lock, PreparedTxn, Write, decision_key, lock_key, malformed, prepared_key,
 };
@@ -27,7 +29,7 @@ use super::txn::{LiveDocument, ValidatedOperation};
 use super::{CommandBatch, Lifetime, Removal};
 use crate::command::{
     Change, Command, Commit, CommitDecision, EntryRules, OperationResult, Outcome, Prepare,
-    PrepareNumber, PrepareNumbers, TxnId, TxnOutcome, TxnStep, TxnStepResult,
+    PrepareNumbers, TxnId, TxnOutcome, TxnStep, TxnStepResult,
 };
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
@@ -48,7 +50,7 @@ impl CommandBatch<'_> {
                 return Ok(Outcome::Draining);
             }
             TxnStep::Prepare(_) if self.is_locked(&command.change)? => return Ok(Outcome::Locked),
-            TxnStep::Prepare(prepare) => return self.prepare_txn(prepare),
+            TxnStep::Prepare(prepare) => return self.prepare_txn(command, prepare),
             TxnStep::Commit(commit) => return self.commit_txn(command, commit),
             TxnStep::Finish { id, decided } => self.finish_txn(*id, *decided)?,
             TxnStep::Settle { id, not_after } => self.settle_txn(*id, *not_after)?,
@@ -84,7 +86,7 @@ impl CommandBatch<'_> {
         Ok(self.head.unfinished.held > 0 && self.row(&lock_key(key))?.is_some())
     }
 
-    fn prepare_txn(&mut self, prepare: &Prepare) -> Result<Outcome> {
+    fn prepare_txn(&mut self, command: &Command, prepare: &Prepare) -> Result<Outcome> {
         let &Prepare { id, age, home, not_after, ref part } = prepare;
         if self.row(&prepared_key(id))?.is_some() {
             return Ok(Outcome::Locked);
@@ -111,6 +113,7 @@ impl CommandBatch<'_> {
         }
 
         self.reserve_index_work(writes.iter().flatten())?;
+        writes.iter().flatten().try_for_each(|write| self.reserve_intent_history(write))?;
 
         let written: BTreeSet<&Key> = writes.iter().flatten().map(|write| &write.key).collect();
         let keys: BTreeSet<&Key> = part.keys().collect();
@@ -123,12 +126,29 @@ impl CommandBatch<'_> {
             self.check_memory()?;
             let expires_at = self.suspend_expiry(key)?;
             let is_written = written.contains(key);
+            if expires_at.is_some() && !is_written {
+                self.reserve_history(key, 1, 0)?;
+            }
+
             let lock = Lock { id, vote, age, not_after, home, is_written, expires_at };
             self.put_row(lock_key(key.as_bytes()), lock.encode(), None);
         }
 
         let keys = keys.into_iter().cloned().collect();
-        let held = PreparedTxn { vote, since: self.now, not_after, home, keys, writes };
+        let attribution =
+            command.attribution.clone().filter(|_| !injected_bugs::is(Bug::UnattributedIntent));
+        // Both conditions imply cluster version 6.
+        let has_history = attribution.is_some() || self.head.key_history.is_some();
+        let held = PreparedTxn {
+            vote,
+            since: self.now,
+            not_after,
+            home,
+            keys,
+            writes,
+            has_history,
+            attribution,
+        };
         self.work.memory.check_prepared_row(held.size_bytes())?;
         let row = held.encode();
         drop(held);
@@ -144,8 +164,8 @@ impl CommandBatch<'_> {
         &mut self,
         operation: ValidatedOperation<'_>,
     ) -> Result<(OperationResult, Option<Write>)> {
-        let write = |key: &Key, version, value, Lifetime { expires_at, lease }| {
-            Some(Write { key: key.clone(), version, expires_at, lease, value })
+        let write = |key: &Key, version, value, Lifetime { expires_at, lease }, operation| {
+            Some(Write { key: key.clone(), version, expires_at, lease, value, operation })
         };
         Ok(match operation {
             ValidatedOperation::Get(found) => (found, None),
@@ -155,10 +175,11 @@ impl CommandBatch<'_> {
                     self.attach(key, lease)?;
                 }
                 let version = self.next_version();
-                (kind.result(version), write(key, version, Some(value), lifetime))
+                (kind.result(version), write(key, version, Some(value), lifetime, kind.operation()))
             }
             ValidatedOperation::Touch { key, value, version, expires_at } => {
-                let write = write(key, version, Some(value), Lifetime::until(expires_at));
+                let lifetime = Lifetime::until(expires_at);
+                let write = write(key, version, Some(value), lifetime, VersionOperation::Put);
                 (OperationResult::Touch(version), write)
             }
             ValidatedOperation::Delete(key) if self.version_of(key)? == Version::ABSENT => {
@@ -166,7 +187,9 @@ impl CommandBatch<'_> {
             }
             ValidatedOperation::Delete(key) => {
                 let version = self.next_version();
-                (OperationResult::Delete(true), write(key, version, None, Lifetime::default()))
+                let write =
+                    write(key, version, None, Lifetime::default(), VersionOperation::Delete);
+                (OperationResult::Delete(true), write)
             }
         })
     }
@@ -181,7 +204,7 @@ impl CommandBatch<'_> {
             |it: &CommitDecision| it.vote == held.vote || injected_bugs::is(Bug::UncomparedVote);
         if let Some(decided) = decided.filter(is_named) {
             for write in std::mem::take(&mut held.writes[usize::from(!decided.succeeded)]) {
-                self.apply_intent(&write, held.vote)?;
+                self.apply_intent(&write, &held)?;
                 written.insert(write.key);
             }
         }
@@ -226,18 +249,24 @@ impl CommandBatch<'_> {
         found.transpose()
     }
 
-    /// Applies a write intent of a committed transaction, whose prepare number is `vote`.
-    fn apply_intent(&mut self, write: &Write, vote: PrepareNumber) -> Result<()> {
-        let &Write { ref key, version, expires_at, lease, ref value } = write;
+    /// Applies a write intent of the committed transaction `txn`.
+    fn apply_intent(&mut self, write: &Write, txn: &PreparedTxn) -> Result<()> {
+        let &Write { ref key, version, expires_at, lease, ref value, .. } = write;
         // Only a touch has a version from before the prepare step.
-        let is_touch = version.0 < vote;
+        let is_touch = version.0 < txn.vote;
+
+        if let Some(change) = NewVersion::of_intent(write, txn)
+            && !injected_bugs::is(Bug::UnrecordedIntent)
+        {
+            self.record_version(key, |_| change)?;
+        }
 
         // The TTL may already have elapsed, for example during downtime. Watchers still see the put.
         if self.rules >= EntryRules::Version4 && !self.is_live(expires_at) {
             if let Some(value) = value.as_ref().filter(|_| !is_touch) {
                 self.note_stored(key, value, version, Lifetime::until(expires_at));
             }
-            return self.remove(key, version, Removal::Expired);
+            return self.expire_unlocked(key, version);
         }
 
         // Earlier cluster versions keep such a value until the shard's clock advances.
@@ -454,8 +483,14 @@ impl CommandBatch<'_> {
             self.note_resumed_expiry(key, version)?;
             self.with_same_value(key, |batch| batch.set_expiry(key, &value, version, Some(at)))
         } else {
-            self.remove(key, version, Removal::Expired)
+            self.expire_unlocked(key, version)
         }
+    }
+
+    /// Removes a value whose TTL has elapsed while a transaction held the key's lock.
+    fn expire_unlocked(&mut self, key: &Key, version: Version) -> Result<()> {
+        self.remove(key, version, Removal::Expired)?;
+        self.record_expiry(key, VersionOperation::Expire, self.now)
     }
 
     /// Reads a row other than a document, including the effects of earlier commands in the batch.

@@ -13,7 +13,7 @@ use crate::command as working;
 
 /// Converts a released command into the command that the server applies.
 pub fn working_command(Command { change, request_id }: Command) -> working::Command {
-    working::Command { change: working_change(change), request_id }
+    working::Command { change: working_change(change), request_id, attribution: None }
 }
 
 pub(super) fn working_change(change: Change) -> working::Change {
@@ -73,7 +73,7 @@ pub(super) fn released_command(command: working::Command) -> Option<Command> {
         working::Change::Index(command) => Change::Lease(LeaseCommand::Index(command)),
         _ => return None,
     };
-    Some(Command { change, request_id: command.request_id })
+    command.attribution.is_none().then_some(Command { change, request_id: command.request_id })
 }
 
 fn released_lease_command(command: working::LeaseCommand) -> Option<LeaseCommand> {

@@ -361,9 +361,9 @@ impl ActiveRoute {
             return Vec::new();
         }
 
-        let indexes = leader.state().indexes();
+        let head = leader.state().head();
         match leader.check_peer_space() {
-            Ok(()) => reject_if_disk_full(disk, leader.group(), indexes.as_deref(), commands),
+            Ok(()) => reject_if_disk_full(disk, leader.group(), &head, commands),
             Err(full) => keep_deletes(commands, &full),
         }
     }

@@ -267,7 +267,7 @@ impl Replica {
     /// Commits an entry that only advances the group's clock, ahead of all queued commands.
     async fn propose_tick(self: &Arc<Self>) -> Option<()> {
         let (caller, outcome) = ticket();
-        let command = Command { change: Change::Tick, request_id: None };
+        let command = Command::from(Change::Tick);
         let origin = Origin::Caller { command, caller, maybe_applied: false };
         // Reserve nothing, because the waiting commands may have used up the budget.
         let tick = QueuedCommands::new(origin, self.settings.budget.take(0).ok()?);

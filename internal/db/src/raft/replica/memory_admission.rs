@@ -18,7 +18,7 @@ impl Replica {
     /// True if `commands` must pass [`Self::reject_beyond_memory`].
     pub(super) fn may_exceed_memory(&self, commands: &[QueuedCommands]) -> bool {
         self.state.memory().admission().is_some_and(|(limit, _)| {
-            may_exceed(flatten(commands), limit.bytes(), || self.state.indexes().is_some())
+            may_exceed(flatten(commands), limit.bytes(), || self.state.head())
                 && !injected_bugs::is(Bug::UnmeteredMemory)
         })
     }

@@ -296,9 +296,10 @@ impl StandaloneWriter {
         self.replica.state.indexes().map(|catalog| catalog.definitions()).unwrap_or_default()
     }
 
-    /// True if the shard has ever had a secondary index.
-    pub(crate) fn may_have_indexes(&self) -> bool {
-        self.replica.state.indexes().is_some()
+    /// True if the shard has ever had a secondary index or a history policy.
+    pub(crate) fn may_have_derived_rows(&self) -> bool {
+        let head = self.replica.state.head();
+        head.indexes.is_some() || head.key_history.is_some()
     }
 
     /// True once the replica was stopped. It then rejects all commands.
@@ -324,11 +325,11 @@ impl StandaloneWriter {
         let disk = &self.replica.settings.room;
         // The meta group may use the reserve, so that operators can still change users and settings.
         let uses_reserve = self.group() == GroupId::META && disk.has_log_space();
-        let indexes = self.replica.state.indexes();
+        let head = self.replica.state.head();
         let mut commands = if uses_reserve {
             commands
         } else {
-            reject_if_disk_full(disk, self.group(), indexes.as_deref(), commands)
+            reject_if_disk_full(disk, self.group(), &head, commands)
         };
         if commands.is_empty() {
             return None;
@@ -382,8 +383,8 @@ impl StandaloneWriter {
             return Err(commands);
         };
 
-        let indexes = self.replica.state.indexes();
-        let bytes = disk_charge(&self.replica.settings.room, indexes.as_deref(), &commands);
+        let head = self.replica.state.head();
+        let bytes = disk_charge(&self.replica.settings.room, &head, &commands);
         if self.replica.settings.room.check(bytes).is_err() {
             return Err(commands);
         }

@@ -3,25 +3,51 @@
 //! A standalone replica uses this to stage its next entry before it applies the current entry
 //! (`committer.rs`). Most entries read nothing that their predecessor writes. Any read that the
 //! pending batch may affect fails, and the entry is then staged again after that batch.
+//!
+//! Timelines are instead read from the pending batch, because every put of a key with a history reads one.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::OnceLock;
 
+use crate::state_machine::key_history::rows::TIMELINE;
 use crate::storage::{
     Direction, EntryRef, Error, KeyRange, Operation, Reader, Result, Scan, WriteBatch,
 };
 use crate::util::time::Timestamp;
+
+/// The last value of each row, or `None` if the row is deleted.
+type PendingRows<'a> = HashMap<&'a [u8], Option<&'a [u8]>>;
 
 pub(super) struct Lookahead<'a> {
     engine: &'a dyn Reader,
     pending: &'a WriteBatch,
     /// The keys that `pending` writes, or `None` if it deletes a range. Plain puts never need them.
     written: OnceLock<Option<HashSet<&'a [u8]>>>,
+    /// The timelines that `pending` writes, or `None` if it deletes a range.
+    timelines: OnceLock<Option<PendingRows<'a>>>,
 }
 
 impl<'a> Lookahead<'a> {
     pub(super) const fn new(engine: &'a dyn Reader, pending: &'a WriteBatch) -> Self {
-        Self { engine, pending, written: OnceLock::new() }
+        Self { engine, pending, written: OnceLock::new(), timelines: OnceLock::new() }
+    }
+
+    fn timelines(&self) -> Option<&PendingRows<'a>> {
+        let collect = || {
+            let mut rows = PendingRows::new();
+            for operation in self.pending.operations() {
+                let (key, value) = match operation {
+                    Operation::Put { key, value, .. } => (key, Some(value)),
+                    Operation::Delete { key } => (key, None),
+                    Operation::DeleteRange { .. } => return None,
+                };
+                if key.starts_with(&TIMELINE) {
+                    rows.insert(key, value);
+                }
+            }
+            Some(rows)
+        };
+        self.timelines.get_or_init(collect).as_ref()
     }
 
     fn may_write(&self, key: &[u8]) -> bool {
@@ -38,7 +64,13 @@ impl<'a> Lookahead<'a> {
 
 impl Reader for Lookahead<'_> {
     fn get_with(&self, key: &[u8], visit: &mut dyn FnMut(EntryRef<'_>)) -> Result<bool> {
-        if self.may_write(key) {
+        if key.starts_with(&TIMELINE) {
+            if let Some(&pending) = self.timelines().ok_or_else(conflict)?.get(key) {
+                let Some(value) = pending else { return Ok(false) };
+                visit(EntryRef { key, value, expires_at: None });
+                return Ok(true);
+            }
+        } else if self.may_write(key) {
             return Err(conflict());
         }
 

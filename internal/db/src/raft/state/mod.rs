@@ -87,6 +87,7 @@ use super::clock::GroupClock;
 use super::entry_memory::EntryMemory;
 use super::prefetch::Prefetcher;
 use super::types::{GroupId, LeaderId, LogId, Membership, ReplicaId, StoredMembership};
+use crate::cluster::HistoryCatalog;
 use crate::error::{Error, Reason, Result};
 use crate::state_machine::indexes::ShardCatalog;
 use crate::state_machine::locks::UnresolvedCounts;
@@ -391,7 +392,7 @@ impl ReplicaState {
         }
     }
 
-    fn head(&self) -> ShardHeader {
+    pub(crate) fn head(&self) -> ShardHeader {
         self.current.load().progress.lock().head.clone()
     }
 
@@ -399,6 +400,11 @@ impl ReplicaState {
     /// never had an index.
     pub(crate) fn indexes(&self) -> Option<Arc<ShardCatalog>> {
         self.head().indexes
+    }
+
+    /// Returns the history policies as of the last applied entry, or `None` if the shard never had one.
+    pub(crate) fn key_history(&self) -> Option<Arc<HistoryCatalog>> {
+        self.head().key_history
     }
 
     /// If a split has closed the shard to writes, returns the sequence number of that split

@@ -167,6 +167,7 @@ impl Model {
             | Change::Reshard(_)
             | Change::Lease(_)
             | Change::Etcd(_)
+            | Change::KeyHistory(_)
             | Change::Index(_)
             | Change::History(_) => {
                 unreachable!("the model does not generate these commands")

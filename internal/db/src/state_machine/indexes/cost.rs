@@ -10,6 +10,7 @@ use super::{BACKFILL_BYTES_MAX, ENTRY_PARSED_BYTES_MAX, ShardCatalog, ShardIndex
 use crate::cluster::{INDEX_FIELDS_MAX, INDEXES_PER_KEY_MAX, IndexCatalog, IndexDefinition};
 use crate::command::{Change, Command, IndexCommand, Operation, Reshard, Split};
 use crate::state_machine::entry::ENTRY_WRITE_BYTES_MAX;
+use crate::state_machine::key_history;
 use crate::state_machine::record::{DOCUMENT, StoredDocument};
 use crate::types::Value;
 
@@ -93,10 +94,11 @@ pub(crate) fn measure(command: &Command, catalog: &ShardCatalog) -> usize {
 }
 
 /// Bounds the index rows that a write of named keys causes with `catalog`, and also with any catalog
-/// of cluster version 4.
+/// of cluster version 4. The bound for `catalog` includes the rows of any history policy.
 pub(crate) fn worst_case(command: &Command, catalog: &IndexCatalog) -> usize {
     let of_key = |key: &[u8]| {
         let known: usize = covering(catalog, key).map(|it| write_bytes_max(key, it)).sum();
+        let known = known + key_history::cost::worst_case(key, command);
         known.max(INDEXES_PER_KEY_MAX * row_bytes(key, INDEX_FIELDS_MAX))
     };
 

@@ -13,11 +13,12 @@ use super::rows::{Reference, malformed, member_key, members, reference_key, time
 use crate::command::LeaseBacklog;
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
+use crate::state_machine::key_history::rows::VersionOperation;
 use crate::types::{Key, LeaseId};
 use crate::util::time::Timestamp;
 
-/// One step examines at most this many members of a lease, and stops after this many bytes of values
-/// and index rows.
+/// One step examines at most this many members of a lease, and stops after this many bytes of values,
+/// index rows and history rows.
 const STEP_KEYS_MAX: usize = 2_000;
 const STEP_BYTES_MAX: usize = 8 << 20;
 
@@ -161,21 +162,24 @@ impl CommandBatch<'_> {
                 continue;
             }
 
-            let index_bytes = self.index_work.written_bytes;
+            let derived_bytes = self.derived_bytes();
             let document = self.current(&key)?;
             step.bytes += document.as_ref().map_or(0, |document| document.value.bytes().len());
             match (document.filter(|document| document.lease == Some(id)), removal) {
                 (None, _) => {}
                 (Some(_), None) => continue,
-                (Some(_), Some(Removal::Deleted)) => self.delete(&key)?,
+                (Some(_), Some(Removal::Deleted)) => {
+                    self.delete(&key, VersionOperation::LeaseEnd)?;
+                }
                 (Some(_), Some(Removal::Expired)) if self.is_etcd() => {
                     self.remove_revision(&key, Removal::Expired)?;
                 }
                 (Some(document), Some(Removal::Expired)) => {
                     self.remove(&key, document.version, Removal::Expired)?;
+                    self.record_expiry(&key, VersionOperation::LeaseEnd, self.now)?;
                 }
             }
-            step.bytes += self.index_work.written_bytes - index_bytes;
+            step.bytes += self.derived_bytes() - derived_bytes;
 
             debug_assert!(
                 reference.members > 0 || self.is_speculative,

@@ -176,7 +176,7 @@ fn grants_are_bounded_and_a_retry_does_not_bring_back_an_ended_lease() {
     assert_eq!(shard.run(grant(ID, 5)), LeaseOutcome::IdTaken);
     let attempt = |id, ttl| {
         let change = Change::Lease(grant(id, ttl));
-        shard.apply(Command { change, request_id: RequestId::new("a") })
+        shard.apply(Command { change, request_id: RequestId::new("a"), attribution: None })
     };
     let (second, third) = (ID.saturating_add(1), ID.saturating_add(2));
     let granted = attempt(second, 5);

@@ -138,5 +138,5 @@ fn finish(id: TxnId, decided: Option<CommitDecision>) -> Change {
 }
 
 fn with_id(id: &str, change: Change) -> Command {
-    Command { change, request_id: RequestId::new(id) }
+    Command { change, request_id: RequestId::new(id), attribution: None }
 }

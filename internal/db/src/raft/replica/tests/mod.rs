@@ -112,7 +112,7 @@ fn settings(id: ReplicaId, fs: Arc<dyn FileSystem>, transport: Arc<dyn Transport
 
 fn queued(replica: &Replica, change: Change) -> (QueuedCommands, Ticket) {
     let (caller, ticket) = ticket();
-    let command = Command { change, request_id: None };
+    let command = Command::from(change);
     let bytes = replica.settings.budget.take(1).expect("the budget suffices");
     (QueuedCommands::new(Origin::Caller { command, caller, maybe_applied: false }, bytes), ticket)
 }

@@ -170,7 +170,7 @@ async fn only_stamps_of_entries_move_the_clock_forwards() {
         let disks = Disks::new(kind, 1);
         let environment = disks.open(0);
         let state = open(&environment, &LogStub::new());
-        let tick = || Command { change: Change::Tick, request_id: None };
+        let tick = || Command::from(Change::Tick);
         // Each case has a timestamp, a command, and the keys that must exist after the command.
         let steps = [
             (NOON, put("five", "1", 5), vec!["five"]),
@@ -216,7 +216,7 @@ async fn copied_keys_expire_by_the_clock_of_the_source() {
         (NOON + 5_000, Split::Serve { attempt, last_version: Version(1) }, vec![]),
     ];
     for (index, (stamp, step, keys)) in steps.into_iter().enumerate() {
-        let command = Command { change: Change::Split(step), request_id: None };
+        let command = Command::from(Change::Split(step));
         apply(&state, &[entry(index, proposal(stamp, command))]).await.expect("applies");
         assert_eq!(documents(&state).into_keys().collect::<Vec<_>>(), keys, "step {index}");
     }

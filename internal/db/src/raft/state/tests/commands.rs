@@ -9,18 +9,21 @@ use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{Rng as _, RngCore as _, SeedableRng as _};
 use serde_json::json;
 
+use super::key_history::by;
 use super::updates;
 use super::*;
 use crate::cluster::{IndexCatalog, IndexDefinition, ShardLayout};
 use crate::command::etcd::{Record, RecordMeta};
 use crate::command::{
-    self, Backfill, Commit, CommitDecision, Condition, CopiedRow, IndexCommand, LeaseCommand,
-    LeaseRef, LeaseScope, LeaseUser, MIGRATED_OWNER, Operation, ParticipantResults, Postponement,
-    Predicate, Prepare, PrepareNumber, Reshard, Split, Txn, TxnId, TxnStep, TxnStepResult, Update,
+    self, Backfill, Commit, CommitDecision, Condition, CopiedRow, IndexCommand, KeyHistoryCommand,
+    LeaseCommand, LeaseRef, LeaseScope, LeaseUser, MIGRATED_OWNER, Operation, ParticipantResults,
+    Postponement, Predicate, Prepare, PrepareNumber, Reshard, Split, Txn, TxnId, TxnStep,
+    TxnStepResult, Update,
 };
 use crate::state_machine::etcd::replay::{ReplayedWrite, replay_rows};
 use crate::state_machine::etcd::tests::EtcdGenerator;
 use crate::state_machine::indexes::{ELEMENTS_MAX, ShardCatalog, ShardIndex};
+use crate::state_machine::key_history::tests::policy;
 use crate::state_machine::leases::rows::scan_timers;
 use crate::state_machine::record::{RecordedOutcome, document_key, document_row};
 use crate::state_machine::request_rows;
@@ -44,7 +47,7 @@ command_kinds! {
     Begin: 1, Close: 1, Receive: 1, AlignClock: 1, Rows: 1, Serve: 1, Drain: 1, SourceRows: 1,
     ContinueLog: 1, Checkpoint: 1, Resume: 1, DropLeases: 1,
     Update: 20, Grant: 5, Renew: 2, Revoke: 2, Expire: 3, Release: 2, Postpone: 2,
-    SetCatalog: 2, Backfill: 6,
+    SetCatalog: 2, Backfill: 6, SetPolicies: 3, Reconcile: 4, Purge: 2,
 }
 
 impl CommandKind {
@@ -68,6 +71,11 @@ impl CommandKind {
             Change::Index(command) => match **command {
                 IndexCommand::SetCatalog(_) => Self::SetCatalog,
                 IndexCommand::Backfill(_) => Self::Backfill,
+            },
+            Change::KeyHistory(command) => match **command {
+                KeyHistoryCommand::SetCatalog(_) => Self::SetPolicies,
+                KeyHistoryCommand::Reconcile { .. } => Self::Reconcile,
+                KeyHistoryCommand::Purge { .. } => Self::Purge,
             },
             Change::Tick => Self::Tick,
             Change::Check { .. } => Self::Check,
@@ -129,6 +137,7 @@ pub(super) struct Generator {
     copying: Option<CopyProgress>,
     is_closed: bool,
     indexes: Arc<ShardCatalog>,
+    history_generation: u64,
 }
 
 impl Generator {
@@ -150,6 +159,7 @@ impl Generator {
             copying: None,
             is_closed: false,
             indexes: Arc::default(),
+            history_generation: 0,
         }
     }
 
@@ -159,7 +169,7 @@ impl Generator {
         let ttl = (!self.workload.is_etcd).then_some(TtlSeconds::MAX);
         let put = |key| Change::Put { key, value: value.clone(), ttl, if_version: None };
         let puts = (0..self.workload.keys).map(key).map(put);
-        puts.map(|change| Command { change, request_id: None }).collect()
+        puts.map(Command::from).collect()
     }
 
     /// Updates the generator with the results of an entry that `state` has applied.
@@ -191,6 +201,7 @@ impl Generator {
         scanned.expect("reads");
         self.last_version = state.last_version();
         self.indexes = state.indexes().unwrap_or_default();
+        self.history_generation = state.key_history().map_or(0, |catalog| catalog.generation);
         (self.copying, self.is_closed) = (state.copying(), state.is_closed());
         self.now = self.now.max(state.engine().clock());
     }
@@ -214,8 +225,12 @@ impl Generator {
         let takes_id = kind == CommandKind::Grant
             || (!change.keys().is_empty() && kind != CommandKind::Prepare);
         let id = (takes_id && self.random.random()).then(|| self.random.random_range(0..50));
-        let command =
-            Command { change, request_id: id.and_then(|id| RequestId::new(&id.to_string())) };
+        let command = Command {
+            change,
+            request_id: id.and_then(|id| RequestId::new(&id.to_string())),
+            attribution: None,
+        };
+        let command = if self.random.random() { by("ada", command) } else { command };
         if command.request_id.is_some() {
             self.sent.push(command.clone());
         }
@@ -278,6 +293,9 @@ impl Generator {
                 Command::from(IndexCommand::SetCatalog(self.catalog())).change
             }
             CommandKind::Backfill => Command::from(IndexCommand::Backfill(self.backfill())).change,
+            CommandKind::SetPolicies | CommandKind::Reconcile | CommandKind::Purge => {
+                Change::KeyHistory(Box::new(self.history_command(kind)))
+            }
             CommandKind::Tick => Change::Tick,
             CommandKind::Check => Change::Check { id: self.random.random() },
             CommandKind::History => Change::History(command::ChangeLogUpdate {
@@ -412,6 +430,31 @@ impl Generator {
         keys.truncate(count);
         let cursor = building.and_then(ShardIndex::step_cursor).unwrap_or_default();
         Backfill { id, cursor, keys, is_last }
+    }
+
+    fn history_command(&mut self, kind: CommandKind) -> KeyHistoryCommand {
+        match kind {
+            CommandKind::SetPolicies => KeyHistoryCommand::SetCatalog(self.history_catalog()),
+            CommandKind::Purge => KeyHistoryCommand::Purge { key: self.key() },
+            _ => KeyHistoryCommand::Reconcile {
+                keys: self.keys(8),
+                time: self.now,
+                records_values: self.random.random(),
+            },
+        }
+    }
+
+    /// Returns a catalog that may be outdated, change a limit, or redefine an id.
+    fn history_catalog(&mut self) -> HistoryCatalog {
+        let versions = self.random.random_range(2..8);
+        let policies = match self.random.random_range(0..8) {
+            0 => Vec::new(),
+            1 => vec![policy(2, "000", versions), policy(1, "001", versions)],
+            _ => vec![policy(1, "00", versions)],
+        };
+
+        let generation = self.history_generation.max(3) + self.random.random_range(0..4) - 1;
+        HistoryCatalog { generation, policies }
     }
 
     fn lease_command(&mut self, kind: CommandKind) -> LeaseCommand {

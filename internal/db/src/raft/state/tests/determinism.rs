@@ -3,7 +3,7 @@
 //! A reference replica applies a random log one entry at a time. Other replicas apply it in other
 //! groupings, on other engines, with restarts, and by the standalone and offline paths. All must
 //! return the same outcomes and reach the same state hash, and none may fail. After each entry, the
-//! secondary indexes must also match the documents.
+//! secondary indexes and the key history must also match the documents.
 //!
 //! `KVSTORE_SIM_SEED=7` runs one seed, and `KVSTORE_SIM_SEEDS=100` runs that many.
 
@@ -20,6 +20,7 @@ use crate::command::{EntryRules, decode_proposal, encode_proposal_with};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::encoding::entry_bytes;
 use crate::state_machine::indexes::audit::IndexAudit;
+use crate::state_machine::key_history::tests::assert_consistent;
 use crate::state_machine::speculation::speculate;
 use crate::storage::{self, EntryRef, Reader, Scan};
 
@@ -93,6 +94,7 @@ impl Log {
             kinds.extend(commands.iter().map(|command| CommandKind::of(&command.change)));
             if index >= filled {
                 hashes.insert(index, hash(&state));
+                assert_consistent(&*state.engine());
                 if let Some(fault) = IndexAudit::of(&*state.engine()).pop() {
                     return Err(format!("after entry {index}: {}", fault.description));
                 }

@@ -37,7 +37,7 @@ impl Ledger {
         let state = &self.state;
         let commands = || std::iter::once(command);
         let rewrites: u64 = state.dry_run(now, commands()).iter().map(|cost| cost.bytes).sum();
-        let charged = disk_bytes(command, state.indexes().as_deref()) + rewrites;
+        let charged = disk_bytes(command, &state.head()) + rewrites;
 
         let proposal = encode_proposal_with(now, state.rules(), commands());
         let effect = apply_entry(&*state.engine(), &state.head(), now, state.rules(), commands())
@@ -62,9 +62,18 @@ impl Ledger {
             Change::Lease(_) if !matches!(kind, CommandKind::Grant | CommandKind::Renew) => {
                 self.balance
             }
+            // A transaction has not paid for a policy that is newer than its Prepare step.
+            _ if kind == CommandKind::SetPolicies => {
+                self.prepaid.values_mut().for_each(|credit| *credit = u64::MAX);
+                0
+            }
+            // A purge replaces one version row, even on a full disk.
+            _ if kind == CommandKind::Purge => self.balance,
             _ => 0,
         };
-        if written > charged + credit.min(self.balance) || rewrites > 4 * written {
+        let has_reserved_history = kind == CommandKind::Prepare && state.key_history().is_some();
+        let copies_max = if has_reserved_history { 8 } else { 4 };
+        if written > charged + credit.min(self.balance) || rewrites > copies_max * written {
             return Err(format!(
                 "{kind:?} wrote {written} bytes, was charged {charged}, and had a credit of {credit}"
             ));

@@ -51,7 +51,7 @@ fn key(number: usize) -> Key {
 }
 
 fn step(step: TxnStep) -> Command {
-    Command { change: Change::TxnStep(Box::new(step)), request_id: None }
+    Command::from(Change::TxnStep(Box::new(step)))
 }
 
 /// Prepares a transaction with an `exists` condition on each of `keys`.
@@ -73,7 +73,7 @@ fn vote_of(outcome: &Outcome) -> u64 {
 fn range_delete_stops_at_the_same_key_in_every_grouping() {
     let overwrite = [put(key(0).as_str(), &"y".repeat(600_000), 0)];
     let change = Change::DeleteMany { keys: (0..30).map(key).collect(), upto: None };
-    let delete = [Command { change, request_id: None }];
+    let delete = [Command::from(change)];
     let [together, apart, one_entry] = [(); 3].map(|()| Shard::in_memory());
     for shard in [&together, &apart, &one_entry] {
         shard.fill(30, 600_000);
@@ -106,10 +106,7 @@ fn entry_writes_are_bounded_and_a_decided_transaction_finishes() {
 
     // The prepare step of the first transaction just fits within the write limit of an entry. Its
     // finish step exceeds the limit, because with a change log it writes the new values twice.
-    shard.apply(&[&[Command {
-        change: Change::History(crate::command::ChangeLogUpdate::default()),
-        request_id: None,
-    }]]);
+    shard.apply(&[&[Change::History(crate::command::ChangeLogUpdate::default()).into()]]);
     let value = Value::Raw(vec![0; MIB].into());
     let store = |number| Operation::Put { key: key(number), value: value.clone(), ttl: None };
     let first = prepare(2, 0..119, (200..208).map(store).collect());
@@ -141,7 +138,11 @@ fn gets_of_a_retried_transaction_are_bounded() {
     let shard = Shard::in_memory();
     let operations = vec![Operation::Get { key: key(0) }; 10_000];
     let txn = Txn { operations, found_bytes_max: 4 << 20, ..Txn::default() };
-    let txn = [Command { change: Change::Txn(Box::new(txn)), request_id: RequestId::new("a") }];
+    let txn = [Command {
+        change: Change::Txn(Box::new(txn)),
+        request_id: RequestId::new("a"),
+        attribution: None,
+    }];
     assert!(matches!(shard.apply(&[&txn])[..], [Outcome::Txn(_)]));
     shard.fill(1, 1_000);
     assert!(matches!(shard.apply(&[&txn])[..], [Outcome::Txn(_)]), "somewhat above the page size");

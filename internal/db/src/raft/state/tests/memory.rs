@@ -2,6 +2,7 @@
 //! streamed entry is atomic.
 
 use super::determinism::apply_now;
+use super::key_history::{by, enable};
 use super::*;
 use crate::cluster::{IndexCatalog, IndexDefinition};
 use crate::command::etcd::{EtcdCommand, EtcdOperation, EtcdTxn, KeySpan};
@@ -10,6 +11,10 @@ use crate::command::{
     encode_proposal_with,
 };
 use crate::injected_bugs::{self, Bug};
+use crate::state_machine::key_history::rows::{
+    Timeline, TimelineEntry, read_timeline, timeline_key,
+};
+use crate::state_machine::memory::may_exceed;
 use crate::test_allocator::allocations;
 use crate::types::ShardId;
 use crate::util::fs::RealFileSystem;
@@ -24,7 +29,7 @@ fn key(number: usize) -> Key {
 }
 
 fn command(change: Change) -> Command {
-    Command { change, request_id: None }
+    Command::from(change)
 }
 
 fn batch(count: usize, text: &str, ttl: u32) -> Command {
@@ -77,6 +82,46 @@ fn index_rows_are_streamed() {
 
     let setup = [IndexCommand::SetCatalog(catalog).into()];
     assert_streamed(EntryRules::Version5, &setup, &[batch(1_000, &document, 0)]);
+}
+
+/// The batch has the most keys and bytes that the default limits allow, and every timeline is full.
+#[test]
+fn largest_batch_with_history_and_its_expiry_fit_the_smallest_node() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let state = open_with_memory(&on_disk(&directory), 128 * MIB);
+    let (limit, plan) = state.memory().admission().expect("a small node");
+    assert!(try_apply(&state, enable("", 250)) && try_apply(&state, batch(250, "1", 0)));
+
+    let entries = (1..=250).map(|number| {
+        let time = Timestamp::from_millis(number * 3_600_000);
+        TimelineEntry { version: Version(number), time, clock: time, is_removal: false }
+    });
+    let full = Timeline { entries: entries.collect(), is_truncated: false }.encode();
+    let keys: Vec<_> =
+        (0..10_000).map(|it| Key::new(format!("{it:0837}")).expect("a key")).collect();
+    let mut timelines = WriteBatch::new();
+    for key in &keys {
+        timelines.put(&[&timeline_key(1, key.as_bytes())], &[&full], None);
+    }
+    state.engine().write(&timelines, Durability::None).expect("writes");
+
+    let entries = keys.iter().map(|key| (key.clone(), Value::Json("1".into()))).collect();
+    let costly = [by(&"u".repeat(512), Change::PutMany { entries, ttl: TtlSeconds::new(1) })];
+    assert!(may_exceed(costly.iter(), limit.bytes(), || state.head()));
+    assert_eq!(state.find_overflow(Timestamp::from_millis(NOON), plan, costly.iter()), None);
+
+    // The put reads a timeline that the expiry has dropped, so the entry must keep all of them.
+    let last = &keys[9_999];
+    let [costly] = costly;
+    for (stamp, command) in [(NOON, costly), (NOON + 1_000, put(last.as_str(), "2", 0))] {
+        let entry = [entry(next(&state), proposal(stamp, command))];
+        let (_, allocated) = allocations(|| apply_now(&state, &entry).expect("applies"));
+        assert!(allocated.peak_bytes < limit.bytes(), "{allocated:?}");
+    }
+
+    let timeline = read_timeline(&*state.engine(), 1, last.as_bytes()).expect("reads");
+    let removals: Vec<_> = timeline.entries[247..].iter().map(|it| it.is_removal).collect();
+    assert_eq!(removals, [false, true, false]);
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod commands;
 mod determinism;
 mod disk_cost;
 mod group;
+mod key_history;
 mod large_entries;
 mod memory;
 mod model;
@@ -210,7 +211,7 @@ fn put(key: &str, text: &str, ttl: u32) -> Command {
     let key = Key::new(key.to_owned()).expect("a key");
     let value = Value::Json(text.to_owned().into());
     let change = Change::Put { key, value, ttl: TtlSeconds::new(ttl), if_version: None };
-    Command { change, request_id: None }
+    Command::from(change)
 }
 
 fn put_once(id: &str, key: &str, text: &str) -> Command {

@@ -117,13 +117,13 @@ fn random_command(random: &mut StdRng, model: &Model) -> Command {
             let upto = random.random::<bool>().then(|| random.random_range(0..=model.last));
             Change::DeleteMany { keys, upto: upto.map(Version) }
         }
-        _ if random.random() => return Command { change: Change::Tick, request_id: None },
+        _ if random.random() => return Command::from(Change::Tick),
         _ => {
             let expiring = KEYS.into_iter().map(named).collect();
             let from = random.random_range(0..200);
             let change =
                 Change::History(command::ChangeLogUpdate { from, expiring, is_whole: true });
-            return Command { change, request_id: None };
+            return Command::from(change);
         }
     };
     let id = random.random_ratio(2, 5).then(|| *IDS.choose(random).expect("there are some"));
@@ -133,7 +133,7 @@ fn random_command(random: &mut StdRng, model: &Model) -> Command {
         Some(earlier) if random.random_ratio(2, 3) => earlier.change.clone(),
         _ => change,
     };
-    Command { change, request_id }
+    Command { change, request_id, attribution: None }
 }
 
 fn random_txn(random: &mut StdRng, model: &Model) -> Txn {
@@ -380,6 +380,7 @@ impl Model {
             | Change::Reshard(_)
             | Change::Lease(_)
             | Change::Etcd(_)
+            | Change::KeyHistory(_)
             | Change::Index(_) => {
                 unreachable!("not generated")
             }

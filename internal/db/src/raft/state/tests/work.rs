@@ -102,7 +102,9 @@ fn every_kind_of_command_is_charged_for_its_work() {
                 Change::Put { if_version: Some(_), .. } | Change::Delete { .. } => 1,
                 Change::DeleteMany { .. } => 5,
                 Change::History(update) => update.expiring.len(),
-                Change::Lease(_) | Change::Etcd(_) | Change::Index(_) => workload.keys,
+                Change::Lease(_) | Change::Etcd(_) | Change::Index(_) | Change::KeyHistory(_) => {
+                    workload.keys
+                }
                 // The Prepare step has paid for the locked keys and the intents of both branches.
                 _ if kind == CommandKind::Finish => 3 * workload.keys,
                 _ => 0,

@@ -1,0 +1,229 @@
+//! Applies the commands that change a shard's history policies, and that backfill, trim and purge
+//! its history.
+
+use std::sync::Arc;
+
+use super::NewVersion;
+use super::rows::{
+    HistoryRowKey, TIMELINE, Timeline, VERSION, VersionOperation, VersionRow, malformed,
+    row_prefix, version_key,
+};
+use crate::cluster::{HistoryCatalog, HistoryPolicy};
+use crate::command::{Attribution, AttributionFields, KeyHistoryCommand, Outcome};
+use crate::error::Result;
+use crate::state_machine::locks::{self, Lock};
+use crate::state_machine::txn::LiveDocument;
+use crate::state_machine::{ChangeLogBounds, CommandBatch};
+use crate::types::{Key, Version};
+use crate::util::time::Timestamp;
+
+/// A reconcile step stops after reading and writing this many bytes. All replicas must stop at the
+/// same key, so changing this needs a new cluster version.
+pub(super) const STEP_BYTES_MAX: usize = 1 << 20;
+
+/// What the lookups of one key count towards a step, besides the document.
+const LOOKUP_BYTES: usize = 256;
+
+impl CommandBatch<'_> {
+    pub(in crate::state_machine) fn key_history_command(
+        &mut self,
+        command: &KeyHistoryCommand,
+    ) -> Result<Outcome> {
+        let outcome = match command {
+            KeyHistoryCommand::SetCatalog(catalog) => {
+                self.set_history_catalog(catalog);
+                Outcome::Done
+            }
+            _ if !self.head.is_open() => Outcome::Closed,
+            KeyHistoryCommand::Reconcile { keys, time, records_values } => {
+                Outcome::Reconciled { done: self.reconcile(keys, *time, *records_values)? }
+            }
+            KeyHistoryCommand::Purge { key } => {
+                let count = self.with_policy(key, |batch, policy| batch.purge(policy, key))?;
+                Outcome::Purged { count }
+            }
+        };
+
+        self.end_change();
+        Ok(outcome)
+    }
+
+    fn set_history_catalog(&mut self, catalog: &HistoryCatalog) {
+        let old = self.head.key_history.clone().unwrap_or_default();
+        if catalog.generation < old.generation || *catalog == *old || self.is_etcd() {
+            return;
+        }
+
+        let is_dropped =
+            |it: &&HistoryPolicy| catalog.get(it.id).is_none_or(|new| new.prefix != it.prefix);
+        let dropped: Vec<_> = old.policies.iter().filter(is_dropped).map(|it| it.id).collect();
+
+        let ids = catalog.policies.iter().map(|policy| policy.id);
+        let mut kept: Vec<_> = ids.filter(|id| !dropped.contains(id)).collect();
+        kept.sort_unstable();
+
+        self.delete_history_rows_except(&kept, catalog.generation);
+        self.history_work.dropped.extend(dropped);
+        self.head.key_history = Some(Arc::new(catalog.clone()));
+
+        // Only the change log's expiry index finds the keys that expire.
+        if !catalog.policies.is_empty() {
+            let is_empty = self.head.copying().is_some_and(|copying| copying.parts == Some(0));
+            let log = self.head.history.get_or_insert_with(ChangeLogBounds::new);
+            log.is_whole |= is_empty;
+            log.has_touches = true;
+        }
+    }
+
+    /// Deletes the rows of all ids up to `generation`, except for the ascending `kept`. Higher ids
+    /// stay, because a copy may deliver the rows of a policy before its catalog.
+    fn delete_history_rows_except(&mut self, kept: &[u64], generation: u64) {
+        let starts = std::iter::once(1).chain(kept.iter().map(|id| id.saturating_add(1)));
+        let ends = kept.iter().copied().chain([generation.saturating_add(1)]);
+        for (start, end) in starts.zip(ends).filter(|(start, end)| start < end) {
+            for kind in [TIMELINE, VERSION] {
+                self.batch.delete_range(&row_prefix(kind, start), &row_prefix(kind, end));
+            }
+        }
+
+        self.rows.retain(|row_key, _| {
+            HistoryRowKey::decode(row_key)
+                .is_none_or(|row| row.id > generation || kept.contains(&row.id))
+        });
+    }
+
+    /// Returns the number of keys processed.
+    fn reconcile(&mut self, keys: &[Key], time: Timestamp, records_values: bool) -> Result<u32> {
+        let bytes_before = self.batch.size_bytes();
+        let mut read_bytes = 0;
+        let mut done = 0;
+        for key in keys {
+            read_bytes += self.with_policy(key, |batch, policy| {
+                batch.reconcile_key(policy, key, time, records_values)
+            })?;
+            self.check_memory()?;
+
+            done += 1;
+            if read_bytes + (self.batch.size_bytes() - bytes_before) >= STEP_BYTES_MAX {
+                break;
+            }
+        }
+        Ok(done)
+    }
+
+    /// Returns the number of bytes read.
+    fn reconcile_key(
+        &mut self,
+        policy: &HistoryPolicy,
+        key: &Key,
+        time: Timestamp,
+        records_values: bool,
+    ) -> Result<usize> {
+        let stored = self.timeline(policy.id, key.as_bytes())?;
+        let document = self.current(key)?;
+        let read_bytes = LOOKUP_BYTES + document.as_ref().map_or(0, |it| it.value.bytes().len());
+
+        let newest = stored.newest().map_or(Version::ABSENT, |entry| entry.version);
+        let missing = match document {
+            Some(it) if records_values && it.version > newest => Some(self.existing(key, it)?),
+            Some(_) => None,
+            None => self.missing_removal(key, &stored)?,
+        };
+
+        let mut timeline = stored.clone();
+        if let Some(change) = missing {
+            let attribution = Some(Attribution::new(AttributionFields::at(time)));
+            self.append_version(policy, key, &mut timeline, NewVersion { attribution, ..change });
+        }
+
+        let dropped = timeline.trim(policy, self.now, time);
+        self.delete_versions(policy.id, key, &dropped);
+        if timeline != stored {
+            self.store_timeline(policy.id, key, &timeline);
+            self.note_touched(key, timeline.newest().map_or(newest, |entry| entry.version));
+        }
+        Ok(read_bytes)
+    }
+
+    /// Returns the version for a document that was written before its policy.
+    fn existing(&mut self, key: &Key, document: LiveDocument) -> Result<NewVersion> {
+        let LiveDocument { value, version, expires_at, lease } = document;
+
+        // The key may expire before the backfill of a new expiry index reaches it.
+        if let Some(at) = expires_at
+            && self.head.history.is_some_and(|log| !log.is_whole)
+        {
+            self.note_expiry(key.as_bytes(), version, at);
+        }
+
+        let suspended = self.lock_on(key)?.and_then(|lock| lock.expires_at);
+        Ok(NewVersion {
+            version,
+            operation: VersionOperation::Existing,
+            value: Some(value),
+            expires_at: expires_at.or(suspended),
+            lease,
+            clock: self.now,
+            attribution: None,
+        })
+    }
+
+    /// Returns the removal that the timeline of an absent key lacks, if the key has expired while
+    /// its shard was not open.
+    fn missing_removal(&mut self, key: &Key, timeline: &Timeline) -> Result<Option<NewVersion>> {
+        if timeline.live_version().is_none() {
+            return Ok(None);
+        }
+
+        // A write intent already has its version, and the prepare number is an unused one below it.
+        let version = match self.lock_on(key)? {
+            Some(lock) => Version(lock.vote),
+            None => self.next_version(),
+        };
+        Ok(Some(NewVersion::removal(version, VersionOperation::Expire, self.now)))
+    }
+
+    fn lock_on(&self, key: &Key) -> Result<Option<Lock>> {
+        if self.head.unfinished.held == 0 {
+            return Ok(None);
+        }
+        let row = self.row(&locks::lock_key(key.as_bytes()))?;
+        row.map(|row| Lock::decode(&row).ok_or_else(locks::malformed)).transpose()
+    }
+
+    /// Returns the number of deleted versions.
+    fn purge(&mut self, policy: &HistoryPolicy, key: &Key) -> Result<u32> {
+        debug_assert!(self.history_work.reads_versions || self.is_speculative);
+
+        let mut timeline = self.timeline(policy.id, key.as_bytes())?;
+        let Some(newest) = timeline.newest().map(|entry| entry.version) else { return Ok(0) };
+
+        // The last value of an absent key must go too.
+        let is_absent = self.version_of(key)? == Version::ABSENT;
+        let removal = if is_absent { self.missing_removal(key, &timeline)? } else { None };
+        let count = timeline.entries.len() - usize::from(removal.is_none());
+        match removal {
+            Some(removal) => self.append_version(policy, key, &mut timeline, removal),
+            None => self.remove_comment(policy.id, key, newest)?,
+        }
+
+        let dropped: Vec<_> = timeline.drop_oldest(timeline.entries.len() - 1).collect();
+        self.delete_versions(policy.id, key, &dropped);
+        self.store_timeline(policy.id, key, &timeline);
+        self.note_touched(key, newest);
+        Ok(u32::try_from(count).expect("a timeline is short"))
+    }
+
+    fn remove_comment(&mut self, id: u64, key: &Key, version: Version) -> Result<()> {
+        // An error would stop every replica, and an absent row has no comment to leak.
+        let Some(row) = self.row(&version_key(id, key.as_bytes(), version))? else { return Ok(()) };
+        let mut row = VersionRow::decode(&row).ok_or_else(malformed)?;
+
+        let fields = row.attribution.fields();
+        if !fields.comment.is_empty() {
+            row.attribution = Attribution::new(AttributionFields { comment: "", ..fields });
+            self.store_version(id, key, version, &row);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,228 @@
+//! Records the versions of the keys that a history policy covers, in the batch that changes them.
+//! `docs/internals/key-history.md` describes the design.
+//!
+//! * A version row exists exactly if the key's timeline lists it, and the versions ascend.
+//! * Recording reads only the timeline, so a plain put still reads no document.
+//! * Only an open shard records versions.
+
+pub(crate) mod cost;
+mod maintenance;
+mod new_version;
+pub mod rows;
+#[cfg(test)]
+pub(crate) mod tests;
+mod timeline;
+
+use std::sync::Arc;
+
+pub use self::new_version::NewVersion;
+use self::rows::{Timeline, VersionOperation, VersionRow, malformed, timeline_key, version_key};
+use super::locks::Write;
+use super::memory::KEY_OVERHEAD_BYTES;
+use super::{CommandBatch, Lifetime};
+use crate::cluster::HistoryPolicy;
+use crate::command::Attribution;
+use crate::error::Result;
+use crate::injected_bugs::{self, Bug};
+use crate::types::{Key, Value, Version};
+use crate::util::time::Timestamp;
+
+/// The key history state of a batch under construction.
+#[derive(Default)]
+pub(super) struct HistoryWork {
+    /// The attribution of the current command, if the shard has a catalog.
+    pub(super) attribution: Option<Attribution>,
+    /// The size of the rows that recording has added to the batch.
+    pub(super) written_bytes: usize,
+    /// The part of `written_bytes` that does not count against the entry's limit, because plain
+    /// writes and expiry cannot be deferred.
+    pub(super) exempt_bytes: usize,
+    /// An upper bound on the rows that the entry's prepared transactions will write later.
+    pub(super) reserved_bytes: usize,
+    /// True if the entry has a purge, which is the only command that reads version rows.
+    pub(super) reads_versions: bool,
+    /// The policies whose stored rows the batch deletes. After a recovery, the new cluster may use
+    /// one of these ids for another prefix.
+    dropped: Vec<u64>,
+    /// A buffer for the header of a version row.
+    header: Vec<u8>,
+}
+
+impl CommandBatch<'_> {
+    /// Records a value that the current command has stored.
+    #[inline]
+    pub(super) fn record_value(
+        &mut self,
+        key: &Key,
+        value: &Value,
+        Lifetime { expires_at, lease }: Lifetime,
+        version: Version,
+        operation: VersionOperation,
+    ) -> Result<()> {
+        self.record_version(key, |batch| NewVersion {
+            version,
+            operation,
+            value: Some(value.clone()),
+            expires_at,
+            lease,
+            clock: batch.now,
+            attribution: batch.history_work.attribution.clone(),
+        })
+    }
+
+    /// Records a removal by the current command.
+    pub(super) fn record_removal(
+        &mut self,
+        key: &Key,
+        version: Version,
+        operation: VersionOperation,
+    ) -> Result<()> {
+        self.record_version(key, |batch| NewVersion {
+            attribution: batch.history_work.attribution.clone(),
+            ..NewVersion::removal(version, operation, batch.now)
+        })
+    }
+
+    /// Records that the TTL or the lease of `key` has run out. Only a covered key uses up a version.
+    pub(super) fn record_expiry(
+        &mut self,
+        key: &Key,
+        operation: VersionOperation,
+        at: Timestamp,
+    ) -> Result<()> {
+        if injected_bugs::is(Bug::UnrecordedExpiry) {
+            return Ok(());
+        }
+        self.record_version(key, |batch| NewVersion::removal(batch.next_version(), operation, at))
+    }
+
+    /// Records the version that `change` returns, if a policy covers `key`.
+    #[inline]
+    pub(super) fn record_version(
+        &mut self,
+        key: &Key,
+        change: impl FnOnce(&mut Self) -> NewVersion,
+    ) -> Result<()> {
+        self.with_policy(key, |batch, policy| {
+            let bytes_before = batch.batch.size_bytes();
+            let change = change(batch);
+
+            let mut timeline = batch.timeline(policy.id, key.as_bytes())?;
+            batch.append_version(policy, key, &mut timeline, change);
+            batch.store_timeline(policy.id, key, &timeline);
+
+            batch.history_work.written_bytes += batch.batch.size_bytes() - bytes_before;
+            batch.check_memory()
+        })
+    }
+
+    /// Counts the rows of a write intent against the current entry's limits, because the Finish step
+    /// that writes them must not fail.
+    pub(super) fn reserve_intent_history(&mut self, write: &Write) -> Result<()> {
+        let changes = 1 + usize::from(write.expires_at.is_some());
+        let value_bytes = write.value.as_ref().map_or(0, |value| value.bytes().len());
+        self.reserve_history(&write.key, changes, value_bytes)
+    }
+
+    /// As [`Self::reserve_intent_history`], for any number of `changes` to a locked key.
+    pub(super) fn reserve_history(
+        &mut self,
+        key: &Key,
+        changes: usize,
+        value_bytes: usize,
+    ) -> Result<()> {
+        self.with_policy(key, |batch, policy| {
+            let key = key.as_bytes();
+            // A backfill may add one more entry before the transaction finishes.
+            let growth = (changes + 1) * timeline::ENTRY_BYTES_MAX;
+            let timeline_bytes = batch.timeline(policy.id, key)?.encode().len() + growth;
+
+            let work = &mut batch.history_work;
+            let attribution_bytes = work.attribution.as_ref().map_or(0, |it| it.as_bytes().len());
+            let change_bytes = cost::change_bytes(key, timeline_bytes, attribution_bytes);
+            work.reserved_bytes += changes * change_bytes + value_bytes;
+
+            batch.work.memory.hold(KEY_OVERHEAD_BYTES + 2 * key.len() + timeline_bytes);
+            Ok(())
+        })
+    }
+
+    /// Reads a timeline, including the effects of earlier commands in the batch.
+    pub(super) fn timeline(&self, id: u64, key: &[u8]) -> Result<Timeline> {
+        let row_key = timeline_key(id, key);
+        if self.rows.contains_key(&row_key) {
+            let Some(row) = self.row(&row_key)? else { return Ok(Timeline::default()) };
+            return Timeline::decode(&row).ok_or_else(malformed);
+        }
+
+        if self.forgets || self.history_work.dropped.contains(&id) {
+            return Ok(Timeline::default());
+        }
+        rows::read_timeline(self.engine, id, key)
+    }
+
+    /// Runs `action` with the policy of `key`, if the shard records that key.
+    #[inline]
+    fn with_policy<T: Default>(
+        &mut self,
+        key: &Key,
+        action: impl FnOnce(&mut Self, &HistoryPolicy) -> Result<T>,
+    ) -> Result<T> {
+        let Some(catalog) = &self.head.key_history else { return Ok(T::default()) };
+        if catalog.covering(key.as_bytes()).is_none() || !self.head.is_open() || self.is_etcd() {
+            return Ok(T::default());
+        }
+
+        let catalog = Arc::clone(catalog);
+        action(self, catalog.covering(key.as_bytes()).expect("just checked"))
+    }
+
+    /// Writes and deletes the version rows for `change`. The caller stores the timeline.
+    fn append_version(
+        &mut self,
+        policy: &HistoryPolicy,
+        key: &Key,
+        timeline: &mut Timeline,
+        change: NewVersion,
+    ) {
+        let version = change.version;
+        debug_assert!(
+            timeline.newest().is_none_or(|newest| newest.version < version)
+                || self.is_speculative
+                || injected_bugs::is(Bug::TrustedLeader),
+            "the versions of a key ascend"
+        );
+
+        let (row, dropped) = change.append_to(timeline, policy);
+        self.store_version(policy.id, key, version, &row);
+        self.delete_versions(policy.id, key, &dropped);
+    }
+
+    fn store_version(&mut self, id: u64, key: &Key, version: Version, row: &VersionRow) {
+        let row_key = version_key(id, key.as_bytes(), version);
+        if self.history_work.reads_versions {
+            return self.put_row(row_key, row.encode(), None);
+        }
+
+        let header = &mut self.history_work.header;
+        header.clear();
+        row.put_header(header);
+        self.batch.put(&[&row_key], &[header, row.content()], None);
+    }
+
+    /// Uses point deletes, because a resharding tracks the changed rows by their keys.
+    fn delete_versions(&mut self, id: u64, key: &Key, versions: &[Version]) {
+        for &version in versions {
+            self.batch.delete(&[&version_key(id, key.as_bytes(), version)]);
+        }
+    }
+
+    fn store_timeline(&mut self, id: u64, key: &Key, timeline: &Timeline) {
+        let row_key = timeline_key(id, key.as_bytes());
+        if timeline.entries.is_empty() {
+            self.delete_row(row_key);
+        } else {
+            self.put_row(row_key, timeline.encode(), None);
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Derives the rows of a change, for the state machine and for restores of unfinished transactions.
+
+use smallvec::SmallVec;
+
+use super::rows::{Timeline, TimelineEntry, VersionOperation, VersionRow};
+use super::timeline::DROPPED_MAX;
+use crate::cluster::HistoryPolicy;
+use crate::command::{Attribution, AttributionFields, PrepareNumber, TtlSeconds, TxnId};
+use crate::error::Result;
+use crate::state_machine::locks::{self, PreparedTxn, Write};
+use crate::types::{Key, LeaseId, ShardId, Value, Version};
+use crate::util::time::Timestamp;
+
+/// A change that is about to enter the history of a key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewVersion {
+    pub version: Version,
+    pub operation: VersionOperation,
+    /// `None` for a removal.
+    pub value: Option<Value>,
+    pub expires_at: Option<Timestamp>,
+    pub lease: Option<LeaseId>,
+    /// The shard's clock at the change.
+    pub clock: Timestamp,
+    pub attribution: Option<Attribution>,
+}
+
+impl NewVersion {
+    /// Returns a removal without an attribution.
+    pub const fn removal(version: Version, operation: VersionOperation, clock: Timestamp) -> Self {
+        Self {
+            version,
+            operation,
+            value: None,
+            expires_at: None,
+            lease: None,
+            clock,
+            attribution: None,
+        }
+    }
+
+    /// Returns the version that a write intent of `txn` creates, or `None` for a touch.
+    pub(in crate::state_machine) fn of_intent(write: &Write, txn: &PreparedTxn) -> Option<Self> {
+        (write.version.0 > txn.vote).then(|| Self {
+            version: write.version,
+            operation: write.operation,
+            value: write.value.clone(),
+            expires_at: write.expires_at,
+            lease: write.lease,
+            clock: txn.since,
+            attribution: txn.attribution.clone(),
+        })
+    }
+
+    /// Returns the versions that a committed transaction will create when it finishes. The
+    /// arguments are those of [`locks::ResolvedIntent::read`].
+    ///
+    /// # Errors
+    ///
+    /// CORRUPTION if the row is malformed.
+    pub fn of_prepared_row(
+        key: &[u8],
+        row: &[u8],
+        decide: impl Fn(ShardId, TxnId, PrepareNumber) -> Option<bool>,
+    ) -> Result<Vec<(Key, Self)>> {
+        if !key.starts_with(&locks::HELD) {
+            return Ok(Vec::new());
+        }
+
+        let id = locks::id_of(key).ok_or_else(locks::malformed)?;
+        let txn = PreparedTxn::decode(row).ok_or_else(locks::malformed)?;
+        let Some(succeeded) = decide(txn.home, id, txn.vote) else { return Ok(Vec::new()) };
+
+        let writes = txn.writes[usize::from(!succeeded)].iter();
+        Ok(writes.filter_map(|it| Some((it.key.clone(), Self::of_intent(it, &txn)?))).collect())
+    }
+
+    /// Appends the change to `timeline`. Returns its row, and the versions whose rows the caller
+    /// must delete.
+    pub fn append_to(
+        self,
+        timeline: &mut Timeline,
+        policy: &HistoryPolicy,
+    ) -> (VersionRow, SmallVec<[Version; DROPPED_MAX]>) {
+        let Self { version, operation, value, expires_at, lease, clock, attribution } = self;
+        let attribution = attribution.unwrap_or_else(|| {
+            Attribution::new(AttributionFields::at(timeline.wall_time_at(clock)))
+        });
+        let ttl = expires_at.and_then(|at| {
+            let seconds = at.saturating_since(clock).as_millis().div_ceil(1_000).max(1);
+            TtlSeconds::new(u32::try_from(seconds).unwrap_or(u32::MAX))
+        });
+
+        let time = attribution.fields().time;
+        let entry = TimelineEntry { version, time, clock, is_removal: value.is_none() };
+        let dropped = timeline.append(entry, policy);
+        (VersionRow { operation, attribution, ttl, lease, value }, dropped)
+    }
+}

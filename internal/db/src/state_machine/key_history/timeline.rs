@@ -1,0 +1,183 @@
+//! The list of a key's retained versions, and the rules that trim it.
+//!
+//! The row starts with one byte that is 1 if the timeline is truncated, and with the number of
+//! entries (1). Each entry has a removal flag (1), and its version, its time, and its clock minus
+//! its time. These three are zigzag varints of the wrapping difference from the previous entry.
+//!
+//! Changing a rule or a constant here needs a new cluster version.
+
+use std::time::Duration;
+
+use smallvec::SmallVec;
+
+use crate::cluster::HistoryPolicy;
+use crate::command::fields::read_bool;
+use crate::types::Version;
+use crate::util::coding::{Cursor, put_varint};
+use crate::util::time::Timestamp;
+
+const ENTRIES_MAX: usize = *HistoryPolicy::VERSIONS.end() as usize;
+
+/// Maximum size of an encoded entry.
+pub(super) const ENTRY_BYTES_MAX: usize = 31;
+
+/// Maximum size of an encoded timeline.
+pub(super) const TIMELINE_BYTES_MAX: usize = 2 + ENTRIES_MAX * ENTRY_BYTES_MAX;
+
+/// A write drops at most this many versions, so its cost is bounded even after a limit was lowered.
+pub(super) const DROPPED_MAX: usize = 2;
+
+/// An entry that is further ahead of the shard's clock was copied from a shard with another clock.
+const AHEAD_MAX: Duration = Duration::from_mins(1);
+
+/// One retained version of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TimelineEntry {
+    pub version: Version,
+    /// The wall time of the change. Times need not ascend, because they come from different nodes.
+    pub time: Timestamp,
+    /// The shard's clock at the change.
+    pub clock: Timestamp,
+    pub is_removal: bool,
+}
+
+/// The retained versions of a key. An empty timeline has no row.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Timeline {
+    /// The versions in ascending order.
+    pub entries: Vec<TimelineEntry>,
+    /// True if older versions were trimmed or purged.
+    pub is_truncated: bool,
+}
+
+impl Timeline {
+    pub fn newest(&self) -> Option<&TimelineEntry> {
+        self.entries.last()
+    }
+
+    /// Returns the version that the key has according to the timeline, or `None` if it is absent.
+    pub fn live_version(&self) -> Option<Version> {
+        self.newest().filter(|entry| !entry.is_removal).map(|entry| entry.version)
+    }
+
+    /// Adds the newest version. Returns the versions whose rows the caller must delete.
+    pub fn append(
+        &mut self,
+        entry: TimelineEntry,
+        policy: &HistoryPolicy,
+    ) -> SmallVec<[Version; DROPPED_MAX]> {
+        self.entries.push(entry);
+        self.drop_oldest(self.excess(policy).min(DROPPED_MAX)).collect()
+    }
+
+    /// Estimates the wall time at the shard time `clock`, for a change without an attribution.
+    pub fn wall_time_at(&self, clock: Timestamp) -> Timestamp {
+        self.newest().map_or(clock, |it| it.time.saturating_add(clock.saturating_since(it.clock)))
+    }
+
+    /// True if [`Self::trim`] would change the timeline.
+    pub fn is_trim_due(&self, policy: &HistoryPolicy, clock: Timestamp, wall: Timestamp) -> bool {
+        self.obsolete(policy, clock, wall) > 0 || self.entries.iter().any(|it| it.is_ahead(clock))
+    }
+
+    /// Applies the limits of `policy` at the shard time `clock` and the leader's time `wall`.
+    /// Returns the versions whose rows the caller must delete.
+    pub fn trim(
+        &mut self,
+        policy: &HistoryPolicy,
+        clock: Timestamp,
+        wall: Timestamp,
+    ) -> Vec<Version> {
+        // These entries would otherwise not age until the shard's clock has caught up.
+        for entry in self.entries.iter_mut().filter(|entry| entry.is_ahead(clock)) {
+            entry.clock = clock;
+        }
+        self.drop_oldest(self.obsolete(policy, clock, wall)).collect()
+    }
+
+    pub(super) fn drop_oldest(&mut self, count: usize) -> impl Iterator<Item = Version> {
+        self.is_truncated |= count > 0;
+        self.entries.drain(..count).map(|entry| entry.version)
+    }
+
+    fn excess(&self, policy: &HistoryPolicy) -> usize {
+        self.entries.len().saturating_sub(policy.versions as usize)
+    }
+
+    /// Counts the oldest versions that are beyond the limits.
+    fn obsolete(&self, policy: &HistoryPolicy, clock: Timestamp, wall: Timestamp) -> usize {
+        // Both clocks must agree, so that one wrong clock drops nothing early.
+        let is_old = |entry: &TimelineEntry| {
+            clock.saturating_since(entry.clock) >= policy.keep()
+                && (entry.time > wall || wall.saturating_since(entry.time) >= policy.keep())
+        };
+        if self.newest().is_some_and(|entry| entry.is_removal && is_old(entry)) {
+            return self.entries.len();
+        }
+
+        let excess = self.excess(policy);
+        let successors = self.entries.iter().skip(excess + 1);
+        excess + successors.take_while(|entry| is_old(entry)).count()
+    }
+
+    /// Encodes the row.
+    ///
+    /// # Panics
+    ///
+    /// If the timeline has more entries than any policy allows.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut row = Vec::with_capacity(ENTRY_BYTES_MAX + 8 * self.entries.len());
+        row.push(self.is_truncated.into());
+        row.push(u8::try_from(self.entries.len()).expect("an append enforces the limit"));
+
+        let mut previous = [0_u64; 3];
+        for entry in &self.entries {
+            let time = entry.time.as_millis();
+            let fields = [entry.version.0, time, entry.clock.as_millis().wrapping_sub(time)];
+
+            row.push(entry.is_removal.into());
+            for (field, previous) in fields.into_iter().zip(previous) {
+                let delta = field.wrapping_sub(previous);
+                put_varint(&mut row, (delta << 1) ^ (delta >> 63).wrapping_neg());
+            }
+            previous = fields;
+        }
+        row
+    }
+
+    /// Decodes a row. Returns `None` if it is malformed.
+    pub fn decode(row: &[u8]) -> Option<Self> {
+        let mut cursor = Cursor::new(row);
+        let is_truncated = read_bool(&mut cursor)?;
+        let count = usize::from(cursor.u8()?);
+        if !(1..=ENTRIES_MAX).contains(&count) {
+            return None;
+        }
+
+        // Most callers append an entry.
+        let mut entries = Vec::with_capacity(count + 1);
+        let mut fields = [0_u64; 3];
+        for _ in 0..count {
+            let is_removal = read_bool(&mut cursor)?;
+            for field in &mut fields {
+                let zigzag = cursor.varint()?;
+                *field = field.wrapping_add((zigzag >> 1) ^ (zigzag & 1).wrapping_neg());
+            }
+
+            let [version, time, offset] = fields;
+            entries.push(TimelineEntry {
+                version: Version(version),
+                time: Timestamp::from_millis(time),
+                clock: Timestamp::from_millis(time.wrapping_add(offset)),
+                is_removal,
+            });
+        }
+        cursor.is_empty().then_some(Self { entries, is_truncated })
+    }
+}
+
+impl TimelineEntry {
+    fn is_ahead(&self, clock: Timestamp) -> bool {
+        self.clock.saturating_since(clock) > AHEAD_MAX
+    }
+}
