@@ -54,6 +54,19 @@ macro_rules! operation_table {
                 }
                 streaming {}
             }
+            service history_service_server::HistoryService {
+                unary {
+                    EnableHistory       enable_history(EnableHistoryRequest) -> EnableHistoryResponse                    [Admins, Monitoring];
+                    DisableHistory      disable_history(DisableHistoryRequest) -> DisableHistoryResponse                 [Admins, Monitoring];
+                    ListHistoryPolicies list_history_policies(ListHistoryPoliciesRequest) -> ListHistoryPoliciesResponse [Known, Monitoring];
+                    ListVersions        list_versions(ListVersionsRequest) -> ListVersionsResponse                       [Known, Read];
+                    GetVersion          get_version(GetVersionRequest) -> GetVersionResponse                             [Known, Read];
+                    PlanRollback        plan_rollback(PlanRollbackRequest) -> PlanRollbackResponse                       [Known, Read];
+                    Rollback            rollback(RollbackRequest) -> RollbackResponse                                    [Known, Write];
+                    PurgeHistory        purge_history(PurgeHistoryRequest) -> PurgeHistoryResponse                       [Admins, Monitoring];
+                }
+                streaming {}
+            }
         }
     };
 }

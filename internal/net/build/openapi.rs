@@ -12,7 +12,8 @@ use serde_json::{Map, Value, json};
 use crate::PACKAGES;
 
 /// The services whose methods have REST routes.
-const SERVICES: [&str; 4] = ["KvService", "QueryService", "AdminService", "SecurityService"];
+const SERVICES: [&str; 5] =
+    ["KvService", "QueryService", "HistoryService", "AdminService", "SecurityService"];
 
 /// Fields that are passed in the URL path instead of the body.
 const IN_PATH: [(&str, &str); 6] = [
@@ -49,9 +50,21 @@ const WRITTEN: &str = include_str!("openapi.json");
 const CONDITIONS: [&str; 2] = ["IfMatch", "IfNoneMatch"];
 
 /// The methods whose messages contain JSON text, and which therefore accept the `values` parameter.
-pub(crate) const WITH_DOCUMENTS: [&str; 12] = [
-    "Put", "Get", "Patch", "BatchPut", "BatchGet", "Txn", "Range", "Scan", "Count", "Watch",
-    "Poll", "Query",
+pub(crate) const WITH_DOCUMENTS: [&str; 14] = [
+    "Put",
+    "Get",
+    "Patch",
+    "BatchPut",
+    "BatchGet",
+    "Txn",
+    "Range",
+    "Scan",
+    "Count",
+    "Watch",
+    "Poll",
+    "Query",
+    "ListVersions",
+    "GetVersion",
 ];
 
 /// Merges the `generated` documents, one per package, into a single document.

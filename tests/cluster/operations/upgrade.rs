@@ -78,6 +78,9 @@ pub(crate) async fn upgrade_to_newest(cluster: &mut Cluster, mixed: &MixedLoad, 
         mixed.wait_for_progress().await;
         assert_eq!(version(cluster).await, from);
         swap_binary(cluster, node, None).await;
+        if from < 6 {
+            version_gates::assert_history_rejected(cluster, node).await;
+        }
         if node == 0 {
             if from < 4 {
                 version_gates::assert_queries_rejected(cluster).await;

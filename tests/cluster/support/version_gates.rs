@@ -1,5 +1,5 @@
-//! Sends every call and field that needs cluster version 3, and some calls that need version 4, for
-//! the rolling upgrade tests.
+//! Sends every call and field that needs cluster version 3, and some calls that need later
+//! versions, for the rolling upgrade tests.
 
 use kvstore::proto::v1::condition::Test;
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
@@ -8,6 +8,8 @@ use kvstore::proto::v1::query_service_client::QueryServiceClient;
 use kvstore::proto::v1::{
     self, field_test, patch_operation, patch_request, put_operation, put_request,
 };
+use kvstore_internal_net::proto::v1::EnableHistoryRequest;
+use kvstore_internal_net::proto::v1::history_service_client::HistoryServiceClient;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -174,6 +176,26 @@ pub(crate) async fn assert_queries_rejected(cluster: &Cluster) {
             assert!(std::time::Instant::now() < deadline, "{}: {errors:#?}", node.name);
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         }
+    }
+}
+
+/// Asserts that an upgraded node of a cluster below version 6 rejects a history policy, whose
+/// commands the other nodes could not decode.
+pub(crate) async fn assert_history_rejected(cluster: &Cluster, node: usize) {
+    let address = format!("http://{}", cluster.nodes[node].grpc);
+    let mut client = HistoryServiceClient::connect(address).await.expect("the node listens");
+    let mut request = EnableHistoryRequest::default();
+    request.prefix = Some(KEY.to_owned());
+
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
+    loop {
+        let result = client.enable_history(request.clone()).await;
+        let status = result.expect_err("the cluster version is too low");
+        if status.code() == Code::FailedPrecondition && status.message().contains("version 6") {
+            return;
+        }
+        assert!(std::time::Instant::now() < deadline, "{status}");
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
 }
 

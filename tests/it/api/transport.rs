@@ -130,6 +130,7 @@ async fn reflection_lists_the_services_in_both_versions() {
     for wanted in [
         "kvstore.v1.KvService",
         "kvstore.v1.QueryService",
+        "kvstore.v1.HistoryService",
         "kvstore.admin.v1.AdminService",
         "grpc.health.v1.Health",
     ] {
@@ -155,7 +156,9 @@ async fn reflection_lists_the_services_in_both_versions() {
 async fn health_is_reported_per_service() {
     let node = TestNode::start().await;
     let mut client = HealthClient::new(node.channel().await);
-    for service in ["", "kvstore.v1.KvService", "kvstore.v1.QueryService"] {
+    for service in
+        ["", "kvstore.v1.KvService", "kvstore.v1.QueryService", "kvstore.v1.HistoryService"]
+    {
         let request = HealthCheckRequest { service: service.to_owned() };
         let answer = client.check(request).await.expect("known").into_inner();
         assert_eq!(answer.status(), ServingStatus::Serving, "{service:?}");

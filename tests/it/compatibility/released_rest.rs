@@ -28,7 +28,20 @@ const VARYING: [&str; 12] = [
 ];
 
 /// The entries that later releases have added to the map of operation counts in `kv/stats`.
-const NEW_OPERATIONS: [&str; 4] = ["query", "create_index", "list_indexes", "drop_index"];
+const NEW_OPERATIONS: [&str; 12] = [
+    "query",
+    "create_index",
+    "list_indexes",
+    "drop_index",
+    "enable_history",
+    "disable_history",
+    "list_history_policies",
+    "list_versions",
+    "get_version",
+    "plan_rollback",
+    "rollback",
+    "purge_history",
+];
 
 /// Deliberate differences: the end of a request with its headers, and today's status and a part of
 /// today's body. In addition, every error in a request body now has a line and a column, which refer

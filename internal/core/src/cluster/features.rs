@@ -88,7 +88,7 @@ pub enum Capability {
     /// Backup jobs record the base of the restore points in the cluster state.
     BaseRecords,
     /// Nodes forward reads of a key's history in etcd mode.
-    KeyHistory,
+    EtcdKeyHistory,
     /// Users can have passwords, and be bound to the common names of certificates.
     EtcdCredentials,
     /// Commands carry their user's write permissions, which must cover the keys of a lease.
@@ -111,6 +111,8 @@ pub enum Capability {
     RetiredLogs,
     /// An interrupted resharding resumes its copy from a checkpoint.
     ResumableCopies,
+    /// History policies, the versions that they keep, and the authors and comments of writes.
+    KeyHistory,
 }
 
 impl Capability {
@@ -150,7 +152,7 @@ impl Capability {
             | Self::LargeRevisions
             | Self::NamedLimits
             | Self::BaseRecords
-            | Self::KeyHistory
+            | Self::EtcdKeyHistory
             | Self::EtcdCredentials
             | Self::LeaseScopes
             | Self::FieldExpressions
@@ -160,7 +162,8 @@ impl Capability {
             Self::VerifiedCopies
             | Self::CertificateRules
             | Self::RetiredLogs
-            | Self::ResumableCopies => 6,
+            | Self::ResumableCopies
+            | Self::KeyHistory => 6,
         }
     }
 
@@ -193,7 +196,7 @@ impl Capability {
             Self::LargeRevisions => "large revisions",
             Self::EtcdCredentials => "passwords and certificate common names",
             Self::LeaseScopes => "permission checks for the keys of leases",
-            Self::KeyHistory => "key histories",
+            Self::EtcdKeyHistory => "key histories",
             Self::Cordons => "cordons",
             Self::MeteredConditions => "metered conditions",
             Self::SplitCancellation => "cancelled splits",
@@ -211,6 +214,7 @@ impl Capability {
             Self::CertificateRules => "rules for single certificates",
             Self::RetiredLogs => "change logs that outlast a resharding",
             Self::ResumableCopies => "resumable reshardings",
+            Self::KeyHistory => "history policies and comments",
         }
     }
 }

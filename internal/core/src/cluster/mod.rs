@@ -28,6 +28,7 @@
 mod features;
 mod indexes;
 mod key_groups;
+mod key_history;
 mod layout;
 mod members;
 mod placement;
@@ -47,6 +48,7 @@ pub use self::indexes::{
     INDEX_FIELDS_MAX, INDEXES_MAX, INDEXES_PER_KEY_MAX, IndexCatalog, IndexDefinition,
 };
 pub use self::key_groups::{KeyGroups, placement_hash};
+pub use self::key_history::{HISTORY_POLICIES_MAX, HistoryCatalog, HistoryPolicy};
 #[doc(hidden)]
 pub use self::layout::{ShardGroups, ShardLayout, describe_key_groups};
 pub use self::members::{Member, Members, Weight, Zone};
@@ -64,6 +66,7 @@ pub use self::state::{
     Shard, TransitionError, UnsplitShard, automatic_factor, check_zone_diversity, needs_renewal,
 };
 pub use self::state::{ChangePosition, ClusterStateSwitchesExt, SwitchRecord};
+pub use self::state::{ClusterStateHistoryExt, HistoryLimits};
 pub use crate::compat::features::{Capability as ReleasedCapability, Feature};
 use crate::util::coding::put_slice;
 

@@ -47,7 +47,7 @@ use serde::{Deserialize, Serialize};
 
 use super::members::{Member, Weight, Zone};
 use super::placement::{Epoch, Placement, Topology};
-use super::{Incarnation, IndexCatalog, KeyGroups, NodeName, Release};
+use super::{HistoryCatalog, Incarnation, IndexCatalog, KeyGroups, NodeName, Release};
 use crate::types::ShardId;
 
 mod backup_jobs;
@@ -58,6 +58,7 @@ mod cordons;
 mod etcd_members;
 mod etcd_mode;
 mod indexes;
+mod key_history;
 mod meta_voters;
 mod moves;
 mod node_memory;
@@ -83,6 +84,7 @@ use self::checks::CheckRecord;
 pub use self::continuous_backup::ContinuousBackup;
 pub use self::etcd_members::{EtcdMembers, automatic_factor};
 use self::etcd_mode::EtcdMode;
+pub use self::key_history::{ClusterStateHistoryExt, HistoryLimits};
 pub use self::node_memory::NodeMemory;
 pub use self::resharding::ClusterStateReshardingExt;
 use self::resharding::Resharding;
@@ -198,6 +200,12 @@ pub struct ClusterState {
     /// The secondary indexes. Unused below cluster version 4.
     #[serde(default, skip_serializing_if = "IndexCatalog::is_unused")]
     indexes: IndexCatalog,
+    /// The history policies. Unused below cluster version 6.
+    #[serde(default, skip_serializing_if = "HistoryCatalog::is_unused")]
+    key_history: HistoryCatalog,
+    /// For each policy that is not ready, the ids of the shards that have finished its backfill.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    history_backfills: BTreeMap<u64, BTreeSet<u32>>,
     last_replica: ReplicaNumber,
     /// See [`UnknownFields`].
     #[serde(flatten)]
@@ -394,6 +402,8 @@ impl ClusterState {
             initial_version: None,
             etcd: None,
             indexes: IndexCatalog::default(),
+            key_history: HistoryCatalog::default(),
+            history_backfills: BTreeMap::new(),
             last_replica: 0,
             unknown: UnknownFields::new(),
         };

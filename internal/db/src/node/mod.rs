@@ -115,7 +115,7 @@ use self::failover::Failover;
 use self::health::LinkMonitor;
 pub use self::inbound::Inbound;
 pub use self::inbound::PeerHandlers;
-pub use self::meta::Meta;
+pub use self::meta::{KeyHistoryUse, Meta};
 pub(crate) use self::pause_budget::PauseBudget;
 pub use self::recovery::{Recovery, SurvivingNode};
 use self::replica_table::ReplicaTable;
@@ -132,7 +132,7 @@ pub use self::shared_barrier::{Admission, PAUSE_MAX, pause_writes};
 pub use self::takeover::{is_empty, take_over};
 pub use self::write_barrier::{WriteBarrier, hold};
 use crate::access::{Access, Document};
-use crate::cluster::{ClusterState, KeyGroups, Replicas, VersionGate};
+use crate::cluster::{ClusterState, HistoryCatalog, KeyGroups, Replicas, VersionGate};
 use crate::error::{Error, Reason, Result};
 use crate::peers::transport::RequestHandler;
 use crate::prelude::*;
@@ -504,6 +504,13 @@ pub impl Node {
     /// The queue in which this node records events.
     fn events(&self) -> &Arc<EventQueue> {
         &self.meta.events
+    }
+
+    /// Returns the newest catalog of history policies that a replica on this node has applied.
+    fn newest_history_catalog(&self) -> Option<Arc<HistoryCatalog>> {
+        let replicas = self.replicas.load();
+        let catalogs = replicas.values().filter_map(|replica| replica.state().key_history());
+        catalogs.max_by_key(|catalog| catalog.generation)
     }
 
     /// True if this node knows that its cluster is in etcd mode.

@@ -1,16 +1,13 @@
 //! Distributes the catalog of secondary indexes to the shards, runs their builds, and collects their
 //! progress.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
-use tokio_util::sync::CancellationToken;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::typed_read::Read;
 use super::{Freshness, Router, wait};
@@ -22,9 +19,6 @@ use crate::shard::{BuildState, Shard};
 use crate::state_machine::indexes::ShardCatalog;
 use crate::telemetry::Metrics;
 
-/// Interval at which a leader compares its shard with the cluster's catalog.
-const TICK: Duration = Duration::from_millis(200);
-
 /// How long a request waits for an unavailable shard.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -32,7 +26,7 @@ const SHARD_TIMEOUT: Duration = Duration::from_secs(2);
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of build steps that one node runs at a time. This bounds the memory of builds.
-const STEPS_MAX: usize = 4;
+pub(super) const STEPS_MAX: usize = 4;
 
 /// The progress of an index's build, over all shards.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -64,7 +58,7 @@ impl Router {
 #[easy_ext::ext(RouterIndexesExt)]
 pub impl Router {
     /// Sends a changed catalog to all shards, so that the next query sees the change, even after a
-    /// switch. Errors are ignored, because [`maintain_indexes`] updates the remaining shards.
+    /// switch. Errors are ignored, because `maintain_catalogs` updates the remaining shards.
     async fn publish_indexes(&self, catalog: &IndexCatalog, deadline: Instant) {
         if catalog.is_unused() {
             return;
@@ -125,47 +119,13 @@ fn shard_deadline(deadline: Instant) -> Instant {
     now + SHARD_TIMEOUT.min(deadline.saturating_duration_since(now) / 3)
 }
 
-/// Keeps the indexes of the shards that this node leads in line with the cluster's catalog. `node`
-/// returns `None` until this node has joined its cluster. Builds yield to the requests that `metrics`
-/// counts.
-pub async fn maintain_indexes(
-    router: Router,
-    node: impl Fn() -> Option<Arc<Node>>,
-    metrics: Arc<Metrics>,
-    stopping: CancellationToken,
-) {
-    let steps = Semaphore::new(STEPS_MAX);
-    let mut ticks = interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-
-    // Each shard has at most one future, so that a slow shard delays no other.
-    let mut running = FuturesUnordered::new();
-    let mut busy = BTreeSet::new();
-    loop {
-        tokio::select! {
-            biased;
-            () = stopping.cancelled() => return,
-            Some(shard) = running.next() => {
-                busy.remove(&shard);
-            }
-            _ = ticks.tick() => {
-                let Some(node) = node() else { continue };
-                let Some(state) = node.meta().state() else { continue };
-
-                // This includes the targets of a resharding, so that their builds start early.
-                for shard in router.live_shards() {
-                    if shard.has_index_work(state.indexes()) && busy.insert(shard.id()) {
-                        let work = maintain_shard(shard, Arc::clone(&node), &metrics, &steps);
-                        running.push(work.map(move |()| shard.id()));
-                    }
-                }
-            }
-        }
-    }
-}
-
 /// Takes steps until the shard needs no more, or until one fails.
-async fn maintain_shard(shard: &Shard, node: Arc<Node>, metrics: &Metrics, steps: &Semaphore) {
+pub(super) async fn maintain_shard(
+    shard: &Shard,
+    node: Arc<Node>,
+    metrics: &Metrics,
+    steps: &Semaphore,
+) {
     let mut build = BuildState::default();
     loop {
         let permit = steps.acquire().await;

@@ -1,5 +1,5 @@
 //! Background tasks of a node's shards: key and lease expiry, change log retention, index builds,
-//! and the resolution of orphaned transactions. The server and the simulation run the same tasks.
+//! key history, and orphaned transactions. The server and the simulation run the same tasks.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::Router;
-pub use super::indexes::maintain_indexes;
+pub use super::catalogs::maintain_catalogs;
 pub use super::leases::timers::maintain_leases;
 use crate::cluster::Capability;
 use crate::shard::ChangeLogLimits;

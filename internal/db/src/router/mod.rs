@@ -19,6 +19,7 @@ mod advice;
 #[cfg(feature = "simulation")]
 mod auto_traits;
 pub(crate) mod batch;
+mod catalogs;
 mod cover;
 pub(crate) mod delete_range;
 mod direct_page;
@@ -31,6 +32,7 @@ mod gather;
 pub(crate) mod get;
 pub(crate) mod index_statistics;
 pub(crate) mod indexes;
+pub(crate) mod key_history;
 mod layouts;
 pub(crate) mod leases;
 pub mod maintenance;
@@ -60,6 +62,7 @@ mod typed_read;
 mod validate_response;
 pub(crate) mod watch;
 
+use std::borrow::Cow;
 use std::future::Future;
 use std::sync::Arc;
 
@@ -74,6 +77,8 @@ pub use self::etcd::{EtcdFailure, RangeReader, ReplicaHash, RevisionBounds};
 pub use self::index_statistics::IndexStatistics;
 use self::index_statistics::IndexUses;
 pub use self::indexes::IndexProgress;
+pub use self::key_history::rollback::{Restoration, RollbackOutcome, RollbackStep};
+pub use self::key_history::tokens::VersionTokens;
 use self::layouts::ShardTable;
 use self::leases::shares::CensusCache;
 pub use self::leases::shares::LeaseLimit;
@@ -97,7 +102,7 @@ pub use self::watch::{
 pub use self::watch::{Filter, Start, Watcher};
 use crate::budget::Account;
 use crate::cluster::{key_hash, slice_of};
-use crate::command::{Change, Command, Outcome, TtlSeconds};
+use crate::command::{Attribution, Change, Command, Outcome, TtlSeconds};
 pub use crate::compat::reads::{Item, Message, Page};
 use crate::error::{Error, Reason, Result};
 use crate::raft::state::count::ScanPacer;
@@ -124,6 +129,8 @@ pub struct Router {
     lease_censuses: Arc<CensusCache>,
     /// The client's memory budget account, for background work; see [`Self::charging`].
     account: Option<Arc<Account>>,
+    /// The author of this router's writes; see [`Self::attributed`].
+    attribution: Option<Attribution>,
 }
 
 /// Returns the shard that owns `key` when the hash space is divided into `shards` equal slices.
@@ -187,6 +194,7 @@ impl Router {
             index_uses: Arc::default(),
             lease_censuses: Arc::default(),
             account: None,
+            attribution: None,
         }
     }
 
@@ -207,13 +215,8 @@ impl Router {
         deadline: Instant,
     ) -> Result<impl Future<Output = Result<Version>> + use<>> {
         let id = put.request_id.clone();
-        let ticket = self.propose_put(put, deadline, None)?;
-        Ok(async move {
-            match wait(ticket, deadline).await? {
-                Outcome::Put { version } => Ok(version),
-                other => Err(rejection_error(other, id.as_ref())),
-            }
-        })
+        let ticket = self.propose_put(put, self.attribution.clone(), deadline, None)?;
+        Ok(put_result(ticket, id, deadline))
     }
 
     /// Deletes one key. Returns true if it existed.
@@ -229,13 +232,9 @@ impl Router {
         deadline: Instant,
     ) -> Result<impl Future<Output = Result<bool>> + use<>> {
         let id = request_id.clone();
-        let ticket = self.propose_delete(key, if_version, request_id, None)?;
-        Ok(async move {
-            match wait(ticket, deadline).await? {
-                Outcome::Delete { deleted } => Ok(deleted),
-                other => Err(rejection_error(other, id.as_ref())),
-            }
-        })
+        let attribution = self.attribution.clone();
+        let ticket = self.propose_delete(key, if_version, request_id, attribution, None)?;
+        Ok(delete_result(ticket, id, deadline))
     }
 
     /// Reclaims the space of deleted and expired keys in all local shards. If `only` is set,
@@ -287,6 +286,11 @@ impl Router {
         flushed.into_iter().collect()
     }
 
+    /// Builds a command with this router's attribution.
+    fn command(&self, change: Change, request_id: Option<RequestId>) -> Command {
+        Command { change, request_id, attribution: self.attribution.clone() }
+    }
+
     /// Records the request id `id`. Fails if this node has seen it with a different write.
     fn claim_id(&self, id: Option<&RequestId>, write: impl FnOnce() -> Fingerprint) -> Result<()> {
         match id {
@@ -320,14 +324,21 @@ impl Router {
 pub impl Router {
     /// Like [`Router::put`], but the caller waits for the ticket and enforces `deadline`. A caller
     /// that pipelines the writes of a key orders them with `turn`.
-    fn propose_put(&self, put: Put, deadline: Instant, turn: Option<Turn>) -> Result<Ticket> {
+    fn propose_put(
+        &self,
+        put: Put,
+        attribution: Option<Attribution>,
+        deadline: Instant,
+        turn: Option<Turn>,
+    ) -> Result<Ticket> {
         let Put { key, value, ttl, if_version, request_id } = put;
         let shard = self.shard(key.as_bytes());
         self.sample_write([&key]);
         let change = Change::Put { key, value, ttl, if_version };
 
         self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
-        shard.route().propose_in_turn(Command { change, request_id }, Some(deadline), turn)
+        let command = Command { change, request_id, attribution };
+        shard.route().propose_in_turn(command, Some(deadline), turn)
     }
 
     /// Like [`Router::delete`], but the caller waits for the ticket.
@@ -336,6 +347,7 @@ pub impl Router {
         key: Key,
         if_version: Option<Version>,
         request_id: Option<RequestId>,
+        attribution: Option<Attribution>,
         turn: Option<Turn>,
     ) -> Result<Ticket> {
         let shard = self.shard(key.as_bytes());
@@ -343,13 +355,23 @@ pub impl Router {
         let change = Change::Delete { key, if_version };
 
         self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
-        shard.route().propose_in_turn(Command { change, request_id }, None, turn)
+        shard.route().propose_in_turn(Command { change, request_id, attribution }, None, turn)
     }
 
     /// Returns a router that counts the memory of transaction coordinators and of watchers' reads
     /// against the client's `account`, because those tasks outlive the call that starts them.
     fn charging(&self, account: Option<&Arc<Account>>) -> Self {
         Self { account: account.cloned(), ..self.clone() }
+    }
+
+    /// Returns a router that attaches `attribution` to all commands of its writes.
+    /// [`Self::propose_put`] and [`Self::propose_delete`] take theirs as an argument, which saves the
+    /// clone of the router.
+    fn attributed(&self, attribution: Option<Attribution>) -> Cow<'_, Router> {
+        if attribution == self.attribution {
+            return Cow::Borrowed(self);
+        }
+        Cow::Owned(Self { attribution, ..self.clone() })
     }
 
     /// Limits the memory in which this node caches recent changes for its watchers.
@@ -363,6 +385,30 @@ async fn wait(mut ticket: Ticket, deadline: Instant) -> Result<Outcome> {
     match timeout_at(deadline, &mut ticket).await {
         Ok(answer) => answer,
         Err(_) => Err(ticket.give_up()),
+    }
+}
+
+/// Waits for a put with request id `id`, and returns the key's new version.
+pub async fn put_result(
+    ticket: Ticket,
+    id: Option<RequestId>,
+    deadline: Instant,
+) -> Result<Version> {
+    match wait(ticket, deadline).await? {
+        Outcome::Put { version } => Ok(version),
+        other => Err(rejection_error(other, id.as_ref())),
+    }
+}
+
+/// Waits for a delete with request id `id`, and returns true if the key existed.
+pub async fn delete_result(
+    ticket: Ticket,
+    id: Option<RequestId>,
+    deadline: Instant,
+) -> Result<bool> {
+    match wait(ticket, deadline).await? {
+        Outcome::Delete { deleted } => Ok(deleted),
+        other => Err(rejection_error(other, id.as_ref())),
     }
 }
 

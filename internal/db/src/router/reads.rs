@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Router;
 use super::gather::is_unreadable;
+use super::key_history::reads::local_versions;
 use super::merge::{self, ReadItem, ReadPage};
 use super::offload::{blocking, from_disk};
 use super::query::{PageLimits, Query};
@@ -22,6 +23,7 @@ use super::txn::decisions_of;
 use super::typed_read::Read;
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
+use crate::shard::key_history::query::VersionPage;
 use crate::shard::leases::{LeaseQuery, LeaseReport};
 use crate::shard::{Freshness, ReadDocument, ReadHandle, Shard, ShardReader};
 use crate::storage::KeyRange;
@@ -374,6 +376,10 @@ impl Router {
                 }
                 Ok(ReadResult::Leases(report))
             }
+            ReadRequest::Versions(query) => {
+                let page = local_versions(query, handles, &mut locks)?;
+                self.count_reads(handles).map(|()| ReadResult::Versions(page))
+            }
             ReadRequest::Etcd(read) => {
                 let outcomes = handles
                     .iter()
@@ -389,6 +395,10 @@ impl Router {
             ReadRequest::DetachedValues { revision, keys } => {
                 let outcomes = handles.iter().map(|(_, it)| it.detached_values(*revision, keys));
                 outcomes.collect::<Result<_>>().map(ReadResult::Etcd)
+            }
+            ReadRequest::HistoryStatus => {
+                let statuses = handles.iter().map(|(_, handle)| handle.history_status());
+                statuses.collect::<Result<_>>().map(ReadResult::HistoryStatus)
             }
             ReadRequest::Indexes => {
                 let catalogs = handles.iter().map(|(_, it)| it.indexes().unwrap_or_default());
@@ -469,9 +479,11 @@ impl Router {
             ReadRequest::Counts => ReadResult::Counts(Vec::new()),
             ReadRequest::Changes { .. } => ReadResult::Changes(Vec::new()),
             ReadRequest::Leases(_) => ReadResult::Leases(LeaseReport::default()),
+            ReadRequest::Versions(_) => ReadResult::Versions(VersionPage::default()),
             ReadRequest::Etcd(_)
             | ReadRequest::DetachedValues { .. }
             | ReadRequest::KeyHistory(_) => ReadResult::Etcd(Vec::new()),
+            ReadRequest::HistoryStatus => ReadResult::HistoryStatus(Vec::new()),
             ReadRequest::Indexes => ReadResult::Indexes(Vec::new()),
             ReadRequest::IndexStatistics(ids) => ReadResult::IndexStatistics(self.index_uses(ids)),
             ReadRequest::Decisions(_) => ReadResult::Decisions(Vec::new()),
@@ -538,7 +550,14 @@ pub impl Router {
 impl ReadRequest {
     /// True if the request reads no documents, and any replica may serve it.
     pub(super) const fn is_statistics(&self) -> bool {
-        matches!(self, Self::Figures | Self::Counts | Self::Indexes | Self::IndexStatistics(_))
+        matches!(
+            self,
+            Self::Figures
+                | Self::Counts
+                | Self::Indexes
+                | Self::IndexStatistics(_)
+                | Self::HistoryStatus
+        )
     }
 
     /// True if running the read inline is cheaper than handing it to another thread. `next_changes`
@@ -553,7 +572,9 @@ impl ReadRequest {
             Self::Figures
             | Self::Counts
             | Self::IndexStatistics(_)
+            | Self::HistoryStatus
             | Self::Leases(_)
+            | Self::Versions(_)
             | Self::KeyHistory(_)
             | Self::DetachedValues { .. } => false,
             Self::Etcd(read) => !read.may_scan(),

@@ -19,6 +19,7 @@
 //! | key history (kind `20`) | see `state_machine/etcd/key_history.rs` |
 //! | detached values (kind `21`) | revision, number of keys (varints), each a slice |
 //! | index statistics (kind `22`) | see `index_statistics.rs` |
+//! | versions of keys (kind `24`) | see `versions.rs` |
 //! | snapshot step | see `snapshots.rs` |
 //!
 //! # Response
@@ -33,10 +34,12 @@
 //! | page | see `pages.rs` |
 //! | index catalog (kind `11`) | its row (slice), see `state_machine/indexes/rows.rs` |
 //! | index statistics (kind `22`) | see `index_statistics.rs` |
+//! | history status (kind `23`) | see `history_status.rs` |
 //! | statistics | shard, last version, writes, reads, keys, bytes (varints), leader (slice, empty: none), number of replicas (varint), each a node (slice) |
 //! | counts | as statistics, then whether keys and bytes are exact (1) |
 //! | changes | shard, next sequence number (varint, 0: no change log), first sequence number returned (varint, 0: not retained), number of rows (varint), each a slice |
 //! | decisions | see `locks.rs` |
+//! | versions of keys (kind `24`) | see `versions.rs` |
 //! | leases (kind `8`) | see `leases.rs` |
 //! | etcd mode (kind `10`) | see `command/etcd/encoding.rs` |
 //! | views, and export pages (kind `9`) | see `snapshots.rs` |
@@ -45,12 +48,14 @@
 //! Varints are LEB128. Only ids have a fixed width. Tags and versions are never reused. Decoding
 //! rejects malformed input without panicking, and limits what it preallocates from a count.
 
+mod history_status;
 mod index_statistics;
 mod leases;
 mod locks;
 mod messages;
 mod pages;
 mod snapshots;
+pub(super) mod versions;
 
 use std::time::Duration;
 
@@ -96,6 +101,8 @@ const INDEXES: u8 = 11;
 const DETACHED_VALUES: u8 = 21;
 const KEY_HISTORY: u8 = 20;
 const INDEX_STATISTICS: u8 = 22;
+const VERSIONS: u8 = 24;
+const HISTORY_STATUS: u8 = 23;
 
 /// Flag in the kind byte of a response that lists locks.
 const WITH_LOCKS: u8 = 0x80;
@@ -122,9 +129,11 @@ impl RemoteRead<&ReadRequest> {
             ReadRequest::Changes { .. } => CHANGES,
             ReadRequest::Decisions(_) => DECISIONS,
             ReadRequest::Leases(_) => LEASES,
+            ReadRequest::Versions(_) => VERSIONS,
             ReadRequest::Etcd(_) => ETCD,
             ReadRequest::DetachedValues { .. } => DETACHED_VALUES,
             ReadRequest::KeyHistory(_) => KEY_HISTORY,
+            ReadRequest::HistoryStatus => HISTORY_STATUS,
             ReadRequest::Indexes => INDEXES,
             ReadRequest::IndexStatistics(_) => INDEX_STATISTICS,
             ReadRequest::Snapshot { .. } => SNAPSHOT,
@@ -156,7 +165,10 @@ impl RemoteRead<&ReadRequest> {
                 put_count(&mut buffer, limits.items);
                 put_count(&mut buffer, limits.bytes);
             }
-            ReadRequest::Figures | ReadRequest::Counts | ReadRequest::Indexes => {
+            ReadRequest::Figures
+            | ReadRequest::Counts
+            | ReadRequest::Indexes
+            | ReadRequest::HistoryStatus => {
                 put_shards(&mut buffer, &self.shards);
             }
             ReadRequest::Changes { from, bytes_max } => {
@@ -171,6 +183,10 @@ impl RemoteRead<&ReadRequest> {
             ReadRequest::Leases(query) => {
                 put_shards(&mut buffer, &self.shards);
                 leases::put_query(&mut buffer, query);
+            }
+            ReadRequest::Versions(query) => {
+                put_shards(&mut buffer, &self.shards);
+                versions::put_query(&mut buffer, query);
             }
             ReadRequest::Etcd(read) => {
                 put_shards(&mut buffer, &self.shards);
@@ -234,6 +250,7 @@ impl RemoteRead<ReadRequest> {
             }
             STATISTICS => (ReadRequest::Figures, read_shards(&mut cursor)?),
             COUNTS => (ReadRequest::Counts, read_shards(&mut cursor)?),
+            HISTORY_STATUS => (ReadRequest::HistoryStatus, read_shards(&mut cursor)?),
             INDEXES => (ReadRequest::Indexes, read_shards(&mut cursor)?),
             INDEX_STATISTICS => {
                 let shards = read_shards(&mut cursor)?;
@@ -252,6 +269,10 @@ impl RemoteRead<ReadRequest> {
             ETCD => {
                 let shards = read_shards(&mut cursor)?;
                 (ReadRequest::Etcd(EtcdRead::read(&mut cursor)?), shards)
+            }
+            VERSIONS => {
+                let shards = read_shards(&mut cursor)?;
+                (ReadRequest::Versions(versions::read_query(&mut cursor)?), shards)
             }
             KEY_HISTORY => {
                 let shards = read_shards(&mut cursor)?;
@@ -297,7 +318,9 @@ pub(super) fn encode_response(answer: &Result<ReadResponse>) -> Bytes {
                 ReadResult::Changes(_) => CHANGES,
                 ReadResult::Decisions(_) => DECISIONS,
                 ReadResult::Leases(_) => LEASES,
+                ReadResult::Versions(_) => VERSIONS,
                 ReadResult::Etcd(_) => ETCD,
+                ReadResult::HistoryStatus(_) => HISTORY_STATUS,
                 ReadResult::Indexes(_) => INDEXES,
                 ReadResult::IndexStatistics(_) => INDEX_STATISTICS,
                 ReadResult::Taken(_) => SNAPSHOT,
@@ -395,12 +418,14 @@ fn put_result(buffer: &mut Vec<u8>, result: &ReadResult) {
             }
         }
         ReadResult::Leases(report) => leases::put_report(buffer, report),
+        ReadResult::Versions(page) => versions::put_page(buffer, page),
         ReadResult::Etcd(outcomes) => {
             put_count(buffer, outcomes.len());
             for outcome in outcomes {
                 outcome.put(buffer);
             }
         }
+        ReadResult::HistoryStatus(statuses) => history_status::put_all(buffer, statuses),
         ReadResult::Indexes(catalogs) => {
             put_count(buffer, catalogs.len());
             for catalog in catalogs {
@@ -446,9 +471,11 @@ fn read_result(kind: u8, bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadR
             Some(ShardChanges { shard, next, changes })
         })?),
         LEASES => ReadResult::Leases(leases::read_report(cursor)?),
+        VERSIONS => ReadResult::Versions(versions::read_page(bytes, cursor)?),
         ETCD => {
             ReadResult::Etcd(read_many(cursor, |cursor| EtcdOutcome::read(Some(bytes), cursor))?)
         }
+        HISTORY_STATUS => ReadResult::HistoryStatus(read_many(cursor, history_status::read)?),
         INDEXES => ReadResult::Indexes(read_many(cursor, |it| ShardCatalog::decode(it.slice()?))?),
         INDEX_STATISTICS => ReadResult::IndexStatistics(index_statistics::read_report(cursor)?),
         DECISIONS => ReadResult::Decisions(read_decisions(cursor)?),

@@ -140,7 +140,7 @@ fn size_bytes(request: &ReadRequest, shards: usize) -> usize {
         ReadRequest::Snapshot { step: Step::Export(_), .. } => {
             export::page_bytes() + DOCUMENT_BYTES
         }
-        ReadRequest::Indexes => shards.saturating_mul(DOCUMENT_BYTES),
+        ReadRequest::Indexes | ReadRequest::HistoryStatus => shards.saturating_mul(DOCUMENT_BYTES),
         ReadRequest::Figures | ReadRequest::Counts | ReadRequest::IndexStatistics(_) => {
             shards.saturating_mul(STATISTICS_BYTES)
         }
@@ -150,6 +150,7 @@ fn size_bytes(request: &ReadRequest, shards: usize) -> usize {
             LeaseQuery::Keys(_) | LeaseQuery::KeyPage { .. } => DOCUMENT_BYTES,
             LeaseQuery::Census => OWNERS_MAX * LISTED_BYTES,
         },
+        ReadRequest::Versions(query) => query.bytes_max,
         ReadRequest::Etcd(read) if read.may_scan() => etcd::PAGE_BYTES,
         ReadRequest::Etcd(_) => DOCUMENT_BYTES,
         ReadRequest::KeyHistory(_) | ReadRequest::DetachedValues { .. } => etcd::PAGE_BYTES,

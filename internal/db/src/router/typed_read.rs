@@ -16,6 +16,8 @@ use crate::command::TxnId;
 use crate::command::etcd::{EtcdOutcome, EtcdRead};
 use crate::error::{Error, Reason, Result};
 use crate::shard::export::{ExportPage, ExportRequest};
+use crate::shard::key_history::maintenance::HistoryStatus;
+use crate::shard::key_history::query::{VersionPage, VersionQuery};
 use crate::shard::leases::{LeaseQuery, LeaseReport};
 use crate::shard::{ReadDocument, ViewInfo};
 use crate::state_machine::etcd::KeyHistoryQuery;
@@ -100,6 +102,12 @@ impl Read<Vec<ShardChanges>> {
     }
 }
 
+impl Read<VersionPage> {
+    pub(super) fn versions(query: VersionQuery) -> Self {
+        read!(ReadRequest::Versions(query) => Versions)
+    }
+}
+
 impl Read<LeaseReport> {
     pub(super) fn leases(query: LeaseQuery) -> Self {
         read!(ReadRequest::Leases(query) => Leases)
@@ -123,6 +131,12 @@ impl Read<Vec<EtcdOutcome>> {
 impl Read<Vec<ShardCatalog>> {
     pub(super) fn index_catalogs() -> Self {
         read!(ReadRequest::Indexes => Indexes)
+    }
+}
+
+impl Read<Vec<HistoryStatus>> {
+    pub(super) fn history_statuses() -> Self {
+        read!(ReadRequest::HistoryStatus => HistoryStatus)
     }
 }
 

@@ -19,6 +19,7 @@
 use std::collections::BTreeSet;
 
 use super::index_statistics::IndexReport;
+use super::key_history::reads::check_versions;
 use super::merge::{ReadItem, ReadPage, scan_order};
 use super::ordered::SortKeys;
 use super::query::{PageLimits, Query};
@@ -69,6 +70,9 @@ pub(super) fn validate_response(
             if !homes.all(|home| served.contains(&home)) || !report.keys.iter().all(serves) {
                 return Err("a lease or key belongs to a shard that was not requested or served");
             }
+        }
+        (ReadResult::Versions(page), ReadRequest::Versions(query)) => {
+            check_versions(page, query, serves)?;
         }
         (ReadResult::Figures(figures), ReadRequest::Figures) => {
             if !is_one_per_shard(figures.iter().map(|figures| figures.shard), &served) {
@@ -122,6 +126,8 @@ pub(super) fn validate_response(
             ReadResult::Etcd(outcomes),
             ReadRequest::Etcd(_) | ReadRequest::DetachedValues { .. } | ReadRequest::KeyHistory(_),
         ) if outcomes.len() == served.len() => {}
+        (ReadResult::HistoryStatus(all), ReadRequest::HistoryStatus)
+            if all.len() == served.len() => {}
         (ReadResult::Indexes(all), ReadRequest::Indexes) if all.len() == served.len() => {}
         (ReadResult::IndexStatistics(report), ReadRequest::IndexStatistics(ids))
             if is_complete(report, ids.len(), &served) => {}

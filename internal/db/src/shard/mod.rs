@@ -20,6 +20,7 @@ pub mod export;
 mod index_build;
 mod index_scan;
 mod index_sizes;
+pub mod key_history;
 pub(crate) mod lease_census;
 pub mod leases;
 mod locks;
@@ -232,7 +233,7 @@ impl Shard {
     /// As [`Self::propose_command`].
     pub(crate) fn propose_tick(&self) -> Result<Option<Ticket>> {
         if self.route.local_replica().is_some_and(|replica| replica.clock_is_due()) {
-            self.propose_command(Command { change: Change::Tick, request_id: None }).map(Some)
+            self.propose_command(Command::from(Change::Tick)).map(Some)
         } else {
             Ok(None)
         }

@@ -20,7 +20,7 @@ use crate::error::Reason;
 use crate::prelude::*;
 use crate::router::Router;
 use crate::router::maintenance::{
-    advance_clocks, maintain_change_logs, maintain_indexes, maintain_leases,
+    advance_clocks, maintain_catalogs, maintain_change_logs, maintain_leases,
     resolve_orphaned_transactions,
 };
 use crate::shard::ChangeLogLimits;
@@ -74,7 +74,7 @@ impl Storage {
     }
 
     /// Starts the background tasks. They advance the shard clocks used for TTL expiry, maintain the
-    /// change logs and indexes, resolve orphaned transactions, run scheduled backups and, if
+    /// change logs and catalogs, resolve orphaned transactions, run scheduled backups and, if
     /// configured, convert encrypted files and sync the Raft log periodically.
     pub(super) fn start_tasks(
         &mut self,
@@ -118,7 +118,7 @@ impl Storage {
 
         let cluster = Arc::clone(&self.cluster);
         let node = move || cluster.node().cloned();
-        let indexes = maintain_indexes(self.router.clone(), node, metrics, stopping.clone());
+        let catalogs = maintain_catalogs(self.router.clone(), node, metrics, stopping.clone());
 
         let scheduler = Scheduler {
             agent: self.cluster.agent(),
@@ -139,7 +139,7 @@ impl Storage {
             spawn(archiver.run()),
             spawn(advance_clocks(self.router.clone(), stopping.clone())),
             spawn(history),
-            spawn(indexes),
+            spawn(catalogs),
             spawn(maintain_leases(self.router.clone(), stopping.clone())),
             spawn(resolve_orphaned_transactions(self.router.clone(), stopping.clone())),
             spawn(scheduler.run(stopping.clone())),

@@ -54,6 +54,7 @@ pub enum EventKind {
     Restore,
     Split,
     Index,
+    History,
     Membership,
     Alarm,
     Election,
@@ -61,11 +62,12 @@ pub enum EventKind {
 
 impl EventKind {
     /// All kinds, in the order in which a node replicates them.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::RangeDelete,
         Self::Restore,
         Self::Split,
         Self::Index,
+        Self::History,
         Self::Membership,
         Self::Alarm,
         Self::Election,
@@ -78,6 +80,7 @@ impl EventKind {
             Self::Restore => "restore",
             Self::Split => "split",
             Self::Index => "index",
+            Self::History => "history",
             Self::Membership => "membership",
             Self::Alarm => "alarm",
             Self::Election => "election",

@@ -86,7 +86,7 @@ impl Node {
         }
 
         let (change, appended) = self.read_pages(kind).await?.append(&queued);
-        let mut ticket = self.meta.route().propose_command(Command { change, request_id: None })?;
+        let mut ticket = self.meta.route().propose_command(Command::from(change))?;
         let outcome = timeout(self.settings.patience(), &mut ticket).await;
         let outcome = outcome.unwrap_or_else(|_| Err(ticket.give_up()))?;
 
@@ -105,10 +105,10 @@ impl Node {
 
 #[easy_ext::ext(NodeEventsExt)]
 pub impl Node {
-    /// Tries to write the range deletes and restores of the last requests before a shutdown.
+    /// Tries to write the range deletes, restores and purges of the last requests before a shutdown.
     async fn flush_events(&self) {
         let flush = async {
-            for kind in [EventKind::RangeDelete, EventKind::Restore] {
+            for kind in [EventKind::RangeDelete, EventKind::Restore, EventKind::History] {
                 while self.may_write_events()
                     && !self.events().queued(kind).is_empty()
                     && self.catch_up(FLUSH_TIMEOUT).await

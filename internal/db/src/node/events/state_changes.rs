@@ -1,12 +1,15 @@
-//! Derives membership, split and index events from a change of the cluster state. The node that
-//! commits the change records them, so no transition has to know about events.
+//! Derives membership, split, index and history events from a change of the cluster state. The node
+//! that commits the change records them, so no transition has to know about events.
 
 use std::time::Duration;
 
 use jiff::SignedDuration;
 
 use super::{Event, EventKind};
-use crate::cluster::{ClusterState, IndexCatalog, IndexDefinition, NodeLifecycle, NodeName};
+use crate::cluster::{
+    ClusterState, ClusterStateHistoryExt as _, HistoryCatalog, HistoryPolicy, IndexCatalog,
+    IndexDefinition, NodeLifecycle, NodeName,
+};
 use crate::prelude::*;
 
 /// Returns the events that turn `before` into `after`.
@@ -18,6 +21,7 @@ pub(in crate::node) fn events_between(before: &ClusterState, after: &ClusterStat
     events.extend(split_change(before, after));
     events.extend(index_events(before.indexes(), after.indexes(), "dropped"));
     events.extend(index_events(after.indexes(), before.indexes(), "created"));
+    events.extend(policy_events(before.key_history(), after.key_history()));
     if before.has_version() && after.version > before.version {
         let text = format!("the cluster was upgraded to version {}", after.version);
         events.push(Event::new(EventKind::Membership, &text).with("change", "upgraded"));
@@ -86,6 +90,25 @@ fn index_events(catalog: &IndexCatalog, other: &IndexCatalog, change: &str) -> V
 
     let changed = catalog.indexes.iter().filter(|(id, _)| !other.indexes.contains_key(*id));
     changed.map(|(_, index)| describe(index)).collect()
+}
+
+/// Returns an event for each history policy that was removed or added, or has new limits.
+fn policy_events(before: &HistoryCatalog, after: &HistoryCatalog) -> Vec<Event> {
+    let describe = |policy: &HistoryPolicy, change: &str| {
+        Event::new(EventKind::History, &format!("a history policy was {change}"))
+            .with("change", change)
+            .with("versions", policy.versions)
+            .with("keep_seconds", policy.keep_seconds)
+            .with_restricted("prefix", &policy.prefix)
+    };
+
+    let removed = before.policies.iter().filter(|old| after.get(old.id).is_none());
+    let changed = after.policies.iter().filter_map(|new| match before.get(new.id) {
+        None => Some(describe(new, "enabled")),
+        Some(old) if old.versions == new.versions && old.keep_seconds == new.keep_seconds => None,
+        Some(_) => Some(describe(new, "changed")),
+    });
+    removed.map(|old| describe(old, "disabled")).chain(changed).collect()
 }
 
 #[cfg(test)]

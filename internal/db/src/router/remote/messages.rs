@@ -12,6 +12,8 @@ use crate::router::index_statistics::IndexReport;
 use crate::router::merge::ReadPage;
 use crate::router::query::{PageLimits, Query};
 use crate::shard::export::ExportPage;
+use crate::shard::key_history::maintenance::HistoryStatus;
+use crate::shard::key_history::query::{VersionPage, VersionQuery};
 use crate::shard::leases::{LeaseQuery, LeaseReport};
 use crate::shard::{Freshness, ReadDocument, ViewInfo};
 use crate::state_machine::Changes;
@@ -47,6 +49,8 @@ pub(in crate::router) enum ReadRequest {
     Decisions(Vec<TxnId>),
     /// Lease state. Needs `Capability::Leases`.
     Leases(LeaseQuery),
+    /// A page of the past versions of keys. Needs `Capability::KeyHistory`.
+    Versions(VersionQuery),
     /// A read of a shard in etcd mode.
     Etcd(EtcdRead),
     /// The previous values that a large change of etcd mode stores separately. Such changes exist
@@ -63,6 +67,8 @@ pub(in crate::router) enum ReadRequest {
     Indexes,
     /// The size and use of the indexes with these ids. Needs `Capability::FieldExpressions`.
     IndexStatistics(Vec<u64>),
+    /// The history policies and their sizes. Needs `Capability::KeyHistory`.
+    HistoryStatus,
     /// One step of the protocol that takes, reads and releases a snapshot.
     Snapshot {
         /// The snapshot id.
@@ -136,12 +142,16 @@ pub(in crate::router) enum ReadResult {
     Decisions(Vec<Decisions>),
     /// Lease state, merged from the shards that the node serves.
     Leases(LeaseReport),
+    /// One page of past versions, merged from the shards that the node serves.
+    Versions(VersionPage),
     /// One outcome per shard.
     Etcd(Vec<EtcdOutcome>),
     /// One index catalog per shard.
     Indexes(Vec<ShardCatalog>),
     /// The node's use of the requested indexes, and their sizes per shard.
     IndexStatistics(IndexReport),
+    /// One history status per shard.
+    HistoryStatus(Vec<HistoryStatus>),
     /// Metadata of each shard's new point-in-time view. Empty if the snapshot step creates no
     /// views.
     Taken(Vec<(ShardId, ViewInfo)>),

@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::*;
+use crate::cluster::{HistoryCatalog, HistoryPolicy};
 use crate::command::TxnId;
 use crate::prelude::*;
 use crate::router::fuzzing::{read_request, read_response};
@@ -16,6 +17,7 @@ use crate::router::ordered::SortKeys;
 use crate::router::{Order, Query, ReadItem, ReadPage, ScanReport, Selection};
 use crate::shard::ViewInfo;
 use crate::shard::export::ExportRequest;
+use crate::shard::key_history::maintenance::HistoryStatus;
 use crate::storage::Direction;
 use crate::types::Key;
 use crate::util::time::Timestamp;
@@ -107,6 +109,14 @@ fn index_report([reads, last_read_ms, bytes]: [u64; 3]) -> ReadResult {
     ReadResult::IndexStatistics(IndexReport { uses, sizes: vec![(ShardId(1), vec![bytes])] })
 }
 
+fn one_policy_status([time, bytes]: [u64; 2]) -> ReadResult {
+    let prefix = "a/".to_owned();
+    let policy =
+        HistoryPolicy { id: 1, prefix, versions: 2, keep_seconds: 1, complete_since: Some(time) };
+    let catalog = HistoryCatalog { generation: 2, policies: vec![policy] };
+    ReadResult::HistoryStatus(vec![HistoryStatus { catalog, sizes: vec![bytes] }])
+}
+
 #[test]
 fn queries_keep_their_encoding_with_and_without_options() {
     let released: &[u8] = b"\x19\x01a\0\0\0\0\0\0\xa0\x8d\x06\
@@ -193,6 +203,7 @@ fn result() -> impl Strategy<Value = ReadResult> {
         (proptest::collection::vec(vec![any::<u8>(); 3], 0..3), vec![any::<u8>()], any::<u64>())
             .prop_map(|(items, resume_after, rows)| ordered_page(items, resume_after, rows)),
         any::<[u64; 3]>().prop_map(|numbers| ReadResult::Page(tallied_page(numbers))),
+        any::<[u64; 2]>().prop_map(one_policy_status),
         any::<[u64; 3]>().prop_map(index_report),
         Just(ReadResult::Indexes(vec![ShardCatalog { generation: 7, indexes: Vec::new() }])),
         proptest::collection::vec(figures, 0..4).prop_map(ReadResult::Figures),
@@ -291,7 +302,7 @@ proptest! {
         let ordered = ReadRequest::Page { query: ordered_query(), limits: PageLimits { items: 1, bytes: 1 } };
         let key = Key::new("k".to_owned()).expect("a key");
         let history = ReadRequest::KeyHistory(KeyHistoryQuery { key, max_revision: millis, limit: 7, omits_values: true });
-        let indexed = [ordered, ReadRequest::Indexes, history].map(|request| (request, shards.clone()));
+        let indexed = [ordered, ReadRequest::Indexes, ReadRequest::HistoryStatus, history].map(|request| (request, shards.clone()));
         let with_options = ReadRequest::Page { query: query_with_options(), limits: PageLimits { items: 1, bytes: 1 } };
         let planned = [with_options, ReadRequest::IndexStatistics(vec![1, millis])].map(|request| (request, shards.clone()));
         let questions = questions.into_iter().chain(steps).chain(indexed).chain([detached]).chain(planned);

@@ -10,7 +10,7 @@ use crate::cluster::IndexDefinition;
 use crate::node::sim::{NodeIndex, PATIENCE, Shape, shape, simulate, wait};
 use crate::prelude::*;
 use crate::raft::types::{GroupId, spawn};
-use crate::router::indexes::maintain_indexes;
+use crate::router::catalogs::maintain_catalogs;
 use crate::router::selection::Order;
 use crate::state_machine::indexes::ShardIndex;
 use crate::telemetry::{self, Metrics};
@@ -37,7 +37,7 @@ pub(super) async fn start_build(nodes: &Nodes) -> Arc<Metrics> {
     let metrics = Arc::default();
     for (index, running) in nodes.cluster.all_running() {
         let node = move || Some(Arc::clone(&running.node));
-        spawn(maintain_indexes(nodes.router(index), node, Arc::clone(&metrics), running.crashed));
+        spawn(maintain_catalogs(nodes.router(index), node, Arc::clone(&metrics), running.crashed));
     }
     metrics
 }

@@ -11,6 +11,7 @@
 //! * all reads against a model while shards move (`scatter_gather`)
 //! * filters, projections and delimiters against a model (`selections`)
 //! * an index build that loses its leader (`index_builds`)
+//! * the backfill, sweep and adoption of history policies (`history_policies`)
 //! * operations within one key group (`key_groups`)
 //! * point-in-time reads of one shard under cross-shard transactions (`causality`)
 //! * leases through outages and the split (`leases`)
@@ -38,6 +39,7 @@ mod dead_rows;
 mod delete_range;
 mod direct_pages;
 mod harness;
+mod history_policies;
 mod index_builds;
 mod invalid_responses;
 mod key_groups;

@@ -17,7 +17,7 @@ use crate::storage::{Direction, KeyRange, Reader};
 use crate::types::{Key, Value};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 
-/// A read of one page of a key's history. Needs `Capability::KeyHistory`.
+/// A read of one page of a key's history. Needs `Capability::EtcdKeyHistory`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyHistoryQuery {
     pub key: Key,

@@ -218,8 +218,10 @@ async fn a_metric_is_summed_over_the_tags_that_match() {
         "measurements": [{"statistic": "COUNT", "value": 3.0}],
         "availableTags": [{"tag": "op", "values": [
             "batch_get", "batch_put", "count", "create_index", "delete", "delete_range",
-            "drop_index", "get", "get_lease", "grant_lease", "list_indexes", "list_leases", "patch",
-            "poll", "put", "query", "range", "renew_leases", "revoke_lease", "scan",
+            "disable_history", "drop_index", "enable_history", "get", "get_lease", "get_version",
+            "grant_lease", "list_history_policies", "list_indexes", "list_leases", "list_versions",
+            "patch", "plan_rollback", "poll", "purge_history", "put", "query", "range",
+            "renew_leases", "revoke_lease", "rollback", "scan",
             "stats", "touch", "txn", "watch",
         ]}],
     });

@@ -14,7 +14,7 @@ use super::member::Member;
 use crate::access::{Caller, Permission, allow};
 use crate::api::Api;
 use crate::api::call::Call;
-use crate::api::kv::query::may_read_prefix;
+use crate::api::kv::query::{may_read_prefix, may_read_some};
 use crate::api::kv::validate;
 use crate::api::middleware::admin_call::{change_committed, describe_change};
 use crate::cluster::{
@@ -214,12 +214,6 @@ fn measurable(state: &ClusterState, caller: &Caller) -> Vec<u64> {
     let indexes = state.indexes().indexes.iter();
     let readable = indexes.filter(|(_, index)| may_read_prefix(caller, index.prefix().as_bytes()));
     readable.map(|(id, _)| *id).collect()
-}
-
-/// True if `caller` may read some key that starts with `prefix`.
-fn may_read_some(caller: &Caller, prefix: &str) -> bool {
-    let overlaps = |own: &String| own.starts_with(prefix) || prefix.starts_with(own.as_str());
-    caller.rights().is_none_or(|rights| rights.read.prefixes().iter().any(overlaps))
 }
 
 /// Describes an index. Without `progress`, all shards count as unavailable.

@@ -62,7 +62,7 @@ impl Handler<'_> {
             let message = "only a cluster in etcd mode keeps the history of a key";
             return Err(Error::new(Reason::InvalidRequest, message));
         }
-        api.0.cluster.check_capability(Capability::KeyHistory)?;
+        api.0.cluster.check_capability(Capability::EtcdKeyHistory)?;
 
         let deadline = Call::new(self.caller.clone(), &self.headers, api.limits()).deadline;
         self.memory.reserve_response(PAGE_BYTES, deadline).await?;

@@ -23,21 +23,25 @@ use super::routes::SMALL_REQUEST_BYTES;
 use crate::api::{AdminApi, Api};
 use crate::proto::admin::admin_service_server::AdminServiceServer;
 use crate::proto::admin::etcd_admin_service_server::EtcdAdminServiceServer;
+use crate::proto::admin::history_backup_service_server::HistoryBackupServiceServer;
 use crate::proto::admin::maintenance_service_server::MaintenanceServiceServer;
 use crate::proto::admin::security_service_server::SecurityServiceServer;
+use crate::proto::v1::history_service_server::HistoryServiceServer;
 use crate::proto::v1::kv_service_server::KvServiceServer;
 use crate::proto::v1::query_service_server::QueryServiceServer;
 use crate::telemetry::{self, Health};
 
 /// The service names that can be checked.
-const NAMES: [&str; 8] = [
+const NAMES: [&str; 10] = [
     "",
     KvServiceServer::<Api>::NAME,
     QueryServiceServer::<Api>::NAME,
+    HistoryServiceServer::<Api>::NAME,
     AdminServiceServer::<AdminApi>::NAME,
     MaintenanceServiceServer::<AdminApi>::NAME,
     EtcdAdminServiceServer::<AdminApi>::NAME,
     SecurityServiceServer::<AdminApi>::NAME,
+    HistoryBackupServiceServer::<AdminApi>::NAME,
     HealthServer::<HealthService>::NAME,
 ];
 

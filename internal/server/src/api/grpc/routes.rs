@@ -26,8 +26,10 @@ use crate::api::{AdminApi, Api, status};
 use crate::proto::DESCRIPTORS;
 use crate::proto::admin::admin_service_server::AdminServiceServer;
 use crate::proto::admin::etcd_admin_service_server::EtcdAdminServiceServer;
+use crate::proto::admin::history_backup_service_server::HistoryBackupServiceServer;
 use crate::proto::admin::maintenance_service_server::MaintenanceServiceServer;
 use crate::proto::admin::security_service_server::SecurityServiceServer;
+use crate::proto::v1::history_service_server::HistoryServiceServer;
 use crate::proto::v1::kv_service_server::KvServiceServer;
 use crate::proto::v1::query_service_server::QueryServiceServer;
 use crate::telemetry::Health;
@@ -68,6 +70,11 @@ pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
         .max_encoding_message_size(bounds.response_bytes)
         .accept_compressed(CompressionEncoding::Gzip)
         .accept_compressed(CompressionEncoding::Zstd);
+    let key_history = HistoryServiceServer::new(api.clone())
+        .max_decoding_message_size(max)
+        .max_encoding_message_size(bounds.response_bytes)
+        .accept_compressed(CompressionEncoding::Gzip)
+        .accept_compressed(CompressionEncoding::Zstd);
     let health = admin.health();
     let maintenance = MaintenanceServiceServer::new(admin.clone())
         .max_decoding_message_size(max)
@@ -81,6 +88,10 @@ pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
         .max_decoding_message_size(max)
         .accept_compressed(CompressionEncoding::Gzip)
         .accept_compressed(CompressionEncoding::Zstd);
+    let history_backup = HistoryBackupServiceServer::new(admin.clone())
+        .max_decoding_message_size(max)
+        .accept_compressed(CompressionEncoding::Gzip)
+        .accept_compressed(CompressionEncoding::Zstd);
     let admin = AdminServiceServer::new(admin)
         .max_decoding_message_size(max)
         .accept_compressed(CompressionEncoding::Gzip)
@@ -90,9 +101,11 @@ pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
     routes
         .add_service(kv_service(api))
         .add_service(EpochService { inner: bounds.around(query), api: api.clone() })
+        .add_service(EpochService { inner: bounds.around(key_history), api: api.clone() })
         .add_service(bounds.around(admin))
         .add_service(bounds.around(maintenance))
         .add_service(bounds.around(security))
+        .add_service(bounds.around(history_backup))
         .add_service(bounds.around(etcd_admin));
     add_standard_services(&mut routes, api, health, DESCRIPTORS);
     routes.routes()

@@ -6,11 +6,13 @@
 //! snapshots. Reads reserve memory for their response before they start.
 //!
 //! Writes are proposed before the first `await`, so that writes started in sequence keep their
-//! order.
+//! order. A write with a comment may first have to wait for the history policies (`attribution`).
 
+mod attribution;
 mod count;
 pub(super) mod delete_range;
 pub(super) mod delete_record;
+pub(super) mod history;
 pub(super) mod leases;
 mod operation_errors;
 pub(super) mod pipelined;
@@ -36,6 +38,7 @@ use futures::{FutureExt as _, TryFutureExt as _};
 use kvstore_internal_core::operations::Rpc;
 use kvstore_json::Pointer;
 
+use self::attribution::AttributionResult;
 use super::memory::CallMemory;
 use super::{Api, call::Call};
 use crate::access::{Caller, Permission, allow};
@@ -48,7 +51,9 @@ use crate::proto::v1::{
     DeleteResponse, GetRequest, GetResponse, GetRingRequest, GetRingResponse, PutRequest,
     PutResponse, StatsRequest, StatsResponse, get_response, put_request,
 };
-use crate::router::{Atomicity, Batch, ClusterCounts, Freshness, Put, Query};
+use crate::router::{
+    Atomicity, Batch, ClusterCounts, Freshness, Put, Query, delete_result, put_result,
+};
 use crate::shard::ReadDocument;
 use crate::storage::Direction;
 use crate::tasks::spawn_blocking;
@@ -149,15 +154,7 @@ impl Api {
         call: Call,
     ) -> impl Future<Output = Result<PutResponse>> + use<> {
         let started = RunningCall::now(Rpc::Put, Subject::of(&request.key));
-        let proposed = if pipelined::is_plain(&request) {
-            self.checked_put(request, &call).and_then(|put| {
-                let router = self.router(allow(&call.caller, Permission::Write(&put.key))?);
-                // Boxed so that the write's future is not copied into each enclosing future.
-                Ok(router.put(put, call.deadline)?.boxed())
-            })
-        } else {
-            self.put_with_lifetime(request, &call)
-        };
+        let proposed = self.propose_attributed(request, &call, Self::propose_put);
         let api = self.clone();
         async move {
             let stored = async { Ok(PutResponse { version: proposed?.await?.0 }) };
@@ -165,11 +162,38 @@ impl Api {
         }
     }
 
+    fn propose_put(
+        &self,
+        request: PutRequest,
+        attribution: AttributionResult,
+        call: &Call,
+    ) -> Result<BoxFuture<'static, Result<Version>>> {
+        if !pipelined::is_plain(&request) {
+            return self.put_with_lifetime(request, attribution, call);
+        }
+
+        let put = self.checked_put(request, call)?;
+        let router = self.router(allow(&call.caller, Permission::Write(&put.key))?);
+        let id = put.request_id.clone();
+        let ticket = router.propose_put(put, attribution?, call.deadline, None)?;
+
+        // Boxed so that the write's future is not copied into each enclosing future.
+        Ok(put_result(ticket, id, call.deadline).boxed())
+    }
+
     fn checked_put(&self, request: PutRequest, call: &Call) -> Result<Put> {
         self.check_serving()?;
         let limits = self.limits();
-        let PutRequest { key, ttl, if_version, request_id, content, keep_ttl: _, lease: _ } =
-            request;
+        let PutRequest {
+            key,
+            ttl,
+            if_version,
+            request_id,
+            content,
+            keep_ttl: _,
+            lease: _,
+            comment: _,
+        } = request;
         let key = validate::key(key, limits)?;
         let value = match content {
             Some(put_request::Content::Value(text)) => validate::json(text, limits)?,
@@ -195,15 +219,24 @@ impl Api {
         call: Call,
     ) -> impl Future<Output = Result<DeleteResponse>> + use<> {
         let started = RunningCall::now(Rpc::Delete, Subject::of(&request.key));
-        let proposed = self.checked_delete(request, &call).and_then(|(key, if_version, id)| {
-            let router = self.router(allow(&call.caller, Permission::Write(&key))?);
-            router.delete(key, if_version, id, call.deadline)
-        });
+        let proposed = self.propose_attributed(request, &call, Self::propose_delete);
         let api = self.clone();
         async move {
             let deleted = async { Ok(DeleteResponse { deleted: proposed?.await? }) };
             api.observed_since(started, deleted).await
         }
+    }
+
+    fn propose_delete(
+        &self,
+        request: DeleteRequest,
+        attribution: AttributionResult,
+        call: &Call,
+    ) -> Result<impl Future<Output = Result<bool>> + use<>> {
+        let (key, if_version, id) = self.checked_delete(request, call)?;
+        let router = self.router(allow(&call.caller, Permission::Write(&key))?);
+        let ticket = router.propose_delete(key, if_version, id.clone(), attribution?, None)?;
+        Ok(delete_result(ticket, id, call.deadline))
     }
 
     fn checked_delete(
@@ -212,7 +245,7 @@ impl Api {
         call: &Call,
     ) -> Result<(Key, Option<Version>, Option<RequestId>)> {
         self.check_serving()?;
-        let DeleteRequest { key, if_version, request_id } = request;
+        let DeleteRequest { key, if_version, request_id, comment: _ } = request;
         let key = validate::key(key, self.limits())?;
         Ok((key, if_version.map(Version), call.request_id(request_id.as_deref())?))
     }
@@ -223,28 +256,35 @@ impl Api {
         request: BatchPutRequest,
         call: Call,
     ) -> impl Future<Output = Result<BatchPutResponse>> + use<> {
-        let BatchPutRequest { entries, ttl, request_id, per_shard } = request;
+        let entries = &request.entries;
         let subject = Subject::first_of(entries.keys().next().map(String::as_str), entries.len());
         let started = RunningCall::now(Rpc::BatchPut, subject);
 
-        let proposed = self.check_serving().and_then(|()| {
-            let entries = self.checked_entries(entries)?;
-            let ttl = validate::ttl(ttl)?;
-            let request_id = call.request_id(request_id.as_deref())?;
-            let router = self.router(allow(&call.caller, Permission::WriteAll(&entries))?);
-            let atomicity = if per_shard { Atomicity::PerShard } else { self.batch_atomicity() };
-            router.charging(call.memory.account()).put_batch(
-                Batch { entries, ttl, request_id },
-                atomicity,
-                call.deadline,
-            )
-        });
+        let proposed = self.propose_attributed(request, &call, Self::propose_batch);
 
         let api = self.clone();
         async move {
             let stored = async { Ok(BatchPutResponse { count: proposed?.await? }) };
             api.observed_since(started, stored).await
         }
+    }
+
+    fn propose_batch(
+        &self,
+        request: BatchPutRequest,
+        attribution: AttributionResult,
+        call: &Call,
+    ) -> Result<impl Future<Output = Result<u32>> + use<>> {
+        self.check_serving()?;
+        let BatchPutRequest { entries, ttl, request_id, per_shard, comment: _ } = request;
+        let entries = self.checked_entries(entries)?;
+        let ttl = validate::ttl(ttl)?;
+        let request_id = call.request_id(request_id.as_deref())?;
+
+        let router = self.router(allow(&call.caller, Permission::WriteAll(&entries))?);
+        let router = router.attributed(attribution?).charging(call.memory.account());
+        let atomicity = if per_shard { Atomicity::PerShard } else { self.batch_atomicity() };
+        router.put_batch(Batch { entries, ttl, request_id }, atomicity, call.deadline)
     }
 
     /// Returns the atomicity to request for a batch. Batches are atomic in cluster version 2 and

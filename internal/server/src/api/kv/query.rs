@@ -145,6 +145,12 @@ pub(in crate::api) fn may_read_prefix(caller: &Caller, prefix: &[u8]) -> bool {
     })
 }
 
+/// True if `caller` may read some key that starts with `prefix`.
+pub(in crate::api) fn may_read_some(caller: &Caller, prefix: &str) -> bool {
+    let overlaps = |own: &String| own.starts_with(prefix) || prefix.starts_with(own.as_str());
+    caller.rights().is_none_or(|rights| rights.read.prefixes().iter().any(overlaps))
+}
+
 /// Moves the report of `page` into `plan`. The pages of one count read the same shards, so their
 /// shard counts are not added up.
 fn add_to_plan(plan: &mut QueryPlan, page: &mut ReadPage) {

@@ -2,8 +2,9 @@
 //!
 //! Each entry is an event of the `audit` logger, which is always enabled. `kvstore.audit.file`
 //! sends the log to a separate file, with one JSON object per line. Other reads and writes are not
-//! logged. Entries never contain a value or secret. Their only keys are the bounds of a range delete
-//! and the prefix of a live restore or an index; a denied key is identified by its hash.
+//! logged. Entries never contain a value or secret. Their only keys are the bounds of a range delete,
+//! the prefix of a live restore, an index or a history policy, and a key whose history is purged. A
+//! denied key is identified by its hash.
 //!
 //! Every denied admin call is logged. Other denials are rate-limited to one entry per minute for
 //! each caller, certificate and cause, and the next entry includes the number of suppressed denials.
@@ -27,11 +28,12 @@ use crate::error::{Error, Kind, Reason};
 use crate::node::events::Event;
 
 /// The path prefixes of the administrative gRPC services, whose method names are distinct.
-const ADMIN_SERVICES: [&str; 4] = [
+const ADMIN_SERVICES: [&str; 5] = [
     "/kvstore.admin.v1.AdminService/",
     "/kvstore.admin.v1.MaintenanceService/",
     "/kvstore.admin.v1.EtcdAdminService/",
     "/kvstore.admin.v1.SecurityService/",
+    "/kvstore.admin.v1.HistoryBackupService/",
 ];
 
 /// The logged result of a successful call.
@@ -77,7 +79,7 @@ pub(in crate::api) struct AuditedCall {
     uri: Uri,
     /// The RPC name of a call that only admins may make, on any transport. Otherwise `None`.
     action: Option<String>,
-    /// The user, role, token, index, node or shard that an admin call changes.
+    /// The user, role, token, index, prefix, key, node or shard that an admin call changes.
     /// Logged as `resource`, because the log format uses `target` for the name of the logger.
     target: String,
     forwarded_for: Option<HeaderValue>,
@@ -160,11 +162,18 @@ pub(super) fn admin_method(path: &str) -> Option<&str> {
     native.or_else(|| crate::api::etcd::paths::admin_method(path))
 }
 
-/// Returns the RPC name of a request that creates or drops an index, on any transport.
-pub(super) fn index_change(method: &Method, path: &str) -> Option<&'static str> {
+/// Returns the RPC name of a request of the key/value API that only admins may make, on any transport.
+pub(super) fn admin_operation(method: &Method, path: &str) -> Option<&'static str> {
     match path {
         "/kvstore.v1.QueryService/CreateIndex" => Some("CreateIndex"),
         "/kvstore.v1.QueryService/DropIndex" => Some("DropIndex"),
+        "/kvstore.v1.HistoryService/EnableHistory" | "/api/v1/history/enable" => {
+            Some("EnableHistory")
+        }
+        "/kvstore.v1.HistoryService/DisableHistory" | "/api/v1/history/disable" => {
+            Some("DisableHistory")
+        }
+        "/kvstore.v1.HistoryService/PurgeHistory" | "/api/v1/history/purge" => Some("PurgeHistory"),
         _ if method == Method::POST && paths::is_of_indexes(path) => Some("CreateIndex"),
         _ if method == Method::DELETE && paths::is_of_indexes(path) => Some("DropIndex"),
         _ => None,
@@ -173,7 +182,7 @@ pub(super) fn index_change(method: &Method, path: &str) -> Option<&'static str> 
 
 /// Returns the RPC name of an admin call, or `None` for a path outside the admin API.
 fn action(method: &Method, path: &str) -> Option<String> {
-    if let Some(name) = admin_method(path).or_else(|| index_change(method, path)) {
+    if let Some(name) = admin_method(path).or_else(|| admin_operation(method, path)) {
         return Some(name.chars().take(TEXT_MAX).collect());
     }
     let kind = paths::is_for_admins(path).then(|| path.split('/').nth(4))?;

@@ -9,7 +9,7 @@
 //! | etcd's Authenticate and AuthStatus | nothing; a token is ignored |
 //! | the rest of the etcd API | a known caller; each operation authorizes its keys |
 //! | Stats, Status and cluster listings; the rest of `/actuator` | `observe` |
-//! | CreateIndex and DropIndex, over gRPC and REST | `admin` |
+//! | CreateIndex, DropIndex, EnableHistory, DisableHistory and PurgeHistory, over gRPC and REST | `admin` |
 //! | everything else, including paths added later | `admin` |
 //!
 //! Paths are compared byte for byte without normalization, so an unusual spelling of a path can
@@ -49,7 +49,7 @@ use crate::api::etcd::{self, paths::is_etcd_path};
 use crate::api::middleware::admin_call::{AdminCall, AdminFuture};
 use crate::api::middleware::admission::{SESSION, refused};
 use crate::api::middleware::audit::{
-    Audit, AuditedCall, admin_method, denial_of, index_change, refused_key,
+    Audit, AuditedCall, admin_method, admin_operation, denial_of, refused_key,
 };
 use crate::api::middleware::client::ClientConnection;
 use crate::api::rest::console;
@@ -79,7 +79,7 @@ enum RequiredRole {
 impl RequiredRole {
     fn of_request<B>(request: &Request<B>) -> Self {
         let path = request.uri().path();
-        if index_change(request.method(), path).is_some() { Self::Admin } else { Self::of(path) }
+        if admin_operation(request.method(), path).is_some() { Self::Admin } else { Self::of(path) }
     }
 
     fn of(path: &str) -> Self {
@@ -287,7 +287,7 @@ where
             let path = request.uri().path();
             let is_of_admin_api = admin_method(path).is_some()
                 || paths::is_for_admins(path)
-                || index_change(request.method(), path).is_some();
+                || admin_operation(request.method(), path).is_some();
             if is_of_admin_api && RequiredRole::of_request(&request) == RequiredRole::Admin {
                 let mut asked = AuditedCall::new(open_address(&request), &request);
                 asked.set_admin_only(request.method());

@@ -20,7 +20,7 @@ use crate::node::{Node, ShardRoute, SplitPolicy};
 use crate::prelude::*;
 use crate::raft::types::{GroupId, spawn};
 use crate::router::maintenance::{
-    advance_clocks, maintain_change_logs, maintain_indexes, maintain_leases,
+    advance_clocks, maintain_catalogs, maintain_change_logs, maintain_leases,
     resolve_orphaned_transactions,
 };
 use crate::router::{RemoteReadServer, Router};
@@ -129,7 +129,7 @@ impl Deployment {
         let history = self.history;
         spawn(maintain_change_logs(router.clone(), allows, move || history, stopping.clone()));
         let of_task = Arc::clone(node);
-        spawn(maintain_indexes(
+        spawn(maintain_catalogs(
             router.clone(),
             move || Some(Arc::clone(&of_task)),
             Arc::default(),

@@ -7,6 +7,9 @@
 use prost_types::FileDescriptorSet;
 
 use super::*;
+use crate::proto::v1::{
+    GetVersionRequest, ListVersionsRequest, PlanRollbackRequest, RollbackRequest,
+};
 use crate::proto::{DESCRIPTORS, OPENAPI};
 
 /// All callers that do not present an invalid credential.
@@ -19,7 +22,7 @@ const KNOWN: &str = "PROWA";
 const WRITERS: &str = "PWA";
 
 /// The callers allowed to use each gRPC method. Key operations use a key in the prefix.
-pub(super) const METHODS: [(&str, &str); 105] = [
+pub(super) const METHODS: [(&str, &str); 116] = [
     ("/kvstore.v1.KvService/Get", "RA"),
     ("/kvstore.v1.KvService/BatchGet", "RA"),
     ("/kvstore.v1.KvService/Range", "RA"),
@@ -46,6 +49,14 @@ pub(super) const METHODS: [(&str, &str); 105] = [
     ("/kvstore.v1.QueryService/CreateIndex", "A"),
     ("/kvstore.v1.QueryService/ListIndexes", KNOWN),
     ("/kvstore.v1.QueryService/DropIndex", "A"),
+    ("/kvstore.v1.HistoryService/EnableHistory", "A"),
+    ("/kvstore.v1.HistoryService/DisableHistory", "A"),
+    ("/kvstore.v1.HistoryService/ListHistoryPolicies", KNOWN),
+    ("/kvstore.v1.HistoryService/ListVersions", "RA"),
+    ("/kvstore.v1.HistoryService/GetVersion", "RA"),
+    ("/kvstore.v1.HistoryService/PlanRollback", "RA"),
+    ("/kvstore.v1.HistoryService/Rollback", "A"),
+    ("/kvstore.v1.HistoryService/PurgeHistory", "A"),
     ("/kvstore.admin.v1.AdminService/Status", "OA"),
     ("/kvstore.admin.v1.AdminService/Observe", "OA"),
     ("/kvstore.admin.v1.AdminService/GetMetricsHistory", "OA"),
@@ -112,6 +123,9 @@ pub(super) const METHODS: [(&str, &str); 105] = [
     ("/kvstore.admin.v1.EtcdAdminService/ListPasswords", "A"),
     ("/kvstore.admin.v1.EtcdAdminService/GetKeyspace", KNOWN),
     ("/kvstore.admin.v1.EtcdAdminService/GetKeyHistory", "RA"),
+    ("/kvstore.admin.v1.HistoryBackupService/BeginHistoryBackup", "A"),
+    ("/kvstore.admin.v1.HistoryBackupService/LoadHistoryPolicies", "A"),
+    ("/kvstore.admin.v1.HistoryBackupService/LoadHistory", "A"),
     ("/kvstore.admin.v1.SecurityService/RevokeCertificate", "A"),
     ("/kvstore.admin.v1.SecurityService/ReinstateCertificate", "A"),
     ("/kvstore.admin.v1.SecurityService/AllowCertificates", "A"),
@@ -130,8 +144,11 @@ pub(super) const METHODS: [(&str, &str); 105] = [
 /// A transaction that writes a key under the test prefix `a/`.
 const TXN: &str = r#"{"conditions": [{"key": "a/1", "version": "0"}], "operations": [{"delete": {"key": "a/1"}}]}"#;
 
+/// A rollback of a key under the test prefix.
+const ROLLBACK: &str = r#"{"steps": [{"key": "a/1", "toVersion": "1", "ifVersion": "2"}]}"#;
+
 /// The callers allowed to use each HTTP path, with a sample request for a key in the prefix.
-pub(super) const PATHS: [(&str, &str, &str, &str, &str); 74] = [
+pub(super) const PATHS: [(&str, &str, &str, &str, &str); 83] = [
     ("GET", "/api/v1/kv/{key}", "/api/v1/kv/a/1", "", "RA"),
     ("PUT", "/api/v1/kv/{key}", "/api/v1/kv/a/1", r#"{"value": "1"}"#, "WA"),
     ("DELETE", "/api/v1/kv/{key}", "/api/v1/kv/a/2", "", "WA"),
@@ -162,6 +179,20 @@ pub(super) const PATHS: [(&str, &str, &str, &str, &str); 74] = [
     ("POST", "/api/v1/indexes", "/api/v1/indexes", r#"{"name": "x", "fields": ["/n"]}"#, "A"),
     ("GET", "/api/v1/indexes", "/api/v1/indexes", "", KNOWN),
     ("DELETE", "/api/v1/indexes/{name}", "/api/v1/indexes/x", "", "A"),
+    ("POST", "/api/v1/history/enable", "/api/v1/history/enable", r#"{"prefix": "a/"}"#, "A"),
+    ("POST", "/api/v1/history/disable", "/api/v1/history/disable", r#"{"prefix": "a/"}"#, "A"),
+    ("GET", "/api/v1/history/policies", "/api/v1/history/policies", "", KNOWN),
+    ("GET", "/api/v1/history", "/api/v1/history?key=a/1", "", "RA"),
+    ("GET", "/api/v1/history/version", "/api/v1/history/version?key=a/1&version=1", "", "RA"),
+    (
+        "GET",
+        "/api/v1/history/rollback-plan",
+        "/api/v1/history/rollback-plan?prefix=a/&timeMs=1",
+        "",
+        "RA",
+    ),
+    ("POST", "/api/v1/history/rollback", "/api/v1/history/rollback", ROLLBACK, "A"),
+    ("POST", "/api/v1/history/purge", "/api/v1/history/purge", r#"{"key": "a/1"}"#, "A"),
     ("POST", "/api/v1/watch", "/api/v1/watch", r#"{"prefixes": ["a/"], "token": "x"}"#, "RA"),
     ("POST", "/api/v1/leases", "/api/v1/leases", r#"{"ttl": 60}"#, WRITERS),
     ("GET", "/api/v1/leases", "/api/v1/leases", "", KNOWN),
@@ -292,6 +323,14 @@ fn message(method: &str) -> Vec<u8> {
         // have the same protobuf field numbers in both.
         "Scan" | "DeleteRange" => scan.encode_to_vec(),
         "Query" => parse::<crate::proto::v1::QueryRequest>(r#"{"prefix": "a/"}"#).encode_to_vec(),
+        "ListVersions" => parse::<ListVersionsRequest>(r#"{"key": "a/1"}"#).encode_to_vec(),
+        "GetVersion" => {
+            parse::<GetVersionRequest>(r#"{"key": "a/1", "version": 1}"#).encode_to_vec()
+        }
+        "PlanRollback" => {
+            parse::<PlanRollbackRequest>(r#"{"prefix": "a/", "timeMs": 1}"#).encode_to_vec()
+        }
+        "Rollback" => parse::<RollbackRequest>(ROLLBACK).encode_to_vec(),
         "GetKeyHistory" => get("a/1").encode_to_vec(),
         "Watch" | "Poll" => watch.encode_to_vec(),
         _ => Vec::new(),

@@ -139,6 +139,28 @@ async fn index_changes_and_their_denials_are_audited() {
 }
 
 #[tokio::test]
+async fn history_changes_and_their_denials_are_audited() {
+    let node = Guarded::new();
+    let (log, _guard) = capture();
+
+    for (action, path, body) in [
+        ("EnableHistory", "/api/v1/history/enable", r#"{"prefix": "x"}"#),
+        ("DisableHistory", "/api/v1/history/disable", r#"{"prefix": "x"}"#),
+        ("PurgeHistory", "/api/v1/history/purge", r#"{"key": "x"}"#),
+    ] {
+        let method = format!("/kvstore.v1.HistoryService/{action}");
+        let action = format!("action={action:?}");
+
+        node.send('A', rest("POST", path, body)).await;
+        log.expect_entry(&[&action, r#"resource="x""#, "user-A"]);
+        node.send('A', grpc(&method, "application/grpc", b"\x0a\x01x")).await;
+        log.expect_entry(&[&action, r#"resource="x""#, "user-A"]);
+        node.send('W', rest("POST", path, body)).await;
+        log.expect_entry(&[&action, "NOT_ALLOWED", "user-W"]);
+    }
+}
+
+#[tokio::test]
 async fn change_is_rejected_if_its_author_is_revoked_while_it_waits_for_the_meta_group() {
     for request in [enable_admin(), drain(), rest("DELETE", "/api/v1/indexes/x", "")] {
         let node = Guarded::new();
