@@ -1,6 +1,7 @@
 //! Continuous backup, `restore --at`, and what a restore reports, on a standalone node.
 
 mod histories;
+mod key_history;
 mod newest_data;
 
 use std::fs;

@@ -12,6 +12,11 @@
 //! | `2` document | key (slice), expiry time in milliseconds (0 for none), the document's row (slice) |
 //! | `3` absent | key (slice) |
 //! | `4` lease | id, TTL in seconds, owner (slice) |
+//! | `5` history policies | the catalog's row (slice) |
+//! | `6` timeline | policy id, key (slice), the flag `drops_comment` (1), the timeline's row (slice, empty if the key has no history) |
+//! | `7` version | policy id, key (slice), version, the version's row (slice) |
+
+mod key_history;
 
 use std::collections::HashSet;
 
@@ -19,7 +24,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
+use self::key_history::HistoryExport;
+pub use self::key_history::{HistoryMark, HistoryRequest, UnfinishedVersions};
 use crate::cluster::ChangePosition;
+use crate::command::fields::read_bool;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
@@ -54,6 +62,9 @@ const SHARD: u8 = 1;
 const DOCUMENT: u8 = 2;
 const ABSENT: u8 = 3;
 const LEASE: u8 = 4;
+const POLICIES: u8 = 5;
+const TIMELINE: u8 = 6;
+const VERSION: u8 = 7;
 
 /// The end of a change log. The checksum detects a log that was rolled back and has grown again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,6 +91,9 @@ pub struct ShardSummary {
     pub last_version: u64,
     /// A hash of the ids, TTLs and owners of the shard's leases.
     pub lease_hash: u64,
+    /// `None` if the shard has never had a history policy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_history: Option<HistoryMark>,
 }
 
 /// Selects a page of an export.
@@ -97,6 +111,10 @@ pub enum ExportRequest {
     Leases { start: u64 },
     /// These keys, which were changed in an earlier layout. Needs `Capability::RetiredLogs`.
     Keys(Vec<String>),
+    /// The catalog of history policies. Needs `Capability::KeyHistory`.
+    Policies,
+    /// Another request, and the history of its keys. Needs `Capability::KeyHistory`.
+    WithHistory(Box<HistoryRequest>),
 }
 
 /// What follows a page.
@@ -120,9 +138,41 @@ pub struct ExportPage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExportedRow<'a> {
     Shard(u32),
-    Document { key: &'a str, expires_ms: u64, row: &'a [u8] },
-    Absent { key: &'a str },
-    Lease { id: u64, ttl: u32, owner: &'a str },
+    Document {
+        key: &'a str,
+        expires_ms: u64,
+        row: &'a [u8],
+    },
+    Absent {
+        key: &'a str,
+    },
+    Lease {
+        id: u64,
+        ttl: u32,
+        owner: &'a str,
+    },
+    Policies(&'a [u8]),
+    /// With `drops_comment`, the oldest version has no comment, although an earlier export of that
+    /// version may have one from before a purge.
+    Timeline {
+        id: u64,
+        key: &'a str,
+        drops_comment: bool,
+        row: &'a [u8],
+    },
+    Version {
+        id: u64,
+        key: &'a str,
+        version: u64,
+        row: &'a [u8],
+    },
+}
+
+/// The page that is being filled.
+#[derive(Default)]
+struct PageWriter {
+    rows: Vec<u8>,
+    history: Option<HistoryExport>,
 }
 
 impl<'a> ExportedRow<'a> {
@@ -148,6 +198,24 @@ impl<'a> ExportedRow<'a> {
                 put_varint(rows, ttl.into());
                 put_slice(rows, owner.as_bytes());
             }
+            Self::Policies(row) => {
+                rows.push(POLICIES);
+                put_slice(rows, row);
+            }
+            Self::Timeline { id, key, drops_comment, row } => {
+                rows.push(TIMELINE);
+                put_varint(rows, id);
+                put_slice(rows, key.as_bytes());
+                rows.push(drops_comment.into());
+                put_slice(rows, row);
+            }
+            Self::Version { id, key, version, row } => {
+                rows.push(VERSION);
+                put_varint(rows, id);
+                put_slice(rows, key.as_bytes());
+                put_varint(rows, version);
+                put_slice(rows, row);
+            }
         }
     }
 
@@ -167,6 +235,19 @@ impl<'a> ExportedRow<'a> {
                 ttl: cursor.varint()?.try_into().ok()?,
                 owner: text(cursor)?,
             },
+            POLICIES => Self::Policies(cursor.slice()?),
+            TIMELINE => Self::Timeline {
+                id: cursor.varint()?,
+                key: text(cursor)?,
+                drops_comment: read_bool(cursor)?,
+                row: cursor.slice()?,
+            },
+            VERSION => Self::Version {
+                id: cursor.varint()?,
+                key: text(cursor)?,
+                version: cursor.varint()?,
+                row: cursor.slice()?,
+            },
             _ => return None,
         })
     }
@@ -178,22 +259,28 @@ impl<'a> ExportedRow<'a> {
 ///
 /// Engine read errors. FAILED_PRECONDITION if the shard has no usable change log.
 pub(crate) fn export(view: &View, request: &ExportRequest) -> Result<ExportPage> {
-    let mut rows = Vec::new();
-    let outcome = match request {
+    let mut page = PageWriter::default();
+    let outcome = fill(view, request, &mut page)?;
+    Ok(ExportPage { rows: page.rows.into(), outcome })
+}
+
+fn fill(view: &View, request: &ExportRequest, page: &mut PageWriter) -> Result<ExportOutcome> {
+    Ok(match request {
         ExportRequest::Summary => ExportOutcome::Summary(summary(view)?),
         ExportRequest::Since(position) => match position_at(view, position.next)? {
-            Some(own) if own == *position => export_changes(view, position.next, 0, &mut rows)?,
+            Some(own) if own == *position => export_changes(view, position.next, 0, page)?,
             Some(own) if own.checksum != 0 && position.checksum != 0 => {
                 ExportOutcome::Discontinuity(ROLLED_BACK.to_owned())
             }
             _ => discontinuity("was trimmed or rolled back"),
         },
-        ExportRequest::Changes { number, skip } => export_changes(view, *number, *skip, &mut rows)?,
-        ExportRequest::Locks { start } => export_locks(view, start, &mut rows)?,
-        ExportRequest::Leases { start } => export_leases(view, *start, &mut rows)?,
-        ExportRequest::Keys(keys) => export_keys(view, keys, &mut rows)?,
-    };
-    Ok(ExportPage { rows: rows.into(), outcome })
+        ExportRequest::Changes { number, skip } => export_changes(view, *number, *skip, page)?,
+        ExportRequest::Locks { start } => export_locks(view, start, page)?,
+        ExportRequest::Leases { start } => export_leases(view, *start, &mut page.rows)?,
+        ExportRequest::Keys(keys) => export_keys(view, keys, page)?,
+        ExportRequest::Policies => key_history::export_policies(view, &mut page.rows)?,
+        ExportRequest::WithHistory(request) => request.fill(view, page)?,
+    })
 }
 
 fn summary(view: &View) -> Result<ShardSummary> {
@@ -220,6 +307,7 @@ fn summary(view: &View) -> Result<ShardSummary> {
         now_ms: view.now().max(reader.clock()).as_millis(),
         last_version: last_version(reader)?.0,
         lease_hash: hash.digest(),
+        key_history: HistoryMark::read(reader)?,
     })
 }
 
@@ -240,7 +328,7 @@ fn export_changes(
     view: &View,
     from: u64,
     mut skip: usize,
-    rows: &mut Vec<u8>,
+    page: &mut PageWriter,
 ) -> Result<ExportOutcome> {
     let Some(changes) = without_caching(|| read_changes(view.reader(), from, page_bytes()))? else {
         return Ok(discontinuity("was trimmed or rolled back"));
@@ -254,11 +342,11 @@ fn export_changes(
         };
 
         for (index, key) in keys.into_iter().enumerate().skip(skip) {
-            if rows.len() >= page_bytes() {
+            if page.rows.len() >= page_bytes() {
                 return Ok(ExportOutcome::More(ExportRequest::Changes { number, skip: index }));
             }
             if exported.insert(key) {
-                export_key(view, key, rows)?;
+                export_key(view, key, page)?;
             }
         }
         skip = 0;
@@ -272,7 +360,7 @@ fn export_changes(
     if injected_bugs::is(Bug::UnexportedLocks) {
         return Ok(ExportOutcome::Done);
     }
-    export_locks(view, "", rows)
+    export_locks(view, "", page)
 }
 
 /// Returns the keys in a row of a change log, or `None` if the row does not list them.
@@ -289,25 +377,25 @@ pub fn logged_keys(change: &[u8]) -> Result<Option<Vec<&str>>> {
     changed_keys(change).map(Some).ok_or_else(malformed)
 }
 
-fn export_keys(view: &View, keys: &[String], rows: &mut Vec<u8>) -> Result<ExportOutcome> {
+fn export_keys(view: &View, keys: &[String], page: &mut PageWriter) -> Result<ExportOutcome> {
     for (index, key) in keys.iter().enumerate() {
-        if rows.len() >= page_bytes() {
+        if page.rows.len() >= page_bytes() {
             return Ok(ExportOutcome::More(ExportRequest::Keys(keys[index..].to_vec())));
         }
-        export_key(view, key, rows)?;
+        export_key(view, key, page)?;
     }
     Ok(ExportOutcome::Done)
 }
 
-fn export_locks(view: &View, start: &str, rows: &mut Vec<u8>) -> Result<ExportOutcome> {
+fn export_locks(view: &View, start: &str, page: &mut PageWriter) -> Result<ExportOutcome> {
     let mut outcome = Ok(ExportOutcome::Done);
     visit_locks(view.reader(), KeyRange::new(start.as_bytes(), None), |key, _| {
         if !matches!(outcome, Ok(ExportOutcome::Done)) {
             return;
         }
-        if rows.len() >= page_bytes() {
+        if page.rows.len() >= page_bytes() {
             outcome = Ok(ExportOutcome::More(ExportRequest::Locks { start: key.to_owned() }));
-        } else if let Err(error) = export_key(view, key, rows) {
+        } else if let Err(error) = export_key(view, key, page) {
             outcome = Err(error);
         }
     })?;
@@ -327,8 +415,14 @@ fn export_leases(view: &View, start: u64, rows: &mut Vec<u8>) -> Result<ExportOu
     Ok(outcome)
 }
 
+fn export_key(view: &View, key: &str, page: &mut PageWriter) -> Result<()> {
+    export_document(view, key, &mut page.rows)?;
+    let Some(history) = &mut page.history else { return Ok(()) };
+    history.export(view, key, 0, &mut page.rows)
+}
+
 /// Appends the state of `key`, including the effect of a committed transaction that has locked it.
-fn export_key(view: &View, key: &str, rows: &mut Vec<u8>) -> Result<()> {
+fn export_document(view: &View, key: &str, rows: &mut Vec<u8>) -> Result<()> {
     let millis = |at: Option<Timestamp>| at.map_or(0, Timestamp::as_millis);
 
     let suspended_expiry = match view.resolved_intents().and_then(|intents| intents.get(key)) {
@@ -374,6 +468,9 @@ mod tests {
                 ExportedRow::Document { key, expires_ms: number, row: &row },
                 ExportedRow::Absent { key },
                 ExportedRow::Lease { id: number, ttl, owner: key },
+                ExportedRow::Policies(&row),
+                ExportedRow::Timeline { id: number, key, drops_comment: ttl > 1 << 31, row: &row },
+                ExportedRow::Version { id: ttl.into(), key, version: number, row: &row },
             ] {
                 let mut bytes = Vec::new();
                 exported.put(&mut bytes);

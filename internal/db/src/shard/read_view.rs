@@ -20,7 +20,7 @@ impl ReadHandle {
     }
 
     /// Returns a view of the current state, and true if the view may contain locks.
-    fn view(&self) -> Result<(Box<dyn Reader>, bool)> {
+    pub(super) fn view(&self) -> Result<(Box<dyn Reader>, bool)> {
         let state = self.0.state();
         let (view, has_locks) = state.lock_flag().during(|| state.engine().view());
         Ok((view?, has_locks))
@@ -81,7 +81,7 @@ impl ReadHandle {
                     locks.push(lock);
                 }
             })?;
-            view.decide(expiries);
+            view.decide(expiries, &[]);
         }
 
         let reader = ShardReader::of_view(Arc::new(view));

@@ -124,7 +124,7 @@ pub(crate) fn decide(shard: &Shard, view: &View, committed: &[(TxnId, bool)]) ->
         }
     }
 
-    view.decide(fates);
+    view.decide(fates, committed);
     Ok(())
 }
 

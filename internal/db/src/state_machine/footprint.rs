@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::indexes::{ShardCatalog, ShardIndex};
+use super::key_history::rows as history_rows;
 use super::leases::rows as lease_rows;
 use super::record::{self, DOCUMENT, DOCUMENTS_END};
 use super::row_router::RowRouter;
@@ -28,9 +29,9 @@ const STEP_SKIPS_MAX: u64 = 64;
 /// The sizes of a shard's rows in bytes, including the rows in memtables.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Footprint {
-    /// The documents as stored, which may be compressed.
+    /// The documents and their history as stored, which may be compressed.
     pub(crate) documents: u64,
-    /// The documents and leases in a Raft log, which is not compressed.
+    /// The documents, their history and the leases in a Raft log, which is not compressed.
     pub(crate) logged: u64,
     pub(crate) indexes: u64,
     /// The expiry index and all rows of leases.
@@ -59,6 +60,7 @@ impl Footprint {
             ..Self::default()
         };
         footprint.measure_requests(engine)?;
+        footprint.measure_history(engine)?;
 
         if !injected_bugs::is(Bug::EstimateWithoutIndexes) {
             for index in ShardCatalog::read(engine)?.unwrap_or_default().indexes {
@@ -76,6 +78,19 @@ impl Footprint {
     /// Returns the stored size of the documents and of the rows that derive from them.
     pub(crate) const fn data_bytes(self) -> u64 {
         self.documents + self.indexes + self.lifetimes
+    }
+
+    /// Adds the history of keys, assuming that it compresses like the documents.
+    fn measure_history(&mut self, engine: &dyn StorageEngine) -> Result<()> {
+        if history_rows::read_catalog(engine)?.is_none_or(|it| it.policies.is_empty()) {
+            return Ok(());
+        }
+
+        let bytes = stored(size(engine, &history_rows::TIMELINE, &history_rows::END)?);
+        let expansion = self.logged.div_ceil(self.documents.max(1)).max(1);
+        self.documents += bytes;
+        self.logged = self.logged.saturating_add(bytes.saturating_mul(expansion));
+        Ok(())
     }
 
     /// Extrapolates from the first request rows, whose ids are usually random.

@@ -2,7 +2,7 @@
 //!
 //! | Row | Targets |
 //! |---|---|
-//! | document | the owner of its key |
+//! | document, and the history of a key | the owner of its key |
 //! | lease, and the request id of its grant | the lease's home |
 //! | request id of a single-key write | the owner of the key. With key groups, as in the next line, because the row does not identify the key's group |
 //! | any other request id | each target that takes over keys of the source. These include a transaction's new primary shard, which owns its lowest key hash |
@@ -15,8 +15,10 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
+use super::copied_history;
 use super::coverage::{Coverage, HashRange, WrittenRange};
 use super::fingerprint::{FINGERPRINT_BYTES, Fingerprint};
+use super::key_history::rows::HistoryRowKey;
 use super::leases::rows::{self as lease_rows, LeaseRow};
 use super::record::{DOCUMENT, REQUEST, RecordedOutcome, StoredDocument};
 use super::request_rows::RequestRecord;
@@ -76,6 +78,12 @@ impl RowRouter {
                 return Err(malformed());
             }
             emit(self.target.slice_of(name), value.map(Bytes::copy_from_slice));
+        } else if let Some(row) = HistoryRowKey::decode(key) {
+            let value = value.map(Bytes::copy_from_slice);
+            if value.as_ref().is_some_and(|value| !copied_history::is_valid(row, value)) {
+                return Err(malformed());
+            }
+            emit(self.target.slice_of(row.key), value);
         } else if let Some(id) = lease_rows::id_of(key) {
             if value.is_some_and(|value| LeaseRow::decode(value).is_none()) {
                 return Err(malformed());

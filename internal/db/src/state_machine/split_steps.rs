@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::documents::DocumentWrite;
+use super::key_history::rows::HistoryRowKey;
 use super::locks::{self, UnresolvedCounts};
 use super::record::{self, RowKey, StoredDocument};
 use super::request_rows::{self, RequestRecord};
@@ -138,6 +139,7 @@ impl CommandBatch<'_> {
         self.forget_expiries();
         self.forget_leases();
         self.forget_index_rows();
+        self.discard_key_history();
         if self.is_etcd() {
             self.forget_history();
         } else {
@@ -154,6 +156,9 @@ impl CommandBatch<'_> {
     fn copy(&mut self, row: &CopiedRow, origin: Timestamp, is_merging: bool) -> Result<()> {
         if let Some(id) = leases::rows::id_of(&row.key) {
             return self.copy_lease(id, row, origin);
+        }
+        if let Some(name) = HistoryRowKey::decode(&row.key) {
+            return self.copy_history(name, row, origin);
         }
 
         let expires_at = row.lives_ms.map(|ms| origin.saturating_add(Duration::from_millis(ms)));

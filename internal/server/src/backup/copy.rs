@@ -27,6 +27,7 @@
 //! | `has_leases` | `true`, or omitted; releases without leases reject a backup that has it |
 //! | `has_indexes` | `true`, or omitted; releases without secondary indexes reject a backup that has it, because their writes would leave the index rows stale |
 //! | `index_version` | the cluster version that the index rows need, omitted below 5; release 0.4.0 rejects a backup that has it |
+//! | `has_key_history` | `true` if a shard has a history catalog, or omitted; release 0.5.0 rejects a backup that has it |
 //! | `etcd` | `true`, or omitted; releases without etcd mode reject a backup that has it |
 //! | `files` | array of `{"path", "bytes", "crc32c"}`, sorted by path; paths are relative and use `/` |
 //!
@@ -58,6 +59,7 @@ use crate::node::stored_layout::ReplicaProgress;
 use crate::prelude::*;
 use crate::shard::Shard;
 use crate::state_machine::indexes::rows::ShardCatalog;
+use crate::state_machine::key_history::rows::read_catalog;
 use crate::state_machine::{ChangeLogBounds, copied_leases};
 use crate::storage::{self, Checkpoint};
 use crate::util::fs::{FileSystem, RealFileSystem, private, read_file, replace_file};
@@ -92,6 +94,7 @@ pub struct CopySummary {
 /// The contents of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are fields of a stored format")]
 pub struct Manifest {
     magic: String,
     version: u32,
@@ -119,6 +122,9 @@ pub struct Manifest {
     /// The cluster version that the index rows need, if it is above 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) index_version: Option<u32>,
+    /// True if a shard has ever had a history policy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_key_history: bool,
     /// True if the cluster is in etcd mode.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) etcd: bool,
@@ -293,6 +299,7 @@ fn write(
 
     let (mut keys, mut has_leases) = (0, false);
     let mut index_version = None;
+    let mut has_key_history = false;
     let mut etcd = false;
     for (number, shard) in (0..).zip(shards) {
         let engine = shard.engine()?;
@@ -309,6 +316,7 @@ fn write(
         engine.checkpoint(&path.join(shard_directory(number)))?;
         has_leases |= copied_leases::has_leases(&*engine)?;
         index_version = index_version.max(version_of_indexes(&*engine)?);
+        has_key_history |= read_catalog(&*engine)?.is_some();
         etcd |= ChangeLogBounds::read(&*engine)?.is_some_and(|bounds| bounds.is_etcd());
         keys += super::key_count::count_keys(&*engine, shards.len());
     }
@@ -327,6 +335,7 @@ fn write(
         has_leases,
         has_indexes: index_version.is_some(),
         index_version: index_version.filter(|version| *version > Capability::Indexes.since()),
+        has_key_history,
         etcd,
         files,
     };

@@ -8,8 +8,9 @@
 use std::collections::BTreeMap;
 
 use super::prepared::VerifiedBackup;
-use crate::command::TxnId;
+use crate::command::{PrepareNumber, TxnId};
 use crate::error::{Error, Result};
+use crate::shard::export::UnfinishedVersions;
 use crate::state_machine::locks::{Decision, ResolvedIntent, decided_rows, locked_rows};
 use crate::storage::{Checkpoint, EntryRef};
 use crate::types::ShardId;
@@ -40,11 +41,29 @@ impl Decisions {
         let mut fates = BTreeMap::new();
         rows.read(locked_rows(), |entry: EntryRef<'_>| {
             ResolvedIntent::read(entry.key, entry.value, &mut fates, |home, id, vote| {
-                let decision = self.0.get(&(home, id))?;
-                let is_named = decision.votes.contains(&(ShardId(shard), vote));
-                is_named.then(|| decision.succeeded())
+                self.outcome(shard, home, id, vote)
             })
         })?;
         Ok(fates)
+    }
+
+    /// Returns the versions that those intents add to the history of their keys.
+    pub(super) fn unfinished_versions(
+        &self,
+        shard: u32,
+        rows: &Checkpoint,
+    ) -> Result<UnfinishedVersions> {
+        let mut versions = UnfinishedVersions::default();
+        rows.read(locked_rows(), |entry: EntryRef<'_>| {
+            versions
+                .add(entry.key, entry.value, |home, id, vote| self.outcome(shard, home, id, vote))
+        })?;
+        Ok(versions)
+    }
+
+    /// If the transaction has committed with this Prepare, returns whether its conditions held.
+    fn outcome(&self, shard: u32, home: ShardId, id: TxnId, vote: PrepareNumber) -> Option<bool> {
+        let decision = self.0.get(&(home, id))?;
+        decision.votes.contains(&(ShardId(shard), vote)).then(|| decision.succeeded())
     }
 }

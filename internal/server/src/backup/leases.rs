@@ -71,11 +71,16 @@ pub(super) async fn check_target(
     if blocking(|| ids(prepared))?.is_empty() {
         return Ok(());
     }
+    Ok(check_version(cluster_version(client).await?)?)
+}
+
+/// Returns the cluster version, after waiting for a new cluster to decide it.
+pub(super) async fn cluster_version(client: &Client) -> Result<u32, BackupError> {
     let deadline = Instant::now() + VERSION_TIMEOUT;
     loop {
         match client.list_nodes(ListNodesRequest {}).await?.version {
             0 if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-            version => return Ok(check_version(version)?),
+            version => return Ok(version),
         }
     }
 }

@@ -6,8 +6,8 @@
 //!
 //! 1. Every shard closes to clients. If any shard has a document or a lease by then, the shards
 //!    reopen and the restore is rejected.
-//! 2. Every shard receives rows: documents, leases and request ids. Rows arrive in numbered parts,
-//!    and resending a part is idempotent.
+//! 2. Every shard receives rows: key history, documents, leases and request ids. Rows arrive in
+//!    numbered parts, and resending a part is idempotent.
 //! 3. Every shard opens to clients. New key versions start above a raised lower bound, the version
 //!    floor (`raft/state/version_floor`), so that a conditional write with a version from before
 //!    the restore cannot match a different value.
@@ -30,7 +30,9 @@ use super::agent::{Agent, RestoreState};
 use super::leases::check_version;
 use super::load_etcd::check_etcd_document;
 use super::rpc::BackupRequest;
-use crate::cluster::{Capability, ClusterState, KeyGroups, VersionGate as _, slice_of};
+use crate::cluster::{
+    Capability, ClusterState, ClusterStateHistoryExt as _, KeyGroups, VersionGate as _, slice_of,
+};
 use crate::command::{CopiedRow, Split, TtlSeconds, lease_hash};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
@@ -42,7 +44,7 @@ use crate::state_machine::{copied_leases, request_rows};
 use crate::types::{Key, LeaseId, Value, Version};
 
 /// Timeout of one step, which may include a leader election. The route adds time for its size.
-const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a restore waits for a split that is due to begin. The split does not begin while a
 /// node is down.
@@ -154,9 +156,10 @@ impl Agent {
 
         let claim = |state: &mut ClusterState| {
             let is_current = state.serving().map(|(id, _)| id.0).eq(shards.iter().copied());
-            (is_current && !state.is_splitting()).then(|| state.claim_copy(newest)).transpose()
+            let first = (is_current && !state.is_splitting()).then(|| state.claim_copy(newest));
+            Ok((first.transpose()?, !state.key_history().policies.is_empty()))
         };
-        let first = self.node()?.meta().change(claim).await?;
+        let (first, has_policies) = self.node()?.meta().change(claim).await?;
         let first = first.ok_or_else(|| if waits { split_waits() } else { being_split() })?;
         let run = first + fingerprint;
 
@@ -177,6 +180,9 @@ impl Agent {
             return Err(holds_keys());
         }
 
+        if has_policies {
+            Box::pin(self.restart_history_policies()).await?;
+        }
         self.begin_receiving(&shards, run).await?;
         Ok(RestoreProgress { run, parts: vec![Some(0); shards.len()] })
     }

@@ -5,7 +5,7 @@
 //!
 //! | field | contents |
 //! |---|---|
-//! | `magic`, `version` | `"kvstore-backup"`; `2`, `3` with `keyGroups` or leases, `4` with `anchor`, `5` with `etcd`, or `6` with shard ids above generation 0 |
+//! | `magic`, `version` | `"kvstore-backup"`; `2`, `3` with `keyGroups` or leases, `4` with `anchor`, `5` with `etcd`, `6` with shard ids above generation 0, or `7` with history policies |
 //! | `cluster`, `engine` | the source; the backup can be restored into any cluster with any engine |
 //! | `madeMs` | start time, in milliseconds since the Unix epoch |
 //! | `consistent` | true if the backup is consistent across shards |
@@ -49,6 +49,9 @@ const VERSION_ETCD: u32 = 5;
 /// The version of a backup of a resharded cluster, whose request id rows older releases cannot
 /// decode.
 const VERSION_GENERATIONS: u32 = 6;
+
+/// The version of a backup with key history, which older releases would silently leave out.
+const VERSION_KEY_HISTORY: u32 = 7;
 
 /// The contents of a backup.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -189,6 +192,14 @@ impl BackupManifest {
         self
     }
 
+    /// Makes older releases reject the backup if it has history policies.
+    pub(super) fn with_key_history(mut self, has_policies: bool) -> Self {
+        if has_policies {
+            self.version = self.version.max(VERSION_KEY_HISTORY);
+        }
+        self
+    }
+
     /// Makes the backup a possible base of the restore points after `anchor`.
     pub(super) fn with_anchor(mut self, anchor: Option<PointName>) -> Self {
         if anchor.is_some() {
@@ -237,10 +248,10 @@ impl BackupManifest {
         let read = serde_json::from_slice::<Self>(json);
         let listed =
             read.map_err(|error| format!("the manifest has an unsupported format: {error}"))?;
-        if listed.magic != MAGIC || !(VERSION..=VERSION_GENERATIONS).contains(&listed.version) {
+        if listed.magic != MAGIC || !(VERSION..=VERSION_KEY_HISTORY).contains(&listed.version) {
             let version = listed.version;
             return Err(format!(
-                "the manifest has version {version}; this release reads versions {VERSION} to {VERSION_GENERATIONS}"
+                "the manifest has version {version}; this release reads versions {VERSION} to {VERSION_KEY_HISTORY}"
             ));
         }
         let names = listed.shards.iter().flat_map(|shard| &shard.files).map(|file| &file.name);

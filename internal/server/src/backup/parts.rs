@@ -12,13 +12,15 @@ use kvstore_json::Field;
 
 use super::prepared::VerifiedBackup;
 use super::restore::{Row, read};
-use super::{indexes, leases};
+use super::{indexes, key_history, leases};
 use crate::cluster::{Capability, ShardLayout, slice_of};
 use crate::command::etcd::RecordMeta;
 use crate::command::lease_hash;
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::loaded_row::Value as LoadedValue;
-use crate::proto::admin::{LoadedEtcdRow, LoadedLease, LoadedRequestId, LoadedRow};
+use crate::proto::admin::{
+    LoadedEtcdRow, LoadedHistoryRecord, LoadedLease, LoadedRequestId, LoadedRow,
+};
 use crate::state_machine::indexes::cost::copy_surcharge;
 use crate::state_machine::request_rows;
 use crate::state_machine::row_router::{RoutedRequest, RowRouter};
@@ -48,6 +50,9 @@ const LEASE_BYTES: usize = 128;
 /// The size that a key adds to its part in etcd mode, for its metadata and its revision index row.
 const REVISION_BYTES: usize = 128;
 
+/// The size that a history record adds to its part, beyond its key and content.
+const HISTORY_BYTES: usize = 64;
+
 /// The rows of one restore request.
 #[derive(Debug, Clone)]
 pub(super) struct RestorePart {
@@ -57,22 +62,24 @@ pub(super) struct RestorePart {
     pub(super) rows: PartRows,
 }
 
-/// The documents, leases or request ids that one restore request carries.
+/// The rows, all of one kind, that one restore request carries.
 #[derive(Debug, Clone)]
 pub(super) enum PartRows {
     Documents(Vec<LoadedRow>),
     /// The documents of a backup in etcd mode.
     EtcdDocuments(Vec<LoadedEtcdRow>),
+    History(Vec<LoadedHistoryRecord>),
     Leases(Vec<LoadedLease>),
     RequestIds(Vec<LoadedRequestId>),
 }
 
 /// Returns the [`SCHEME`] for this backup. Element indexes make its parts smaller than those of
-/// release 0.4.0. Blocks on disk reads.
+/// release 0.4.0, and key history adds parts. Blocks on disk reads.
 pub(super) fn scheme(prepared: &VerifiedBackup) -> Result<u32> {
     let catalog = indexes::catalog(prepared, &())?;
     let has_elements = catalog.indexes.values().flat_map(|it| it.expressions()).any(Field::is_each);
-    Ok(SCHEME + (u32::from(has_elements) << 16))
+    let has_history = !key_history::catalog(prepared)?.policies.is_empty();
+    Ok(SCHEME + (u32::from(has_elements) << 16) + (u32::from(has_history) << 17))
 }
 
 /// Divides the backup into batches of rows for a cluster with this `layout` and cluster `version`,
@@ -89,6 +96,15 @@ pub(super) fn partition(
         next[slice as usize] += 1;
         emit(RestorePart { slice, number, rows })
     };
+
+    // The history precedes the documents, whose TTLs run from when they are loaded.
+    let mut batcher =
+        Batcher::new(layout.shards, |slice, rows| emit(slice, PartRows::History(rows)));
+    key_history::read(prepared, |record| {
+        let bytes = HISTORY_BYTES + record.key.len() + record.record.len();
+        batcher.push(layout.slice_of(record.key.as_bytes()), record, bytes)
+    })?;
+    batcher.finish()?;
 
     let keys = if prepared.contents.etcd {
         etcd_documents(prepared, |slice, rows| emit(slice, PartRows::EtcdDocuments(rows)))?

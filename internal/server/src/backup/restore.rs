@@ -19,14 +19,14 @@ use super::indexes::{self, RestoredIndexes};
 use super::parts::{PartRows, RestorePart, partition, scheme};
 use super::points::OverlayDocument;
 use super::prepared::VerifiedBackup;
-use super::{BackupError, Progress, etcd_mode, key_group_rule, leases};
+use super::{BackupError, Progress, etcd_mode, key_group_rule, key_history, leases};
 use crate::cluster::{ShardLayout, describe_key_groups};
 use crate::command::etcd::RecordMeta;
 use crate::error::{Error, Reason};
 use crate::net::Client;
 use crate::proto::admin::{
     BeginRestoreRequest, BeginRestoreResponse, EndRestoreRequest, ListNodesRequest,
-    LoadEtcdRowsRequest, LoadRequestIdsRequest, LoadRowsRequest, RestoredSlice,
+    LoadEtcdRowsRequest, LoadHistoryRequest, LoadRequestIdsRequest, LoadRowsRequest, RestoredSlice,
 };
 use crate::proto::v1::RangeRequest;
 use crate::raft::blocking::blocking;
@@ -68,6 +68,8 @@ pub struct RestoreReport {
     pub elapsed: u64,
     /// Only a full restore recreates indexes.
     pub indexes: RestoredIndexes,
+    /// The policies whose history a full restore has loaded.
+    pub history_policies: u64,
 }
 
 impl From<RestoreReport> for RestoreSummary {
@@ -176,7 +178,10 @@ pub async fn preview_all(
     client: &Client,
     prepared: Arc<VerifiedBackup>,
     aging: Aging,
+    progress: &dyn Progress,
 ) -> Result<RestoreReport, BackupError> {
+    let history_policies =
+        key_history::check_target(client, &prepared, progress).await?.len() as u64;
     etcd_mode::check_target(client, &prepared).await?;
     leases::check_target(client, &prepared).await?;
     let probe = RangeRequest { limit: Some(1), keys_only: true, ..RangeRequest::default() };
@@ -186,7 +191,7 @@ pub async fn preview_all(
     }
 
     let count = move || {
-        let mut report = RestoreReport::default();
+        let mut report = RestoreReport { history_policies, ..RestoreReport::default() };
         report.indexes.created = indexes::definitions(&prepared, &())?.len() as u64;
         read(&prepared, KeyRange::ALL, |row| {
             let has_elapsed = aging.has_elapsed(row.lives_ms);
@@ -223,10 +228,12 @@ pub async fn load_all(
     aging: Aging,
     progress: Arc<dyn Progress>,
 ) -> Result<(RestoreReport, EndRestoreRequest), BackupError> {
+    let policies = key_history::check_target(client, &prepared, &*progress).await?;
     etcd_mode::check_target(client, &prepared).await?;
     leases::check_target(client, &prepared).await?;
     let (begun, target) = begin(client, &prepared, aging.is_counted).await?;
     let indexes = indexes::recreate(client, &prepared, &*progress).await?;
+    let history_policies = key_history::recreate(client, begun.run, policies).await?;
 
     let (run, last_version) = (begun.run, prepared.contents.last_version());
     progress.begin(prepared.contents.keys());
@@ -249,6 +256,14 @@ pub async fn load_all(
                     request.rows = rows;
                     client.load_etcd_rows(request).await?;
                 }
+                PartRows::History(records) => {
+                    let mut request = LoadHistoryRequest::default();
+                    request.run = run;
+                    request.slice = slice;
+                    request.number = number;
+                    request.records = records;
+                    client.load_history(request).await?;
+                }
                 PartRows::Leases(leases) => {
                     let rows = Vec::new();
                     client.load_rows(LoadRowsRequest { run, slice, number, rows, leases }).await?;
@@ -267,7 +282,7 @@ pub async fn load_all(
     // Report a sender's error first, because a failed sender also makes the reader fail.
     sent?;
     let last_version = target.last_version(last_version);
-    let report = RestoreReport { indexes, ..report? };
+    let report = RestoreReport { indexes, history_policies, ..report? };
     Ok((report, EndRestoreRequest { run, last_version, give_up: false }))
 }
 
@@ -370,6 +385,7 @@ fn queue_parts(
                     lease.lives_ms = aging.remaining_ms(lease.lives_ms);
                 }
             }
+            PartRows::History(_) => {}
             PartRows::RequestIds(_) if done || target == TargetRelease::Earlier => {
                 ids_skipped = true;
                 return Ok(());

@@ -3,6 +3,7 @@
 //! Partitioning and the nodes' side of a restore are the production code. The tests here show that
 //! a simulation detects reused versions and lost request ids.
 
+mod history;
 mod tests;
 
 use std::path::Path;
@@ -10,12 +11,12 @@ use std::sync::Arc;
 
 use super::manifest::{BackupManifest, ManifestShard};
 use super::parts::{PartRows, RestorePart, partition};
-use super::{Agent, ConsistentCut, LoadRow, ShardCheckpoint, VerifiedBackup, indexes};
+use super::{Agent, ConsistentCut, LoadRow, ShardCheckpoint, VerifiedBackup, indexes, key_history};
 use crate::cluster::{Capability, IndexDefinition, KeyGroups, ShardLayout};
 use crate::command::etcd::{Record, RecordMeta};
 use crate::error::{Reason, Result};
 use crate::proto::admin::loaded_row::Value as LoadedValue;
-use crate::proto::admin::{EndRestoreRequest, LoadedEtcdRow, LoadedRow};
+use crate::proto::admin::{EndRestoreRequest, LoadedEtcdRow, LoadedHistoryPolicy, LoadedRow};
 use crate::storage::Checkpoint;
 use crate::types::{Key, LeaseId, Value, Version};
 use crate::util::fs::FileSystem;
@@ -24,6 +25,7 @@ use crate::util::fs::FileSystem;
 pub(crate) struct SimBackup {
     parts: Vec<RestorePart>,
     indexes: Vec<IndexDefinition>,
+    policies: Vec<LoadedHistoryPolicy>,
     slices: usize,
     last_version: Version,
 }
@@ -57,16 +59,21 @@ impl SimBackup {
         let listed =
             BackupManifest::new((cut.cluster, "lsm".to_owned()), 0, cut.consistent, None, shards)
                 .with_key_groups(source);
-        let last_version = Version(listed.last_version());
-        let prepared = VerifiedBackup::of_checkpoints(listed, checkpoints)?;
-        let indexes = indexes::definitions(&prepared, &())?;
+        Self::of(&VerifiedBackup::of_checkpoints(listed, checkpoints)?, target)
+    }
+
+    /// Partitions an open backup or restore point.
+    pub(super) fn of(prepared: &VerifiedBackup, target: ShardLayout) -> Result<Self> {
+        let last_version = Version(prepared.contents.last_version());
+        let indexes = indexes::definitions(prepared, &())?;
+        let policies = key_history::policies(prepared)?;
 
         let mut parts = Vec::new();
-        partition(&prepared, target, Capability::Resharding.since(), |part| {
+        partition(prepared, target, Capability::Resharding.since(), |part| {
             parts.push(part);
             Ok(())
         })?;
-        Ok(Self { parts, indexes, slices: target.shards as usize, last_version })
+        Ok(Self { parts, indexes, policies, slices: target.shards as usize, last_version })
     }
 
     /// Returns the indexes that a restore recreates.
@@ -79,7 +86,7 @@ impl SimBackup {
         let rows = self.parts.iter().flat_map(|part| match &part.rows {
             PartRows::Documents(rows) => rows.clone(),
             PartRows::EtcdDocuments(rows) => rows.iter().filter_map(|it| it.row.clone()).collect(),
-            PartRows::Leases(_) | PartRows::RequestIds(_) => Vec::new(),
+            PartRows::History(_) | PartRows::Leases(_) | PartRows::RequestIds(_) => Vec::new(),
         });
         rows.map(document)
     }
@@ -105,6 +112,10 @@ impl SimBackup {
             }
         }
 
+        if !self.policies.is_empty() {
+            Box::pin(agent.load_history_policies(loading.run, &self.policies)).await?;
+        }
+
         for RestorePart { slice, number, rows } in self.parts.iter().cloned() {
             if loading.parts[slice as usize].is_none_or(|next| number < next) {
                 continue;
@@ -117,6 +128,9 @@ impl SimBackup {
                 PartRows::EtcdDocuments(rows) => {
                     let records = rows.into_iter().map(record).collect();
                     agent.load_etcd(loading.run, number, records, Vec::new()).await?;
+                }
+                PartRows::History(records) => {
+                    Box::pin(agent.load_history(loading.run, slice, number, records)).await?;
                 }
                 PartRows::Leases(leases) => {
                     agent.load_with_leases(loading.run, slice, number, Vec::new(), leases).await?;

@@ -13,15 +13,15 @@ use super::agent::{Agent, FilePart, FileVerdict, IDLE_MAX, PART_BYTES, ShardChec
 use super::manifest::{BackupManifest, ManifestFile, ManifestShard};
 use super::points::PointName;
 use super::settings::SavedSettings;
-use super::{BackupError, ConsistentCut, etcd_mode_of, key_group_rule};
+use super::{BackupError, ConsistentCut, etcd_mode_of, key_group_rule, key_history};
 use crate::access::Document;
 use crate::cluster::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::net::{BackupFile, Client};
 use crate::prelude::*;
 use crate::proto::admin::{
-    BackupShard, BeginBackupRequest, BeginBackupResponse, EndBackupRequest, ReadBackupRequest,
-    VerifyBackupFileRequest,
+    BackupShard, BeginBackupRequest, BeginBackupResponse, BeginHistoryBackupRequest,
+    EndBackupRequest, ReadBackupRequest, VerifyBackupFileRequest,
 };
 
 /// The way in which a backup reaches the cluster.
@@ -48,12 +48,12 @@ impl<'a> Source<'a> {
             Self::Client(client) => {
                 let settings = SavedSettings::of_cluster(client).await?;
                 let is_etcd = etcd_mode_of(client).await?.enabled;
-                let begun =
-                    client.begin_backup(BeginBackupRequest { supports_key_groups: true }).await?;
+                let (begun, has_history) = begin_through(client).await?;
                 let run = Uuid::try_parse(&begun.run)
                     .map_err(|_| invalid_response("without a valid run id"))?;
 
-                let mut contents = listed(&begun, made_ms)?.with_etcd_mode(is_etcd);
+                let mut contents =
+                    listed(&begun, made_ms)?.with_etcd_mode(is_etcd).with_key_history(has_history);
                 contents.scheduled = Some(false);
                 contents.settings = Some(settings);
                 Ok(StartedBackup { run, contents })
@@ -63,6 +63,7 @@ impl<'a> Source<'a> {
                 let users = users.map(|users| Document::clone(&users));
                 let users = users.filter(|users| *users != Document::default());
 
+                let had_history = agent.has_history_policies();
                 let cut = at_node(agent, |agent: Agent| async move { agent.cut().await }).await?;
                 let ConsistentCut { run, cluster, consistent, shards } = cut;
                 let shards = shards.into_iter().map(ManifestShard::from).collect();
@@ -73,6 +74,7 @@ impl<'a> Source<'a> {
                 let mut contents = BackupManifest::new(from, made_ms, consistent, users, shards)
                     .with_key_groups(agent.key_groups())
                     .with_leases(has_leases)
+                    .with_key_history(had_history || agent.has_history_policies())
                     .with_anchor(*anchor)
                     .with_etcd_mode(agent.node()?.is_etcd_mode());
                 contents.scheduled = Some(*scheduled);
@@ -162,6 +164,20 @@ impl<'a> Source<'a> {
             }
         }
     }
+}
+
+/// Checkpoints all shards. Also returns whether the cluster has history policies.
+async fn begin_through(client: &Client) -> Result<(BeginBackupResponse, bool), BackupError> {
+    // A failed listing must not prevent the backup, and BeginBackup checks for policies itself.
+    if key_history::policies_of(client).await.unwrap_or_default().is_empty() {
+        match client.begin_backup(BeginBackupRequest { supports_key_groups: true }).await {
+            Err(failure) if failure.metadata.contains_key(key_history::REPLACEMENT_KEY) => {}
+            begun => return Ok((begun?, false)),
+        }
+    }
+
+    let begun = client.begin_history_backup(BeginHistoryBackupRequest::default()).await?;
+    Ok((begun.backup.ok_or_else(|| invalid_response("without a snapshot"))?, true))
 }
 
 /// Reads a file in chunks.

@@ -89,6 +89,13 @@ pub fn restore_node(path: &Path, settings: &NodeSettings) -> Result<Manifest, Er
         )));
     }
 
+    let needed = Capability::KeyHistory.since();
+    if manifest.has_key_history && config.cluster.version_max.is_some_and(|it| it < needed) {
+        return Err(Error::Foreign(format!(
+            "the backup has the history of keys, which needs cluster version {needed}; unset kvstore.cluster.version-max"
+        )));
+    }
+
     let groups = restored_groups(&manifest, config)?;
     if populate::classify(&*fs, directory)? != DirectoryState::Free {
         return Err(Error::Foreign(format!(

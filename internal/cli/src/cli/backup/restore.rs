@@ -34,8 +34,8 @@ the same command again; the cluster rejects client requests until the restore co
 point at or before the time. `kvstore backup list` shows the restorable periods, and `kvstore events`
 the times of range deletes.
 
-Only keys and indexes are restored by default, and the command lists what it left out. To replace a
-lost cluster, add --newest --with users,schedule.
+Only keys, their history and indexes are restored by default, and the command lists what it left out.
+To replace a lost cluster, add --newest --with users,schedule.
 
 A single-node copy (from `kvstore backup create` without a location) is restored into the empty data
 directory of a stopped node. The node configuration options apply only to this case.";
@@ -275,6 +275,10 @@ impl Restore {
             let indexes = report.indexes;
             object["indexes"] = indexes.created.into();
             parts.extend((indexes.created > 0).then(|| count(indexes.created, "index", "indexes")));
+            if report.history_policies > 0 {
+                object["historyPolicies"] = report.history_policies.into();
+                parts.push(count(report.history_policies, "history policy", "history policies"));
+            }
             parts.extend(metadata.describe(&mut object));
             metadata.report_left_out(&mut object, indexes.left_out > 0);
         }
@@ -308,7 +312,7 @@ impl Restore {
     ) -> Result<RestoreReport> {
         let aging = Aging::new(&verified, self.count_age);
         if self.dry_run {
-            return Ok(backup::preview_all(client, verified, aging).await?);
+            return Ok(backup::preview_all(client, verified, aging, &*Bar::of_keys()).await?);
         }
 
         let bar = Bar::of_keys();

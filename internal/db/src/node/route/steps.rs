@@ -31,7 +31,7 @@ impl ShardRoute {
     /// FAILED_PRECONDITION if a later attempt to copy rows has begun; the errors of
     /// [`ShardRouteExt::propose_command`].
     pub async fn take_step(&self, step: Split, patience: Duration) -> Result<()> {
-        check_accepted(&self.commit_with_retries(Change::Split(step).into(), patience, 0).await?)
+        self.commit_step(Change::Split(step).into(), patience).await
     }
 
     /// Like [`Self::take_step`], but outlasts several elections, because a failure restarts a
@@ -115,6 +115,15 @@ fn check_accepted(outcome: &Outcome) -> Result<()> {
 
 #[easy_ext::ext(ShardRouteStepsExt)]
 pub impl ShardRoute {
+    /// Like [`ShardRoute::take_step`], for any idempotent command.
+    ///
+    /// # Errors
+    ///
+    /// As [`ShardRoute::take_step`].
+    async fn commit_step(&self, command: Command, patience: Duration) -> Result<()> {
+        check_accepted(&self.commit_with_retries(command, patience, 0).await?)
+    }
+
     /// Returns how long the narrowest supported link needs for `bytes`. Timeouts grow by this much
     /// where progress is not observable, for example because another node replicates the data.
     fn transfer_time(bytes: usize) -> Duration {

@@ -1,5 +1,7 @@
 //! Scenarios in which the copy of a resharding is interrupted, or chases appended rows.
 
+mod key_history;
+
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -23,6 +25,7 @@ use crate::node::{ReshardingPhase, ReshardingProgress};
 use crate::prelude::*;
 use crate::raft::Replica;
 use crate::raft::types::GroupId;
+use crate::state_machine::key_history::rows::VERSION;
 use crate::state_machine::record::{DOCUMENT, document_key};
 use crate::state_machine::split::is_copied;
 use crate::storage::{Direction, KeyRange};
@@ -31,7 +34,7 @@ use crate::types::{LeaseId, ShardId};
 /// The size of a value, and the bytes that a node scans per second.
 const VALUE_BYTES: usize = 1_000;
 
-/// A row's key, the value of a document, and whether the row expires.
+/// A row's key, the value of a document or a past version, and whether the row expires.
 type Row = (Vec<u8>, Vec<u8>, bool);
 
 /// Three nodes that reshard to three shards.
@@ -139,7 +142,8 @@ impl Scenario {
             let engine = self.leader(group).await.1.state().engine();
             let mut scan = engine.scan(KeyRange::ALL, Direction::Forward).expect("reads");
             while let Some(row) = scan.next().expect("reads") {
-                let value = if row.key[0] == DOCUMENT { row.value } else { &[] };
+                let is_exact = row.key[0] == DOCUMENT || row.key.starts_with(&VERSION);
+                let value = if is_exact { row.value } else { &[] };
                 if is_copied(row.key) {
                     rows.insert((row.key.to_vec(), value.to_vec(), row.expires_at.is_some()));
                 }

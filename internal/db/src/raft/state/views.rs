@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use uuid::Uuid;
 
+use crate::command::TxnId;
 use crate::error::{Error, Result};
 use crate::state_machine::locks::ResolvedIntent;
 use crate::storage::{Reader, Seqno, StorageEngine};
@@ -43,7 +44,13 @@ const LIFE_MAX: Duration = Duration::from_mins(10);
 pub struct View {
     reader: Box<dyn Reader>,
     now: Timestamp,
-    fates: OnceLock<BTreeMap<String, ResolvedIntent>>,
+    decided: OnceLock<DecidedTxns>,
+}
+
+/// The outcomes of the cross-shard transactions that are prepared in a view.
+struct DecidedTxns {
+    fates: BTreeMap<String, ResolvedIntent>,
+    committed: Vec<(TxnId, bool)>,
 }
 
 /// A replica's retained views, by snapshot id.
@@ -87,7 +94,7 @@ struct RetainedView {
 impl View {
     /// Creates a view of `reader`, taken at the group's time `now`.
     pub(crate) const fn new(reader: Box<dyn Reader>, now: Timestamp) -> Self {
-        Self { reader, now, fates: OnceLock::new() }
+        Self { reader, now, decided: OnceLock::new() }
     }
 
     /// Returns the reader for the view's rows.
@@ -103,12 +110,21 @@ impl View {
     /// Returns the resolved write intents of cross-shard transactions, which override the stored
     /// rows of their keys.
     pub(crate) fn resolved_intents(&self) -> Option<&BTreeMap<String, ResolvedIntent>> {
-        self.fates.get()
+        self.decided.get().map(|decided| &decided.fates)
     }
 
-    /// Sets [`Self::resolved_intents`]. Later calls are ignored.
-    pub(crate) fn decide(&self, fates: BTreeMap<String, ResolvedIntent>) {
-        let _ = self.fates.set(fates);
+    /// Returns the prepared transactions that have committed, and whether their conditions held.
+    pub(crate) fn committed(&self) -> &[(TxnId, bool)] {
+        self.decided.get().map_or(&[], |decided| &decided.committed)
+    }
+
+    /// Sets [`Self::resolved_intents`] and [`Self::committed`]. Later calls are ignored.
+    pub(crate) fn decide(
+        &self,
+        fates: BTreeMap<String, ResolvedIntent>,
+        committed: &[(TxnId, bool)],
+    ) {
+        let _ = self.decided.set(DecidedTxns { fates, committed: committed.to_vec() });
     }
 }
 

@@ -151,6 +151,9 @@ fn decode_items(rows: &[u8]) -> Option<Vec<EtcdExportItem>> {
             ExportedRow::Lease { id, ttl, .. } => EtcdExportItem::Lease { id, ttl },
             ExportedRow::Absent { key } => EtcdExportItem::Deleted(Key::new(key.to_owned()).ok()?),
             ExportedRow::Document { .. } | ExportedRow::Shard(_) => continue,
+            ExportedRow::Policies(_)
+            | ExportedRow::Timeline { .. }
+            | ExportedRow::Version { .. } => return None,
         });
     }
     Some(items)

@@ -139,6 +139,20 @@ admin_services! {
         streaming {}
     }
 
+    service history_backup_service_server::HistoryBackupService {
+        forwarded {
+            LoadHistory load_history(LoadHistoryRequest) -> LoadHistoryResponse [Admin]
+                |admin, request, _| admin.operations.agent
+                    .load_history(request.run, request.slice, request.number, request.records).await
+                    .map(|()| pb::LoadHistoryResponse::default());
+        }
+        handled {
+            BeginHistoryBackup begin_history_backup(BeginHistoryBackupRequest) -> BeginHistoryBackupResponse [Admin];
+            LoadHistoryPolicies load_history_policies(LoadHistoryPoliciesRequest) -> LoadHistoryPoliciesResponse [Admin];
+        }
+        streaming {}
+    }
+
     service etcd_admin_service_server::EtcdAdminService {
         forwarded {
             ListPasswords list_passwords(ListPasswordsRequest) -> ListPasswordsResponse [Admin]

@@ -212,7 +212,7 @@ impl BudgetClass {
             // they are open to every user or transfer too much data.
             Some(
                 "Echo" | "EchoStream" | "WhoAmI" | "ReadBackup" | "LoadRows" | "LoadRequestIds"
-                | "LoadEtcdRows" | "GetKeyspace" | "GetKeyHistory",
+                | "LoadEtcdRows" | "LoadHistory" | "GetKeyspace" | "GetKeyHistory",
             ) => Self::Uncounted,
             Some(_) => Self::Administration,
             None if path.starts_with("/kvstore.raft.") => return None,

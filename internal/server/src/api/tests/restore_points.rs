@@ -1,11 +1,14 @@
 //! Tests that continuous backup becomes restorable after a change of leader with wrong clocks.
 
+mod key_history;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::sim_nodes::{COPIES, Nodes, run, split};
 use crate::backup::points::simulated::{SimArchive, SimWriter};
 use crate::node::sim::NodeIndex;
+use crate::router::Router;
 use crate::shard::ChangeLogLimits;
 use crate::util::fs::FileSystem;
 use crate::util::time::Clock as _;
@@ -19,8 +22,8 @@ impl<'a> Scenario<'a> {
     async fn start(nodes: &'a Nodes) -> Self {
         nodes.put(0).await;
         let limits = ChangeLogLimits { time: Duration::from_hours(24), bytes: 1 << 20 };
-        for router in &nodes.routers {
-            router.shards()[0].keep_history(limits).await.expect("the change log starts");
+        for shard in nodes.routers.iter().flat_map(Router::shards) {
+            shard.keep_history(limits).await.expect("the change log starts");
         }
         Self { nodes, archive: SimArchive::new(Duration::ZERO).await }
     }

@@ -36,6 +36,9 @@ pub(super) const VERSION: u32 = 1;
 /// restore that would combine several layouts.
 pub(super) const VERSION_SWITCHES: u32 = 2;
 
+/// The version of a point whose segments may have the history of keys.
+pub(super) const VERSION_KEY_HISTORY: u32 = 3;
+
 /// Maximum size of a segment's rows. Written segments are much smaller.
 const ROW_BYTES_MAX: usize = 256 << 20;
 
@@ -209,6 +212,11 @@ impl Base {
 }
 
 impl PointManifest {
+    /// Returns the generation of the shards' newest history catalog, or 0 if they have none.
+    pub(super) fn history_generation(&self) -> u64 {
+        self.shards.iter().map(PointShard::history_generation).max().unwrap_or(0)
+    }
+
     pub(super) fn origin(&self) -> &str {
         self.origin.as_deref().unwrap_or("a node of release 0.4.0")
     }
@@ -227,9 +235,9 @@ impl PointManifest {
         let manifest: Option<Self> = read_json(target, &path).await?;
         let manifest = manifest.ok_or_else(|| corrupt(target, &path, "the file is missing"))?;
 
-        if !(VERSION..=VERSION_SWITCHES).contains(&manifest.version) {
+        if !(VERSION..=VERSION_KEY_HISTORY).contains(&manifest.version) {
             let cause = format!(
-                "the restore point has version {}; this release reads versions {VERSION} to {VERSION_SWITCHES}",
+                "the restore point has version {}; this release reads versions {VERSION} to {VERSION_KEY_HISTORY}",
                 manifest.version
             );
             return Err(corrupt(target, &path, &cause));
@@ -248,6 +256,10 @@ impl PointManifest {
 }
 
 impl PointShard {
+    pub(super) fn history_generation(&self) -> u64 {
+        self.summary.key_history.map_or(0, |mark| mark.generation)
+    }
+
     pub(super) fn ids(shards: &[Self]) -> impl Iterator<Item = ShardId> {
         shards.iter().map(|shard| ShardId(shard.shard))
     }
@@ -376,7 +388,7 @@ mod tests {
     #[tokio::test]
     async fn later_versions_and_invalid_switches_are_rejected() {
         for (valid, invalid, cause) in [
-            (r#""version":2"#, r#""version":3"#, "has version 3"),
+            (r#""version":2"#, r#""version":4"#, "has version 4"),
             ("[5000,9000]", "[5000]", "invalid switch"),
             (r#""shard":10000"#, r#""shard":20000"#, "invalid switch"),
             (r#""sources":{"first":0"#, r#""sources":{"first":1"#, "invalid switch"),

@@ -5,6 +5,9 @@
 //! |---|---|---|
 //! | document | `01`, key | shard id (4), expiry time (8, 0 for none), the document's row; empty if the key is absent |
 //! | lease | `02`, id (8, big-endian) | TTL (4), owner |
+//! | key history | see `overlay/key_history.rs` | |
+
+mod key_history;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -252,6 +255,11 @@ fn load_segment(
                     )?;
                 }
             }
+            (Some(row), Some((shard, _))) => {
+                if !key_history::load(rows, row, shard)? {
+                    return Ok(false);
+                }
+            }
             _ => return Ok(false),
         }
     }
@@ -313,7 +321,7 @@ impl Overlay {
             let lives_ms = u64::from(granted_ttl) * 1_000;
             Some((id, LoadedLease { id: id.get(), granted_ttl, lives_ms, owner }))
         };
-        self.rows.scan(KeyRange::new(&[LEASE], None), |key, value| {
+        self.rows.scan(KeyRange::new(&[LEASE], Some(&[LEASE + 1])), |key, value| {
             let (id, lease) = decode(key, value).ok_or_else(malformed)?;
             visit(id, lease)
         })

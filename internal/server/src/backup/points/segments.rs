@@ -1,6 +1,6 @@
 //! Exports the changes between two restore points, and stores them as segments.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -13,7 +13,7 @@ use super::snapshot::{PointSnapshot, READS_MAX, unexpected_page};
 use crate::backup::target::BackupTarget;
 use crate::cluster::SwitchRecord;
 use crate::error::Result;
-use crate::shard::export::{ExportOutcome, ExportRequest, ExportedRow, page_bytes};
+use crate::shard::export::{ExportOutcome, ExportRequest, ExportedRow, HistoryMark, page_bytes};
 
 /// While retired logs are exported, every view is read this often, because an idle view expires
 /// after a minute.
@@ -33,6 +33,8 @@ pub(super) struct SegmentWriter<'a> {
     /// The shards take turns, because a view that is not read expires.
     requests: VecDeque<(u32, ExportRequest)>,
     rows: Vec<u8>,
+    /// For each shard with key history, the mark up to which earlier points have its versions.
+    history_marks: BTreeMap<u32, HistoryMark>,
 }
 
 impl<'a> SegmentWriter<'a> {
@@ -42,7 +44,15 @@ impl<'a> SegmentWriter<'a> {
         snapshot: &'a PointSnapshot,
         point: &'a mut PointManifest,
     ) -> Self {
-        Self { target, cluster, snapshot, point, requests: VecDeque::new(), rows: Vec::new() }
+        Self {
+            target,
+            cluster,
+            snapshot,
+            point,
+            requests: VecDeque::new(),
+            rows: Vec::new(),
+            history_marks: BTreeMap::new(),
+        }
     }
 
     /// Exports the changes since `head`, from whose layout `switches` lead to that of the snapshot.
@@ -53,6 +63,7 @@ impl<'a> SegmentWriter<'a> {
         switches: &[SwitchRecord],
     ) -> Result<Option<String>> {
         self.request_current_logs(head, switches);
+        self.request_key_history(head);
         let mut retired = RetiredKeys::new(&self.snapshot.reads, &head.shards, switches);
         let mut kept_alive = Instant::now();
 
@@ -91,11 +102,33 @@ impl<'a> SegmentWriter<'a> {
         }
     }
 
+    /// A shard of a new layout has no earlier mark, and exports all versions of its changed keys.
+    fn request_key_history(&mut self, head: &PointManifest) {
+        for (position, shard) in self.point.shards.iter().enumerate() {
+            if shard.summary.key_history.is_some() {
+                let earlier = head.shards.get(position).filter(|it| it.shard == shard.shard);
+                let mark = earlier.and_then(|it| it.summary.key_history);
+                self.history_marks.insert(shard.shard, mark.unwrap_or_default());
+            }
+        }
+
+        let newest = self.point.shards.iter().max_by_key(|it| it.history_generation());
+        if let Some(shard) = newest.filter(|it| it.history_generation() > head.history_generation())
+        {
+            self.requests.push_back((shard.shard, ExportRequest::Policies));
+        }
+    }
+
     /// Sends the next few requests. Returns the cause of a discontinuity.
     async fn export_pages(&mut self) -> Result<Option<String>> {
         let snapshot = self.snapshot;
+        let marks = &self.history_marks;
         let requests = self.requests.drain(..self.requests.len().min(READS_MAX));
         let reads = requests.map(async |(shard, request)| {
+            let request = match marks.get(&shard) {
+                Some(mark) => mark.extend(request),
+                None => request,
+            };
             snapshot.export(shard, request).await.map(|page| (shard, page))
         });
         let pages = try_join_all(reads).await?;

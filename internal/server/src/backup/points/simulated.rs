@@ -18,10 +18,11 @@ use super::writer::{EXPIRED, PointWriter, Round};
 use crate::backup::manifest::{BackupManifest, ManifestShard, path_of};
 use crate::backup::restore::read;
 use crate::backup::scratch_engine::ScratchEngine;
+use crate::backup::simulated::SimBackup;
 use crate::backup::{
     Agent, BackupTarget, Retention, VerifiedBackup, leases, prune_cluster, read_manifest,
 };
-use crate::cluster::RetentionPolicy;
+use crate::cluster::{RetentionPolicy, ShardLayout};
 use crate::error::Result;
 use crate::prelude::*;
 use crate::router::{Freshness, PageLimits, Query, ReadItem, Router};
@@ -205,6 +206,20 @@ impl SimArchive {
         Some(latest.expect("a point").name()) == *agent.archiver().head.lock()
     }
 
+    /// Returns what a restore of the last point would send, or of only its base.
+    pub(crate) async fn last_restore(&self, is_base_only: bool) -> Result<SimBackup> {
+        let index = PointIndex::list(&self.target, None).await?.remove(0);
+        let name = *index.restorable.last().expect("a point");
+        let base = index.base_of(&self.target, name).await?.base;
+
+        let restored = if is_base_only {
+            self.open_base(&base.name, read_manifest(&self.target, &base.name).await?)?
+        } else {
+            self.restore(&index, name, base).await?.0
+        };
+        SimBackup::of(&restored, ShardLayout::ungrouped(2))
+    }
+
     /// Changes a checksum in the last point, as if a copy of the cluster had written the point.
     pub(crate) async fn falsify_last_position(&self) {
         let index = PointIndex::list(&self.target, None).await.expect("a working target").remove(0);
@@ -227,6 +242,8 @@ impl SimArchive {
             let (restored, switches) = restored.map_err(|error| error.to_string())?;
 
             compare(&restored, expected, self.ttl_slack * switches)?;
+            let parts = SimBackup::of(&restored, ShardLayout::ungrouped(1));
+            parts.map_err(|error| error.to_string())?.history()?;
             self.switches_max.set(self.switches_max.get().max(switches));
         }
         Ok(())

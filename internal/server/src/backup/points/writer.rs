@@ -12,14 +12,16 @@ use uuid::Uuid;
 
 use super::clocks::PointSwitch;
 use super::divergence::DivergenceDetector;
-use super::format::{Base, PointManifest, PointName, VERSION, VERSION_SWITCHES, unless_corrupt};
+use super::format::{
+    Base, PointManifest, PointName, VERSION, VERSION_KEY_HISTORY, VERSION_SWITCHES, unless_corrupt,
+};
 use super::history::WriterId;
 use super::index::{CLOCK_TOLERANCE_MS, IDLE_INTERVAL_MS};
 use super::segments::SegmentWriter;
 use super::snapshot::{PointSnapshot, Reads};
 use crate::backup::manifest::path_of;
 use crate::backup::target::BackupTarget;
-use crate::cluster::{BaseRecords as _, IndexCatalog, SwitchRecord};
+use crate::cluster::{BaseRecords as _, ClusterStateHistoryExt as _, IndexCatalog, SwitchRecord};
 use crate::error::{Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
@@ -238,7 +240,7 @@ impl PointWriter {
         Ok(state.map(|state| state.indexes().clone()).filter(|catalog| !catalog.is_unused()))
     }
 
-    /// True if the last point is recent, and neither a change log nor the indexes have changed since.
+    /// True if the last point is recent, and neither a change log nor a catalog has changed since.
     async fn is_idle(&self, now_ms: u64) -> Result<bool> {
         let is_recent = |head: &&PointManifest| now_ms < head.name.time_ms + IDLE_INTERVAL_MS;
         let Some(head) = self.head.as_ref().filter(is_recent) else { return Ok(false) };
@@ -246,6 +248,11 @@ impl PointWriter {
         // A history is listed only once it has a point.
         let lacks_point = self.detector.has_diverged && head.name.writer() != self.detector.writer;
         if lacks_point || head.indexes != self.index_catalog()? {
+            return Ok(false);
+        }
+
+        let state = self.reads.agent.node()?.meta().state();
+        if state.is_some_and(|state| state.key_history().generation > head.history_generation()) {
             return Ok(false);
         }
 
@@ -371,6 +378,9 @@ impl PointWriter {
         if !switches.is_empty() {
             next.version = VERSION_SWITCHES;
             next.switches = switches.iter().map(PointSwitch::from).collect();
+        }
+        if next.history_generation() > 0 {
+            next.version = VERSION_KEY_HISTORY;
         }
 
         let uncovered = Duration::from_millis(round.time_ms.saturating_sub(self.covered_ms));

@@ -19,8 +19,10 @@ use super::source_checks::{self, Verification};
 use super::survey::{self, Survey};
 use super::switch::Switch;
 use super::{FAN_OUT_MAX, Plan, rpc, run_all, superseded, until_state};
-use crate::cluster::{Capability, ClusterState, NodeName, ShardGroups, VersionGate as _};
-use crate::command::{Change, Command, IndexCommand, Reshard, Split};
+use crate::cluster::{
+    Capability, ClusterState, ClusterStateHistoryExt as _, NodeName, ShardGroups, VersionGate as _,
+};
+use crate::command::{Change, Command, IndexCommand, KeyHistoryCommand, Reshard, Split};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
@@ -50,6 +52,8 @@ pub(super) struct Attempt<'a> {
     fastest_clock: Mutex<FastestClock>,
     /// The generation of the index catalog that the targets have received.
     catalog_generation: AtomicU64,
+    /// The same for the catalog of history policies.
+    history_generation: AtomicU64,
 }
 
 impl<'a> Attempt<'a> {
@@ -73,6 +77,7 @@ impl<'a> Attempt<'a> {
             verification: Verification::choose(node),
             fastest_clock: Mutex::default(),
             catalog_generation: AtomicU64::new(0),
+            history_generation: AtomicU64::new(0),
         })
     }
 
@@ -333,9 +338,30 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// Sends the index catalog to the targets if it has changed. After a recovery, a source's catalog
-    /// can be newer than that of the cluster state.
+    /// Sends each catalog to the targets if it has changed. After a recovery, a source's catalog can
+    /// be newer than that of the cluster state.
     pub(super) async fn send_catalog(&self) -> Result<()> {
+        self.send_indexes().await?;
+        Box::pin(self.send_history_policies()).await
+    }
+
+    async fn send_history_policies(&self) -> Result<()> {
+        let source = super::coordinator::first_source(self.node, self.plan);
+        let of_state = self.node.meta().state().map(|state| state.key_history().clone());
+        let of_source = source.and_then(|it| it.state().key_history().as_deref().cloned());
+
+        let sent = self.history_generation.load(Ordering::Relaxed);
+        let newest = of_source.into_iter().chain(of_state).max_by_key(|it| it.generation);
+        let Some(catalog) = newest.filter(|it| it.generation > sent) else { return Ok(()) };
+
+        let generation = catalog.generation;
+        let command = Command::from(KeyHistoryCommand::SetCatalog(catalog));
+        self.commit_to_all(self.plan.targets, command.change).await?;
+        self.history_generation.store(generation, Ordering::Relaxed);
+        Ok(())
+    }
+
+    async fn send_indexes(&self) -> Result<()> {
         let state = self.node.meta().state().filter(|it| it.has_capability(Capability::Indexes));
         let source = super::coordinator::first_source(self.node, self.plan);
         let of_state = state.map(|state| state.indexes().clone());

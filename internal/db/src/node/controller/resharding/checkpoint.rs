@@ -3,8 +3,8 @@
 //!
 //! # Invariants
 //!
-//! * Before [`ScanPosition::cursor`], the targets have every document and request id that was not
-//!   written after [`ScanPosition::synced`]. Beyond the cursor they may have any of those rows.
+//! * Before [`ScanPosition::cursor`], the targets have every document, history row and request id that
+//!   was not written after [`ScanPosition::synced`]. Beyond the cursor they may have any of those rows.
 //! * A copier commits a checkpoint before its first row, which fences off earlier attempts' checkpoints.
 //! * No scanned row has a lifetime from an earlier origin than the stored one.
 
@@ -18,6 +18,7 @@ use crate::command::{Change, Reshard};
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
+use crate::state_machine::key_history::rows::{HistoryRowKey, Timeline};
 use crate::state_machine::record::{DOCUMENT, REQUEST, StoredDocument};
 use crate::state_machine::resumption::read_checkpoint;
 use crate::state_machine::{ChangeLogBounds, last_version};
@@ -54,7 +55,7 @@ pub(super) struct ScanPosition {
 pub(super) struct Watermark {
     /// 0 without a change log.
     pub(super) next_change: u64,
-    last_version: u64,
+    pub(super) last_version: u64,
     clock_ms: u64,
 }
 
@@ -125,10 +126,13 @@ impl Watermark {
         })
     }
 
-    /// True if `row` is a document or a request id that was certainly written later.
+    /// True if `row` is a document, a history row or a request id that was certainly written later.
     pub(super) fn precedes(self, row: EntryRef<'_>) -> bool {
         if row.key.starts_with(&[DOCUMENT]) {
             StoredDocument::decode(row.value).is_some_and(|it| it.version.0 > self.last_version)
+        } else if let Some(name) = HistoryRowKey::decode(row.key) {
+            let newest = || Some(Timeline::decode(row.value)?.newest()?.version);
+            name.version.or_else(newest).is_some_and(|version| version.0 > self.last_version)
         } else {
             row.key.starts_with(&REQUEST) && row.expires_at > Some(self.request_expiry())
         }

@@ -12,8 +12,10 @@ use crate::cluster::IndexCatalog;
 use crate::command::CopiedRow;
 use crate::error::{Error, Result};
 use crate::injected_bugs::{self, Bug};
+use crate::state_machine::copied_history::{HISTORY_ROWS, read_trim_marker};
 use crate::state_machine::copied_leases;
 use crate::state_machine::indexes::cost::copy_surcharge;
+use crate::state_machine::key_history::rows::TIMELINE;
 use crate::state_machine::record::DOCUMENT;
 use crate::state_machine::row_router::RowRouter;
 use crate::state_machine::split::COPIED_PREFIXES;
@@ -23,11 +25,15 @@ use crate::util::time::Timestamp;
 /// Maximum number of rows in a chunk, which bounds the index rows that a target writes for it.
 const ROWS_MAX: usize = 10_000;
 
+/// A trim marker adds this multiple of its key to a chunk's weight, for the rows that it deletes.
+const TRIM_MARKER_WEIGHT: usize = 32;
+
 /// The rows that a copier sends at a time.
 #[derive(Default)]
 pub(super) struct Chunk {
     /// The rows by target position.
     pub(super) parts: BTreeMap<u32, Vec<CopiedRow>>,
+    /// The documents and the rows of their history, which measure the progress.
     pub(super) documents: u64,
     pub(super) bytes: usize,
     /// The part of `bytes` to which the move rate applies.
@@ -122,6 +128,11 @@ impl ChunkReader {
             && let Some(key) = keys.pop_first()
         {
             let key = Bytes::from(key);
+            if let Some(oldest) = read_trim_marker(&*self.engine, &key)? {
+                chunk.weight += TRIM_MARKER_WEIGHT * key.len();
+                self.route(&mut chunk, &key, Some(&oldest), None);
+                continue;
+            }
             if &key[..] >= cursor {
                 self.add(&mut chunk, &key, None, None);
                 continue;
@@ -156,7 +167,7 @@ impl ChunkReader {
         }
 
         let expires_at = expires_at.or_else(|| copied_leases::deadline_of(key, value?));
-        let lives_ms = expires_at.map(|at| match self.origin {
+        let mut lives_ms = expires_at.map(|at| match self.origin {
             Some(origin) => millis_between(origin, at),
             None => millis_between(self.now, at).max(1),
         });
@@ -164,8 +175,15 @@ impl ChunkReader {
         if let Some(name) = key.strip_prefix(&[DOCUMENT]) {
             chunk.documents += 1;
             chunk.weight += copy_surcharge(name, &self.indexes);
+        } else if HISTORY_ROWS.contains(key) {
+            chunk.documents += 1;
+            lives_ms =
+                key.starts_with(&TIMELINE).then(|| self.origin.unwrap_or(self.now).as_millis());
         }
+        self.route(chunk, key, value, lives_ms);
+    }
 
+    fn route(&self, chunk: &mut Chunk, key: &Bytes, value: Option<&[u8]>, lives_ms: Option<u64>) {
         let routed = self.router.route(key, value, |target, value| {
             let row = CopiedRow { key: key.clone(), value, lives_ms };
             chunk.rows += 1;

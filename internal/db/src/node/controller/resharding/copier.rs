@@ -33,6 +33,7 @@ use crate::raft::blocking::offload;
 use crate::raft::replica::Replica;
 use crate::raft::state::changes::{TrackingGuard, written_index};
 use crate::raft::types::LeaderId;
+use crate::state_machine::copied_history::HISTORY_ROWS;
 use crate::state_machine::record::DOCUMENT;
 use crate::state_machine::row_router::RowRouter;
 use crate::util::time::Timestamp;
@@ -296,13 +297,15 @@ impl Copier<'_> {
     }
 
     /// Leaves the keys from the cursor on to the scan. After a resumption, the targets delete those
-    /// documents first, because the scan would not replace a copy whose original is gone.
+    /// rows first, because the scan would not replace a copy whose original is gone.
     fn skip_unscanned(&mut self, keys: &mut BTreeSet<Vec<u8>>) {
         let unscanned = keys.split_off(&self.position.cursor);
         self.skipped_keys += unscanned.len();
 
         if self.is_resumed && !injected_bugs::is(Bug::ResumeKeepsLateRows) {
-            keys.extend(unscanned.into_iter().filter(|key| key.starts_with(&[DOCUMENT])));
+            let is_logged =
+                |key: &Vec<u8>| key.starts_with(&[DOCUMENT]) || HISTORY_ROWS.contains(key);
+            keys.extend(unscanned.into_iter().filter(is_logged));
         }
     }
 

@@ -8,6 +8,7 @@ use super::super::{rpc, superseded, survey};
 use super::{ROUND_INTERVAL, local_replica, read, unusable};
 use crate::error::Result;
 use crate::node::Node;
+use crate::state_machine::copied_history::HISTORY_ROWS;
 
 /// Only reports the progress if the copy is not resumable.
 pub(super) struct CheckpointWriter<'a> {
@@ -27,7 +28,7 @@ impl<'a> CheckpointWriter<'a> {
         job: &'a Job,
         source: &'a Source,
     ) -> Result<(Self, Option<ScanPosition>)> {
-        let total_keys = local_replica(source)?.state().engine().status().keys;
+        let total_keys = expected_rows(source).await?;
         source.report.lock().total_keys = total_keys;
 
         let counts = CopyCounts { total_keys, ..CopyCounts::default() };
@@ -108,4 +109,15 @@ impl<'a> CheckpointWriter<'a> {
         report.copied_bytes = counts.copied_bytes;
         Ok(())
     }
+}
+
+/// Estimates the number of documents and history rows that the scan will find.
+async fn expected_rows(source: &Source) -> Result<u64> {
+    let replica = local_replica(source)?;
+    let engine = replica.state().engine();
+    let documents = engine.status().keys;
+    if replica.state().key_history().is_none() {
+        return Ok(documents);
+    }
+    read(move || Ok(documents + engine.approximate_size(HISTORY_ROWS)?.entries)).await
 }

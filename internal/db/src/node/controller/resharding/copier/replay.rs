@@ -3,6 +3,7 @@
 //! | Rows | How their changes are found |
 //! |---|---|
 //! | documents | the change log names their keys |
+//! | key history | the timelines of those keys list the new versions, and trim markers delete the dropped ones |
 //! | request ids | their expiry times show when they were recorded, and nothing deletes them |
 //! | leases | the targets have dropped them, so all are copied again |
 
@@ -15,9 +16,12 @@ use super::{Copier, ROUND_BYTES, read};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::raft::state::changes::NOTE_BYTES;
+use crate::state_machine::copied_history::rows_since;
+use crate::state_machine::key_history::rows as history_rows;
 use crate::state_machine::record::{DOCUMENT, document_key};
 use crate::state_machine::{changed_keys, is_resync_marker, read_changes};
 use crate::storage::Reader;
+use crate::types::Version;
 use crate::util::caching::without_caching;
 
 /// The bytes of the change log that are read at a time.
@@ -44,7 +48,9 @@ impl Copier<'_> {
         while self.position.synced.next_change < end {
             let numbers = self.position.synced.next_change..end;
             let engine = self.replica()?.state().engine();
-            let logged = read(move || without_caching(|| logged_keys(&*engine, numbers))).await?;
+            let copied = Version(self.position.synced.last_version);
+            let logged =
+                read(move || without_caching(|| logged_keys(&*engine, numbers, copied))).await?;
             let (keys, next) = match logged {
                 Ok(logged) => logged,
                 Err(_) if injected_bugs::is(Bug::ResumeAfterTrim) => break,
@@ -69,7 +75,7 @@ impl Copier<'_> {
         let synced = self.position.synced;
         let job = self.job;
 
-        let mut start = Vec::new();
+        let mut start = history_rows::END.to_vec();
         while start < end {
             self.limit_backlog().await?;
             let _permit = job.chunks.acquire().await;
@@ -94,12 +100,15 @@ impl Copier<'_> {
     }
 }
 
-/// Reads the first of the changes in `numbers`, until their keys fill a round. Blocks on disk reads.
+/// Reads the first of the changes in `numbers`, until their keys fill a round. `copied` is the last
+/// version before those changes. Blocks on disk reads.
 fn logged_keys(
     engine: &dyn Reader,
     mut numbers: Range<u64>,
+    copied: Version,
 ) -> Result<Result<LoggedKeys, Obstacle>> {
     let malformed = || Error::new(Reason::Corruption, "a change log record is malformed");
+    let catalog = history_rows::read_catalog(engine)?.unwrap_or_default();
     let mut keys = BTreeSet::new();
     let mut bytes = 0;
 
@@ -114,9 +123,19 @@ fn logged_keys(
                 return Ok(Err(Obstacle::OversizedChange));
             }
             for key in changed_keys(row).ok_or_else(malformed)? {
-                if keys.insert(document_key(key.as_bytes()).to_vec()) {
-                    bytes += key.len() + NOTE_BYTES;
+                if !keys.insert(document_key(key.as_bytes()).to_vec()) {
+                    continue;
                 }
+                bytes += key.len() + NOTE_BYTES;
+
+                let Some(policy) = catalog.covering(key.as_bytes()) else { continue };
+                for row_key in rows_since(engine, policy.id, key.as_bytes(), copied)? {
+                    bytes += row_key.len() + NOTE_BYTES;
+                    keys.insert(row_key.to_vec());
+                }
+            }
+            if bytes >= ROUND_BYTES {
+                break;
             }
         }
     }

@@ -3,12 +3,13 @@
 //!
 //! The copier hashes the very bytes that it copies. The source's other voters, the **witnesses**, hash
 //! the same keys. Unlike in a consistency check, the replicas do not read at one log index: a witness
-//! reads at the copier's index or later. Two kinds of rows may therefore differ between healthy
+//! reads at the copier's index or later. Three kinds of rows may therefore differ between healthy
 //! replicas, and the comparison ignores them:
 //!
 //! * Rows that were written since the copier read them. The copier first applies the log up to the
 //!   witness's index, so it has tracked these keys, and copies and verifies them again.
 //! * Rows that have expired on the witness's clock. Their copies expire before the targets open.
+//! * Rows of a history policy that was removed since. The targets delete them with the policy.
 //!
 //! # Invariant
 //!
@@ -38,6 +39,8 @@ use crate::prelude::*;
 use crate::raft::replica::Replica;
 use crate::raft::state::changes::{TrackingGuard, written_index};
 use crate::raft::types::ReplicaId;
+use crate::state_machine::copied_history::is_dropped;
+use crate::state_machine::key_history::rows::HistoryRowKey;
 use crate::util::time::Timestamp;
 
 /// How long a copier retries a witness, in election timeouts. Giving up ends the attempt.
@@ -231,8 +234,15 @@ impl Verifier<'_> {
     fn matches(&self, selection: &Selection, page: &CompareResponse) -> bool {
         let mut differences = self.reads.differences(&selection.start, page);
         if !differences.is_empty() {
-            let excuse = |key: &[u8]| _ = differences.remove(&RowDigest::hash_key(key));
-            self.changes.visit(selection.range(), excuse);
+            let mut excuse = |key: &[u8]| _ = differences.remove(&RowDigest::hash_key(key));
+            self.changes.visit(selection.range(), &mut excuse);
+
+            let catalog = self.replica.state().key_history().unwrap_or_default();
+            for key in self.reads.rows.keys() {
+                if HistoryRowKey::decode(key).is_some_and(|row| is_dropped(row, &catalog)) {
+                    excuse(key);
+                }
+            }
         }
 
         // The targets continue from the copier's last version, so a lower one would reuse versions.

@@ -1,0 +1,235 @@
+//! The history of keys in a backup: reads its policies and rows, and checks the target of a restore.
+//!
+//! Records are sent without policy ids, because the target cluster assigns its own.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::in_doubt::Decisions;
+use super::manifest::ManifestShard;
+use super::prepared::VerifiedBackup;
+use super::{BackupError, Progress, etcd_mode_of, leases};
+use crate::cluster::{Capability, HistoryCatalog, HistoryPolicy};
+use crate::error::{Error, Reason, Result};
+use crate::net::{Client, Failure};
+use crate::proto::admin::{LoadHistoryPoliciesRequest, LoadedHistoryPolicy, LoadedHistoryRecord};
+use crate::proto::v1::{self, ListHistoryPoliciesRequest};
+use crate::raft::blocking::blocking;
+use crate::shard::export::UnfinishedVersions;
+use crate::state_machine::key_history::rows::{
+    CATALOG, END, HistoryRowKey, TIMELINE, Timeline, VERSION, decode_catalog, malformed,
+};
+use crate::storage::{Checkpoint, EntryRef, KeyRange};
+
+/// The metadata key with which a rejected `BeginBackup` names the call to use instead.
+pub(crate) const REPLACEMENT_KEY: &str = "replacement";
+
+/// Returns the backup's newest catalog, because a change may have reached only some shards. Blocks on
+/// disk reads.
+pub(super) fn catalog(prepared: &VerifiedBackup) -> Result<HistoryCatalog> {
+    let mut catalogs = vec![HistoryCatalog::default(); prepared.shards.len()];
+    for (catalog, rows) in catalogs.iter_mut().zip(&prepared.shards) {
+        rows.read(KeyRange::new(&CATALOG, Some(&TIMELINE)), |entry: EntryRef<'_>| {
+            *catalog = decode_catalog(entry.value).ok_or_else(malformed)?;
+            Ok::<_, Error>(())
+        })?;
+    }
+    if let Some(overlay) = &prepared.overlay {
+        catalogs.extend(overlay.history_catalog()?);
+    }
+
+    // An inconsistent backup may have copied another shard before the end of its backfill.
+    let mut newest = catalogs.iter().max_by_key(|it| it.generation).cloned().unwrap_or_default();
+    for policy in newest.policies.iter_mut().filter(|_| !prepared.contents.consistent) {
+        if !catalogs.iter().all(|it| it.get(policy.id).is_some_and(HistoryPolicy::is_ready)) {
+            policy.complete_since = None;
+        }
+    }
+    Ok(newest)
+}
+
+/// Returns the policies of the backup's [`catalog`].
+pub(super) fn policies(prepared: &VerifiedBackup) -> Result<Vec<LoadedHistoryPolicy>> {
+    let convert = |policy: HistoryPolicy| {
+        let mut loaded = LoadedHistoryPolicy::default();
+        loaded.prefix = policy.prefix;
+        loaded.versions = policy.versions;
+        loaded.keep_seconds = policy.keep_seconds;
+        loaded.complete_since_ms = policy.complete_since;
+        loaded
+    };
+    Ok(catalog(prepared)?.policies.into_iter().map(convert).collect())
+}
+
+/// Calls `visit` once for each timeline, and for each version that a timeline lists.
+pub(super) fn read(
+    prepared: &VerifiedBackup,
+    mut visit: impl FnMut(LoadedHistoryRecord) -> Result<()>,
+) -> Result<()> {
+    let catalog = catalog(prepared)?;
+    if catalog.policies.is_empty() {
+        return Ok(());
+    }
+
+    let decisions = Decisions::read(prepared)?;
+    for (ManifestShard { shard, now_ms, .. }, rows) in
+        prepared.contents.shards.iter().zip(&prepared.shards)
+    {
+        // A restore point has the keys that were locked in its base.
+        let unfinished = match prepared.overlay {
+            Some(_) => UnfinishedVersions::default(),
+            None => decisions.unfinished_versions(*shard, rows)?,
+        };
+
+        read_shard(rows, &catalog, &unfinished, |name, row| {
+            let Some(overlay) = &prepared.overlay else {
+                return visit(record(name, row, *now_ms)?);
+            };
+            let Some(row) = overlay.inherited_history(name, row)? else { return Ok(()) };
+            visit(record(name, row, overlay.clock_ms(*shard, key_of(name)?)?)?)
+        })?;
+    }
+
+    let Some(overlay) = &prepared.overlay else { return Ok(()) };
+    overlay.history(|name, row, shard| {
+        if catalog.get(name.id).is_none() {
+            return Ok(());
+        }
+        let clock_ms = shard.map_or(Ok(0), |shard| overlay.clock_ms(shard, key_of(name)?))?;
+        visit(record(name, row, clock_ms)?)
+    })
+}
+
+/// Visits the rows that a shard would have with `catalog`, after finishing its committed transactions.
+fn read_shard(
+    rows: &Checkpoint,
+    catalog: &HistoryCatalog,
+    unfinished: &UnfinishedVersions,
+    mut visit: impl FnMut(HistoryRowKey<'_>, Bytes) -> Result<()>,
+) -> Result<()> {
+    let mut amended: BTreeMap<_, _> =
+        unfinished.keys().map(|key| (key, Timeline::default())).collect();
+    scan(rows, catalog, KeyRange::new(&TIMELINE, Some(&VERSION)), |name, row| {
+        let Some(timeline) = amended.get_mut(key_of(name)?) else { return visit(name, row) };
+        *timeline = Timeline::decode(&row).ok_or_else(malformed)?;
+        Ok(())
+    })?;
+
+    for (key, timeline) in &mut amended {
+        let Some(policy) = catalog.covering(key.as_bytes()) else { continue };
+        let name = |version| HistoryRowKey { id: policy.id, key: key.as_bytes(), version };
+        for (version, row) in unfinished.finish(key, timeline, policy) {
+            visit(name(Some(version)), row.encode().into())?;
+        }
+        visit(name(None), timeline.encode().into())?;
+    }
+
+    scan(rows, catalog, KeyRange::new(&VERSION, Some(&END)), |name, row| {
+        let oldest = amended.get(key_of(name)?).and_then(|timeline| timeline.entries.first());
+        if name.version < oldest.map(|entry| entry.version) { Ok(()) } else { visit(name, row) }
+    })
+}
+
+/// Visits the rows in `range` whose policies are in `catalog`.
+fn scan(
+    rows: &Checkpoint,
+    catalog: &HistoryCatalog,
+    range: KeyRange<'_>,
+    mut visit: impl FnMut(HistoryRowKey<'_>, Bytes) -> Result<()>,
+) -> Result<()> {
+    rows.read(range, |entry: EntryRef<'_>| {
+        let name = HistoryRowKey::decode(entry.key).ok_or_else(malformed)?;
+        catalog.get(name.id).map_or(Ok(()), |_| visit(name, Bytes::copy_from_slice(entry.value)))
+    })
+}
+
+fn key_of(name: HistoryRowKey<'_>) -> Result<&str> {
+    std::str::from_utf8(name.key).map_err(|_| malformed())
+}
+
+fn record(name: HistoryRowKey<'_>, row: Bytes, clock_ms: u64) -> Result<LoadedHistoryRecord> {
+    let mut record = LoadedHistoryRecord::default();
+    key_of(name)?.clone_into(&mut record.key);
+    record.record = row;
+    match name.version {
+        Some(version) => record.version = version.0,
+        None => record.clock_ms = clock_ms,
+    }
+    Ok(record)
+}
+
+/// Returns the cluster's policies. A cluster that does not support key history has none.
+pub(super) async fn policies_of(client: &Client) -> Result<Vec<v1::HistoryPolicy>, Failure> {
+    match client.list_history_policies(ListHistoryPoliciesRequest::default()).await {
+        Err(failure)
+            if failure.is_unimplemented()
+                || failure.reason == Reason::FailedPrecondition.as_str() =>
+        {
+            Ok(Vec::new())
+        }
+        response => Ok(response?.policies),
+    }
+}
+
+/// Returns the backup's policies, or an error if the cluster cannot keep their history. Warns about
+/// the cluster's own policies that a restore replaces.
+pub(super) async fn check_target(
+    client: &Client,
+    prepared: &VerifiedBackup,
+    progress: &dyn Progress,
+) -> Result<Vec<LoadedHistoryPolicy>, BackupError> {
+    let policies = blocking(|| policies(prepared))?;
+    if policies.is_empty() {
+        return Ok(policies);
+    }
+
+    let reject = |cause: &str| -> BackupError {
+        let message = format!(
+            "the backup has the history of keys, {cause}, or restore only the current values with --all"
+        );
+        Error::new(Reason::FailedPrecondition, message).into()
+    };
+    if etcd_mode_of(client).await?.enabled {
+        return Err(reject("which a cluster in etcd mode cannot store; use an ordinary cluster"));
+    }
+
+    let version = leases::cluster_version(client).await?;
+    let needed = Capability::KeyHistory.since();
+    if version < needed {
+        return Err(reject(&format!(
+            "which needs cluster version {needed}, but this cluster has version {version}; run `kvstore cluster upgrade`"
+        )));
+    }
+
+    for own in policies_of(client).await? {
+        let replaces = |it: &LoadedHistoryPolicy| {
+            (it.prefix.starts_with(&own.prefix) || own.prefix.starts_with(&it.prefix))
+                && (&it.prefix, it.versions, it.keep_seconds)
+                    != (&own.prefix, own.versions, own.keep_seconds)
+        };
+        if policies.iter().any(replaces) {
+            progress.warn(&format!(
+                "a full restore replaces the cluster's history policy of {:?}, because it overlaps a policy of the backup",
+                own.prefix
+            ));
+        }
+    }
+    Ok(policies)
+}
+
+/// Creates `policies` for the restore `run`, and returns their number. Idempotent.
+pub(super) async fn recreate(
+    client: &Client,
+    run: u64,
+    policies: Vec<LoadedHistoryPolicy>,
+) -> Result<u64, Failure> {
+    let count = policies.len() as u64;
+    if count > 0 {
+        let mut request = LoadHistoryPoliciesRequest::default();
+        request.run = run;
+        request.policies = policies;
+        client.load_history_policies(request).await?;
+    }
+    Ok(count)
+}

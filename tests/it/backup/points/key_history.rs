@@ -1,0 +1,74 @@
+//! The history of keys in backups and restore points.
+
+use kvstore::proto::admin::BeginBackupRequest;
+use kvstore::proto::v1::history_service_client::HistoryServiceClient;
+use kvstore::proto::v1::{KeyVersion, ListVersionsRequest};
+
+use super::*;
+
+async fn versions(node: &TestNode, prefix: &str) -> Vec<KeyVersion> {
+    let mut request = ListVersionsRequest::default();
+    request.prefix = prefix.to_owned().into();
+    let mut client = HistoryServiceClient::new(node.channel().await);
+    client.list_versions(request).await.expect("a page").into_inner().versions
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn history_is_restored_into_another_layout_or_rejected() {
+    let archived = Archived::start().await;
+    let source = &archived.node;
+    for line in [
+        "put other 1",
+        "history enable --prefix user/ --versions 3",
+        "history enable --prefix brief",
+        "put user/a 1 --comment first",
+        "put user/a 2",
+        "delete user/in-base",
+        "put brief 1 --ttl 2s",
+    ] {
+        succeed(source, line);
+    }
+    warned(archived.backup(source, "create", "--name b"));
+    let in_backup = versions(source, "user/").await;
+    assert_eq!(in_backup.len(), 4);
+
+    let older_client = source.admin().await.begin_backup(BeginBackupRequest::default()).await;
+    assert!(older_client.expect_err("rejected").message().contains("history policies"));
+
+    succeed(source, "put user/a 3");
+    succeed(source, "put user/a 4");
+    let at = format!("--at {}", archived.point().await);
+    let at_point = versions(source, "user/").await;
+
+    for (options, expected) in [("b --count-age", in_backup), (&at, at_point)] {
+        let target = TestNode::with(&SPLIT).await;
+        succeed(&target, "history enable --prefix other");
+        succeed(&target, "history enable --prefix user/a");
+
+        let (out, err) = warned(archived.backup(&target, "restore", options));
+        assert!(out.contains("2 history policies"), "{out}");
+        assert!(err.contains(r#"replaces the cluster's history policy of "user/a""#), "{err}");
+        assert_eq!(versions(&target, "user/").await, expected);
+
+        eventually("the expiry and the backfill are recorded", || async {
+            versions(&target, "brief").await.len() == 2
+                && versions(&target, "other").await.len() == 1
+        })
+        .await;
+
+        // A partial restore is an ordinary write.
+        succeed(&target, "delete other");
+        warned(archived.backup(&target, "restore", "b --prefix other"));
+        assert_eq!(versions(&target, "other").await.len(), 3);
+    }
+
+    for (setting, cause) in [
+        ("kvstore.cluster.version-max=5", "needs cluster version 6"),
+        ("kvstore.etcd.enabled=true", "etcd mode cannot store"),
+    ] {
+        let target = TestNode::with(&[setting, "kvstore.etcd.port=0"]).await;
+        let error = archived.backup(&target, "restore", "b").failed(1);
+        assert!(error.contains(cause), "{error}");
+        succeed(&target, "put still-open 1");
+    }
+}
