@@ -12,7 +12,10 @@ use tokio::time::{Instant, timeout};
 use super::Check;
 use super::deployment::{Deployment, Services};
 use super::world::{Entries, Entry, Snapshot, World};
-use crate::access::Caller;
+use crate::access::{
+    Access, Caller, ChangeRecord, Connection, Document, LastToken, Token, TokenHash, UserChange,
+    make_token,
+};
 use crate::api::Api;
 use crate::api::call::Call;
 use crate::api::memory::{CALL_BYTES, CallMemory};
@@ -20,6 +23,7 @@ use crate::budget::Share;
 use crate::error::{Error, Kind, Reason, Result};
 use crate::node::sim::NodeIndex;
 use crate::proto::v1::{self, Consistency, get_response, item};
+use crate::util::time::Timestamp;
 
 /// Maximum virtual time that a simulation run waits for any condition.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
@@ -64,6 +68,13 @@ requests! {
     create_index: CreateIndexRequest -> CreateIndexResponse;
     list_indexes: ListIndexesRequest -> ListIndexesResponse;
     drop_index: DropIndexRequest -> DropIndexResponse;
+    enable_history: EnableHistoryRequest -> EnableHistoryResponse;
+    disable_history: DisableHistoryRequest -> DisableHistoryResponse;
+    list_history_policies: ListHistoryPoliciesRequest -> ListHistoryPoliciesResponse;
+    list_versions: ListVersionsRequest -> ListVersionsResponse;
+    get_version: GetVersionRequest -> GetVersionResponse;
+    rollback: RollbackRequest -> RollbackResponse;
+    purge_history: PurgeHistoryRequest -> PurgeHistoryResponse;
 }
 
 /// True if a write that failed with `error` may have been applied.
@@ -79,11 +90,38 @@ pub(super) struct Client<'a> {
     /// keeps running while the other clients wait for a paused node.
     pub(super) number: u32,
     next_node: Cell<Option<NodeIndex>>,
+    pub(super) caller: Caller,
 }
 
 impl<'a> Client<'a> {
     pub(super) const fn new(world: &'a World, deployment: &'a Deployment, number: u32) -> Self {
-        Self { world, deployment, number, next_node: Cell::new(None) }
+        Self { world, deployment, number, next_node: Cell::new(None), caller: Caller::OPEN }
+    }
+
+    /// Returns a client that has authenticated as the administrator `name`.
+    pub(super) fn as_user(&self, name: &str) -> Self {
+        let secret = make_token([1; 32]);
+        let admin =
+            UserChange { roles: Some(["admin".to_owned()].into()), ..UserChange::default() };
+        let token = Token { user: name.to_owned(), ..Token::default() };
+        let mut users = Document::default();
+        users.set_user(name, admin, ChangeRecord::default(), false).expect("a valid user");
+        users.add_token(TokenHash::of(&secret), token).expect("the user exists");
+
+        let connection = Connection {
+            address: ([127, 0, 0, 1], 1).into(),
+            is_guarded: true,
+            channel: None,
+            certificate: None,
+            last_token: LastToken::default(),
+        };
+        let access = Access::default();
+        access.follow(Some(&users));
+        let caller = access.identify(&connection, Some(&secret), Timestamp::BEGINNING);
+        Self {
+            caller: caller.expect("a valid token"),
+            ..Self::new(self.world, self.deployment, self.number)
+        }
     }
 
     /// Waits until a node starts, and directs the next request to that node. Returns false if the
@@ -121,7 +159,7 @@ impl<'a> Client<'a> {
         let services = self.deployment.services(node);
         let deadline = Duration::from_millis(world.random(50..2_000));
         let handled = running.process.run(async {
-            let call = Call::within(Caller::OPEN, Some(deadline), services.api.limits());
+            let call = Call::within(self.caller.clone(), Some(deadline), services.api.limits());
             let memory = CallMemory::new(&services.memory, CALL_BYTES, Share::ThreeQuarters)?;
             handler(&services, call.charged_to(memory)).await
         });

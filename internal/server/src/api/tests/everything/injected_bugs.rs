@@ -353,3 +353,26 @@ fn resharding_that_ignores_the_time_lost_in_an_election_is_found() {
     let run = |seed| run_with(seed, extent, workloads::of_expiry_at_switch);
     assert_found_by(Bug::UnmatchedOrigin, run, 0, &["expired early"]);
 }
+
+fn assert_history_differs(bug: Bug) {
+    let run = |seed| run_with(seed, Extent::Continuity(None), workloads::of_key_history);
+    assert_found_by(bug, run, 0, &["the history differs"]);
+}
+
+#[test]
+#[ignore = "long"]
+fn history_without_cross_shard_writes_is_found() {
+    assert_history_differs(Bug::UnrecordedIntent);
+}
+
+#[test]
+#[ignore = "long"]
+fn history_without_cross_shard_authors_is_found() {
+    assert_history_differs(Bug::UnattributedIntent);
+}
+
+#[test]
+#[ignore = "long"]
+fn history_without_expiry_is_found() {
+    assert_history_differs(Bug::UnrecordedExpiry);
+}

@@ -40,6 +40,7 @@ mod rolling_restart;
 mod run;
 mod slow_disks;
 mod split;
+mod versions;
 mod workloads;
 mod world;
 mod wrong_clocks;
@@ -117,6 +118,19 @@ const RARE_INDEX_EVENTS: &[&str] = &[
     "index: query with intents",
     "index: query after the split",
     "index: query after a restore",
+];
+const RARE_HISTORY_EVENTS: &[&str] = &[
+    "HISTORY_OPERATION_ADD",
+    "HISTORY_OPERATION_PATCH",
+    "HISTORY_OPERATION_EXPIRE",
+    "HISTORY_OPERATION_LEASE_END",
+    "HISTORY_OPERATION_ROLLBACK",
+    "error: outcome unknown",
+    "history: disabled",
+    "history: planned rollback",
+    "history: purged",
+    "history: restored",
+    "resharding: resumed",
 ];
 const RARE_ETCD_EVENTS: &[&str] = &[
     "fault: crash",
@@ -235,6 +249,16 @@ fn indexes_work_under_faults() {
         run,
         &[RARE_INDEX_EVENTS, &upgrade_events].concat(),
     );
+}
+
+#[test]
+#[ignore = "long"]
+fn key_history_equals_the_acknowledged_writes() {
+    let run = |seed: u64| {
+        let extents = [Extent::Continuity(None), Extent::Full, Extent::WithoutHistory(None)];
+        run_with(seed, extents[(seed / 2 % 3) as usize], workloads::of_key_history)
+    };
+    run_seeds("everything::key_history_equals", 1, run, RARE_HISTORY_EVENTS);
 }
 
 #[test]

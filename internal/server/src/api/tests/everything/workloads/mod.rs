@@ -21,6 +21,7 @@ mod fenced_lock;
 mod full_disk;
 mod indexes;
 mod key_groups;
+mod key_history;
 mod leader_moves;
 mod leases;
 mod lists;
@@ -103,6 +104,9 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
 
     let clients = u32::from(seed % 4 == 3 && !crate::injected_bugs::is_any());
     workloads.push(Box::new(revocations::Revocations::new(clients)));
+    if !crate::injected_bugs::is_any() {
+        workloads.push(Box::new(key_history::KeyHistory::new(2, 1_500)));
+    }
     workloads
 }
 
@@ -220,6 +224,16 @@ pub(super) fn of_indexes() -> Vec<Box<dyn Workload>> {
     vec![
         Box::new(indexes::Indexes::default()),
         Box::new(consistency::ConsistencyChecks),
+        Box::new(backups::Backups::default()),
+    ]
+}
+
+/// Like [`of_leases`], for key history and everything that must copy or check it.
+pub(super) fn of_key_history() -> Vec<Box<dyn Workload>> {
+    vec![
+        Box::new(key_history::KeyHistory::new(4, 400)),
+        Box::new(consistency::ConsistencyChecks),
+        Box::new(restore_points::RestorePoints::new(1, 1_500)),
         Box::new(backups::Backups::default()),
     ]
 }

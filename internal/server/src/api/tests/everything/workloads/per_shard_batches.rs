@@ -45,7 +45,8 @@ impl SentBatch {
             let entries = keys.map(|key| (key, Value::Json("1".into()))).collect();
             let change = Change::PutMany { entries, ttl: None };
 
-            let command = Command { change, request_id: RequestId::new(&self.request_id) };
+            let command =
+                Command { change, request_id: RequestId::new(&self.request_id), attribution: None };
             at.node.routes_of(groups)[position as usize].propose_command(command)?.await.map(drop)
         });
 
