@@ -105,6 +105,11 @@ fn mask(value: &mut Value) {
                 counts.retain(|name, _| !NEW_OPERATIONS.contains(&name.as_str()));
             }
 
+            // The lists of a write's allowed fields have gained `comment`.
+            if let Some(Value::String(message)) = members.get_mut("message") {
+                *message = message.replace(", comment", "").replace("are comment, ", "are ");
+            }
+
             for (name, member) in members {
                 if VARYING.contains(&name.as_str()) {
                     *member = json!([member.is_string(), member.is_number()]);

@@ -22,6 +22,7 @@
 //! Used by the node's background tasks, `controller/`, and the cluster endpoints in `api/`.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,7 +31,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use crate::access::{Access, Document, Freshness};
-use crate::cluster::{ClusterState, TransitionError};
+use crate::cluster::{
+    Capability, ClusterState, ClusterStateHistoryExt as _, TransitionError, VersionGate as _,
+};
 use crate::command::{Change, Command, Outcome};
 use crate::error::{Error, Kind, Reason, Result};
 use crate::node::events::{Event, EventQueue, events_between};
@@ -44,6 +47,33 @@ use crate::types::{Key, RequestId, Value, Version};
 
 /// Timeout for a metadata change, in election timeouts.
 pub(super) const CHANGE_TIMEOUTS: u32 = 8;
+
+/// Whether the cluster keeps key history, according to the state that this node knows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyHistoryUse {
+    /// The node has no cluster state yet.
+    Unknown,
+    /// The cluster version is too low.
+    Unsupported,
+    /// There is no policy.
+    Unused,
+    /// There is at least one policy.
+    Used,
+}
+
+impl KeyHistoryUse {
+    const ALL: [Self; 4] = [Self::Unknown, Self::Unsupported, Self::Unused, Self::Used];
+
+    fn of(state: &ClusterState) -> Self {
+        if !state.has_capability(Capability::KeyHistory) {
+            Self::Unsupported
+        } else if state.key_history().policies.is_empty() {
+            Self::Unused
+        } else {
+            Self::Used
+        }
+    }
+}
 
 /// A document stored in the meta group.
 trait MetaDocument: Clone + PartialEq {
@@ -114,6 +144,8 @@ pub struct Meta {
     /// The routes to all shards.
     shards: Arc<RouteTable>,
     known: RwLock<Option<VersionedDocument<ClusterState>>>,
+    /// The [`KeyHistoryUse`] of `known`. Every write reads it, so it must not need the lock.
+    key_history_use: AtomicU8,
     /// Notified when `known` changes. A tokio watch channel would wake the waiters in random order,
     /// which makes simulations nondeterministic.
     updated: Notify,
@@ -144,6 +176,7 @@ impl Meta {
             route,
             shards,
             known: RwLock::default(),
+            key_history_use: AtomicU8::new(KeyHistoryUse::Unknown as u8),
             updated: Notify::new(),
             users: Mutex::default(),
             access,
@@ -337,6 +370,9 @@ impl Meta {
             let known = self.known.upgradable_read();
             if known.as_ref().is_none_or(|known| known.version < newer.version) {
                 self.shards.apply(&newer.document)?;
+                let history = KeyHistoryUse::of(&newer.document);
+                self.key_history_use.store(history as u8, Ordering::Release);
+
                 *RwLockUpgradableReadGuard::upgrade(known) = Some(newer);
                 self.updated.notify_waiters();
             }
@@ -397,7 +433,8 @@ impl Meta {
         let value = Value::Json(Bytes::from(document.write()));
         let change = Change::Put { key, value, ttl: None, if_version: Some(version) };
         let request_id = RequestId::new(&random_id());
-        let mut ticket = self.route.propose_command(Command { change, request_id })?;
+        let mut ticket =
+            self.route.propose_command(Command { change, request_id, attribution: None })?;
         match timeout_at(deadline, &mut ticket).await {
             Ok(outcome) => Ok(matches!(outcome?, Outcome::Put { .. })),
             Err(_) => Err(ticket.give_up()),
@@ -439,6 +476,12 @@ impl Meta {
 
 #[easy_ext::ext(MetaExt)]
 pub impl Meta {
+    /// Returns whether the cluster keeps key history, without taking a lock.
+    #[inline]
+    fn key_history_use(&self) -> KeyHistoryUse {
+        KeyHistoryUse::ALL[usize::from(self.key_history_use.load(Ordering::Acquire))]
+    }
+
     /// Reads the user list linearizably. After the call, this node's authorization reflects every
     /// change that was committed before the call. If the node cannot parse the user list, it
     /// rejects all credentials instead.

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::shard_map::ShardMap;
 use super::{Router, rejection_error, wait};
-use crate::command::{Change, Command, Outcome, TtlSeconds};
+use crate::command::{Change, Outcome, TtlSeconds};
 use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
@@ -228,7 +228,7 @@ impl Router {
             }
 
             let change = Change::PutMany { entries, ttl };
-            let command = Command { change, request_id: request_id.clone() };
+            let command = self.command(change, request_id.clone());
             match shard.route().propose_until(command, admission_deadline) {
                 Ok(ticket) => proposed.push((keys, Ok(ticket))),
                 Err(error) if proposed.is_empty() => return Err(error),

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::shard_map::ShardMap;
 use super::{Freshness, PageLimits, Query, ReadItem, ReadPage, Router, rejection_error, wait};
-use crate::command::{Change, Command, Outcome};
+use crate::command::{Change, Outcome};
 use crate::error::{Error, Kind, Reason, Result};
 use crate::raft::types::random_id;
 use crate::types::{Key, RequestId, ShardId, Version};
@@ -169,12 +169,8 @@ impl Router {
     ) -> Result<Outcome> {
         let change = Change::DeleteMany { keys, upto: part.upto };
         // A request id makes the command idempotent, so it can be retried after a leader change.
-        let request_id = RequestId::new(&random_id());
-        wait(
-            self.shard_of_id(part.shard)?.propose_command(Command { change, request_id })?,
-            deadline,
-        )
-        .await
+        let command = self.command(change, RequestId::new(&random_id()));
+        wait(self.shard_of_id(part.shard)?.propose_command(command)?, deadline).await
     }
 }
 

@@ -106,7 +106,8 @@ impl Router {
         command: LeaseCommand,
         deadline: Instant,
     ) -> Result<(u64, LeaseBacklog)> {
-        match self.propose_lease(shard, Change::Lease(command).into(), deadline).await? {
+        let command = self.command(Change::Lease(command), None);
+        match self.propose_lease(shard, command, deadline).await? {
             LeaseOutcome::Progress { ended, backlog } => Ok((ended, backlog)),
             other => Err(lease_error(&other)),
         }
@@ -151,7 +152,7 @@ pub impl Router {
             let grant = LeaseCommand::Grant { id, ttl, owner: owner.to_owned(), leases_max };
             let change = Change::Lease(grant);
             self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
-            let command = Command { change, request_id: request_id.clone() };
+            let command = Command { change, request_id: request_id.clone(), attribution: None };
 
             match self.propose_lease(slices.home_of(id), command, deadline).await {
                 Ok(LeaseOutcome::Granted(id)) => return Ok(id),

@@ -12,6 +12,7 @@ use super::harness::{always, put_text};
 use super::nodes::{Nodes, wide, within};
 use super::*;
 use crate::budget::{Budget, ClientId};
+use crate::cluster::{HistoryCatalog, HistoryPolicy};
 use crate::command::{
     Commit, CommitDecision, Condition, Operation, ParticipantResults, Predicate, Prepare,
     PrepareNumber, Txn, TxnId, TxnStep, TxnStepResult,
@@ -20,6 +21,9 @@ use crate::injected_bugs::{self, Bug};
 use crate::node::sim::{PATIENCE, Shape, Weather, simulate};
 use crate::prelude::*;
 use crate::raft::types::GroupId;
+use crate::shard::key_history::query::{
+    VersionFilter, VersionQuery, VersionScope, VersionTask, VersionedKey,
+};
 
 const ID: TxnId = TxnId(1);
 const HOME: ShardId = ShardId(0);
@@ -167,6 +171,47 @@ fn steps_that_arrive_again_change_nothing() {
         scenario.finish(vote).await;
         scenario.get(&scenario.elsewhere).await.as_deref() == Some("2")
     });
+}
+
+#[test]
+fn history_includes_a_committed_transaction_that_still_holds_its_lock() {
+    let scopes: [fn(&Key) -> VersionScope; 2] = [
+        |key| VersionScope::Keys(vec![VersionedKey::new(1, key.clone(), Version::ABSENT)]),
+        |key| VersionScope::Prefixes(vec![(1, key.as_str().to_owned())]),
+    ];
+    let policy = HistoryPolicy {
+        id: 1,
+        prefix: String::new(),
+        versions: 2,
+        keep_seconds: 60,
+        complete_since: Some(0),
+    };
+    let catalog = HistoryCatalog { generation: 1, policies: vec![policy] };
+    let filter =
+        VersionFilter { since: Timestamp::BEGINNING, deleted_only: false, omit_values: false };
+
+    for scope in scopes {
+        holds_unless(Bug::SkippedLocks, async |scenario| {
+            let query = VersionQuery {
+                scope: scope(&scenario.elsewhere),
+                task: VersionTask::List(filter),
+                after: None,
+                items_max: 10,
+                bytes_max: 1_000,
+            };
+            let versions = async || {
+                let page = scenario.router.read_versions(&query, within(PATIENCE)).await;
+                page.expect("it reads").items.len()
+            };
+
+            scenario.router.publish_history(&catalog, within(PATIENCE)).await;
+            let vote = scenario.prepare(Vec::new()).await;
+            assert_eq!(versions().await, 0);
+
+            scenario.commit(vote).await;
+            versions().await == 1
+        });
+    }
 }
 
 #[test]
@@ -464,7 +509,7 @@ fn cancelled_snapshot_lifts_its_write_barrier() {
 
 /// Applies a two-phase commit step to a shard through `router`.
 pub(super) async fn step(router: &Router, shard: ShardId, step: TxnStep) -> TxnStepResult {
-    let command = Command { change: Change::TxnStep(Box::new(step)), request_id: None };
+    let command = Command::from(Change::TxnStep(Box::new(step)));
     let ticket = router.shards()[shard.0 as usize].propose_command(command).expect("there is room");
     match wait(ticket, within(PATIENCE)).await {
         Ok(Outcome::TxnStep(answer)) => *answer,

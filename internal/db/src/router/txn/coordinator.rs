@@ -351,7 +351,7 @@ impl Coordinator {
         let mut doubt: Option<Error> = None;
         loop {
             let change = Change::TxnStep(Box::new(step.clone()));
-            let command = Command { change, request_id: self.request.request_id.clone() };
+            let command = self.router.command(change, self.request.request_id.clone());
             let answer = match self.router.shard_of_id(home)?.propose_command(command) {
                 Ok(ticket) => wait(ticket, self.deadline).await,
                 Err(error) => Err(error),
@@ -425,7 +425,7 @@ impl Coordinator {
     fn abort(&self, id: TxnId, shards: &[ShardId]) -> JoinHandle<()> {
         let finish = |shard: &ShardId| {
             let change = Change::TxnStep(Box::new(TxnStep::Finish { id, decided: None }));
-            let command = Command { change, request_id: None };
+            let command = Command::from(change);
             self.router.shard_of_id(*shard).and_then(|shard| shard.propose_command(command)).ok()
         };
         // A participant that misses the abort queries the primary shard later.
@@ -483,7 +483,11 @@ impl Router {
         step: TxnStep,
         deadline: Instant,
     ) -> Result<Outcome> {
-        let command = Command { change: Change::TxnStep(Box::new(step)), request_id: None };
+        // A participant stores the attribution with its write intents, so later steps need none.
+        let is_prepare = matches!(step, TxnStep::Prepare(_));
+        let change = Change::TxnStep(Box::new(step));
+        let command = if is_prepare { self.command(change, None) } else { change.into() };
+
         let ticket = self.shard_of_id(shard)?.route().propose_until(command, Some(deadline))?;
         wait(ticket, deadline).await
     }

@@ -26,7 +26,7 @@ pub(super) use self::intents::decisions_of;
 use self::orphans::COORDINATED_MAX;
 use super::shard_map::ShardMap;
 use super::{Batch, Router, rejection_error, wait};
-use crate::command::{Change, Command, Outcome, Txn, TxnOutcome};
+use crate::command::{Change, Outcome, Txn, TxnOutcome};
 use crate::error::{Error, Reason, Result};
 use crate::raft::types::spawn;
 use crate::state_machine::Fingerprint;
@@ -110,7 +110,8 @@ impl Router {
         self.claim_id(request_id.as_ref(), || Fingerprint::of(&change))?;
         let id = request_id.clone();
         let shard = &self.shards_of(slices)[shard];
-        let ticket = shard.route().propose_until(Command { change, request_id }, Some(deadline))?;
+        let ticket =
+            shard.route().propose_until(self.command(change, request_id), Some(deadline))?;
 
         Ok(Either::Right(async move {
             match wait(ticket, deadline).await? {
@@ -154,13 +155,20 @@ impl Router {
         deadline: Instant,
     ) -> impl Future<Output = Result<TxnOutcome>> + use<> {
         let fingerprint = Fingerprint::of_txn(&txn);
-        let request = TxnRequest {
-            txn,
-            fingerprint,
-            request_id: None,
-            batch_fingerprint: None,
-            verified_in: None,
-        };
+        self.coordinate_as(txn, fingerprint, None, deadline)
+    }
+
+    /// As [`Self::coordinate_txn`], but `fingerprint` identifies the retries of `request_id`.
+    pub(super) fn coordinate_as(
+        &self,
+        txn: Txn,
+        fingerprint: Fingerprint,
+        request_id: Option<RequestId>,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<TxnOutcome>> + use<> {
+        debug_assert!(txn.leases().next().is_none(), "leases would have to be verified");
+        let request =
+            TxnRequest { txn, fingerprint, request_id, batch_fingerprint: None, verified_in: None };
         self.coordinate(request, deadline)
     }
 

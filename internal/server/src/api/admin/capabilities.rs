@@ -64,7 +64,7 @@ pub(crate) fn version_too_low(capability: Capability) -> Error {
     Error::new(Reason::FailedPrecondition, message)
 }
 
-fn version_unknown() -> Error {
+pub(in crate::api) fn version_unknown() -> Error {
     let message = "this node does not know the cluster version yet, because it has just started or the cluster is new; nothing was changed; try again";
     Error::new(Reason::NotServing, message)
 }

@@ -64,7 +64,8 @@ impl Handler<'_> {
 
         let deadline =
             Call::new(self.caller.clone(), &self.headers, self.admin.api.limits()).deadline;
-        let router = self.admin.api.router(granted);
+        let attribution = self.admin.api.attribution(&self.caller)?;
+        let router = self.admin.api.router(granted).attributed(attribution);
         let page = router.revoke_leases_of(&owner, from, dry_run, deadline).await?;
         describe_change(format!("dry_run {dry_run}, leases {}", page.leases));
 

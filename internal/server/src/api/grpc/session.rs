@@ -204,8 +204,8 @@ impl Session {
     /// True if `operation` would join `writes` instead of becoming a future.
     fn is_pipelined(&self, operation: &Operation) -> bool {
         match operation {
-            Operation::Put(put) => is_plain(put) && !self.writes.is_full(),
-            Operation::Delete(_) => !self.writes.is_full(),
+            Operation::Put(put) => is_plain(put) && put.comment.is_none() && !self.writes.is_full(),
+            Operation::Delete(delete) => delete.comment.is_none() && !self.writes.is_full(),
             _ => false,
         }
     }

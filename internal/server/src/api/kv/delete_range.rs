@@ -5,11 +5,12 @@ use kvstore_internal_core::operations::Rpc;
 use super::delete_record::{Bounds, DeleteRecord};
 use crate::access::{Permission, allow};
 use crate::api::{Api, call::Call};
-use crate::cluster::Capability;
+use crate::cluster::{Capability, HistoryCatalog};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::proto::v1::{DeleteRangeRequest, DeleteRangeResponse};
 use crate::router::DeleteCommands;
+use crate::storage::KeyRange;
 use crate::telemetry::Subject;
 
 impl Api {
@@ -19,7 +20,7 @@ impl Api {
         request: DeleteRangeRequest,
         call: Call,
     ) -> Result<DeleteRangeResponse> {
-        let DeleteRangeRequest { start_key, end_key, prefix, all } = request;
+        let DeleteRangeRequest { start_key, end_key, prefix, all, comment } = request;
         let prefix = prefix.unwrap_or_default();
         let first = if prefix.is_empty() { &start_key } else { &prefix };
         self.observed(Rpc::DeleteRange, Subject::of(first), async {
@@ -35,6 +36,10 @@ impl Api {
                 Err(_) => DeleteCommands::OneKey,
             };
 
+            let is_recorded = |catalog: &HistoryCatalog| has_policy(query.range(), catalog);
+            let attribution = self.checked_attribution(&call, comment.as_deref(), is_recorded).await?;
+            let router = router.attributed(attribution);
+
             let bounds = Bounds { prefix: &prefix, start: &start_key, end: &end_key };
             let record = DeleteRecord::begin(self, &call, bounds);
             let result = router.delete_range_with(query, commands, record.deleted(), call.deadline).await;
@@ -43,4 +48,10 @@ impl Api {
         })
         .await
     }
+}
+
+/// True if a history policy covers a part of `range`.
+fn has_policy(range: KeyRange<'_>, catalog: &HistoryCatalog) -> bool {
+    let mut policies = catalog.policies.iter();
+    policies.any(|policy| policy.covers(range.start) || range.contains(policy.prefix.as_bytes()))
 }

@@ -76,6 +76,7 @@ impl Api {
             let router = self.lease_router(allow(&call.caller, WRITER)?)?;
             let id = validate::lease_id(request.id)?;
             let user = self.lease_writer(&call.caller);
+            let router = router.attributed(self.attribution(&call.caller)?);
             Ok(RevokeLeaseResponse {
                 revoked: router.revoke_lease(id, &user, call.deadline).await?,
             })

@@ -38,12 +38,14 @@ impl Api {
         turn: Turn,
     ) -> Result<(Ticket, QueuedWrite)> {
         debug_assert!(is_plain(&request), "other puts need their own future");
+        debug_assert!(request.comment.is_none(), "a comment may have to wait for the policies");
         let started = RunningCall::now(Rpc::Put, Subject::of(&request.key));
 
         let queued = self.checked_put(request, call).and_then(|put| {
             let router = self.router(allow(&call.caller, Permission::Write(&put.key))?);
             let request_id = put.request_id.clone();
-            let ticket = router.propose_put(put, call.deadline, Some(turn))?;
+            let attribution = self.attribution(&call.caller)?;
+            let ticket = router.propose_put(put, attribution, call.deadline, Some(turn))?;
             Ok((ticket, QueuedWrite { started, request_id }))
         });
         queued.inspect_err(|error| self.record(&started, None, Some(error)))
@@ -56,13 +58,15 @@ impl Api {
         call: &Call,
         turn: Turn,
     ) -> Result<(Ticket, QueuedWrite)> {
+        debug_assert!(request.comment.is_none(), "a comment may have to wait for the policies");
         let started = RunningCall::now(Rpc::Delete, Subject::of(&request.key));
 
         let queued =
             self.checked_delete(request, call).and_then(|(key, if_version, request_id)| {
                 let router = self.router(allow(&call.caller, Permission::Write(&key))?);
-                let ticket =
-                    router.propose_delete(key, if_version, request_id.clone(), Some(turn))?;
+                let attribution = self.attribution(&call.caller)?;
+                let id = request_id.clone();
+                let ticket = router.propose_delete(key, if_version, id, attribution, Some(turn))?;
                 Ok((ticket, QueuedWrite { started, request_id }))
             });
         queued.inspect_err(|error| self.record(&started, None, Some(error)))

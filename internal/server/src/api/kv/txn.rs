@@ -4,11 +4,13 @@
 use std::collections::{BTreeMap, HashSet};
 use std::future::Future;
 
+use futures::TryFutureExt as _;
 use futures::future::Either;
 use kvstore_internal_core::operations::Rpc;
 
 use crate::access::{Caller, Permission, allow};
 use crate::api::kv::RunningCall;
+use crate::api::kv::attribution::AttributionResult;
 use crate::api::kv::leases::lease_ref;
 use crate::api::kv::operation_errors::operation_error;
 use crate::api::kv::validate;
@@ -39,29 +41,30 @@ impl Api {
     ) -> impl Future<Output = Result<TxnResponse>> + use<> {
         let subject = Subject::first_of(written(&request).next(), written(&request).count());
         let started = RunningCall::now(Rpc::Txn, subject);
-        let proposed = self.checked_txn(request, &call);
+        let proposed = self.propose_attributed(request, &call, Self::checked_txn);
         let api = self.clone();
         async move {
             api.observed_since(started, async {
-                let (context, outcome) = proposed?;
-                Ok(call.memory.settle(answer(outcome.await?, context, api.limits())?))
+                let (context, outcome) = proposed?.await?;
+                Ok(call.memory.settle(answer(outcome, context, api.limits())?))
             })
             .await
         }
     }
 
-    /// Validates and proposes a transaction. Returns what the response needs from it, and a
-    /// future of its outcome. If memory for the Get results cannot be reserved yet, the future
+    /// Validates and proposes a transaction. Returns a future of what the response needs from it,
+    /// and of its outcome. If memory for the Get results cannot be reserved yet, the future
     /// proposes the transaction later.
     fn checked_txn(
         &self,
         request: TxnRequest,
+        attribution: AttributionResult,
         call: &Call,
-    ) -> Result<(ResponseContext, impl Future<Output = Result<TxnOutcome>> + use<>)> {
+    ) -> Result<impl Future<Output = Result<(ResponseContext, TxnOutcome)>> + use<>> {
         self.check_serving()?;
         self.0.cluster.check_capability(Capability::Transactions)?;
         let limits = self.limits();
-        let TxnRequest { conditions, operations, otherwise, request_id } = request;
+        let TxnRequest { conditions, operations, otherwise, request_id, comment: _ } = request;
         validate::batch_entries(
             conditions.len() + operations.len() + otherwise.len(),
             limits.batch_entries,
@@ -81,18 +84,20 @@ impl Api {
         let request_id = call.request_id(request_id.as_deref())?;
 
         let context = ResponseContext::of(&txn);
-        let router = self.router_for(&mut txn, call)?.charging(call.memory.account());
+        let router = self.router_for(&mut txn, call)?.attributed(attribution?);
+        let router = router.charging(call.memory.account());
         let (most, deadline) = (self.read_bytes(context.most_gets(), false), call.deadline);
-        if call.memory.try_reserve_response(most) {
-            return Ok((context, Either::Left(router.txn(txn, request_id, deadline)?)));
-        }
 
-        let memory = call.memory.clone();
-        let later = Box::pin(async move {
-            memory.reserve_response(most, deadline).await?;
-            router.txn(txn, request_id, deadline)?.await
-        });
-        Ok((context, Either::Right(later)))
+        let proposed = if call.memory.try_reserve_response(most) {
+            Either::Left(router.txn(txn, request_id, deadline)?)
+        } else {
+            let memory = call.memory.clone();
+            Either::Right(Box::pin(async move {
+                memory.reserve_response(most, deadline).await?;
+                router.txn(txn, request_id, deadline)?.await
+            }))
+        };
+        Ok(proposed.map_ok(|outcome| (context, outcome)))
     }
 
     /// Returns the router if the client may run `txn`, and all nodes can apply it. Adds the
@@ -148,6 +153,15 @@ pub(in crate::api) fn written(request: &TxnRequest) -> impl Iterator<Item = &str
     let operations = request.operations.iter().chain(&request.otherwise);
     operations
         .filter(|operation| !matches!(operation.kind, Some(operation::Kind::Get(_))))
+        .filter_map(v1::Operation::key)
+}
+
+/// The keys whose values a request may change.
+pub(super) fn written_values(request: &TxnRequest) -> impl Iterator<Item = &str> {
+    use operation::Kind::{Get, Touch};
+    let operations = request.operations.iter().chain(&request.otherwise);
+    operations
+        .filter(|operation| !matches!(operation.kind, Some(Get(_) | Touch(_))))
         .filter_map(v1::Operation::key)
 }
 
@@ -249,7 +263,7 @@ pub(super) fn checked_operation(
 }
 
 /// Adds the list name and position of the offending entry to an error.
-fn within(list: &'static str, position: u32, error: &Error) -> Error {
+pub(super) fn within(list: &'static str, position: u32, error: &Error) -> Error {
     error.in_part(format_args!("{list}[{position}]"), "field", list)
 }
 

@@ -6,11 +6,13 @@ use futures::future::BoxFuture;
 use kvstore_internal_core::operations::Rpc;
 
 use super::RunningCall;
+use super::attribution::AttributionResult;
 use super::operation_errors::operation_error;
 use super::txn::checked_operation;
 use crate::api::{Api, call::Call};
 use crate::command::{Operation, OperationResult, Txn, TxnOutcome};
 use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
 use crate::proto::v1::operation::Kind;
 use crate::proto::v1::{
     PatchOperation, PatchRequest, PatchResponse, PutOperation, PutRequest, TouchOperation,
@@ -32,7 +34,9 @@ impl Api {
         let started = RunningCall::now(Rpc::Touch, Subject::of(&request.key));
         let TouchRequest { key, ttl, if_version, request_id } = request;
         let touch = Kind::Touch(TouchOperation { key, ttl });
-        let proposed = self.propose_update(touch, if_version, request_id.as_deref(), &call);
+        // A touch creates no version, and so needs no attribution.
+        let proposed =
+            self.propose_update(touch, if_version, request_id.as_deref(), Ok(None), &call);
         let api = self.clone();
         async move {
             let touched = async { Ok(TouchResponse { version: proposed?.await?.0 }) };
@@ -47,13 +51,7 @@ impl Api {
         call: Call,
     ) -> impl Future<Output = Result<PatchResponse>> + use<> {
         let started = RunningCall::now(Rpc::Patch, Subject::of(&request.key));
-        let PatchRequest { key, if_version, request_id, create, patch } = request;
-        let patch = patch.map(|patch| match patch {
-            patch_request::Patch::Merge(text) => patch_operation::Patch::Merge(text),
-            patch_request::Patch::JsonPatch(text) => patch_operation::Patch::JsonPatch(text),
-        });
-        let patch = Kind::Patch(PatchOperation { key, create, patch });
-        let proposed = self.propose_update(patch, if_version, request_id.as_deref(), &call);
+        let proposed = self.propose_attributed(request, &call, Self::propose_patch);
         let api = self.clone();
         async move {
             let patched = async { Ok(PatchResponse { version: proposed?.await?.0 }) };
@@ -61,19 +59,36 @@ impl Api {
         }
     }
 
+    fn propose_patch(
+        &self,
+        request: PatchRequest,
+        attribution: AttributionResult,
+        call: &Call,
+    ) -> Result<PendingWrite> {
+        let PatchRequest { key, if_version, request_id, create, patch, comment: _ } = request;
+        let patch = patch.map(|patch| match patch {
+            patch_request::Patch::Merge(text) => patch_operation::Patch::Merge(text),
+            patch_request::Patch::JsonPatch(text) => patch_operation::Patch::JsonPatch(text),
+        });
+        let patch = Kind::Patch(PatchOperation { key, create, patch });
+        self.propose_update(patch, if_version, request_id.as_deref(), attribution, call)
+    }
+
     /// Proposes a Put that has `keep_ttl` or `lease`.
     pub(super) fn put_with_lifetime(
         &self,
         request: PutRequest,
+        attribution: AttributionResult,
         call: &Call,
     ) -> Result<PendingWrite> {
-        let PutRequest { key, ttl, if_version, request_id, keep_ttl, lease, content } = request;
+        let PutRequest { key, ttl, if_version, request_id, keep_ttl, lease, content, comment: _ } =
+            request;
         let content = content.map(|content| match content {
             put_request::Content::Value(text) => put_operation::Content::Value(text),
             put_request::Content::Raw(bytes) => put_operation::Content::Raw(bytes),
         });
         let put = Kind::Put(PutOperation { key, ttl, keep_ttl, lease, content });
-        self.propose_update(put, if_version, request_id.as_deref(), call)
+        self.propose_update(put, if_version, request_id.as_deref(), attribution, call)
     }
 
     fn propose_update(
@@ -81,6 +96,7 @@ impl Api {
         kind: Kind,
         if_version: Option<u64>,
         request_id: Option<&str>,
+        attribution: AttributionResult,
         call: &Call,
     ) -> Result<PendingWrite> {
         self.check_serving()?;
@@ -93,7 +109,8 @@ impl Api {
         let operations = vec![Operation::Update { key, if_version, update: update.clone() }];
         let mut txn = Txn { operations, ..Txn::default() };
         let request_id = call.request_id(request_id)?;
-        let outcome = self.router_for(&mut txn, call)?.txn(txn, request_id, call.deadline)?;
+        let router = self.router_for(&mut txn, call)?.attributed(attribution?);
+        let outcome = router.txn(txn, request_id, call.deadline)?;
 
         let page_bytes = self.limits().page_bytes;
         Ok(Box::pin(async move {

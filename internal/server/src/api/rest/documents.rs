@@ -57,8 +57,10 @@ impl Api {
         body: Bytes,
         call: Call,
     ) -> Result<Response<Body>> {
-        let parameters =
-            Parameters::parse(query, &["ttl", "keepTtl", "lease", "ifVersion", "requestId"])?;
+        let parameters = Parameters::parse(
+            query,
+            &["ttl", "keepTtl", "lease", "ifVersion", "requestId", "comment"],
+        )?;
         let text = String::from_utf8(body.into())
             .map_err(|_| Error::new(Reason::InvalidJson, "the document is not UTF-8"))?;
         let request = PutRequest {
@@ -66,6 +68,7 @@ impl Api {
             ttl: parameters.number("ttl", Reason::InvalidTtl)?,
             if_version: parameters.number("ifVersion", Reason::InvalidVersion)?,
             request_id: parameters.text("requestId"),
+            comment: parameters.text("comment"),
             keep_ttl: parameters.flag("keepTtl")?,
             lease: parameters.number("lease", Reason::InvalidRequest)?,
             content: Some(put_request::Content::Value(text)),
@@ -91,13 +94,15 @@ impl Api {
             _ => return Ok(unsupported_patch(media_type)),
         };
 
-        let parameters = Parameters::parse(query, &["create", "ifVersion", "requestId"])?;
+        let parameters =
+            Parameters::parse(query, &["create", "ifVersion", "requestId", "comment"])?;
         let request = PatchRequest {
             key,
             patch: Some(patch),
             create: parameters.flag("create")?,
             if_version: parameters.number("ifVersion", Reason::InvalidVersion)?,
             request_id: parameters.text("requestId"),
+            comment: parameters.text("comment"),
         };
 
         let patched = self.patch(request, call).await.map_err(validate::of_document)?;
@@ -126,11 +131,12 @@ impl Api {
         query: &str,
         call: Call,
     ) -> Result<Response<Body>> {
-        let parameters = Parameters::parse(query, &["ifVersion", "requestId"])?;
+        let parameters = Parameters::parse(query, &["ifVersion", "requestId", "comment"])?;
         let request = DeleteRequest {
             key,
             if_version: parameters.number("ifVersion", Reason::InvalidVersion)?,
             request_id: parameters.text("requestId"),
+            comment: parameters.text("comment"),
         };
         answer(&self.delete(request, call).await?)
     }
@@ -161,7 +167,7 @@ impl Parameters {
         for (name, value) in fields::pairs(query) {
             // Form encoders write a space as `+`. A request id keeps its `+`, so that a retry has
             // the same id on nodes of every release.
-            let spaced = (name == "pointer").then(|| value.replace('+', " "));
+            let spaced = matches!(name, "pointer" | "comment").then(|| value.replace('+', " "));
             let decoded =
                 paths::decode(name).zip(paths::decode(spaced.as_deref().unwrap_or(value)));
             let (name, value) = decoded.ok_or_else(|| errors::undecodable(name, value))?;
