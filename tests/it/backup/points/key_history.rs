@@ -40,7 +40,7 @@ async fn history_is_restored_into_another_layout_or_rejected() {
     let at = format!("--at {}", archived.point().await);
     let at_point = versions(source, "user/").await;
 
-    for (options, expected) in [("b --count-age", in_backup), (&at, at_point)] {
+    for (options, expected) in [("--name b --count-age", in_backup), (&at, at_point)] {
         let target = TestNode::with(&SPLIT).await;
         succeed(&target, "history enable --prefix other");
         succeed(&target, "history enable --prefix user/a");
@@ -58,7 +58,7 @@ async fn history_is_restored_into_another_layout_or_rejected() {
 
         // A partial restore is an ordinary write.
         succeed(&target, "delete other");
-        warned(archived.backup(&target, "restore", "b --prefix other"));
+        warned(archived.backup(&target, "restore", "--name b --prefix other"));
         assert_eq!(versions(&target, "other").await.len(), 3);
     }
 
@@ -67,7 +67,7 @@ async fn history_is_restored_into_another_layout_or_rejected() {
         ("kvstore.etcd.enabled=true", "etcd mode cannot store"),
     ] {
         let target = TestNode::with(&[setting, "kvstore.etcd.port=0"]).await;
-        let error = archived.backup(&target, "restore", "b").failed(1);
+        let error = archived.backup(&target, "restore", "--name b").failed(1);
         assert!(error.contains(cause), "{error}");
         succeed(&target, "put still-open 1");
     }
