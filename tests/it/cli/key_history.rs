@@ -135,6 +135,9 @@ async fn prefix_rollback_previews_and_reports_unreachable_keys() {
         assert!(preview.contains(part), "{preview}");
     }
     assert!(run(&format!("{rollback} -o json")).failed(2).contains("--yes"));
+    assert!(
+        run("rollback --prefix config/ --to-time 2999-01-01T00:00Z").failed(2).contains("future")
+    );
     let too_early = ["rollback", "--prefix", "config/", "--to-time", "1d ago", "--yes"];
     assert!(kvstore(&node, &too_early, b"").failed(1).contains("FAILED_PRECONDITION"));
 

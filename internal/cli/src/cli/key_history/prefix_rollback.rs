@@ -8,6 +8,7 @@ use crate::cli::error::{Error, Result};
 use crate::cli::output::{Content, Output, count, visible};
 use crate::net::{Client, RollbackPlan};
 use crate::proto::v1::{PlanRollbackRequest, RollbackStep};
+use crate::util::time::{Clock as _, SystemClock};
 
 /// The number of steps that are printed with their differences.
 const DIFFERENCES_MAX: usize = 20;
@@ -25,8 +26,13 @@ pub(super) async fn run(
     let client = options.common.connection.client();
     let mut plan = client.plan_rollback(request).await?;
 
-    let form = &options.common.form;
+    // A plan with keys proves that the time has passed for the nodes, whatever this clock shows.
     let time = format_time(time_ms);
+    if plan == RollbackPlan::default() && time_ms > SystemClock.now().as_millis() {
+        return Err(Error::Usage(format!("{time} is in the future; check the time zone")));
+    }
+
+    let form = &options.common.form;
     let mut object = to_json(&plan, &time);
     if !form.is_json() {
         match print_plan(&client, &plan, output).await {

@@ -94,7 +94,9 @@ impl Show {
 
     fn report_no_changes(&self) -> Result<()> {
         if let Some(key) = self.key.as_ref().filter(|_| self.since.is_none() && !self.deleted) {
-            let message = format!("KEY_NOT_FOUND: the history has no version of {key:?}");
+            let message = format!(
+                "KEY_NOT_FOUND: the history has no version of {key:?}; for a prefix, use --prefix"
+            );
             return Err(versions::not_found(message));
         }
 
