@@ -62,11 +62,11 @@ async fn history_is_restored_into_another_layout_or_rejected() {
         assert_eq!(versions(&target, "other").await.len(), 3);
     }
 
-    for (setting, cause) in [
-        ("kvstore.cluster.version-max=5", "needs cluster version 6"),
-        ("kvstore.etcd.enabled=true", "etcd mode cannot store"),
+    for (settings, cause) in [
+        (&["kvstore.cluster.version-max=5"][..], "needs cluster version 6"),
+        (&["kvstore.etcd.enabled=true", "kvstore.etcd.port=0"], "etcd mode cannot store"),
     ] {
-        let target = TestNode::with(&[setting, "kvstore.etcd.port=0"]).await;
+        let target = TestNode::with(settings).await;
         let error = archived.backup(&target, "restore", "--name b").failed(1);
         assert!(error.contains(cause), "{error}");
         succeed(&target, "put still-open 1");
