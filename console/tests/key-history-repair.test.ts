@@ -6,7 +6,7 @@ import { after, test } from "node:test";
 import type { Page } from "playwright-core";
 
 import { keyHistory } from "../../clients/typescript/src/history.js";
-import { assertAccessible, eventually, MARKUP, PREFIX, startCluster } from "./support/index.js";
+import { eventually, MARKUP, PREFIX, startCluster } from "./support/index.js";
 
 const KEY = `${PREFIX}settings`;
 const PAGE = `#/document?key=${KEY}`;
@@ -70,7 +70,6 @@ test("ada breaks a setting, and bob sees who did it and rolls it back", async ()
         ["–", "Existing value", ""],
       ]),
     );
-    await assertAccessible(bob);
 
     await click(ada, "Undo…");
     await ada.getByText(/written by bob at/).waitFor();

@@ -49,7 +49,7 @@ test("an administrator enables history, changes its limits, purges a key and dis
 
     await link(page, "Enable history for a prefix").click();
     await button(page, "Enable history").click();
-    await page.getByLabel("Key prefix").fill("config/");
+    await page.getByLabel("Key prefix", { exact: true }).fill("config/");
     await page.getByLabel("Keep for").fill("30");
     await shows(page, "with a unit");
     await page.getByLabel("Keep for").fill("30d");
@@ -108,6 +108,8 @@ test("a create and a save are undone, with the expiry that the key had", async (
     await button(page, "Review and save").click();
     await page.getByLabel("Comment").waitFor();
     await confirm(page, "Save");
+    await shows(page, /Expiry: TTL of .* → never/);
+    await assertAccessible(page);
     await button(page, "Undo…").click();
     await page.getByLabel("Changes of the rollback").waitFor();
     await assertAccessible(page);
@@ -206,7 +208,7 @@ test("a reader of part of a policy sees those changes, newest first, and no acti
 
     await showsKeys(page, ["teams/a/2", "teams/a/1", "teams/a/2"]);
     await assertAccessible(page);
-    await link(page, "Preview rollback").first().click();
+    await link(page, "Preview prefix rollback").first().click();
     await shows(page, "your role may not write 1 key: teams/a/2");
     await assertNoActions();
     await page.getByLabel("Prefix", { exact: true }).fill("teams/");

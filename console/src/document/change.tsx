@@ -21,13 +21,14 @@ interface ChangeProps {
   readonly deleted: boolean;
   /** Explains why the previous value is unknown. */
   readonly gap: string | false;
+  readonly note?: string;
   readonly actions?: ComponentChildren;
 }
 
 /** Returns a function that renders a change. The chosen view lasts while another change loads. */
 export function useChangeView() {
   const [view, setView] = useState("diff");
-  return ({ title, before, after, deleted, gap, actions }: ChangeProps) => (
+  return ({ title, before, after, deleted, gap, note, actions }: ChangeProps) => (
     <div class="stack">
       <div class="row document-change">
         <h3 class="wrap">{title}</h3>
@@ -38,6 +39,7 @@ export function useChangeView() {
         )}
         {actions}
       </div>
+      {note && <small>{note}</small>}
       {gap && deleted ? null : gap || view === "value" ? (
         <ValueView content={deleted ? before : after} label={title} />
       ) : (

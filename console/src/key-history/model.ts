@@ -7,7 +7,7 @@ import {
 } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { scopesOf } from "../browse/keys.js";
 import type { Content } from "../document/layout.js";
-import { seconds } from "../text.js";
+import { quoted, seconds, span } from "../text.js";
 
 export const RECENT_MAX = 200;
 /** The number of pages that one search reads, in addition to the first page of each scope. */
@@ -36,6 +36,22 @@ export function operationOf({ operation, deleted, restoredVersion }: KeyVersion)
 /** Returns an empty string for a removal. */
 export function versionContent(version: KeyVersion | undefined): Content {
   return version?.content.value ?? "";
+}
+
+function lifetimeOf({ ttl, lease }: KeyVersion): string {
+  return lease ? `lease ${lease}` : ttl ? `TTL of ${span(ttl)}` : "never";
+}
+
+/** Describes the TTL or lease of a change, which its diff does not show. Empty if there is none. */
+export function expiryNote(before: KeyVersion | undefined, after: KeyVersion | undefined): string {
+  const sides = [before, after].flatMap((side) => (side && !side.deleted ? side : []));
+  const expires = sides.some(({ ttl, lease }) => ttl || lease);
+  return expires ? `Expiry: ${[...new Set(sides.map(lifetimeOf))].join(" → ")}` : "";
+}
+
+/** Returns the CLI option that names the policy of a prefix. */
+export function policyOption(prefix: string): string {
+  return prefix ? `--prefix=${quoted(prefix)}` : "--all";
 }
 
 /** Returns the parts of `prefix` that have a policy and that the user may read, as disjoint prefixes. */

@@ -8,14 +8,14 @@ import { TIMEOUT_MS } from "../browse/source.js";
 import { useChangeView } from "../document/change.js";
 import { useLoaded } from "../load.js";
 import type { Session } from "../session.js";
-import { count, exactTimestamp, listed, several, span, visibleKey } from "../text.js";
+import { count, exactTimestamp, listed, several, visibleKey } from "../text.js";
 import { Report } from "../transfer/summary.js";
 import { type Task, TaskDialog } from "../transfer/task.js";
 import { Button, Card, Empty, Failure, Loading, Notice, Table } from "../ui/index.js";
 import { applyPages } from "./apply.js";
 import { KeyCell } from "./cells.js";
 import { CommentField, commentError, commentOf } from "./comment.js";
-import { versionContent } from "./model.js";
+import { expiryNote, versionContent } from "./model.js";
 import { historyClient, readVersion } from "./versions.js";
 
 const PAGE_STEPS = 20;
@@ -174,11 +174,12 @@ function StepView({ step }: { step: RollbackStep }) {
     return <p class="muted">A version of this step was trimmed or purged. Preview again.</p>;
   }
   return renderChange({
-    title: `${effectOf(step)} ${visibleKey(key)}${target?.ttl ? `, to expire in ${span(target.ttl)}` : ""}`,
+    title: `${effectOf(step)} ${visibleKey(key)}`,
     before: versionContent(current),
     after: versionContent(target),
     deleted: !target,
     gap: false,
+    note: expiryNote(current, target),
   });
 }
 

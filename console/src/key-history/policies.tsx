@@ -4,8 +4,9 @@ import { useState } from "preact/hooks";
 
 import type { HistoryPolicy } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { address } from "../route.js";
-import { bytes, exactTimestamp, quoted, span, visibleKey } from "../text.js";
+import { bytes, exactTimestamp, span, visibleKey } from "../text.js";
 import { Badge, Button, Card, CliHint, ConfirmDialog, Table, toast } from "../ui/index.js";
+import { policyOption } from "./model.js";
 import { PolicyDialog } from "./policy-form.js";
 import { PurgeDialog } from "./purge.js";
 import { historyClient } from "./versions.js";
@@ -120,7 +121,7 @@ function DisableDialog({ policy, onClose }: { policy: HistoryPolicy; onClose(): 
         This <strong>deletes all past versions</strong> for <code>{nameOf(policy)}</code>, including
         those of deleted keys. Current values stay.
       </p>
-      <CliHint command={`history disable --prefix=${quoted(policy.prefix)}`} />
+      <CliHint command={`history disable ${policyOption(policy.prefix)}`} />
     </ConfirmDialog>
   );
 }

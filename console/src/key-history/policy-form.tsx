@@ -5,9 +5,10 @@ import { useState } from "preact/hooks";
 import type { HistoryPolicy } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { historyService } from "../api.js";
 import { TIMEOUT_MS } from "../browse/source.js";
-import { quoted, seconds, shortSpan, spanArgument, visibleKey } from "../text.js";
+import { seconds, shortSpan, spanArgument, visibleKey } from "../text.js";
 import { CliHint, ConfirmDialog, Notice, toast } from "../ui/index.js";
 import { Input } from "./input.js";
+import { policyOption } from "./model.js";
 
 const VERSIONS_MIN = 2;
 const VERSIONS_MAX = 250;
@@ -89,7 +90,7 @@ export function PolicyDialog({ policy, policies, onClose }: PolicyProps) {
       )}
       {valid && (
         <CliHint
-          command={`history enable --prefix=${quoted(prefix)} --versions ${versions} --keep ${spanArgument(keepSeconds)}`}
+          command={`history enable ${policyOption(prefix)} --versions ${versions} --keep ${spanArgument(keepSeconds)}`}
         />
       )}
     </ConfirmDialog>

@@ -68,7 +68,7 @@ export function Recent({ deletedOnly, catalog, route, session }: RecentProps) {
       const before = exactTimestamp(timeMs - 1n);
       return (
         <a href={address("history", { tab: "rollback", prefix: scope, at: before })}>
-          Preview rollback
+          Preview prefix rollback
         </a>
       );
     }

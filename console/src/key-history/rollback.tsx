@@ -115,6 +115,8 @@ export function RollbackDialog(props: RollbackProps) {
             variant={overwrites || to === 0n ? "danger" : "primary"}
             busy={busy}
             disabled={!possible}
+            // A double click must not confirm the conflict that its first click revealed.
+            onClick={(event) => event.detail > 1 && event.preventDefault()}
           >
             {overwrites ? `${to ? "Overwrite" : "Delete"} version ${ifVersion}` : verb}
           </Button>

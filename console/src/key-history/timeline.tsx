@@ -18,7 +18,7 @@ import { span } from "../text.js";
 import { Button, Card, Failure, Loading, Table } from "../ui/index.js";
 import { Pager } from "../ui/pager.js";
 import { VERSION_HEADS, VersionCells } from "./cells.js";
-import { versionContent } from "./model.js";
+import { expiryNote, versionContent } from "./model.js";
 import { PurgeDialog } from "./purge.js";
 import { RollbackDialog, type RollbackIntent } from "./rollback.js";
 import { readVersion } from "./versions.js";
@@ -166,6 +166,7 @@ function VersionView({ name, version, current, onRollback }: VersionProps) {
     after: versionContent(change),
     deleted: change.deleted,
     gap: !previous && gapBefore(change),
+    note: expiryNote(previous, change),
     actions: onRollback && target && !target.deleted && (
       <Button icon={Undo2} onClick={() => onRollback(target.version)}>
         {current ? "Roll back to" : "Restore"} version {String(target.version)}…
