@@ -1,7 +1,6 @@
 //! Every kind of write carries its user and its comment to every shard.
 
 use super::*;
-use crate::access::Caller;
 
 #[test]
 fn all_writes_record_their_user_and_comment() {

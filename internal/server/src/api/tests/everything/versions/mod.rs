@@ -14,6 +14,7 @@ use tokio::time::sleep;
 
 use super::client::Client;
 use super::liveness::on_shape;
+use crate::access::Caller;
 use crate::api::Api;
 use crate::api::call::Call;
 use crate::api::operations::{Unary, UnaryVisitor, visit_unary};
@@ -55,8 +56,12 @@ impl Tester<'_> {
         let nodes = deployment.cluster.present();
         self.sent.update(|sent| sent + 1);
 
+        // A change of a policy authenticates its caller again, but the simulated nodes have no users.
+        let is_admin_call = matches!(rpc, "EnableHistory" | "DisableHistory");
+        let caller = if is_admin_call { Caller::OPEN } else { self.client.caller.clone() };
+
         let api = deployment.services(nodes[self.sent.get() % nodes.len()]).api;
-        let call = Call::within(self.client.caller.clone(), None, api.limits());
+        let call = Call::within(caller, None, api.limits());
         visit_unary(rpc, JsonCall(api, call, request)).expect("an operation").await
     }
 

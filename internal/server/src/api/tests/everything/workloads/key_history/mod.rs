@@ -137,7 +137,8 @@ impl KeyHistory {
             11..13 => return write.roll_back_key().await,
             13 => return write.roll_back_folder().await,
             14 => write.delete_range().await?,
-            _ => write.purge().await?,
+            // An admin call checks its user again, and the simulated nodes have no users.
+            _ => Write { client, ..write }.purge().await?,
         }
 
         // These two have no request id, so a delayed attempt could affect later changes of the folder.
