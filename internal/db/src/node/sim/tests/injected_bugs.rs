@@ -111,7 +111,7 @@ fn unconfirmed_read_is_caught() {
 #[test]
 #[ignore = "long"]
 fn read_before_an_announced_commit_is_caught() {
-    is_caught(Bug::ForgottenCommit, 29);
+    is_caught(Bug::ForgottenCommit, 38);
 }
 
 #[test]

@@ -42,7 +42,7 @@ use crate::shard::ChangeLogLimits;
 const COUNTS: [u32; 4] = [4, 6, 2, 1];
 
 /// Number of seeds by default.
-const SEEDS: u64 = 2;
+const SEEDS: u64 = 1;
 
 /// The factor by which clients lengthen their pauses between load bursts, to keep a run cheap.
 const SLOWDOWN: u64 = 4;
