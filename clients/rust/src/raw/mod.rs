@@ -439,7 +439,6 @@ impl Client {
         /// Returns each node's state of encryption at rest, and which keys can be removed.
         get_encryption: security(GetEncryptionRequest) -> GetEncryptionResponse, read;
         /// Like `begin_backup`, for a cluster with history policies. Has no deadline.
-        begin_history_backup: history_backup(BeginHistoryBackupRequest) -> BeginHistoryBackupResponse, unbounded;
         /// Creates the history policies of a backup during its restore. Idempotent.
         load_history_policies: history_backup(LoadHistoryPoliciesRequest) -> LoadHistoryPoliciesResponse, slow_write;
         /// Loads the history of keys from a backup. Idempotent.

@@ -22,9 +22,6 @@ use crate::state_machine::key_history::rows::{
 };
 use crate::storage::{Checkpoint, EntryRef, KeyRange};
 
-/// The metadata key with which a rejected `BeginBackup` names the call to use instead.
-pub(crate) const REPLACEMENT_KEY: &str = "replacement";
-
 /// Returns the backup's newest catalog, because a change may have reached only some shards. Blocks on
 /// disk reads.
 pub(super) fn catalog(prepared: &VerifiedBackup) -> Result<HistoryCatalog> {

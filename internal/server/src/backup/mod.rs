@@ -89,7 +89,6 @@ pub use self::copy::{
 pub use self::create::{BackupSummary, create};
 pub use self::create::{Consistency, create_with};
 pub use self::etcd_mode::etcd_mode_of;
-pub(crate) use self::key_history::REPLACEMENT_KEY;
 pub use self::live_restore::{ConflictPolicy, PrefixRestore, restore_part};
 pub use self::live_restore::{LiveRestore, RestorePlan};
 pub use self::load::{LoadRow, RestoreProgress};

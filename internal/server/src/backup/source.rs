@@ -20,8 +20,8 @@ use crate::error::{Error, Reason, Result};
 use crate::net::{BackupFile, Client};
 use crate::prelude::*;
 use crate::proto::admin::{
-    BackupShard, BeginBackupRequest, BeginBackupResponse, BeginHistoryBackupRequest,
-    EndBackupRequest, ReadBackupRequest, VerifyBackupFileRequest,
+    BackupShard, BeginBackupRequest, BeginBackupResponse, EndBackupRequest, ReadBackupRequest,
+    VerifyBackupFileRequest,
 };
 
 /// The way in which a backup reaches the cluster.
@@ -48,7 +48,11 @@ impl<'a> Source<'a> {
             Self::Client(client) => {
                 let settings = SavedSettings::of_cluster(client).await?;
                 let is_etcd = etcd_mode_of(client).await?.enabled;
-                let (begun, has_history) = begin_through(client).await?;
+                // A failed listing must not prevent the backup, whose checkpoints have the policies anyway.
+                let has_history =
+                    key_history::policies_of(client).await.is_ok_and(|it| !it.is_empty());
+                let begun =
+                    client.begin_backup(BeginBackupRequest { supports_key_groups: true }).await?;
                 let run = Uuid::try_parse(&begun.run)
                     .map_err(|_| invalid_response("without a valid run id"))?;
 
@@ -164,20 +168,6 @@ impl<'a> Source<'a> {
             }
         }
     }
-}
-
-/// Checkpoints all shards. Also returns whether the cluster has history policies.
-async fn begin_through(client: &Client) -> Result<(BeginBackupResponse, bool), BackupError> {
-    // A failed listing must not prevent the backup, and BeginBackup checks for policies itself.
-    if key_history::policies_of(client).await.unwrap_or_default().is_empty() {
-        match client.begin_backup(BeginBackupRequest { supports_key_groups: true }).await {
-            Err(failure) if failure.metadata.contains_key(key_history::REPLACEMENT_KEY) => {}
-            begun => return Ok((begun?, false)),
-        }
-    }
-
-    let begun = client.begin_history_backup(BeginHistoryBackupRequest::default()).await?;
-    Ok((begun.backup.ok_or_else(|| invalid_response("without a snapshot"))?, true))
 }
 
 /// Reads a file in chunks.

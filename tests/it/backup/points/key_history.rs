@@ -1,6 +1,6 @@
 //! The history of keys in backups and restore points.
 
-use kvstore::proto::admin::BeginBackupRequest;
+use kvstore::proto::admin::{BeginBackupRequest, EndBackupRequest};
 use kvstore::proto::v1::history_service_client::HistoryServiceClient;
 use kvstore::proto::v1::{KeyVersion, ListVersionsRequest};
 
@@ -33,7 +33,9 @@ async fn history_is_restored_into_another_layout_or_rejected() {
     assert_eq!(in_backup.len(), 4);
 
     let older_client = source.admin().await.begin_backup(BeginBackupRequest::default()).await;
-    assert!(older_client.expect_err("rejected").message().contains("history policies"));
+    let run = older_client.expect("a released client can still back up").into_inner().run;
+    let end = EndBackupRequest { run, ..EndBackupRequest::default() };
+    source.admin().await.end_backup(end).await.expect("ended");
 
     succeed(source, "put user/a 3");
     succeed(source, "put user/a 4");

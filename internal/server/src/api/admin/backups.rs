@@ -12,20 +12,18 @@ use super::{AdminApi, CLUSTER, changes};
 use crate::access::{Caller, ChangeRecord, Document, Grant, Permission};
 use crate::api::kv::validate;
 use crate::api::status;
-use crate::backup::{
-    Agent, FilePart, LoadRow, PART_BYTES, REPLACEMENT_KEY, ShardCheckpoint, copy, key_group_rule,
-};
+use crate::backup::{Agent, FilePart, LoadRow, PART_BYTES, ShardCheckpoint, copy, key_group_rule};
 use crate::cluster::{Capability, NodeName};
 use crate::error::{Error, Reason, Result};
 use crate::proto::admin::loaded_row::Value as LoadedValue;
 use crate::proto::admin::{
     BackupFile, BackupSchedule, BackupShard, BeginBackupRequest, BeginBackupResponse,
-    BeginHistoryBackupRequest, BeginHistoryBackupResponse, BeginRestoreRequest,
-    BeginRestoreResponse, CreateBackupResponse, EndBackupRequest, EndRestoreRequest, KeyGroupRule,
-    ListBackupsRequest, ListBackupsResponse, LoadHistoryPoliciesRequest,
-    LoadHistoryPoliciesResponse, LoadRequestIdsRequest, LoadRowsRequest, LoadedRow,
-    ReadBackupRequest, ReadBackupResponse, RestoreMetadataRequest, RestoreMetadataResponse,
-    RestoredSlice, UpdateClusterSettingsRequest, VerifyBackupFileRequest, VerifyBackupFileResponse,
+    BeginRestoreRequest, BeginRestoreResponse, CreateBackupResponse, EndBackupRequest,
+    EndRestoreRequest, KeyGroupRule, ListBackupsRequest, ListBackupsResponse,
+    LoadHistoryPoliciesRequest, LoadHistoryPoliciesResponse, LoadRequestIdsRequest,
+    LoadRowsRequest, LoadedRow, ReadBackupRequest, ReadBackupResponse, RestoreMetadataRequest,
+    RestoreMetadataResponse, RestoredSlice, UpdateClusterSettingsRequest, VerifyBackupFileRequest,
+    VerifyBackupFileResponse,
 };
 use crate::types::{Key, LeaseId, Value, Version};
 use crate::util::time::Timestamp;
@@ -54,15 +52,6 @@ fn key_groups(agent: &Agent, is_supported: bool) -> Result<Option<KeyGroupRule>>
         return Err(Error::new(Reason::FailedPrecondition, message));
     }
     Ok(rule.map(key_group_rule::encode))
-}
-
-/// Fails if the client would store history in a backup that older releases restore without it.
-fn check_history(agent: &Agent, is_supported: bool) -> Result<()> {
-    if is_supported || !agent.has_history_policies() {
-        return Ok(());
-    }
-    let message = "the cluster has history policies, which this client does not support; back up with the kvstore binary that the nodes run";
-    Err(Error::new(Reason::FailedPrecondition, message).with(REPLACEMENT_KEY, "BeginHistoryBackup"))
 }
 
 #[expect(clippy::cast_precision_loss, reason = "the API documents precision up to 2^53")]
@@ -260,43 +249,14 @@ impl Handler<'_> {
         &self,
         request: BeginBackupRequest,
     ) -> Result<BeginBackupResponse> {
-        self.take_cut(request, false).await
-    }
-
-    pub(super) async fn begin_history_backup(
-        &self,
-        _: BeginHistoryBackupRequest,
-    ) -> Result<BeginHistoryBackupResponse> {
-        let begun = self.take_cut(BeginBackupRequest { supports_key_groups: true }, true).await?;
-        let mut response = BeginHistoryBackupResponse::default();
-        response.backup = Some(begun);
-        Ok(response)
-    }
-
-    pub(super) async fn load_history_policies(
-        &self,
-        request: LoadHistoryPoliciesRequest,
-    ) -> Result<LoadHistoryPoliciesResponse> {
-        self.begin(CLUSTER, &format!("{} policies", request.policies.len())).map(drop)?;
-        self.admin.operations.agent.load_history_policies(request.run, &request.policies).await?;
-        Ok(LoadHistoryPoliciesResponse::default())
-    }
-
-    async fn take_cut(
-        &self,
-        request: BeginBackupRequest,
-        supports_history: bool,
-    ) -> Result<BeginBackupResponse> {
         self.begin(CLUSTER, "").map(drop)?;
         self.admin.api.check_serving()?;
         let users = self.admin.cluster().users()?;
         let agent = &self.admin.operations.agent;
 
-        // Check before and after, because a split may end or a policy be created in between.
+        // Check before and after, because the split may end in between.
         key_groups(agent, request.supports_key_groups)?;
-        check_history(agent, supports_history)?;
         let cut = agent.cut().await?;
-        check_history(agent, supports_history)?;
         let key_groups =
             key_groups(agent, request.supports_key_groups)?.filter(|_| cut.shards.len() > 1);
 
@@ -311,6 +271,15 @@ impl Handler<'_> {
             access: access.map(Document::to_json).unwrap_or_default(),
             shards: cut.shards.into_iter().map(shard).collect(),
         })
+    }
+
+    pub(super) async fn load_history_policies(
+        &self,
+        request: LoadHistoryPoliciesRequest,
+    ) -> Result<LoadHistoryPoliciesResponse> {
+        self.begin(CLUSTER, &format!("{} policies", request.policies.len())).map(drop)?;
+        self.admin.operations.agent.load_history_policies(request.run, &request.policies).await?;
+        Ok(LoadHistoryPoliciesResponse::default())
     }
 
     pub(super) async fn begin_restore(

@@ -147,7 +147,6 @@ admin_services! {
                     .map(|()| pb::LoadHistoryResponse::default());
         }
         handled {
-            BeginHistoryBackup begin_history_backup(BeginHistoryBackupRequest) -> BeginHistoryBackupResponse [Admin];
             LoadHistoryPolicies load_history_policies(LoadHistoryPoliciesRequest) -> LoadHistoryPoliciesResponse [Admin];
         }
         streaming {}

@@ -9300,7 +9300,8 @@ type ClusterEvent struct {
 	// The time by the clock of `node`, in milliseconds since the Unix epoch. For a range delete, the
 	// time just before its first key was deleted.
 	TimeMs uint64 `protobuf:"varint,1,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
-	// One of range_delete, election, membership, alarm, split, restore and index. Later releases may add more.
+	// One of range_delete, election, membership, alarm, split, restore, index and history. Later
+	// releases may add more.
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The node that recorded the event.
 	Node string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
@@ -12145,89 +12146,6 @@ func (x *CertificateCutoff) GetAllowed() []string {
 	return nil
 }
 
-// Requests a backup snapshot. The client must support key groups.
-type BeginHistoryBackupRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *BeginHistoryBackupRequest) Reset() {
-	*x = BeginHistoryBackupRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[192]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *BeginHistoryBackupRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*BeginHistoryBackupRequest) ProtoMessage() {}
-
-func (x *BeginHistoryBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[192]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use BeginHistoryBackupRequest.ProtoReflect.Descriptor instead.
-func (*BeginHistoryBackupRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{192}
-}
-
-// Describes a backup snapshot that may contain the history of keys.
-type BeginHistoryBackupResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The snapshot.
-	Backup        *BeginBackupResponse `protobuf:"bytes,1,opt,name=backup,proto3" json:"backup,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *BeginHistoryBackupResponse) Reset() {
-	*x = BeginHistoryBackupResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[193]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *BeginHistoryBackupResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*BeginHistoryBackupResponse) ProtoMessage() {}
-
-func (x *BeginHistoryBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[193]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use BeginHistoryBackupResponse.ProtoReflect.Descriptor instead.
-func (*BeginHistoryBackupResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{193}
-}
-
-func (x *BeginHistoryBackupResponse) GetBackup() *BeginBackupResponse {
-	if x != nil {
-		return x.Backup
-	}
-	return nil
-}
-
 // The history policies of a backup.
 type LoadHistoryPoliciesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -12241,7 +12159,7 @@ type LoadHistoryPoliciesRequest struct {
 
 func (x *LoadHistoryPoliciesRequest) Reset() {
 	*x = LoadHistoryPoliciesRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[194]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12253,7 +12171,7 @@ func (x *LoadHistoryPoliciesRequest) String() string {
 func (*LoadHistoryPoliciesRequest) ProtoMessage() {}
 
 func (x *LoadHistoryPoliciesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[194]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12266,7 +12184,7 @@ func (x *LoadHistoryPoliciesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadHistoryPoliciesRequest.ProtoReflect.Descriptor instead.
 func (*LoadHistoryPoliciesRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{194}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *LoadHistoryPoliciesRequest) GetRun() uint64 {
@@ -12301,7 +12219,7 @@ type LoadedHistoryPolicy struct {
 
 func (x *LoadedHistoryPolicy) Reset() {
 	*x = LoadedHistoryPolicy{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[195]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12313,7 +12231,7 @@ func (x *LoadedHistoryPolicy) String() string {
 func (*LoadedHistoryPolicy) ProtoMessage() {}
 
 func (x *LoadedHistoryPolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[195]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12326,7 +12244,7 @@ func (x *LoadedHistoryPolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedHistoryPolicy.ProtoReflect.Descriptor instead.
 func (*LoadedHistoryPolicy) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{195}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *LoadedHistoryPolicy) GetPrefix() string {
@@ -12366,7 +12284,7 @@ type LoadHistoryPoliciesResponse struct {
 
 func (x *LoadHistoryPoliciesResponse) Reset() {
 	*x = LoadHistoryPoliciesResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[196]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12378,7 +12296,7 @@ func (x *LoadHistoryPoliciesResponse) String() string {
 func (*LoadHistoryPoliciesResponse) ProtoMessage() {}
 
 func (x *LoadHistoryPoliciesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[196]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12391,7 +12309,7 @@ func (x *LoadHistoryPoliciesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadHistoryPoliciesResponse.ProtoReflect.Descriptor instead.
 func (*LoadHistoryPoliciesResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{196}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{194}
 }
 
 // A batch of history records for one slice.
@@ -12411,7 +12329,7 @@ type LoadHistoryRequest struct {
 
 func (x *LoadHistoryRequest) Reset() {
 	*x = LoadHistoryRequest{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[197]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12423,7 +12341,7 @@ func (x *LoadHistoryRequest) String() string {
 func (*LoadHistoryRequest) ProtoMessage() {}
 
 func (x *LoadHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[197]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12436,7 +12354,7 @@ func (x *LoadHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadHistoryRequest.ProtoReflect.Descriptor instead.
 func (*LoadHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{197}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{195}
 }
 
 func (x *LoadHistoryRequest) GetRun() uint64 {
@@ -12485,7 +12403,7 @@ type LoadedHistoryRecord struct {
 
 func (x *LoadedHistoryRecord) Reset() {
 	*x = LoadedHistoryRecord{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[198]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12497,7 +12415,7 @@ func (x *LoadedHistoryRecord) String() string {
 func (*LoadedHistoryRecord) ProtoMessage() {}
 
 func (x *LoadedHistoryRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[198]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12510,7 +12428,7 @@ func (x *LoadedHistoryRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadedHistoryRecord.ProtoReflect.Descriptor instead.
 func (*LoadedHistoryRecord) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{198}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *LoadedHistoryRecord) GetKey() string {
@@ -12550,7 +12468,7 @@ type LoadHistoryResponse struct {
 
 func (x *LoadHistoryResponse) Reset() {
 	*x = LoadHistoryResponse{}
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[199]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12562,7 +12480,7 @@ func (x *LoadHistoryResponse) String() string {
 func (*LoadHistoryResponse) ProtoMessage() {}
 
 func (x *LoadHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[199]
+	mi := &file_kvstore_admin_v1_admin_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12575,7 +12493,7 @@ func (x *LoadHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LoadHistoryResponse.ProtoReflect.Descriptor instead.
 func (*LoadHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{199}
+	return file_kvstore_admin_v1_admin_proto_rawDescGZIP(), []int{197}
 }
 
 var File_kvstore_admin_v1_admin_proto protoreflect.FileDescriptor
@@ -13434,10 +13352,7 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x11CertificateCutoff\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x1b\n" +
 	"\tcutoff_ms\x18\x02 \x01(\x04R\bcutoffMs\x12\x18\n" +
-	"\aallowed\x18\x03 \x03(\tR\aallowed\"\x1b\n" +
-	"\x19BeginHistoryBackupRequest\"[\n" +
-	"\x1aBeginHistoryBackupResponse\x12=\n" +
-	"\x06backup\x18\x01 \x01(\v2%.kvstore.admin.v1.BeginBackupResponseR\x06backup\"q\n" +
+	"\aallowed\x18\x03 \x03(\tR\aallowed\"q\n" +
 	"\x1aLoadHistoryPoliciesRequest\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\x04R\x03run\x12A\n" +
 	"\bpolicies\x18\x02 \x03(\v2%.kvstore.admin.v1.LoadedHistoryPolicyR\bpolicies\"\xb3\x01\n" +
@@ -13544,9 +13459,8 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x14ReinstateCertificate\x12-.kvstore.admin.v1.ReinstateCertificateRequest\x1a..kvstore.admin.v1.ReinstateCertificateResponse\"0\x82\xd3\xe4\x93\x02**(/api/v1/access/revoked-certificates/{id}\x12\xa9\x01\n" +
 	"\x11AllowCertificates\x12*.kvstore.admin.v1.AllowCertificatesRequest\x1a+.kvstore.admin.v1.AllowCertificatesResponse\";\x82\xd3\xe4\x93\x025:\x01*\"0/api/v1/access/users/{user}/allowed-certificates\x12\x9f\x01\n" +
 	"\x14ListCertificateRules\x12-.kvstore.admin.v1.ListCertificateRulesRequest\x1a..kvstore.admin.v1.ListCertificateRulesResponse\"(\x82\xd3\xe4\x93\x02\"\x12 /api/v1/access/certificate-rules\x12`\n" +
-	"\rGetEncryption\x12&.kvstore.admin.v1.GetEncryptionRequest\x1a'.kvstore.admin.v1.GetEncryptionResponse2\xd7\x02\n" +
-	"\x14HistoryBackupService\x12o\n" +
-	"\x12BeginHistoryBackup\x12+.kvstore.admin.v1.BeginHistoryBackupRequest\x1a,.kvstore.admin.v1.BeginHistoryBackupResponse\x12r\n" +
+	"\rGetEncryption\x12&.kvstore.admin.v1.GetEncryptionRequest\x1a'.kvstore.admin.v1.GetEncryptionResponse2\xe6\x01\n" +
+	"\x14HistoryBackupService\x12r\n" +
 	"\x13LoadHistoryPolicies\x12,.kvstore.admin.v1.LoadHistoryPoliciesRequest\x1a-.kvstore.admin.v1.LoadHistoryPoliciesResponse\x12Z\n" +
 	"\vLoadHistory\x12$.kvstore.admin.v1.LoadHistoryRequest\x1a%.kvstore.admin.v1.LoadHistoryResponseBn\n" +
 	"\x1aio.github.kvstore.admin.v1B\n" +
@@ -13564,7 +13478,7 @@ func file_kvstore_admin_v1_admin_proto_rawDescGZIP() []byte {
 	return file_kvstore_admin_v1_admin_proto_rawDescData
 }
 
-var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 202)
+var file_kvstore_admin_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 200)
 var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*StatusRequest)(nil),                 // 0: kvstore.admin.v1.StatusRequest
 	(*StatusResponse)(nil),                // 1: kvstore.admin.v1.StatusResponse
@@ -13758,19 +13672,17 @@ var file_kvstore_admin_v1_admin_proto_goTypes = []any{
 	(*ListCertificateRulesResponse)(nil),  // 189: kvstore.admin.v1.ListCertificateRulesResponse
 	(*RevokedCertificate)(nil),            // 190: kvstore.admin.v1.RevokedCertificate
 	(*CertificateCutoff)(nil),             // 191: kvstore.admin.v1.CertificateCutoff
-	(*BeginHistoryBackupRequest)(nil),     // 192: kvstore.admin.v1.BeginHistoryBackupRequest
-	(*BeginHistoryBackupResponse)(nil),    // 193: kvstore.admin.v1.BeginHistoryBackupResponse
-	(*LoadHistoryPoliciesRequest)(nil),    // 194: kvstore.admin.v1.LoadHistoryPoliciesRequest
-	(*LoadedHistoryPolicy)(nil),           // 195: kvstore.admin.v1.LoadedHistoryPolicy
-	(*LoadHistoryPoliciesResponse)(nil),   // 196: kvstore.admin.v1.LoadHistoryPoliciesResponse
-	(*LoadHistoryRequest)(nil),            // 197: kvstore.admin.v1.LoadHistoryRequest
-	(*LoadedHistoryRecord)(nil),           // 198: kvstore.admin.v1.LoadedHistoryRecord
-	(*LoadHistoryResponse)(nil),           // 199: kvstore.admin.v1.LoadHistoryResponse
-	nil,                                   // 200: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
-	nil,                                   // 201: kvstore.admin.v1.ClusterEvent.DetailsEntry
+	(*LoadHistoryPoliciesRequest)(nil),    // 192: kvstore.admin.v1.LoadHistoryPoliciesRequest
+	(*LoadedHistoryPolicy)(nil),           // 193: kvstore.admin.v1.LoadedHistoryPolicy
+	(*LoadHistoryPoliciesResponse)(nil),   // 194: kvstore.admin.v1.LoadHistoryPoliciesResponse
+	(*LoadHistoryRequest)(nil),            // 195: kvstore.admin.v1.LoadHistoryRequest
+	(*LoadedHistoryRecord)(nil),           // 196: kvstore.admin.v1.LoadedHistoryRecord
+	(*LoadHistoryResponse)(nil),           // 197: kvstore.admin.v1.LoadHistoryResponse
+	nil,                                   // 198: kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	nil,                                   // 199: kvstore.admin.v1.ClusterEvent.DetailsEntry
 }
 var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
-	200, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
+	198, // 0: kvstore.admin.v1.StatusResponse.engine_figures:type_name -> kvstore.admin.v1.StatusResponse.EngineFiguresEntry
 	2,   // 1: kvstore.admin.v1.StatusResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	2,   // 2: kvstore.admin.v1.ObserveResponse.alarms:type_name -> kvstore.admin.v1.Alarm
 	5,   // 3: kvstore.admin.v1.ObserveResponse.nodes:type_name -> kvstore.admin.v1.NodeFigures
@@ -13833,7 +13745,7 @@ var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
 	140, // 60: kvstore.admin.v1.GetContinuousBackupResponse.gaps:type_name -> kvstore.admin.v1.RestoreGap
 	137, // 61: kvstore.admin.v1.SetContinuousBackupRequest.settings:type_name -> kvstore.admin.v1.ContinuousBackup
 	146, // 62: kvstore.admin.v1.ListEventsResponse.events:type_name -> kvstore.admin.v1.ClusterEvent
-	201, // 63: kvstore.admin.v1.ClusterEvent.details:type_name -> kvstore.admin.v1.ClusterEvent.DetailsEntry
+	199, // 63: kvstore.admin.v1.ClusterEvent.details:type_name -> kvstore.admin.v1.ClusterEvent.DetailsEntry
 	38,  // 64: kvstore.admin.v1.PendingSplit.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
 	38,  // 65: kvstore.admin.v1.PredictSplitRequest.key_groups:type_name -> kvstore.admin.v1.KeyGroupRule
 	155, // 66: kvstore.admin.v1.PredictSplitResponse.shards:type_name -> kvstore.admin.v1.PredictedShard
@@ -13851,162 +13763,159 @@ var file_kvstore_admin_v1_admin_proto_depIdxs = []int32{
 	190, // 78: kvstore.admin.v1.ListCertificateRulesResponse.revoked:type_name -> kvstore.admin.v1.RevokedCertificate
 	191, // 79: kvstore.admin.v1.ListCertificateRulesResponse.cutoffs:type_name -> kvstore.admin.v1.CertificateCutoff
 	106, // 80: kvstore.admin.v1.RevokedCertificate.changed:type_name -> kvstore.admin.v1.Change
-	71,  // 81: kvstore.admin.v1.BeginHistoryBackupResponse.backup:type_name -> kvstore.admin.v1.BeginBackupResponse
-	195, // 82: kvstore.admin.v1.LoadHistoryPoliciesRequest.policies:type_name -> kvstore.admin.v1.LoadedHistoryPolicy
-	198, // 83: kvstore.admin.v1.LoadHistoryRequest.records:type_name -> kvstore.admin.v1.LoadedHistoryRecord
-	0,   // 84: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
-	3,   // 85: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
-	7,   // 86: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
-	11,  // 87: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
-	14,  // 88: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
-	16,  // 89: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
-	18,  // 90: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
-	21,  // 91: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
-	23,  // 92: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
-	25,  // 93: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
-	27,  // 94: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
-	29,  // 95: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
-	48,  // 96: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
-	52,  // 97: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
-	31,  // 98: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
-	35,  // 99: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
-	36,  // 100: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
-	39,  // 101: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
-	41,  // 102: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
-	43,  // 103: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
-	54,  // 104: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
-	56,  // 105: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
-	58,  // 106: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
-	61,  // 107: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
-	63,  // 108: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
-	68,  // 109: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
-	70,  // 110: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
-	74,  // 111: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
-	76,  // 112: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
-	78,  // 113: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
-	80,  // 114: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
-	83,  // 115: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
-	87,  // 116: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
-	90,  // 117: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
-	92,  // 118: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
-	94,  // 119: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
-	98,  // 120: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
-	100, // 121: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
-	102, // 122: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
-	104, // 123: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
-	110, // 124: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
-	112, // 125: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
-	115, // 126: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
-	117, // 127: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
-	119, // 128: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
-	121, // 129: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
-	123, // 130: kvstore.admin.v1.MaintenanceService.GetClusterHealth:input_type -> kvstore.admin.v1.GetClusterHealthRequest
-	129, // 131: kvstore.admin.v1.MaintenanceService.CordonNode:input_type -> kvstore.admin.v1.CordonNodeRequest
-	131, // 132: kvstore.admin.v1.MaintenanceService.UncordonNode:input_type -> kvstore.admin.v1.UncordonNodeRequest
-	133, // 133: kvstore.admin.v1.MaintenanceService.CancelSplit:input_type -> kvstore.admin.v1.CancelSplitRequest
-	135, // 134: kvstore.admin.v1.MaintenanceService.RevokeLeases:input_type -> kvstore.admin.v1.RevokeLeasesRequest
-	138, // 135: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:input_type -> kvstore.admin.v1.GetContinuousBackupRequest
-	142, // 136: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:input_type -> kvstore.admin.v1.SetContinuousBackupRequest
-	144, // 137: kvstore.admin.v1.MaintenanceService.ListEvents:input_type -> kvstore.admin.v1.ListEventsRequest
-	147, // 138: kvstore.admin.v1.MaintenanceService.RecordRestore:input_type -> kvstore.admin.v1.RecordRestoreRequest
-	150, // 139: kvstore.admin.v1.MaintenanceService.PostponeSplit:input_type -> kvstore.admin.v1.PostponeSplitRequest
-	152, // 140: kvstore.admin.v1.MaintenanceService.PredictSplit:input_type -> kvstore.admin.v1.PredictSplitRequest
-	156, // 141: kvstore.admin.v1.MaintenanceService.GetEtcdMode:input_type -> kvstore.admin.v1.GetEtcdModeRequest
-	158, // 142: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:input_type -> kvstore.admin.v1.LoadEtcdRowsRequest
-	161, // 143: kvstore.admin.v1.MaintenanceService.VerifyMigration:input_type -> kvstore.admin.v1.VerifyMigrationRequest
-	163, // 144: kvstore.admin.v1.MaintenanceService.EndMigration:input_type -> kvstore.admin.v1.EndMigrationRequest
-	166, // 145: kvstore.admin.v1.EtcdAdminService.SetPassword:input_type -> kvstore.admin.v1.SetPasswordRequest
-	168, // 146: kvstore.admin.v1.EtcdAdminService.DeletePassword:input_type -> kvstore.admin.v1.DeletePasswordRequest
-	170, // 147: kvstore.admin.v1.EtcdAdminService.ListPasswords:input_type -> kvstore.admin.v1.ListPasswordsRequest
-	172, // 148: kvstore.admin.v1.EtcdAdminService.GetKeyspace:input_type -> kvstore.admin.v1.GetKeyspaceRequest
-	174, // 149: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:input_type -> kvstore.admin.v1.GetKeyHistoryRequest
-	182, // 150: kvstore.admin.v1.SecurityService.RevokeCertificate:input_type -> kvstore.admin.v1.RevokeCertificateRequest
-	184, // 151: kvstore.admin.v1.SecurityService.ReinstateCertificate:input_type -> kvstore.admin.v1.ReinstateCertificateRequest
-	186, // 152: kvstore.admin.v1.SecurityService.AllowCertificates:input_type -> kvstore.admin.v1.AllowCertificatesRequest
-	188, // 153: kvstore.admin.v1.SecurityService.ListCertificateRules:input_type -> kvstore.admin.v1.ListCertificateRulesRequest
-	177, // 154: kvstore.admin.v1.SecurityService.GetEncryption:input_type -> kvstore.admin.v1.GetEncryptionRequest
-	192, // 155: kvstore.admin.v1.HistoryBackupService.BeginHistoryBackup:input_type -> kvstore.admin.v1.BeginHistoryBackupRequest
-	194, // 156: kvstore.admin.v1.HistoryBackupService.LoadHistoryPolicies:input_type -> kvstore.admin.v1.LoadHistoryPoliciesRequest
-	197, // 157: kvstore.admin.v1.HistoryBackupService.LoadHistory:input_type -> kvstore.admin.v1.LoadHistoryRequest
-	1,   // 158: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
-	4,   // 159: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
-	8,   // 160: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
-	12,  // 161: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
-	15,  // 162: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
-	17,  // 163: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
-	19,  // 164: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
-	22,  // 165: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
-	24,  // 166: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
-	26,  // 167: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
-	28,  // 168: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
-	30,  // 169: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
-	49,  // 170: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
-	53,  // 171: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
-	32,  // 172: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
-	47,  // 173: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
-	37,  // 174: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
-	40,  // 175: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
-	42,  // 176: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
-	44,  // 177: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
-	55,  // 178: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
-	57,  // 179: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
-	59,  // 180: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
-	62,  // 181: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
-	64,  // 182: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
-	69,  // 183: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
-	71,  // 184: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
-	75,  // 185: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
-	77,  // 186: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
-	79,  // 187: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
-	81,  // 188: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
-	86,  // 189: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
-	89,  // 190: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
-	91,  // 191: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
-	93,  // 192: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
-	95,  // 193: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
-	99,  // 194: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
-	101, // 195: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
-	103, // 196: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
-	105, // 197: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
-	111, // 198: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
-	113, // 199: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
-	116, // 200: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
-	118, // 201: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
-	120, // 202: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
-	122, // 203: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
-	124, // 204: kvstore.admin.v1.MaintenanceService.GetClusterHealth:output_type -> kvstore.admin.v1.GetClusterHealthResponse
-	130, // 205: kvstore.admin.v1.MaintenanceService.CordonNode:output_type -> kvstore.admin.v1.CordonNodeResponse
-	132, // 206: kvstore.admin.v1.MaintenanceService.UncordonNode:output_type -> kvstore.admin.v1.UncordonNodeResponse
-	134, // 207: kvstore.admin.v1.MaintenanceService.CancelSplit:output_type -> kvstore.admin.v1.CancelSplitResponse
-	136, // 208: kvstore.admin.v1.MaintenanceService.RevokeLeases:output_type -> kvstore.admin.v1.RevokeLeasesResponse
-	139, // 209: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:output_type -> kvstore.admin.v1.GetContinuousBackupResponse
-	143, // 210: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:output_type -> kvstore.admin.v1.SetContinuousBackupResponse
-	145, // 211: kvstore.admin.v1.MaintenanceService.ListEvents:output_type -> kvstore.admin.v1.ListEventsResponse
-	148, // 212: kvstore.admin.v1.MaintenanceService.RecordRestore:output_type -> kvstore.admin.v1.RecordRestoreResponse
-	151, // 213: kvstore.admin.v1.MaintenanceService.PostponeSplit:output_type -> kvstore.admin.v1.PostponeSplitResponse
-	153, // 214: kvstore.admin.v1.MaintenanceService.PredictSplit:output_type -> kvstore.admin.v1.PredictSplitResponse
-	157, // 215: kvstore.admin.v1.MaintenanceService.GetEtcdMode:output_type -> kvstore.admin.v1.GetEtcdModeResponse
-	160, // 216: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:output_type -> kvstore.admin.v1.LoadEtcdRowsResponse
-	162, // 217: kvstore.admin.v1.MaintenanceService.VerifyMigration:output_type -> kvstore.admin.v1.VerifyMigrationResponse
-	164, // 218: kvstore.admin.v1.MaintenanceService.EndMigration:output_type -> kvstore.admin.v1.EndMigrationResponse
-	167, // 219: kvstore.admin.v1.EtcdAdminService.SetPassword:output_type -> kvstore.admin.v1.SetPasswordResponse
-	169, // 220: kvstore.admin.v1.EtcdAdminService.DeletePassword:output_type -> kvstore.admin.v1.DeletePasswordResponse
-	171, // 221: kvstore.admin.v1.EtcdAdminService.ListPasswords:output_type -> kvstore.admin.v1.ListPasswordsResponse
-	173, // 222: kvstore.admin.v1.EtcdAdminService.GetKeyspace:output_type -> kvstore.admin.v1.GetKeyspaceResponse
-	175, // 223: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:output_type -> kvstore.admin.v1.GetKeyHistoryResponse
-	183, // 224: kvstore.admin.v1.SecurityService.RevokeCertificate:output_type -> kvstore.admin.v1.RevokeCertificateResponse
-	185, // 225: kvstore.admin.v1.SecurityService.ReinstateCertificate:output_type -> kvstore.admin.v1.ReinstateCertificateResponse
-	187, // 226: kvstore.admin.v1.SecurityService.AllowCertificates:output_type -> kvstore.admin.v1.AllowCertificatesResponse
-	189, // 227: kvstore.admin.v1.SecurityService.ListCertificateRules:output_type -> kvstore.admin.v1.ListCertificateRulesResponse
-	178, // 228: kvstore.admin.v1.SecurityService.GetEncryption:output_type -> kvstore.admin.v1.GetEncryptionResponse
-	193, // 229: kvstore.admin.v1.HistoryBackupService.BeginHistoryBackup:output_type -> kvstore.admin.v1.BeginHistoryBackupResponse
-	196, // 230: kvstore.admin.v1.HistoryBackupService.LoadHistoryPolicies:output_type -> kvstore.admin.v1.LoadHistoryPoliciesResponse
-	199, // 231: kvstore.admin.v1.HistoryBackupService.LoadHistory:output_type -> kvstore.admin.v1.LoadHistoryResponse
-	158, // [158:232] is the sub-list for method output_type
-	84,  // [84:158] is the sub-list for method input_type
-	84,  // [84:84] is the sub-list for extension type_name
-	84,  // [84:84] is the sub-list for extension extendee
-	0,   // [0:84] is the sub-list for field type_name
+	193, // 81: kvstore.admin.v1.LoadHistoryPoliciesRequest.policies:type_name -> kvstore.admin.v1.LoadedHistoryPolicy
+	196, // 82: kvstore.admin.v1.LoadHistoryRequest.records:type_name -> kvstore.admin.v1.LoadedHistoryRecord
+	0,   // 83: kvstore.admin.v1.AdminService.Status:input_type -> kvstore.admin.v1.StatusRequest
+	3,   // 84: kvstore.admin.v1.AdminService.Observe:input_type -> kvstore.admin.v1.ObserveRequest
+	7,   // 85: kvstore.admin.v1.AdminService.GetMetricsHistory:input_type -> kvstore.admin.v1.GetMetricsHistoryRequest
+	11,  // 86: kvstore.admin.v1.AdminService.InspectNode:input_type -> kvstore.admin.v1.InspectNodeRequest
+	14,  // 87: kvstore.admin.v1.AdminService.GetNodeConfig:input_type -> kvstore.admin.v1.GetNodeConfigRequest
+	16,  // 88: kvstore.admin.v1.AdminService.ListClusterSlow:input_type -> kvstore.admin.v1.ListClusterSlowRequest
+	18,  // 89: kvstore.admin.v1.AdminService.ListNodes:input_type -> kvstore.admin.v1.ListNodesRequest
+	21,  // 90: kvstore.admin.v1.AdminService.AddNode:input_type -> kvstore.admin.v1.AddNodeRequest
+	23,  // 91: kvstore.admin.v1.AdminService.RemoveNode:input_type -> kvstore.admin.v1.RemoveNodeRequest
+	25,  // 92: kvstore.admin.v1.AdminService.DrainNode:input_type -> kvstore.admin.v1.DrainNodeRequest
+	27,  // 93: kvstore.admin.v1.AdminService.ReplaceNode:input_type -> kvstore.admin.v1.ReplaceNodeRequest
+	29,  // 94: kvstore.admin.v1.AdminService.RenewNode:input_type -> kvstore.admin.v1.RenewNodeRequest
+	48,  // 95: kvstore.admin.v1.AdminService.ListShards:input_type -> kvstore.admin.v1.ListShardsRequest
+	52,  // 96: kvstore.admin.v1.AdminService.MoveLeader:input_type -> kvstore.admin.v1.MoveLeaderRequest
+	31,  // 97: kvstore.admin.v1.AdminService.GetClusterSettings:input_type -> kvstore.admin.v1.GetClusterSettingsRequest
+	35,  // 98: kvstore.admin.v1.AdminService.UpdateClusterSettings:input_type -> kvstore.admin.v1.UpdateClusterSettingsRequest
+	36,  // 99: kvstore.admin.v1.AdminService.FinishUpgrade:input_type -> kvstore.admin.v1.FinishUpgradeRequest
+	39,  // 100: kvstore.admin.v1.AdminService.SplitCluster:input_type -> kvstore.admin.v1.SplitClusterRequest
+	41,  // 101: kvstore.admin.v1.AdminService.StartCheck:input_type -> kvstore.admin.v1.StartCheckRequest
+	43,  // 102: kvstore.admin.v1.AdminService.GetCheck:input_type -> kvstore.admin.v1.GetCheckRequest
+	54,  // 103: kvstore.admin.v1.AdminService.Compact:input_type -> kvstore.admin.v1.CompactRequest
+	56,  // 104: kvstore.admin.v1.AdminService.Flush:input_type -> kvstore.admin.v1.FlushRequest
+	58,  // 105: kvstore.admin.v1.AdminService.GetConfig:input_type -> kvstore.admin.v1.GetConfigRequest
+	61,  // 106: kvstore.admin.v1.AdminService.CreateBackup:input_type -> kvstore.admin.v1.CreateBackupRequest
+	63,  // 107: kvstore.admin.v1.AdminService.ListBackups:input_type -> kvstore.admin.v1.ListBackupsRequest
+	68,  // 108: kvstore.admin.v1.AdminService.StartBackup:input_type -> kvstore.admin.v1.StartBackupRequest
+	70,  // 109: kvstore.admin.v1.AdminService.BeginBackup:input_type -> kvstore.admin.v1.BeginBackupRequest
+	74,  // 110: kvstore.admin.v1.AdminService.ReadBackup:input_type -> kvstore.admin.v1.ReadBackupRequest
+	76,  // 111: kvstore.admin.v1.AdminService.VerifyBackupFile:input_type -> kvstore.admin.v1.VerifyBackupFileRequest
+	78,  // 112: kvstore.admin.v1.AdminService.EndBackup:input_type -> kvstore.admin.v1.EndBackupRequest
+	80,  // 113: kvstore.admin.v1.AdminService.BeginRestore:input_type -> kvstore.admin.v1.BeginRestoreRequest
+	83,  // 114: kvstore.admin.v1.AdminService.LoadRows:input_type -> kvstore.admin.v1.LoadRowsRequest
+	87,  // 115: kvstore.admin.v1.AdminService.LoadRequestIds:input_type -> kvstore.admin.v1.LoadRequestIdsRequest
+	90,  // 116: kvstore.admin.v1.AdminService.EndRestore:input_type -> kvstore.admin.v1.EndRestoreRequest
+	92,  // 117: kvstore.admin.v1.AdminService.RestoreMetadata:input_type -> kvstore.admin.v1.RestoreMetadataRequest
+	94,  // 118: kvstore.admin.v1.AdminService.ListSlow:input_type -> kvstore.admin.v1.ListSlowRequest
+	98,  // 119: kvstore.admin.v1.AdminService.Echo:input_type -> kvstore.admin.v1.EchoRequest
+	100, // 120: kvstore.admin.v1.AdminService.EchoStream:input_type -> kvstore.admin.v1.EchoStreamRequest
+	102, // 121: kvstore.admin.v1.AdminService.WhoAmI:input_type -> kvstore.admin.v1.WhoAmIRequest
+	104, // 122: kvstore.admin.v1.AdminService.GetAccess:input_type -> kvstore.admin.v1.GetAccessRequest
+	110, // 123: kvstore.admin.v1.AdminService.SetRole:input_type -> kvstore.admin.v1.SetRoleRequest
+	112, // 124: kvstore.admin.v1.AdminService.DeleteRole:input_type -> kvstore.admin.v1.DeleteRoleRequest
+	115, // 125: kvstore.admin.v1.AdminService.SetUser:input_type -> kvstore.admin.v1.SetUserRequest
+	117, // 126: kvstore.admin.v1.AdminService.DeleteUser:input_type -> kvstore.admin.v1.DeleteUserRequest
+	119, // 127: kvstore.admin.v1.AdminService.AddToken:input_type -> kvstore.admin.v1.AddTokenRequest
+	121, // 128: kvstore.admin.v1.AdminService.DeleteToken:input_type -> kvstore.admin.v1.DeleteTokenRequest
+	123, // 129: kvstore.admin.v1.MaintenanceService.GetClusterHealth:input_type -> kvstore.admin.v1.GetClusterHealthRequest
+	129, // 130: kvstore.admin.v1.MaintenanceService.CordonNode:input_type -> kvstore.admin.v1.CordonNodeRequest
+	131, // 131: kvstore.admin.v1.MaintenanceService.UncordonNode:input_type -> kvstore.admin.v1.UncordonNodeRequest
+	133, // 132: kvstore.admin.v1.MaintenanceService.CancelSplit:input_type -> kvstore.admin.v1.CancelSplitRequest
+	135, // 133: kvstore.admin.v1.MaintenanceService.RevokeLeases:input_type -> kvstore.admin.v1.RevokeLeasesRequest
+	138, // 134: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:input_type -> kvstore.admin.v1.GetContinuousBackupRequest
+	142, // 135: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:input_type -> kvstore.admin.v1.SetContinuousBackupRequest
+	144, // 136: kvstore.admin.v1.MaintenanceService.ListEvents:input_type -> kvstore.admin.v1.ListEventsRequest
+	147, // 137: kvstore.admin.v1.MaintenanceService.RecordRestore:input_type -> kvstore.admin.v1.RecordRestoreRequest
+	150, // 138: kvstore.admin.v1.MaintenanceService.PostponeSplit:input_type -> kvstore.admin.v1.PostponeSplitRequest
+	152, // 139: kvstore.admin.v1.MaintenanceService.PredictSplit:input_type -> kvstore.admin.v1.PredictSplitRequest
+	156, // 140: kvstore.admin.v1.MaintenanceService.GetEtcdMode:input_type -> kvstore.admin.v1.GetEtcdModeRequest
+	158, // 141: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:input_type -> kvstore.admin.v1.LoadEtcdRowsRequest
+	161, // 142: kvstore.admin.v1.MaintenanceService.VerifyMigration:input_type -> kvstore.admin.v1.VerifyMigrationRequest
+	163, // 143: kvstore.admin.v1.MaintenanceService.EndMigration:input_type -> kvstore.admin.v1.EndMigrationRequest
+	166, // 144: kvstore.admin.v1.EtcdAdminService.SetPassword:input_type -> kvstore.admin.v1.SetPasswordRequest
+	168, // 145: kvstore.admin.v1.EtcdAdminService.DeletePassword:input_type -> kvstore.admin.v1.DeletePasswordRequest
+	170, // 146: kvstore.admin.v1.EtcdAdminService.ListPasswords:input_type -> kvstore.admin.v1.ListPasswordsRequest
+	172, // 147: kvstore.admin.v1.EtcdAdminService.GetKeyspace:input_type -> kvstore.admin.v1.GetKeyspaceRequest
+	174, // 148: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:input_type -> kvstore.admin.v1.GetKeyHistoryRequest
+	182, // 149: kvstore.admin.v1.SecurityService.RevokeCertificate:input_type -> kvstore.admin.v1.RevokeCertificateRequest
+	184, // 150: kvstore.admin.v1.SecurityService.ReinstateCertificate:input_type -> kvstore.admin.v1.ReinstateCertificateRequest
+	186, // 151: kvstore.admin.v1.SecurityService.AllowCertificates:input_type -> kvstore.admin.v1.AllowCertificatesRequest
+	188, // 152: kvstore.admin.v1.SecurityService.ListCertificateRules:input_type -> kvstore.admin.v1.ListCertificateRulesRequest
+	177, // 153: kvstore.admin.v1.SecurityService.GetEncryption:input_type -> kvstore.admin.v1.GetEncryptionRequest
+	192, // 154: kvstore.admin.v1.HistoryBackupService.LoadHistoryPolicies:input_type -> kvstore.admin.v1.LoadHistoryPoliciesRequest
+	195, // 155: kvstore.admin.v1.HistoryBackupService.LoadHistory:input_type -> kvstore.admin.v1.LoadHistoryRequest
+	1,   // 156: kvstore.admin.v1.AdminService.Status:output_type -> kvstore.admin.v1.StatusResponse
+	4,   // 157: kvstore.admin.v1.AdminService.Observe:output_type -> kvstore.admin.v1.ObserveResponse
+	8,   // 158: kvstore.admin.v1.AdminService.GetMetricsHistory:output_type -> kvstore.admin.v1.GetMetricsHistoryResponse
+	12,  // 159: kvstore.admin.v1.AdminService.InspectNode:output_type -> kvstore.admin.v1.InspectNodeResponse
+	15,  // 160: kvstore.admin.v1.AdminService.GetNodeConfig:output_type -> kvstore.admin.v1.GetNodeConfigResponse
+	17,  // 161: kvstore.admin.v1.AdminService.ListClusterSlow:output_type -> kvstore.admin.v1.ListClusterSlowResponse
+	19,  // 162: kvstore.admin.v1.AdminService.ListNodes:output_type -> kvstore.admin.v1.ListNodesResponse
+	22,  // 163: kvstore.admin.v1.AdminService.AddNode:output_type -> kvstore.admin.v1.AddNodeResponse
+	24,  // 164: kvstore.admin.v1.AdminService.RemoveNode:output_type -> kvstore.admin.v1.RemoveNodeResponse
+	26,  // 165: kvstore.admin.v1.AdminService.DrainNode:output_type -> kvstore.admin.v1.DrainNodeResponse
+	28,  // 166: kvstore.admin.v1.AdminService.ReplaceNode:output_type -> kvstore.admin.v1.ReplaceNodeResponse
+	30,  // 167: kvstore.admin.v1.AdminService.RenewNode:output_type -> kvstore.admin.v1.RenewNodeResponse
+	49,  // 168: kvstore.admin.v1.AdminService.ListShards:output_type -> kvstore.admin.v1.ListShardsResponse
+	53,  // 169: kvstore.admin.v1.AdminService.MoveLeader:output_type -> kvstore.admin.v1.MoveLeaderResponse
+	32,  // 170: kvstore.admin.v1.AdminService.GetClusterSettings:output_type -> kvstore.admin.v1.GetClusterSettingsResponse
+	47,  // 171: kvstore.admin.v1.AdminService.UpdateClusterSettings:output_type -> kvstore.admin.v1.UpdateClusterSettingsResponse
+	37,  // 172: kvstore.admin.v1.AdminService.FinishUpgrade:output_type -> kvstore.admin.v1.FinishUpgradeResponse
+	40,  // 173: kvstore.admin.v1.AdminService.SplitCluster:output_type -> kvstore.admin.v1.SplitClusterResponse
+	42,  // 174: kvstore.admin.v1.AdminService.StartCheck:output_type -> kvstore.admin.v1.StartCheckResponse
+	44,  // 175: kvstore.admin.v1.AdminService.GetCheck:output_type -> kvstore.admin.v1.GetCheckResponse
+	55,  // 176: kvstore.admin.v1.AdminService.Compact:output_type -> kvstore.admin.v1.CompactResponse
+	57,  // 177: kvstore.admin.v1.AdminService.Flush:output_type -> kvstore.admin.v1.FlushResponse
+	59,  // 178: kvstore.admin.v1.AdminService.GetConfig:output_type -> kvstore.admin.v1.GetConfigResponse
+	62,  // 179: kvstore.admin.v1.AdminService.CreateBackup:output_type -> kvstore.admin.v1.CreateBackupResponse
+	64,  // 180: kvstore.admin.v1.AdminService.ListBackups:output_type -> kvstore.admin.v1.ListBackupsResponse
+	69,  // 181: kvstore.admin.v1.AdminService.StartBackup:output_type -> kvstore.admin.v1.StartBackupResponse
+	71,  // 182: kvstore.admin.v1.AdminService.BeginBackup:output_type -> kvstore.admin.v1.BeginBackupResponse
+	75,  // 183: kvstore.admin.v1.AdminService.ReadBackup:output_type -> kvstore.admin.v1.ReadBackupResponse
+	77,  // 184: kvstore.admin.v1.AdminService.VerifyBackupFile:output_type -> kvstore.admin.v1.VerifyBackupFileResponse
+	79,  // 185: kvstore.admin.v1.AdminService.EndBackup:output_type -> kvstore.admin.v1.EndBackupResponse
+	81,  // 186: kvstore.admin.v1.AdminService.BeginRestore:output_type -> kvstore.admin.v1.BeginRestoreResponse
+	86,  // 187: kvstore.admin.v1.AdminService.LoadRows:output_type -> kvstore.admin.v1.LoadRowsResponse
+	89,  // 188: kvstore.admin.v1.AdminService.LoadRequestIds:output_type -> kvstore.admin.v1.LoadRequestIdsResponse
+	91,  // 189: kvstore.admin.v1.AdminService.EndRestore:output_type -> kvstore.admin.v1.EndRestoreResponse
+	93,  // 190: kvstore.admin.v1.AdminService.RestoreMetadata:output_type -> kvstore.admin.v1.RestoreMetadataResponse
+	95,  // 191: kvstore.admin.v1.AdminService.ListSlow:output_type -> kvstore.admin.v1.ListSlowResponse
+	99,  // 192: kvstore.admin.v1.AdminService.Echo:output_type -> kvstore.admin.v1.EchoResponse
+	101, // 193: kvstore.admin.v1.AdminService.EchoStream:output_type -> kvstore.admin.v1.EchoStreamResponse
+	103, // 194: kvstore.admin.v1.AdminService.WhoAmI:output_type -> kvstore.admin.v1.WhoAmIResponse
+	105, // 195: kvstore.admin.v1.AdminService.GetAccess:output_type -> kvstore.admin.v1.GetAccessResponse
+	111, // 196: kvstore.admin.v1.AdminService.SetRole:output_type -> kvstore.admin.v1.SetRoleResponse
+	113, // 197: kvstore.admin.v1.AdminService.DeleteRole:output_type -> kvstore.admin.v1.DeleteRoleResponse
+	116, // 198: kvstore.admin.v1.AdminService.SetUser:output_type -> kvstore.admin.v1.SetUserResponse
+	118, // 199: kvstore.admin.v1.AdminService.DeleteUser:output_type -> kvstore.admin.v1.DeleteUserResponse
+	120, // 200: kvstore.admin.v1.AdminService.AddToken:output_type -> kvstore.admin.v1.AddTokenResponse
+	122, // 201: kvstore.admin.v1.AdminService.DeleteToken:output_type -> kvstore.admin.v1.DeleteTokenResponse
+	124, // 202: kvstore.admin.v1.MaintenanceService.GetClusterHealth:output_type -> kvstore.admin.v1.GetClusterHealthResponse
+	130, // 203: kvstore.admin.v1.MaintenanceService.CordonNode:output_type -> kvstore.admin.v1.CordonNodeResponse
+	132, // 204: kvstore.admin.v1.MaintenanceService.UncordonNode:output_type -> kvstore.admin.v1.UncordonNodeResponse
+	134, // 205: kvstore.admin.v1.MaintenanceService.CancelSplit:output_type -> kvstore.admin.v1.CancelSplitResponse
+	136, // 206: kvstore.admin.v1.MaintenanceService.RevokeLeases:output_type -> kvstore.admin.v1.RevokeLeasesResponse
+	139, // 207: kvstore.admin.v1.MaintenanceService.GetContinuousBackup:output_type -> kvstore.admin.v1.GetContinuousBackupResponse
+	143, // 208: kvstore.admin.v1.MaintenanceService.SetContinuousBackup:output_type -> kvstore.admin.v1.SetContinuousBackupResponse
+	145, // 209: kvstore.admin.v1.MaintenanceService.ListEvents:output_type -> kvstore.admin.v1.ListEventsResponse
+	148, // 210: kvstore.admin.v1.MaintenanceService.RecordRestore:output_type -> kvstore.admin.v1.RecordRestoreResponse
+	151, // 211: kvstore.admin.v1.MaintenanceService.PostponeSplit:output_type -> kvstore.admin.v1.PostponeSplitResponse
+	153, // 212: kvstore.admin.v1.MaintenanceService.PredictSplit:output_type -> kvstore.admin.v1.PredictSplitResponse
+	157, // 213: kvstore.admin.v1.MaintenanceService.GetEtcdMode:output_type -> kvstore.admin.v1.GetEtcdModeResponse
+	160, // 214: kvstore.admin.v1.MaintenanceService.LoadEtcdRows:output_type -> kvstore.admin.v1.LoadEtcdRowsResponse
+	162, // 215: kvstore.admin.v1.MaintenanceService.VerifyMigration:output_type -> kvstore.admin.v1.VerifyMigrationResponse
+	164, // 216: kvstore.admin.v1.MaintenanceService.EndMigration:output_type -> kvstore.admin.v1.EndMigrationResponse
+	167, // 217: kvstore.admin.v1.EtcdAdminService.SetPassword:output_type -> kvstore.admin.v1.SetPasswordResponse
+	169, // 218: kvstore.admin.v1.EtcdAdminService.DeletePassword:output_type -> kvstore.admin.v1.DeletePasswordResponse
+	171, // 219: kvstore.admin.v1.EtcdAdminService.ListPasswords:output_type -> kvstore.admin.v1.ListPasswordsResponse
+	173, // 220: kvstore.admin.v1.EtcdAdminService.GetKeyspace:output_type -> kvstore.admin.v1.GetKeyspaceResponse
+	175, // 221: kvstore.admin.v1.EtcdAdminService.GetKeyHistory:output_type -> kvstore.admin.v1.GetKeyHistoryResponse
+	183, // 222: kvstore.admin.v1.SecurityService.RevokeCertificate:output_type -> kvstore.admin.v1.RevokeCertificateResponse
+	185, // 223: kvstore.admin.v1.SecurityService.ReinstateCertificate:output_type -> kvstore.admin.v1.ReinstateCertificateResponse
+	187, // 224: kvstore.admin.v1.SecurityService.AllowCertificates:output_type -> kvstore.admin.v1.AllowCertificatesResponse
+	189, // 225: kvstore.admin.v1.SecurityService.ListCertificateRules:output_type -> kvstore.admin.v1.ListCertificateRulesResponse
+	178, // 226: kvstore.admin.v1.SecurityService.GetEncryption:output_type -> kvstore.admin.v1.GetEncryptionResponse
+	194, // 227: kvstore.admin.v1.HistoryBackupService.LoadHistoryPolicies:output_type -> kvstore.admin.v1.LoadHistoryPoliciesResponse
+	197, // 228: kvstore.admin.v1.HistoryBackupService.LoadHistory:output_type -> kvstore.admin.v1.LoadHistoryResponse
+	156, // [156:229] is the sub-list for method output_type
+	83,  // [83:156] is the sub-list for method input_type
+	83,  // [83:83] is the sub-list for extension type_name
+	83,  // [83:83] is the sub-list for extension extendee
+	0,   // [0:83] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_admin_v1_admin_proto_init() }
@@ -14041,14 +13950,14 @@ func file_kvstore_admin_v1_admin_proto_init() {
 	file_kvstore_admin_v1_admin_proto_msgTypes[152].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[154].OneofWrappers = []any{}
 	file_kvstore_admin_v1_admin_proto_msgTypes[162].OneofWrappers = []any{}
-	file_kvstore_admin_v1_admin_proto_msgTypes[195].OneofWrappers = []any{}
+	file_kvstore_admin_v1_admin_proto_msgTypes[193].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_admin_v1_admin_proto_rawDesc), len(file_kvstore_admin_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   202,
+			NumMessages:   200,
 			NumExtensions: 0,
 			NumServices:   5,
 		},

@@ -161,8 +161,7 @@ type AdminServiceClient interface {
 	// running nodes can use the same target, during a restore, and below cluster version 3.
 	StartBackup(ctx context.Context, in *StartBackupRequest, opts ...grpc.CallOption) (*StartBackupResponse, error)
 	// Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
-	// EndBackup, or until it has not been read for 10 minutes. FAILED_PRECONDITION if the cluster has
-	// history policies; use BeginHistoryBackup then.
+	// EndBackup, or until it has not been read for 10 minutes.
 	BeginBackup(ctx context.Context, in *BeginBackupRequest, opts ...grpc.CallOption) (*BeginBackupResponse, error)
 	// Streams a file of a backup snapshot, from an offset to its end. Any node serves this call.
 	ReadBackup(ctx context.Context, in *ReadBackupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadBackupResponse], error)
@@ -788,8 +787,7 @@ type AdminServiceServer interface {
 	// running nodes can use the same target, during a restore, and below cluster version 3.
 	StartBackup(context.Context, *StartBackupRequest) (*StartBackupResponse, error)
 	// Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
-	// EndBackup, or until it has not been read for 10 minutes. FAILED_PRECONDITION if the cluster has
-	// history policies; use BeginHistoryBackup then.
+	// EndBackup, or until it has not been read for 10 minutes.
 	BeginBackup(context.Context, *BeginBackupRequest) (*BeginBackupResponse, error)
 	// Streams a file of a backup snapshot, from an offset to its end. Any node serves this call.
 	ReadBackup(*ReadBackupRequest, grpc.ServerStreamingServer[ReadBackupResponse]) error
@@ -3269,7 +3267,6 @@ var SecurityService_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	HistoryBackupService_BeginHistoryBackup_FullMethodName  = "/kvstore.admin.v1.HistoryBackupService/BeginHistoryBackup"
 	HistoryBackupService_LoadHistoryPolicies_FullMethodName = "/kvstore.admin.v1.HistoryBackupService/LoadHistoryPolicies"
 	HistoryBackupService_LoadHistory_FullMethodName         = "/kvstore.admin.v1.HistoryBackupService/LoadHistory"
 )
@@ -3278,11 +3275,8 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Backs up and restores the history of keys. Release 0.5.0 lacks this service.
+// Restores the history of keys from a backup. Release 0.5.0 lacks this service.
 type HistoryBackupServiceClient interface {
-	// Like BeginBackup, which a cluster with history policies rejects. The client must store the
-	// backup in a format that releases without key history reject.
-	BeginHistoryBackup(ctx context.Context, in *BeginHistoryBackupRequest, opts ...grpc.CallOption) (*BeginHistoryBackupResponse, error)
 	// Creates the history policies of a backup, after BeginRestore and before the first batch. They
 	// replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode, and below
 	// cluster version 6.
@@ -3297,16 +3291,6 @@ type historyBackupServiceClient struct {
 
 func NewHistoryBackupServiceClient(cc grpc.ClientConnInterface) HistoryBackupServiceClient {
 	return &historyBackupServiceClient{cc}
-}
-
-func (c *historyBackupServiceClient) BeginHistoryBackup(ctx context.Context, in *BeginHistoryBackupRequest, opts ...grpc.CallOption) (*BeginHistoryBackupResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(BeginHistoryBackupResponse)
-	err := c.cc.Invoke(ctx, HistoryBackupService_BeginHistoryBackup_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
 }
 
 func (c *historyBackupServiceClient) LoadHistoryPolicies(ctx context.Context, in *LoadHistoryPoliciesRequest, opts ...grpc.CallOption) (*LoadHistoryPoliciesResponse, error) {
@@ -3333,11 +3317,8 @@ func (c *historyBackupServiceClient) LoadHistory(ctx context.Context, in *LoadHi
 // All implementations must embed UnimplementedHistoryBackupServiceServer
 // for forward compatibility.
 //
-// Backs up and restores the history of keys. Release 0.5.0 lacks this service.
+// Restores the history of keys from a backup. Release 0.5.0 lacks this service.
 type HistoryBackupServiceServer interface {
-	// Like BeginBackup, which a cluster with history policies rejects. The client must store the
-	// backup in a format that releases without key history reject.
-	BeginHistoryBackup(context.Context, *BeginHistoryBackupRequest) (*BeginHistoryBackupResponse, error)
 	// Creates the history policies of a backup, after BeginRestore and before the first batch. They
 	// replace the policies that they overlap. Idempotent. FAILED_PRECONDITION in etcd mode, and below
 	// cluster version 6.
@@ -3354,9 +3335,6 @@ type HistoryBackupServiceServer interface {
 // pointer dereference when methods are called.
 type UnimplementedHistoryBackupServiceServer struct{}
 
-func (UnimplementedHistoryBackupServiceServer) BeginHistoryBackup(context.Context, *BeginHistoryBackupRequest) (*BeginHistoryBackupResponse, error) {
-	return nil, status.Errorf(codes.Unimplemented, "method BeginHistoryBackup not implemented")
-}
 func (UnimplementedHistoryBackupServiceServer) LoadHistoryPolicies(context.Context, *LoadHistoryPoliciesRequest) (*LoadHistoryPoliciesResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method LoadHistoryPolicies not implemented")
 }
@@ -3382,24 +3360,6 @@ func RegisterHistoryBackupServiceServer(s grpc.ServiceRegistrar, srv HistoryBack
 		t.testEmbeddedByValue()
 	}
 	s.RegisterService(&HistoryBackupService_ServiceDesc, srv)
-}
-
-func _HistoryBackupService_BeginHistoryBackup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(BeginHistoryBackupRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(HistoryBackupServiceServer).BeginHistoryBackup(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: HistoryBackupService_BeginHistoryBackup_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(HistoryBackupServiceServer).BeginHistoryBackup(ctx, req.(*BeginHistoryBackupRequest))
-	}
-	return interceptor(ctx, in, info, handler)
 }
 
 func _HistoryBackupService_LoadHistoryPolicies_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
@@ -3445,10 +3405,6 @@ var HistoryBackupService_ServiceDesc = grpc.ServiceDesc{
 	ServiceName: "kvstore.admin.v1.HistoryBackupService",
 	HandlerType: (*HistoryBackupServiceServer)(nil),
 	Methods: []grpc.MethodDesc{
-		{
-			MethodName: "BeginHistoryBackup",
-			Handler:    _HistoryBackupService_BeginHistoryBackup_Handler,
-		},
 		{
 			MethodName: "LoadHistoryPolicies",
 			Handler:    _HistoryBackupService_LoadHistoryPolicies_Handler,

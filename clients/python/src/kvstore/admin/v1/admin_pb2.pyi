@@ -4146,7 +4146,9 @@ class ClusterEvent(google.protobuf.message.Message):
     time just before its first key was deleted.
     """
     kind: builtins.str
-    """One of range_delete, election, membership, alarm, split, restore and index. Later releases may add more."""
+    """One of range_delete, election, membership, alarm, split, restore, index and history. Later
+    releases may add more.
+    """
     node: builtins.str
     """The node that recorded the event."""
     user: builtins.str
@@ -5366,39 +5368,6 @@ class CertificateCutoff(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["allowed", b"allowed", "cutoff_ms", b"cutoff_ms", "user", b"user"]) -> None: ...
 
 global___CertificateCutoff = CertificateCutoff
-
-@typing.final
-class BeginHistoryBackupRequest(google.protobuf.message.Message):
-    """Requests a backup snapshot. The client must support key groups."""
-
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
-
-    def __init__(
-        self,
-    ) -> None: ...
-
-global___BeginHistoryBackupRequest = BeginHistoryBackupRequest
-
-@typing.final
-class BeginHistoryBackupResponse(google.protobuf.message.Message):
-    """Describes a backup snapshot that may contain the history of keys."""
-
-    DESCRIPTOR: google.protobuf.descriptor.Descriptor
-
-    BACKUP_FIELD_NUMBER: builtins.int
-    @property
-    def backup(self) -> global___BeginBackupResponse:
-        """The snapshot."""
-
-    def __init__(
-        self,
-        *,
-        backup: global___BeginBackupResponse | None = ...,
-    ) -> None: ...
-    def HasField(self, field_name: typing.Literal["backup", b"backup"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["backup", b"backup"]) -> None: ...
-
-global___BeginHistoryBackupResponse = BeginHistoryBackupResponse
 
 @typing.final
 class LoadHistoryPoliciesRequest(google.protobuf.message.Message):

@@ -468,8 +468,7 @@ class AdminServiceServicer(object):
 
     def BeginBackup(self, request, context):
         """Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
-        EndBackup, or until it has not been read for 10 minutes. FAILED_PRECONDITION if the cluster has
-        history policies; use BeginHistoryBackup then.
+        EndBackup, or until it has not been read for 10 minutes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2617,7 +2616,7 @@ class SecurityService(object):
 
 
 class HistoryBackupServiceStub(object):
-    """Backs up and restores the history of keys. Release 0.5.0 lacks this service.
+    """Restores the history of keys from a backup. Release 0.5.0 lacks this service.
     """
 
     def __init__(self, channel):
@@ -2626,11 +2625,6 @@ class HistoryBackupServiceStub(object):
         Args:
             channel: A grpc.Channel.
         """
-        self.BeginHistoryBackup = channel.unary_unary(
-                '/kvstore.admin.v1.HistoryBackupService/BeginHistoryBackup',
-                request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.BeginHistoryBackupRequest.SerializeToString,
-                response_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.BeginHistoryBackupResponse.FromString,
-                )
         self.LoadHistoryPolicies = channel.unary_unary(
                 '/kvstore.admin.v1.HistoryBackupService/LoadHistoryPolicies',
                 request_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadHistoryPoliciesRequest.SerializeToString,
@@ -2644,16 +2638,8 @@ class HistoryBackupServiceStub(object):
 
 
 class HistoryBackupServiceServicer(object):
-    """Backs up and restores the history of keys. Release 0.5.0 lacks this service.
+    """Restores the history of keys from a backup. Release 0.5.0 lacks this service.
     """
-
-    def BeginHistoryBackup(self, request, context):
-        """Like BeginBackup, which a cluster with history policies rejects. The client must store the
-        backup in a format that releases without key history reject.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
 
     def LoadHistoryPolicies(self, request, context):
         """Creates the history policies of a backup, after BeginRestore and before the first batch. They
@@ -2674,11 +2660,6 @@ class HistoryBackupServiceServicer(object):
 
 def add_HistoryBackupServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
-            'BeginHistoryBackup': grpc.unary_unary_rpc_method_handler(
-                    servicer.BeginHistoryBackup,
-                    request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.BeginHistoryBackupRequest.FromString,
-                    response_serializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.BeginHistoryBackupResponse.SerializeToString,
-            ),
             'LoadHistoryPolicies': grpc.unary_unary_rpc_method_handler(
                     servicer.LoadHistoryPolicies,
                     request_deserializer=kvstore_dot_admin_dot_v1_dot_admin__pb2.LoadHistoryPoliciesRequest.FromString,
@@ -2697,25 +2678,8 @@ def add_HistoryBackupServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class HistoryBackupService(object):
-    """Backs up and restores the history of keys. Release 0.5.0 lacks this service.
+    """Restores the history of keys from a backup. Release 0.5.0 lacks this service.
     """
-
-    @staticmethod
-    def BeginHistoryBackup(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/kvstore.admin.v1.HistoryBackupService/BeginHistoryBackup',
-            kvstore_dot_admin_dot_v1_dot_admin__pb2.BeginHistoryBackupRequest.SerializeToString,
-            kvstore_dot_admin_dot_v1_dot_admin__pb2.BeginHistoryBackupResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 
     @staticmethod
     def LoadHistoryPolicies(request,

@@ -233,8 +233,7 @@ class AdminServiceStub:
         kvstore.admin.v1.admin_pb2.BeginBackupResponse,
     ]
     """Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
-    EndBackup, or until it has not been read for 10 minutes. FAILED_PRECONDITION if the cluster has
-    history policies; use BeginHistoryBackup then.
+    EndBackup, or until it has not been read for 10 minutes.
     """
 
     ReadBackup: grpc.UnaryStreamMultiCallable[
@@ -586,8 +585,7 @@ class AdminServiceAsyncStub:
         kvstore.admin.v1.admin_pb2.BeginBackupResponse,
     ]
     """Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
-    EndBackup, or until it has not been read for 10 minutes. FAILED_PRECONDITION if the cluster has
-    history policies; use BeginHistoryBackup then.
+    EndBackup, or until it has not been read for 10 minutes.
     """
 
     ReadBackup: grpc.aio.UnaryStreamMultiCallable[
@@ -993,8 +991,7 @@ class AdminServiceServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[kvstore.admin.v1.admin_pb2.BeginBackupResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.BeginBackupResponse]]:
         """Takes a point-in-time snapshot of all shards for a backup. The nodes keep the snapshot until
-        EndBackup, or until it has not been read for 10 minutes. FAILED_PRECONDITION if the cluster has
-        history policies; use BeginHistoryBackup then.
+        EndBackup, or until it has not been read for 10 minutes.
         """
 
     @abc.abstractmethod
@@ -1825,17 +1822,9 @@ class SecurityServiceServicer(metaclass=abc.ABCMeta):
 def add_SecurityServiceServicer_to_server(servicer: SecurityServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
 
 class HistoryBackupServiceStub:
-    """Backs up and restores the history of keys. Release 0.5.0 lacks this service."""
+    """Restores the history of keys from a backup. Release 0.5.0 lacks this service."""
 
     def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
-    BeginHistoryBackup: grpc.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.BeginHistoryBackupRequest,
-        kvstore.admin.v1.admin_pb2.BeginHistoryBackupResponse,
-    ]
-    """Like BeginBackup, which a cluster with history policies rejects. The client must store the
-    backup in a format that releases without key history reject.
-    """
-
     LoadHistoryPolicies: grpc.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.LoadHistoryPoliciesRequest,
         kvstore.admin.v1.admin_pb2.LoadHistoryPoliciesResponse,
@@ -1852,15 +1841,7 @@ class HistoryBackupServiceStub:
     """Like LoadRows, for the history of keys that those policies cover."""
 
 class HistoryBackupServiceAsyncStub:
-    """Backs up and restores the history of keys. Release 0.5.0 lacks this service."""
-
-    BeginHistoryBackup: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.admin.v1.admin_pb2.BeginHistoryBackupRequest,
-        kvstore.admin.v1.admin_pb2.BeginHistoryBackupResponse,
-    ]
-    """Like BeginBackup, which a cluster with history policies rejects. The client must store the
-    backup in a format that releases without key history reject.
-    """
+    """Restores the history of keys from a backup. Release 0.5.0 lacks this service."""
 
     LoadHistoryPolicies: grpc.aio.UnaryUnaryMultiCallable[
         kvstore.admin.v1.admin_pb2.LoadHistoryPoliciesRequest,
@@ -1878,17 +1859,7 @@ class HistoryBackupServiceAsyncStub:
     """Like LoadRows, for the history of keys that those policies cover."""
 
 class HistoryBackupServiceServicer(metaclass=abc.ABCMeta):
-    """Backs up and restores the history of keys. Release 0.5.0 lacks this service."""
-
-    @abc.abstractmethod
-    def BeginHistoryBackup(
-        self,
-        request: kvstore.admin.v1.admin_pb2.BeginHistoryBackupRequest,
-        context: _ServicerContext,
-    ) -> typing.Union[kvstore.admin.v1.admin_pb2.BeginHistoryBackupResponse, collections.abc.Awaitable[kvstore.admin.v1.admin_pb2.BeginHistoryBackupResponse]]:
-        """Like BeginBackup, which a cluster with history policies rejects. The client must store the
-        backup in a format that releases without key history reject.
-        """
+    """Restores the history of keys from a backup. Release 0.5.0 lacks this service."""
 
     @abc.abstractmethod
     def LoadHistoryPolicies(

@@ -123,7 +123,6 @@ pub(super) const METHODS: [(&str, &str); 116] = [
     ("/kvstore.admin.v1.EtcdAdminService/ListPasswords", "A"),
     ("/kvstore.admin.v1.EtcdAdminService/GetKeyspace", KNOWN),
     ("/kvstore.admin.v1.EtcdAdminService/GetKeyHistory", "RA"),
-    ("/kvstore.admin.v1.HistoryBackupService/BeginHistoryBackup", "A"),
     ("/kvstore.admin.v1.HistoryBackupService/LoadHistoryPolicies", "A"),
     ("/kvstore.admin.v1.HistoryBackupService/LoadHistory", "A"),
     ("/kvstore.admin.v1.SecurityService/RevokeCertificate", "A"),
