@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::apply::StagedBatch;
 use super::generation::Generation;
 use super::hash::check_ids;
+use super::streamed_keys::StreamedKeys;
 use super::{ReplicaState, long_entries, rows};
 use crate::command::{Command, EntryRules};
 use crate::error::Result;
@@ -19,9 +20,8 @@ use crate::raft::types::{LogId, Outcomes};
 use crate::state_machine::memory::{MemoryOverflow, MemoryPlan};
 use crate::state_machine::record::{DOCUMENT, DOCUMENTS_END};
 use crate::state_machine::speculation::speculate;
-use crate::state_machine::split::is_copied;
 use crate::state_machine::{EntryEffect, PartSink, ReadFailure, apply_entry_with};
-use crate::storage::{Operation, StorageEngine, StreamedWrite, WriteBatch};
+use crate::storage::{StorageEngine, StreamedWrite, WriteBatch};
 use crate::util::time::Timestamp;
 
 /// The content of a large entry.
@@ -49,25 +49,18 @@ struct EngineSink<'a> {
 
 struct Stream<'a> {
     write: Box<dyn StreamedWrite + 'a>,
-    /// Stands for the batch in the document counter and the change tracker, which need only keys.
-    summary: WriteBatch,
+    keys: StreamedKeys,
 }
 
 impl PartSink for EngineSink<'_> {
     fn add(&self, part: WriteBatch) {
         let mut stream = self.stream.borrow_mut();
-        let Stream { write, summary } = stream.get_or_insert_with(|| {
-            let mut summary = WriteBatch::new();
-            summary.delete_range(&[DOCUMENT], &DOCUMENTS_END);
-            Stream { write: self.engine.streamed_write().expect("the engine streams"), summary }
+        let Stream { write, keys } = stream.get_or_insert_with(|| Stream {
+            write: self.engine.streamed_write().expect("the engine streams"),
+            keys: StreamedKeys::default(),
         });
-
-        for operation in part.operations().take_while(|_| self.lists_keys) {
-            if let Operation::Put { key, .. } | Operation::Delete { key } = operation
-                && is_copied(key)
-            {
-                summary.delete(&[key]);
-            }
+        if self.lists_keys {
+            keys.add(&part);
         }
 
         // The commit reports the error.
@@ -193,9 +186,12 @@ impl ReplicaState {
 
         rows::put_applied(&mut staged.batch, &last);
         sink.add(std::mem::take(&mut staged.batch));
-        let Stream { write, summary } = sink.stream.take().expect("a part was added");
-        staged.batch = summary;
-        self.commit_staged(generation, &staged, bytes, last, || write.commit())?;
+        let Stream { write, keys } = sink.stream.take().expect("a part was added");
+
+        // The document counter must assume that any document has changed.
+        staged.batch.delete_range(&[DOCUMENT], &DOCUMENTS_END);
+        let commit = || write.commit().map(|()| keys.report(&self.changes));
+        self.commit_staged(generation, &staged, bytes, last, commit)?;
         Ok(outcomes)
     }
 

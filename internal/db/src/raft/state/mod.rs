@@ -47,6 +47,7 @@ mod lookahead;
 mod rows;
 mod snapshot;
 mod stored_replicas;
+mod streamed_keys;
 #[cfg(test)]
 mod tests;
 mod upcoming;

@@ -42,9 +42,12 @@ pub(crate) fn estimate(command: &Command, catalog: &HistoryCatalog) -> usize {
 
 /// Bounds the memory for the timelines that an entry keeps after `command` has written them.
 pub(crate) fn memory_bytes(command: &Command, catalog: &HistoryCatalog) -> usize {
-    sum_over_covered_keys(command, catalog, |key, _| {
-        KEY_OVERHEAD_BYTES + 2 * key.len() + TIMELINE_BYTES_MAX
-    })
+    sum_over_covered_keys(command, catalog, |key, _| held_bytes(key, TIMELINE_BYTES_MAX))
+}
+
+/// Bounds the memory that an entry holds for one change of `key`.
+pub(super) const fn held_bytes(key: &[u8], timeline_bytes: usize) -> usize {
+    2 * KEY_OVERHEAD_BYTES + 3 * key.len() + timeline_bytes
 }
 
 fn maintenance_bytes(command: &KeyHistoryCommand) -> usize {

@@ -112,6 +112,8 @@ impl CommandBatch<'_> {
             batch.store_timeline(policy.id, key, &timeline);
 
             batch.history_work.written_bytes += batch.batch.size_bytes() - bytes_before;
+            // A streamed entry also lists the key for a resharding.
+            batch.work.memory.hold(KEY_OVERHEAD_BYTES + key.as_bytes().len());
             batch.check_memory()
         })
     }
@@ -142,7 +144,7 @@ impl CommandBatch<'_> {
             let change_bytes = cost::change_bytes(key, timeline_bytes, attribution_bytes);
             work.reserved_bytes += changes * change_bytes + value_bytes;
 
-            batch.work.memory.hold(KEY_OVERHEAD_BYTES + 2 * key.len() + timeline_bytes);
+            batch.work.memory.hold(cost::held_bytes(key, timeline_bytes));
             Ok(())
         })
     }
