@@ -115,7 +115,7 @@ impl Shard {
     }
 
     async fn change_history(&self, step: ChangeLogUpdate) -> Result<()> {
-        let command = Command { change: Change::History(step), request_id: None };
+        let command = Command::from(Change::History(step));
         self.propose_command(command)?.await.map(drop)
     }
 

@@ -124,8 +124,7 @@ impl Play {
             ttl: None,
             if_version: None,
         };
-        let ticket =
-            running.route(group).propose_command(Command { change, request_id: None }).ok()?;
+        let ticket = running.route(group).propose_command(Command::from(change)).ok()?;
         let outcome = timeout(PATIENCE, ticket).await.ok()?.ok()?;
         matches!(outcome, Outcome::Put { .. }).then_some(())
     }

@@ -178,7 +178,7 @@ impl Node {
         let route = self.route(check.group).ok_or_else(|| {
             Error::new(Reason::Internal, format!("this node has no route to {}", check.group))
         })?;
-        let command = Command { change: Change::Check { id: check.id }, request_id: None };
+        let command = Command::from(Change::Check { id: check.id });
         let mut ticket = route.propose_command(command)?;
         match timeout(self.settings.election_timeout * REQUEST_TIMEOUTS, &mut ticket).await {
             Ok(outcome) => outcome.map(drop),

@@ -58,6 +58,7 @@ impl Redirect {
             Change::DeleteMany { .. }
             | Change::Lease(_)
             | Change::Etcd(_)
+            | Change::KeyHistory(_)
             | Change::Index(_)
             | Change::Tick
             | Change::Check { .. }

@@ -106,7 +106,11 @@ impl Cluster {
         let deadline = Instant::now() + limit;
         let running = self.reach(node)?;
         let request_id = request_id.and_then(RequestId::new);
-        let mut ticket = running.route(group).propose_command(Command { change, request_id })?;
+        let mut ticket = running.route(group).propose_command(Command {
+            change,
+            request_id,
+            attribution: None,
+        })?;
         tokio::select! {
             biased;
             () = running.crashed.cancelled() => {

@@ -187,7 +187,7 @@ fn other_node_without_a_replica_is_skipped() {
 /// The reply of a node to a forwarded put.
 async fn pass_on(cluster: &Cluster, to: usize, group: GroupId) -> Reply {
     let change = access::put("passed-on", 1, 0, None);
-    let command = Command { change, request_id: None };
+    let command = Command::from(change);
     let proposal = encode_proposal(Timestamp::from_millis(0), std::iter::once(&command));
     let envelope = Envelope::of_caller(uuid::Uuid::from_u128(7), group);
     let running = cluster.running(to).expect("up");

@@ -28,7 +28,7 @@ async fn churned() -> (Bench, [ShardReader; 1]) {
     bench.batch_put(keys.map(|key| (key, json(r#"{"n":1}"#))).collect()).await.expect("stored");
     for keys in dead.chunks(500) {
         let change = Change::DeleteMany { keys: keys.to_vec(), upto: None };
-        let ticket = shard.propose_command(Command { change, request_id: None });
+        let ticket = shard.propose_command(Command::from(change));
         ticket.expect("accepted").await.expect("deleted");
     }
 

@@ -268,7 +268,7 @@ fn answered_while_closed(seed: u64) -> usize {
         let router = &routers[&0];
         router.put(put("k", "1"), within(PATIENCE)).expect("room").await.expect("stored");
         let step = async |step: Split| {
-            let command = Command { change: Change::Split(step), request_id: None };
+            let command = Command::from(Change::Split(step));
             let ticket = router.shards()[0].propose_command(command).expect("room");
             assert_eq!(ticket.await.expect("it is answered"), Outcome::Split { done: true });
         };

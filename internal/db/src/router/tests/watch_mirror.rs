@@ -57,7 +57,7 @@ impl Play {
                     is_whole: true,
                     ..ChangeLogUpdate::default()
                 });
-                let ticket = shard.propose_command(Command { change, request_id: None })?;
+                let ticket = shard.propose_command(Command::from(change))?;
                 wait(ticket, within(Duration::from_secs(1))).await?;
             }
             Ok(())

@@ -20,7 +20,7 @@ fn batch(engine: &dyn StorageEngine) -> WriteBatch {
         ttl: None,
         if_version: None,
     };
-    let command = Command { change, request_id: None };
+    let command = Command::from(change);
     let stamp = Timestamp::from_millis(1000);
     apply_entry(
         engine,

@@ -167,5 +167,5 @@ fn put_many(entries: &[(&str, &str)]) -> Change {
 
 /// Wraps `change` in a command with the request id `id`.
 fn with_id(id: &str, change: Change) -> Command {
-    Command { change, request_id: Some(RequestId::new(id).expect("an id")) }
+    Command { change, request_id: Some(RequestId::new(id).expect("an id")), attribution: None }
 }

@@ -40,8 +40,7 @@ impl Bench {
             let key = Key::new(format!("key-{number}")).expect("a key");
             let value = Value::Json("1".repeat(number + 1).into());
             let change = Change::Put { key, value, ttl: None, if_version: None };
-            let ticket =
-                shard.route().propose_command(Command { change, request_id: None }).expect("room");
+            let ticket = shard.route().propose_command(Command::from(change)).expect("room");
             tokio::runtime::Builder::new_current_thread()
                 .build()
                 .expect("a runtime starts")

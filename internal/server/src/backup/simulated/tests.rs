@@ -59,7 +59,8 @@ impl TestCluster {
 
     async fn propose(&self, shard: u32, change: Change, id: Option<&str>) -> Outcome {
         let running = self.play.cluster.running(0).expect("it runs");
-        let command = Command { change, request_id: id.and_then(RequestId::new) };
+        let command =
+            Command { change, request_id: id.and_then(RequestId::new), attribution: None };
         running
             .route(GroupId(shard))
             .propose_command(command)

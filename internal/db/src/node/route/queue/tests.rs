@@ -55,7 +55,7 @@ fn put_bytes(name: &str, value_bytes: usize) -> Command {
     let key = Key::new(name.to_owned()).expect("a short name");
     let value = Value::Raw(Bytes::from(vec![7; value_bytes]));
     let change = Change::Put { key, value, ttl: None, if_version: None };
-    Command { change, request_id: None }
+    Command::from(change)
 }
 
 fn repeatable(name: &str) -> Command {
@@ -64,7 +64,7 @@ fn repeatable(name: &str) -> Command {
 
 fn delete(name: &str) -> Command {
     let key = Key::new(name.to_owned()).expect("a short name");
-    Command { change: Change::Delete { key, if_version: None }, request_id: None }
+    Command::from(Change::Delete { key, if_version: None })
 }
 
 /// Returns a command that counts as `bytes` bytes against the queue's size limits.
@@ -483,7 +483,7 @@ fn each_error_maps_to_a_rejection_for_the_forwarding_node() {
 
 #[tokio::test(start_paused = true)]
 async fn steps_are_forwarded_in_one_batch_with_a_message_per_lock_request() {
-    let step = |step| Command { change: Change::TxnStep(Box::new(step)), request_id: None };
+    let step = |step| Command::from(Change::TxnStep(Box::new(step)));
     let finish = |id| step(TxnStep::Finish { id: TxnId(id), decided: None });
     let prepare = |id| {
         let part = Txn {
