@@ -191,7 +191,7 @@ pub(super) const PATHS: [(&str, &str, &str, &str, &str); 83] = [
         "RA",
     ),
     ("POST", "/api/v1/history/rollback", "/api/v1/history/rollback", ROLLBACK, "A"),
-    ("POST", "/api/v1/history/purge", "/api/v1/history/purge", r#"{"key": "a/1"}"#, "A"),
+    ("POST", "/api/v1/history/purge", "/api/v1/history/purge", r#"{"key": "a/2"}"#, "A"),
     ("POST", "/api/v1/watch", "/api/v1/watch", r#"{"prefixes": ["a/"], "token": "x"}"#, "RA"),
     ("POST", "/api/v1/leases", "/api/v1/leases", r#"{"ttl": 60}"#, WRITERS),
     ("GET", "/api/v1/leases", "/api/v1/leases", "", KNOWN),
