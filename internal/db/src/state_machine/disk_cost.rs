@@ -3,9 +3,9 @@
 //! | commands | charge |
 //! |---|---|
 //! | all | [`estimate`], which depends only on the command |
-//! | those that write indexed keys | also `indexes::cost::estimate`, or `measure` if space is scarce |
-//! | those that write keys with a history | also `key_history::cost::estimate` |
-//! | those that rewrite stored documents ([`may_rewrite`]) | also [`rewrite_cost`], from executing the command without writing its batch |
+//! | commands that write indexed keys | also `indexes::cost::estimate`, or `measure` if space is scarce |
+//! | commands that write keys with a history | also `key_history::cost::estimate` |
+//! | commands that rewrite stored documents ([`may_rewrite`]) | also [`rewrite_cost`], from executing the command without writing its batch |
 //!
 //! Work that must not be rejected is paid in advance. A Prepare pays for its Finish, a Commit for
 //! its Forget, and a put for the expiry of its key or the end of its lease.

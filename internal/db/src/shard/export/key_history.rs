@@ -22,7 +22,7 @@ use crate::storage::{Direction, Reader};
 use crate::types::{ShardId, Version};
 use crate::util::time::Timestamp;
 
-/// Separates the versions that a view has from those that are recorded later. The default precedes
+/// Separates the versions in a view from the versions that are recorded later. The default precedes
 /// all versions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
