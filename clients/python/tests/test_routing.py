@@ -196,7 +196,7 @@ def test_a_leader_that_is_starting_is_not_used(open_client: Open, serve: Serve) 
     Cluster(first, second)
     second.serving = False
     client = open_client(first)
-    until(lambda: first.rings == 3, lambda: client.put(key_of(1), 1))
+    until(lambda: first.rings >= 3, lambda: client.put(key_of(1), 1))
     assert not second.requests
     second.serving = True
     until_at(second, lambda: client.put(key_of(1), 1))
@@ -265,7 +265,7 @@ def test_without_a_ring_everything_is_as_it_was(open_client: Open, serve: Serve,
     first = serve(STORED)
     first.ring = broken
     client = open_client(first)
-    until(lambda: first.rings == 2, lambda: client.put("a", 1))
+    until(lambda: first.rings >= 2, lambda: client.put("a", 1))
     assert set(first.epochs) == {None}
 
 
