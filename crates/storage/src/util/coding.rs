@@ -9,6 +9,7 @@ pub const VARINT_BYTES_MAX: usize = 10;
 /// Appends `value` as a LEB128 varint: 7 bits per byte, least significant first, with the high bit
 /// as the continuation flag.
 #[expect(clippy::cast_possible_truncation, reason = "only the low byte is needed")]
+#[inline]
 pub fn put_varint(buffer: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         buffer.push((value & 0x7f) as u8 | 0x80);
@@ -75,6 +76,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads a LEB128 varint. Returns `None` if it is truncated or does not fit in 64 bits.
+    #[inline]
     pub fn varint(&mut self) -> Option<u64> {
         let mut value = 0u64;
         for shift in (0..64).step_by(7) {

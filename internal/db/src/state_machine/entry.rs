@@ -133,6 +133,8 @@ pub(crate) fn apply_entry_with<'c>(
             applying.retention = Retention::new(usize::MAX);
         }
         if let Some(bytes) = blind_bytes {
+            // Key history adds a copy of each value and a timeline.
+            let bytes = if head.key_history.is_some() { 2 * bytes } else { bytes };
             let capacity = (bytes + ROW_OVERHEAD_BYTES).min(PREALLOCATED_BYTES_MAX);
             applying.batch.preallocate(capacity);
         }
