@@ -54,6 +54,23 @@ macro_rules! operation_table {
                 }
                 streaming {}
             }
+            service aggregation_service_server::AggregationService {
+                unary {
+                    Aggregate   aggregate(AggregateRequest) -> AggregateResponse        [Known, Read];
+                }
+                streaming {}
+            }
+            service usage_service_server::UsageService {
+                unary {
+                    GetUsage    get_usage(GetUsageRequest) -> GetUsageResponse          [Known, Read];
+                    GetActivity get_activity(GetActivityRequest) -> GetActivityResponse [Observers, Monitoring];
+                    SetQuota    set_quota(SetQuotaRequest) -> SetQuotaResponse          [Admins, Monitoring];
+                    DeleteQuota delete_quota(DeleteQuotaRequest) -> DeleteQuotaResponse [Admins, Monitoring];
+                    ListQuotas  list_quotas(ListQuotasRequest) -> ListQuotasResponse    [Known, Monitoring];
+                    ListTenants list_tenants(ListTenantsRequest) -> ListTenantsResponse [Known, Read];
+                }
+                streaming {}
+            }
             service history_service_server::HistoryService {
                 unary {
                     EnableHistory       enable_history(EnableHistoryRequest) -> EnableHistoryResponse                    [Admins, Monitoring];

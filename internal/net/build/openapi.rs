@@ -12,8 +12,15 @@ use serde_json::{Map, Value, json};
 use crate::PACKAGES;
 
 /// The services whose methods have REST routes.
-const SERVICES: [&str; 5] =
-    ["KvService", "QueryService", "HistoryService", "AdminService", "SecurityService"];
+const SERVICES: [&str; 7] = [
+    "KvService",
+    "QueryService",
+    "AggregationService",
+    "UsageService",
+    "HistoryService",
+    "AdminService",
+    "SecurityService",
+];
 
 /// Fields that are passed in the URL path instead of the body.
 const IN_PATH: [(&str, &str); 6] = [

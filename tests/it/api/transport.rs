@@ -130,6 +130,8 @@ async fn reflection_lists_the_services_in_both_versions() {
     for wanted in [
         "kvstore.v1.KvService",
         "kvstore.v1.QueryService",
+        "kvstore.v1.AggregationService",
+        "kvstore.v1.UsageService",
         "kvstore.v1.HistoryService",
         "kvstore.admin.v1.AdminService",
         "grpc.health.v1.Health",

@@ -113,6 +113,18 @@ pub enum Capability {
     ResumableCopies,
     /// History policies, the versions that they keep, and the authors and comments of writes.
     KeyHistory,
+    /// An index can cover the keys that match a pattern.
+    KeyPatterns,
+    /// Queries and indexes can compare RFC 3339 strings as instants.
+    TimeFields,
+    /// A query can test an array for any of several elements.
+    ContainsAny,
+    /// Nodes compute totals for each other.
+    Aggregates,
+    /// Nodes report the sizes of folders, and their busiest keys and users.
+    Usage,
+    /// Quotas, and the rows and commands that enforce them.
+    Quotas,
 }
 
 impl Capability {
@@ -163,7 +175,13 @@ impl Capability {
             | Self::CertificateRules
             | Self::RetiredLogs
             | Self::ResumableCopies
-            | Self::KeyHistory => 6,
+            | Self::KeyHistory
+            | Self::KeyPatterns
+            | Self::TimeFields
+            | Self::ContainsAny
+            | Self::Aggregates
+            | Self::Usage
+            | Self::Quotas => 6,
         }
     }
 
@@ -215,6 +233,12 @@ impl Capability {
             Self::RetiredLogs => "change logs that outlast a resharding",
             Self::ResumableCopies => "resumable reshardings",
             Self::KeyHistory => "history policies and comments",
+            Self::KeyPatterns => "key patterns",
+            Self::TimeFields => "time fields",
+            Self::ContainsAny => "tests for any of several elements",
+            Self::Aggregates => "totals",
+            Self::Usage => "usage reports",
+            Self::Quotas => "quotas",
         }
     }
 }

@@ -5784,6 +5784,7 @@ type MembershipTest struct {
 	//
 	//	*MembershipTest_Contains
 	//	*MembershipTest_OneOf
+	//	*MembershipTest_ContainsAny
 	Test          isMembershipTest_Test `protobuf_oneof:"test"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5851,6 +5852,15 @@ func (x *MembershipTest) GetOneOf() string {
 	return ""
 }
 
+func (x *MembershipTest) GetContainsAny() string {
+	if x != nil {
+		if x, ok := x.Test.(*MembershipTest_ContainsAny); ok {
+			return x.ContainsAny
+		}
+	}
+	return ""
+}
+
 type isMembershipTest_Test interface {
 	isMembershipTest_Test()
 }
@@ -5865,9 +5875,17 @@ type MembershipTest_OneOf struct {
 	OneOf string `protobuf:"bytes,3,opt,name=one_of,json=oneOf,proto3,oneof"`
 }
 
+type MembershipTest_ContainsAny struct {
+	// The part is an array that shares an element with this JSON array, such as `["gift","rush"]`.
+	// Needs cluster version 6.
+	ContainsAny string `protobuf:"bytes,4,opt,name=contains_any,json=containsAny,proto3,oneof"`
+}
+
 func (*MembershipTest_Contains) isMembershipTest_Test() {}
 
 func (*MembershipTest_OneOf) isMembershipTest_Test() {}
+
+func (*MembershipTest_ContainsAny) isMembershipTest_Test() {}
 
 // Reads or counts one page of a query.
 type QueryRequest struct {
@@ -5881,7 +5899,7 @@ type QueryRequest struct {
 	// Selects only the documents that pass all of these tests.
 	Filter []*FieldTest `protobuf:"bytes,4,rep,name=filter,proto3" json:"filter,omitempty"`
 	// Selects only the documents that also pass all of these tests. An index on `each(POINTER)` serves
-	// `contains`, and an index on the pointer itself serves `one_of`.
+	// `contains` and `contains_any`, and an index on the pointer itself serves `one_of`.
 	Membership []*MembershipTest `protobuf:"bytes,5,rep,name=membership,proto3" json:"membership,omitempty"`
 	// Orders the documents by the part at this JSON Pointer, and then by key. Types sort as missing,
 	// null, false, true, numbers, strings, arrays and objects. All arrays are ties, as are all objects,
@@ -5926,7 +5944,11 @@ type QueryRequest struct {
 	// The name of the index to use. If empty, each shard chooses. The call returns FAILED_PRECONDITION
 	// if the index does not exist, is still building or cannot serve the query. Needs cluster version 5;
 	// see `query_version` in the response.
-	Index         string `protobuf:"bytes,17,opt,name=index,proto3" json:"index,omitempty"`
+	Index string `protobuf:"bytes,17,opt,name=index,proto3" json:"index,omitempty"`
+	// The JSON Pointers whose RFC 3339 strings the tests and the order compare as instants, whatever
+	// their offset and precision. Each must appear in a test or in the order. An index on `time(POINTER)`
+	// serves such a field. Needs cluster version 6; see `query_version` in the response.
+	AsTime        []string `protobuf:"bytes,18,rep,name=as_time,json=asTime,proto3" json:"as_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6080,6 +6102,13 @@ func (x *QueryRequest) GetIndex() string {
 	return ""
 }
 
+func (x *QueryRequest) GetAsTime() []string {
+	if x != nil {
+		return x.AsTime
+	}
+	return nil
+}
+
 // One page of a query.
 type QueryResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -6094,6 +6123,7 @@ type QueryResponse struct {
 	Plan *QueryPlan `protobuf:"bytes,4,opt,name=plan,proto3" json:"plan,omitempty"`
 	// At least 2 if the node supports `sort`, `ignore_case` and `index`. A node of release 0.4.0 ignores
 	// those fields and returns 0, so a client that has set one of them must then discard the response.
+	// Likewise, it is at least 3 if the node supports `as_time`.
 	QueryVersion  uint32 `protobuf:"varint,5,opt,name=query_version,json=queryVersion,proto3" json:"query_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6183,7 +6213,10 @@ type QueryPlan struct {
 	EntriesExamined uint64 `protobuf:"varint,6,opt,name=entries_examined,json=entriesExamined,proto3" json:"entries_examined,omitempty"`
 	// The number of deleted, expired or overwritten rows that were skipped. Compaction removes such
 	// rows. In REST: a JSON string.
-	RowsSkipped   uint64 `protobuf:"varint,7,opt,name=rows_skipped,json=rowsSkipped,proto3" json:"rows_skipped,omitempty"`
+	RowsSkipped uint64 `protobuf:"varint,7,opt,name=rows_skipped,json=rowsSkipped,proto3" json:"rows_skipped,omitempty"`
+	// The command that creates an index for this query. Empty if no shard scanned, or if no new index
+	// would help.
+	Advice        string `protobuf:"bytes,8,opt,name=advice,proto3" json:"advice,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6267,6 +6300,13 @@ func (x *QueryPlan) GetRowsSkipped() uint64 {
 	return 0
 }
 
+func (x *QueryPlan) GetAdvice() string {
+	if x != nil {
+		return x.Advice
+	}
+	return ""
+}
+
 // Defines a secondary index. A cluster can have 64 indexes, of which at most 8 may cover one key.
 type CreateIndexRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -6277,14 +6317,20 @@ type CreateIndexRequest struct {
 	// One to four distinct fields. A field is a JSON Pointer of at most 256 bytes, such as `/status`, or
 	// one of these expressions, which need cluster version 5: `-/total` is in descending order,
 	// `nocase(/email)` ignores case, and `each(/tags)` indexes each element of an array. They combine as
-	// `-nocase(/name)` and `nocase(each(/tags))`. At most one field can have `each`.
+	// `-nocase(/name)` and `nocase(each(/tags))`. At most one field can have `each`. From cluster
+	// version 6, `time(/placed)` can take the place of `nocase`, and indexes RFC 3339 strings as instants.
 	Fields []string `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty"`
 	// If not 0, partitions the index by this many leading segments of the key. With 2, the keys of
 	// `tenants/acme/` form one partition. The index then serves only ranges within one partition, and
 	// omits keys that have fewer delimiters.
 	Segments uint32 `protobuf:"varint,4,opt,name=segments,proto3" json:"segments,omitempty"`
-	// The ASCII punctuation character that ends a segment. Defaults to `/`. Needs `segments`.
-	Delimiter     string `protobuf:"bytes,5,opt,name=delimiter,proto3" json:"delimiter,omitempty"`
+	// The ASCII punctuation character that ends a segment. Defaults to `/`. Needs `segments` or `pattern`.
+	Delimiter string `protobuf:"bytes,5,opt,name=delimiter,proto3" json:"delimiter,omitempty"`
+	// The index covers the keys that start with this pattern, in which a segment `*` stands for any one
+	// segment, as in `tenants/*/orders/`. Each matching prefix is a partition. Cannot be combined with
+	// `prefix` or `segments`. Needs cluster version 6, which a client must check first, because an
+	// older node would ignore the field and index all keys.
+	Pattern       string `protobuf:"bytes,6,opt,name=pattern,proto3" json:"pattern,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6354,13 +6400,22 @@ func (x *CreateIndexRequest) GetDelimiter() string {
 	return ""
 }
 
+func (x *CreateIndexRequest) GetPattern() string {
+	if x != nil {
+		return x.Pattern
+	}
+	return ""
+}
+
 // The outcome of a CreateIndex.
 type CreateIndexResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The index, with the progress of its build.
 	Index *Index `protobuf:"bytes,1,opt,name=index,proto3" json:"index,omitempty"`
 	// False if the index already existed.
-	Created       bool `protobuf:"varint,2,opt,name=created,proto3" json:"created,omitempty"`
+	Created bool `protobuf:"varint,2,opt,name=created,proto3" json:"created,omitempty"`
+	// Describes a probable mistake in the definition, such as a `*` in `prefix`. Usually empty.
+	Warning       string `protobuf:"bytes,3,opt,name=warning,proto3" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6409,6 +6464,13 @@ func (x *CreateIndexResponse) GetCreated() bool {
 	return false
 }
 
+func (x *CreateIndexResponse) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
+}
+
 // A secondary index, with the progress of its build, its size and its use.
 type Index struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -6442,7 +6504,10 @@ type Index struct {
 	Reads *uint64 `protobuf:"varint,12,opt,name=reads,proto3,oneof" json:"reads,omitempty"`
 	// When a responding node last read from the index, in milliseconds since the Unix epoch. Absent if
 	// none has since it started. In REST: a JSON string.
-	LastReadMs    *uint64 `protobuf:"varint,13,opt,name=last_read_ms,json=lastReadMs,proto3,oneof" json:"last_read_ms,omitempty"`
+	LastReadMs *uint64 `protobuf:"varint,13,opt,name=last_read_ms,json=lastReadMs,proto3,oneof" json:"last_read_ms,omitempty"`
+	// The pattern of the keys that the index covers, if it has one. `prefix` is then the text before the
+	// first wildcard, and `segments` is the number of segments in the pattern.
+	Pattern       string `protobuf:"bytes,14,opt,name=pattern,proto3" json:"pattern,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6566,6 +6631,13 @@ func (x *Index) GetLastReadMs() uint64 {
 		return *x.LastReadMs
 	}
 	return 0
+}
+
+func (x *Index) GetPattern() string {
+	if x != nil {
+		return x.Pattern
+	}
+	return ""
 }
 
 // Lists the indexes.
@@ -7997,6 +8069,1462 @@ func (x *PurgeHistoryResponse) GetPurged() uint32 {
 	return 0
 }
 
+// Selects documents as QueryRequest does, and names the fields to total.
+type AggregateRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The start of the key range, inclusive. If empty, the range has no lower bound.
+	StartKey string `protobuf:"bytes,1,opt,name=start_key,json=startKey,proto3" json:"start_key,omitempty"`
+	// The end of the key range, exclusive. If empty, the range has no upper bound.
+	EndKey string `protobuf:"bytes,2,opt,name=end_key,json=endKey,proto3" json:"end_key,omitempty"`
+	// Restricts the range to keys with this prefix.
+	Prefix string `protobuf:"bytes,3,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// Selects only the documents that pass all of these tests.
+	Filter []*FieldTest `protobuf:"bytes,4,rep,name=filter,proto3" json:"filter,omitempty"`
+	// Selects only the documents that also pass all of these tests.
+	Membership []*MembershipTest `protobuf:"bytes,5,rep,name=membership,proto3" json:"membership,omitempty"`
+	// The JSON Pointers of up to eight distinct fields to total. Without any, the call only counts.
+	Fields []string `protobuf:"bytes,6,rep,name=fields,proto3" json:"fields,omitempty"`
+	// Groups the documents by the part at this JSON Pointer. Values that a filter considers equal form
+	// one group. More than 10,000 groups return INVALID_ARGUMENT with the reason LIMIT_EXCEEDED.
+	GroupBy *string `protobuf:"bytes,7,opt,name=group_by,json=groupBy,proto3,oneof" json:"group_by,omitempty"`
+	// The `next_page_token` of the previous response. The rest of the request must stay the same. A
+	// token carries the totals so far, so send it with POST in REST.
+	PageToken string `protobuf:"bytes,8,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	// The consistency level. Defaults to linearizable.
+	Consistency Consistency `protobuf:"varint,9,opt,name=consistency,proto3,enum=kvstore.v1.Consistency" json:"consistency,omitempty"`
+	// Also return how the documents were read.
+	Explain bool `protobuf:"varint,10,opt,name=explain,proto3" json:"explain,omitempty"`
+	// As in QueryRequest. It can also name `group_by`.
+	IgnoreCase []string `protobuf:"bytes,11,rep,name=ignore_case,json=ignoreCase,proto3" json:"ignore_case,omitempty"`
+	// As in QueryRequest. It can also name `group_by`, or one of `fields`, which then has the earliest
+	// and the latest time as its minimum and maximum.
+	AsTime []string `protobuf:"bytes,12,rep,name=as_time,json=asTime,proto3" json:"as_time,omitempty"`
+	// The name of the index to use, as in QueryRequest.
+	Index         string `protobuf:"bytes,13,opt,name=index,proto3" json:"index,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AggregateRequest) Reset() {
+	*x = AggregateRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[93]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AggregateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AggregateRequest) ProtoMessage() {}
+
+func (x *AggregateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[93]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AggregateRequest.ProtoReflect.Descriptor instead.
+func (*AggregateRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{93}
+}
+
+func (x *AggregateRequest) GetStartKey() string {
+	if x != nil {
+		return x.StartKey
+	}
+	return ""
+}
+
+func (x *AggregateRequest) GetEndKey() string {
+	if x != nil {
+		return x.EndKey
+	}
+	return ""
+}
+
+func (x *AggregateRequest) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *AggregateRequest) GetFilter() []*FieldTest {
+	if x != nil {
+		return x.Filter
+	}
+	return nil
+}
+
+func (x *AggregateRequest) GetMembership() []*MembershipTest {
+	if x != nil {
+		return x.Membership
+	}
+	return nil
+}
+
+func (x *AggregateRequest) GetFields() []string {
+	if x != nil {
+		return x.Fields
+	}
+	return nil
+}
+
+func (x *AggregateRequest) GetGroupBy() string {
+	if x != nil && x.GroupBy != nil {
+		return *x.GroupBy
+	}
+	return ""
+}
+
+func (x *AggregateRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+func (x *AggregateRequest) GetConsistency() Consistency {
+	if x != nil {
+		return x.Consistency
+	}
+	return Consistency_CONSISTENCY_UNSPECIFIED
+}
+
+func (x *AggregateRequest) GetExplain() bool {
+	if x != nil {
+		return x.Explain
+	}
+	return false
+}
+
+func (x *AggregateRequest) GetIgnoreCase() []string {
+	if x != nil {
+		return x.IgnoreCase
+	}
+	return nil
+}
+
+func (x *AggregateRequest) GetAsTime() []string {
+	if x != nil {
+		return x.AsTime
+	}
+	return nil
+}
+
+func (x *AggregateRequest) GetIndex() string {
+	if x != nil {
+		return x.Index
+	}
+	return ""
+}
+
+// Either the totals, or a token to continue with.
+type AggregateResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The totals of the entire range, ordered by the groups' values as in `order_by`. Only the last
+	// response has them. Without `group_by` there is exactly one group, even if no document matches.
+	Groups []*AggregateGroup `protobuf:"bytes,1,rep,name=groups,proto3" json:"groups,omitempty"`
+	// If not empty, the call has reached its work limit. Repeat it with this token.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	// How this response's documents were read. Set if the request had `explain`.
+	Plan          *QueryPlan `protobuf:"bytes,3,opt,name=plan,proto3" json:"plan,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AggregateResponse) Reset() {
+	*x = AggregateResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[94]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AggregateResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AggregateResponse) ProtoMessage() {}
+
+func (x *AggregateResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[94]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AggregateResponse.ProtoReflect.Descriptor instead.
+func (*AggregateResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{94}
+}
+
+func (x *AggregateResponse) GetGroups() []*AggregateGroup {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *AggregateResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+func (x *AggregateResponse) GetPlan() *QueryPlan {
+	if x != nil {
+		return x.Plan
+	}
+	return nil
+}
+
+// The totals of the documents that share a value.
+type AggregateGroup struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The value at `group_by`, as JSON text. Absent for the documents that lack the field, and without
+	// `group_by`.
+	Value *string `protobuf:"bytes,1,opt,name=value,proto3,oneof" json:"value,omitempty"`
+	// The number of documents. In REST: a JSON string.
+	Count uint64 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	// The totals, in the order of the request's `fields`.
+	Fields        []*FieldTotals `protobuf:"bytes,3,rep,name=fields,proto3" json:"fields,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AggregateGroup) Reset() {
+	*x = AggregateGroup{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[95]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AggregateGroup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AggregateGroup) ProtoMessage() {}
+
+func (x *AggregateGroup) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[95]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AggregateGroup.ProtoReflect.Descriptor instead.
+func (*AggregateGroup) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{95}
+}
+
+func (x *AggregateGroup) GetValue() string {
+	if x != nil && x.Value != nil {
+		return *x.Value
+	}
+	return ""
+}
+
+func (x *AggregateGroup) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *AggregateGroup) GetFields() []*FieldTotals {
+	if x != nil {
+		return x.Fields
+	}
+	return nil
+}
+
+// The totals of one field in one group. Results are JSON text, so that decimals stay exact.
+type FieldTotals struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The field's JSON Pointer.
+	Pointer string `protobuf:"bytes,1,opt,name=pointer,proto3" json:"pointer,omitempty"`
+	// The number of values in the totals. In REST: a JSON string.
+	Count uint64 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	// The number of documents that were left out, because the field is missing, or is not a number (with
+	// `as_time`: not a time). In REST: a JSON string.
+	Skipped uint64 `protobuf:"varint,3,opt,name=skipped,proto3" json:"skipped,omitempty"`
+	// The exact sum, which is `0` if `count` is 0. Absent with `as_time`.
+	Sum *string `protobuf:"bytes,4,opt,name=sum,proto3,oneof" json:"sum,omitempty"`
+	// The smallest value. Absent if `count` is 0.
+	Min *string `protobuf:"bytes,5,opt,name=min,proto3,oneof" json:"min,omitempty"`
+	// The largest value. Absent if `count` is 0.
+	Max *string `protobuf:"bytes,6,opt,name=max,proto3,oneof" json:"max,omitempty"`
+	// The sum divided by `count`, rounded half to even to 34 significant digits. Absent if `count` is 0,
+	// and with `as_time`.
+	Average       *string `protobuf:"bytes,7,opt,name=average,proto3,oneof" json:"average,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FieldTotals) Reset() {
+	*x = FieldTotals{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[96]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FieldTotals) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FieldTotals) ProtoMessage() {}
+
+func (x *FieldTotals) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[96]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FieldTotals.ProtoReflect.Descriptor instead.
+func (*FieldTotals) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{96}
+}
+
+func (x *FieldTotals) GetPointer() string {
+	if x != nil {
+		return x.Pointer
+	}
+	return ""
+}
+
+func (x *FieldTotals) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *FieldTotals) GetSkipped() uint64 {
+	if x != nil {
+		return x.Skipped
+	}
+	return 0
+}
+
+func (x *FieldTotals) GetSum() string {
+	if x != nil && x.Sum != nil {
+		return *x.Sum
+	}
+	return ""
+}
+
+func (x *FieldTotals) GetMin() string {
+	if x != nil && x.Min != nil {
+		return *x.Min
+	}
+	return ""
+}
+
+func (x *FieldTotals) GetMax() string {
+	if x != nil && x.Max != nil {
+		return *x.Max
+	}
+	return ""
+}
+
+func (x *FieldTotals) GetAverage() string {
+	if x != nil && x.Average != nil {
+		return *x.Average
+	}
+	return ""
+}
+
+// Names a folder.
+type GetUsageRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The prefix whose keys to measure. Empty for all keys.
+	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// The ASCII punctuation character that ends a folder's name. Defaults to `/`.
+	Delimiter string `protobuf:"bytes,2,opt,name=delimiter,proto3" json:"delimiter,omitempty"`
+	// The maximum number of folders to list, from 1 to 10,000. Defaults to 100.
+	Limit         *uint32 `protobuf:"varint,3,opt,name=limit,proto3,oneof" json:"limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetUsageRequest) Reset() {
+	*x = GetUsageRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[97]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetUsageRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetUsageRequest) ProtoMessage() {}
+
+func (x *GetUsageRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[97]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetUsageRequest.ProtoReflect.Descriptor instead.
+func (*GetUsageRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{97}
+}
+
+func (x *GetUsageRequest) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *GetUsageRequest) GetDelimiter() string {
+	if x != nil {
+		return x.Delimiter
+	}
+	return ""
+}
+
+func (x *GetUsageRequest) GetLimit() uint32 {
+	if x != nil && x.Limit != nil {
+		return *x.Limit
+	}
+	return 0
+}
+
+// The size of a folder and of its parts. `folders`, `direct` and `other` add up to `total`.
+type GetUsageResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// All keys with the prefix.
+	Total *FolderUsage `protobuf:"bytes,1,opt,name=total,proto3" json:"total,omitempty"`
+	// The largest folders directly below the prefix, by descending bytes.
+	Folders []*FolderUsage `protobuf:"bytes,2,rep,name=folders,proto3" json:"folders,omitempty"`
+	// The keys that have no delimiter after the prefix.
+	Direct *FolderUsage `protobuf:"bytes,3,opt,name=direct,proto3" json:"direct,omitempty"`
+	// The keys that are in neither `folders` nor `direct`, because of `limit` or the call's work limit.
+	// Absent if there are none.
+	Other         *FolderUsage `protobuf:"bytes,4,opt,name=other,proto3" json:"other,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetUsageResponse) Reset() {
+	*x = GetUsageResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[98]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetUsageResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetUsageResponse) ProtoMessage() {}
+
+func (x *GetUsageResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[98]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetUsageResponse.ProtoReflect.Descriptor instead.
+func (*GetUsageResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{98}
+}
+
+func (x *GetUsageResponse) GetTotal() *FolderUsage {
+	if x != nil {
+		return x.Total
+	}
+	return nil
+}
+
+func (x *GetUsageResponse) GetFolders() []*FolderUsage {
+	if x != nil {
+		return x.Folders
+	}
+	return nil
+}
+
+func (x *GetUsageResponse) GetDirect() *FolderUsage {
+	if x != nil {
+		return x.Direct
+	}
+	return nil
+}
+
+func (x *GetUsageResponse) GetOther() *FolderUsage {
+	if x != nil {
+		return x.Other
+	}
+	return nil
+}
+
+// The size of a set of keys.
+type FolderUsage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The prefix of the keys.
+	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// The number of keys. In REST: a JSON string.
+	Keys uint64 `protobuf:"varint,2,opt,name=keys,proto3" json:"keys,omitempty"`
+	// The bytes of the keys and their current values, in one replica and before compression. In REST: a
+	// JSON string.
+	Bytes uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// True if the numbers are estimates.
+	Estimated     bool `protobuf:"varint,4,opt,name=estimated,proto3" json:"estimated,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FolderUsage) Reset() {
+	*x = FolderUsage{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[99]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FolderUsage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FolderUsage) ProtoMessage() {}
+
+func (x *FolderUsage) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[99]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FolderUsage.ProtoReflect.Descriptor instead.
+func (*FolderUsage) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{99}
+}
+
+func (x *FolderUsage) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *FolderUsage) GetKeys() uint64 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
+func (x *FolderUsage) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *FolderUsage) GetEstimated() bool {
+	if x != nil {
+		return x.Estimated
+	}
+	return false
+}
+
+// Selects the nodes whose requests to report.
+type GetActivityRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The maximum number of keys and of users, from 1 to 100. Defaults to 10.
+	Limit *uint32 `protobuf:"varint,1,opt,name=limit,proto3,oneof" json:"limit,omitempty"`
+	// The id of the only node to include. Empty for all nodes.
+	Node          string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetActivityRequest) Reset() {
+	*x = GetActivityRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[100]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetActivityRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetActivityRequest) ProtoMessage() {}
+
+func (x *GetActivityRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[100]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetActivityRequest.ProtoReflect.Descriptor instead.
+func (*GetActivityRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{100}
+}
+
+func (x *GetActivityRequest) GetLimit() uint32 {
+	if x != nil && x.Limit != nil {
+		return *x.Limit
+	}
+	return 0
+}
+
+func (x *GetActivityRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+// The busiest keys and users. All rates are estimates.
+type GetActivityResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The busiest keys, by descending request rate. A range or a query counts for its prefix or start
+	// key.
+	Keys []*Activity `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
+	// The busiest users, likewise. The name is empty for requests without a user.
+	Users []*Activity `protobuf:"bytes,2,rep,name=users,proto3" json:"users,omitempty"`
+	// The length of the period that the samples cover.
+	WindowSeconds float64 `protobuf:"fixed64,3,opt,name=window_seconds,json=windowSeconds,proto3" json:"window_seconds,omitempty"`
+	// The ids of the nodes that did not respond, and whose requests are missing.
+	SilentNodes   []string `protobuf:"bytes,4,rep,name=silent_nodes,json=silentNodes,proto3" json:"silent_nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetActivityResponse) Reset() {
+	*x = GetActivityResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[101]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetActivityResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetActivityResponse) ProtoMessage() {}
+
+func (x *GetActivityResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[101]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetActivityResponse.ProtoReflect.Descriptor instead.
+func (*GetActivityResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{101}
+}
+
+func (x *GetActivityResponse) GetKeys() []*Activity {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *GetActivityResponse) GetUsers() []*Activity {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+func (x *GetActivityResponse) GetWindowSeconds() float64 {
+	if x != nil {
+		return x.WindowSeconds
+	}
+	return 0
+}
+
+func (x *GetActivityResponse) GetSilentNodes() []string {
+	if x != nil {
+		return x.SilentNodes
+	}
+	return nil
+}
+
+// The request rates of a key or a user.
+type Activity struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key or the user. Empty if `hidden` is true.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// True for a key that the client may not read.
+	Hidden bool `protobuf:"varint,2,opt,name=hidden,proto3" json:"hidden,omitempty"`
+	// The rate of reads.
+	ReadsPerSecond float64 `protobuf:"fixed64,3,opt,name=reads_per_second,json=readsPerSecond,proto3" json:"reads_per_second,omitempty"`
+	// The rate of writes, including rejected writes.
+	WritesPerSecond float64 `protobuf:"fixed64,4,opt,name=writes_per_second,json=writesPerSecond,proto3" json:"writes_per_second,omitempty"`
+	// The bytes of keys and values in those writes.
+	WrittenBytesPerSecond float64 `protobuf:"fixed64,5,opt,name=written_bytes_per_second,json=writtenBytesPerSecond,proto3" json:"written_bytes_per_second,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
+}
+
+func (x *Activity) Reset() {
+	*x = Activity{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[102]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Activity) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Activity) ProtoMessage() {}
+
+func (x *Activity) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[102]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Activity.ProtoReflect.Descriptor instead.
+func (*Activity) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{102}
+}
+
+func (x *Activity) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Activity) GetHidden() bool {
+	if x != nil {
+		return x.Hidden
+	}
+	return false
+}
+
+func (x *Activity) GetReadsPerSecond() float64 {
+	if x != nil {
+		return x.ReadsPerSecond
+	}
+	return 0
+}
+
+func (x *Activity) GetWritesPerSecond() float64 {
+	if x != nil {
+		return x.WritesPerSecond
+	}
+	return 0
+}
+
+func (x *Activity) GetWrittenBytesPerSecond() float64 {
+	if x != nil {
+		return x.WrittenBytesPerSecond
+	}
+	return 0
+}
+
+// Defines a quota. It needs either `prefix` or `pattern`, and at least one limit. A key must satisfy
+// the quotas of all tenants that contain it. If a prefix and a pattern name the same tenant, the quota
+// of the prefix replaces that of the pattern.
+type SetQuotaRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The keys with this prefix form one tenant. An empty prefix covers all keys.
+	Prefix *string `protobuf:"bytes,1,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
+	// Each prefix that matches this pattern is a tenant with its own limits. A segment `*` stands for
+	// any one segment, as in `tenants/*/`.
+	Pattern string `protobuf:"bytes,2,opt,name=pattern,proto3" json:"pattern,omitempty"`
+	// The ASCII punctuation character that ends a segment. Defaults to `/`. Needs `pattern`.
+	Delimiter string `protobuf:"bytes,3,opt,name=delimiter,proto3" json:"delimiter,omitempty"`
+	// The limit on a tenant's keys, values, index rows and key history, in one replica and before
+	// compression. Absent for no limit. In REST: a JSON string.
+	MaxBytes *uint64 `protobuf:"varint,4,opt,name=max_bytes,json=maxBytes,proto3,oneof" json:"max_bytes,omitempty"`
+	// The limit on a tenant's number of keys. Absent for no limit. In REST: a JSON string.
+	MaxKeys       *uint64 `protobuf:"varint,5,opt,name=max_keys,json=maxKeys,proto3,oneof" json:"max_keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetQuotaRequest) Reset() {
+	*x = SetQuotaRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[103]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetQuotaRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetQuotaRequest) ProtoMessage() {}
+
+func (x *SetQuotaRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[103]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetQuotaRequest.ProtoReflect.Descriptor instead.
+func (*SetQuotaRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{103}
+}
+
+func (x *SetQuotaRequest) GetPrefix() string {
+	if x != nil && x.Prefix != nil {
+		return *x.Prefix
+	}
+	return ""
+}
+
+func (x *SetQuotaRequest) GetPattern() string {
+	if x != nil {
+		return x.Pattern
+	}
+	return ""
+}
+
+func (x *SetQuotaRequest) GetDelimiter() string {
+	if x != nil {
+		return x.Delimiter
+	}
+	return ""
+}
+
+func (x *SetQuotaRequest) GetMaxBytes() uint64 {
+	if x != nil && x.MaxBytes != nil {
+		return *x.MaxBytes
+	}
+	return 0
+}
+
+func (x *SetQuotaRequest) GetMaxKeys() uint64 {
+	if x != nil && x.MaxKeys != nil {
+		return *x.MaxKeys
+	}
+	return 0
+}
+
+// The stored quota.
+type SetQuotaResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The quota.
+	Quota *Quota `protobuf:"bytes,1,opt,name=quota,proto3" json:"quota,omitempty"`
+	// False if the quota already existed.
+	Created bool `protobuf:"varint,2,opt,name=created,proto3" json:"created,omitempty"`
+	// Describes a probable mistake in the definition, such as a `*` in `prefix`. Usually empty.
+	Warning       string `protobuf:"bytes,3,opt,name=warning,proto3" json:"warning,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetQuotaResponse) Reset() {
+	*x = SetQuotaResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[104]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetQuotaResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetQuotaResponse) ProtoMessage() {}
+
+func (x *SetQuotaResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[104]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetQuotaResponse.ProtoReflect.Descriptor instead.
+func (*SetQuotaResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{104}
+}
+
+func (x *SetQuotaResponse) GetQuota() *Quota {
+	if x != nil {
+		return x.Quota
+	}
+	return nil
+}
+
+func (x *SetQuotaResponse) GetCreated() bool {
+	if x != nil {
+		return x.Created
+	}
+	return false
+}
+
+func (x *SetQuotaResponse) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
+}
+
+// The limits of each tenant that a prefix or a pattern names.
+type Quota struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The prefix. Absent if the quota has a pattern.
+	Prefix *string `protobuf:"bytes,1,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
+	// The pattern, if the quota has one.
+	Pattern string `protobuf:"bytes,2,opt,name=pattern,proto3" json:"pattern,omitempty"`
+	// The character that ends a segment of the pattern.
+	Delimiter string `protobuf:"bytes,3,opt,name=delimiter,proto3" json:"delimiter,omitempty"`
+	// The limit on a tenant's bytes. Absent for no limit. In REST: a JSON string.
+	MaxBytes *uint64 `protobuf:"varint,4,opt,name=max_bytes,json=maxBytes,proto3,oneof" json:"max_bytes,omitempty"`
+	// The limit on a tenant's number of keys. Absent for no limit. In REST: a JSON string.
+	MaxKeys *uint64 `protobuf:"varint,5,opt,name=max_keys,json=maxKeys,proto3,oneof" json:"max_keys,omitempty"`
+	// True if every shard has counted its keys. Until then, the usage can be inexact.
+	Ready         bool `protobuf:"varint,6,opt,name=ready,proto3" json:"ready,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Quota) Reset() {
+	*x = Quota{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[105]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Quota) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Quota) ProtoMessage() {}
+
+func (x *Quota) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[105]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Quota.ProtoReflect.Descriptor instead.
+func (*Quota) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{105}
+}
+
+func (x *Quota) GetPrefix() string {
+	if x != nil && x.Prefix != nil {
+		return *x.Prefix
+	}
+	return ""
+}
+
+func (x *Quota) GetPattern() string {
+	if x != nil {
+		return x.Pattern
+	}
+	return ""
+}
+
+func (x *Quota) GetDelimiter() string {
+	if x != nil {
+		return x.Delimiter
+	}
+	return ""
+}
+
+func (x *Quota) GetMaxBytes() uint64 {
+	if x != nil && x.MaxBytes != nil {
+		return *x.MaxBytes
+	}
+	return 0
+}
+
+func (x *Quota) GetMaxKeys() uint64 {
+	if x != nil && x.MaxKeys != nil {
+		return *x.MaxKeys
+	}
+	return 0
+}
+
+func (x *Quota) GetReady() bool {
+	if x != nil {
+		return x.Ready
+	}
+	return false
+}
+
+// Names a quota, as SetQuotaRequest does.
+type DeleteQuotaRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The quota's prefix.
+	Prefix *string `protobuf:"bytes,1,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
+	// The quota's pattern.
+	Pattern       string `protobuf:"bytes,2,opt,name=pattern,proto3" json:"pattern,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteQuotaRequest) Reset() {
+	*x = DeleteQuotaRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[106]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteQuotaRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteQuotaRequest) ProtoMessage() {}
+
+func (x *DeleteQuotaRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[106]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteQuotaRequest.ProtoReflect.Descriptor instead.
+func (*DeleteQuotaRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{106}
+}
+
+func (x *DeleteQuotaRequest) GetPrefix() string {
+	if x != nil && x.Prefix != nil {
+		return *x.Prefix
+	}
+	return ""
+}
+
+func (x *DeleteQuotaRequest) GetPattern() string {
+	if x != nil {
+		return x.Pattern
+	}
+	return ""
+}
+
+// The result of removing a quota.
+type DeleteQuotaResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// False if there was no such quota.
+	Deleted       bool `protobuf:"varint,1,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteQuotaResponse) Reset() {
+	*x = DeleteQuotaResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[107]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteQuotaResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteQuotaResponse) ProtoMessage() {}
+
+func (x *DeleteQuotaResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[107]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteQuotaResponse.ProtoReflect.Descriptor instead.
+func (*DeleteQuotaResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{107}
+}
+
+func (x *DeleteQuotaResponse) GetDeleted() bool {
+	if x != nil {
+		return x.Deleted
+	}
+	return false
+}
+
+// Requests the quotas.
+type ListQuotasRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListQuotasRequest) Reset() {
+	*x = ListQuotasRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[108]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListQuotasRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListQuotasRequest) ProtoMessage() {}
+
+func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[108]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListQuotasRequest.ProtoReflect.Descriptor instead.
+func (*ListQuotasRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{108}
+}
+
+// The quotas.
+type ListQuotasResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The quotas, ordered by prefix or pattern.
+	Quotas        []*Quota `protobuf:"bytes,1,rep,name=quotas,proto3" json:"quotas,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListQuotasResponse) Reset() {
+	*x = ListQuotasResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[109]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListQuotasResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListQuotasResponse) ProtoMessage() {}
+
+func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[109]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListQuotasResponse.ProtoReflect.Descriptor instead.
+func (*ListQuotasResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{109}
+}
+
+func (x *ListQuotasResponse) GetQuotas() []*Quota {
+	if x != nil {
+		return x.Quotas
+	}
+	return nil
+}
+
+// Selects a page of tenants.
+type ListTenantsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Lists only the tenants whose prefix starts with this text.
+	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// The maximum number of tenants in the page, from 1 to 10,000. Defaults to 1,000.
+	Limit *uint32 `protobuf:"varint,2,opt,name=limit,proto3,oneof" json:"limit,omitempty"`
+	// The `next_page_token` of the previous page. Empty for the first page.
+	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListTenantsRequest) Reset() {
+	*x = ListTenantsRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[110]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListTenantsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListTenantsRequest) ProtoMessage() {}
+
+func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[110]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
+func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{110}
+}
+
+func (x *ListTenantsRequest) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *ListTenantsRequest) GetLimit() uint32 {
+	if x != nil && x.Limit != nil {
+		return *x.Limit
+	}
+	return 0
+}
+
+func (x *ListTenantsRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+// A page of tenants.
+type ListTenantsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The tenants, in prefix order.
+	Tenants []*TenantUsage `protobuf:"bytes,1,rep,name=tenants,proto3" json:"tenants,omitempty"`
+	// An opaque token for the next page. Empty on the last page.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListTenantsResponse) Reset() {
+	*x = ListTenantsResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[111]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListTenantsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListTenantsResponse) ProtoMessage() {}
+
+func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[111]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListTenantsResponse.ProtoReflect.Descriptor instead.
+func (*ListTenantsResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{111}
+}
+
+func (x *ListTenantsResponse) GetTenants() []*TenantUsage {
+	if x != nil {
+		return x.Tenants
+	}
+	return nil
+}
+
+func (x *ListTenantsResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+// A tenant's usage, and the quota that applies to it.
+type TenantUsage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The prefix of the tenant's keys, such as `tenants/acme/`.
+	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// The quota.
+	Quota *Quota `protobuf:"bytes,2,opt,name=quota,proto3" json:"quota,omitempty"`
+	// The number of keys. In REST: a JSON string.
+	Keys uint64 `protobuf:"varint,3,opt,name=keys,proto3" json:"keys,omitempty"`
+	// The bytes that count towards the quota, including the next two fields. In REST: a JSON string.
+	Bytes uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// The bytes of the keys' index rows. In REST: a JSON string.
+	IndexBytes uint64 `protobuf:"varint,5,opt,name=index_bytes,json=indexBytes,proto3" json:"index_bytes,omitempty"`
+	// The bytes of the keys' history. In REST: a JSON string.
+	HistoryBytes uint64 `protobuf:"varint,6,opt,name=history_bytes,json=historyBytes,proto3" json:"history_bytes,omitempty"`
+	// True if the tenant has reached a limit, so that writes which add to it fail.
+	Full          bool `protobuf:"varint,7,opt,name=full,proto3" json:"full,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TenantUsage) Reset() {
+	*x = TenantUsage{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[112]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TenantUsage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TenantUsage) ProtoMessage() {}
+
+func (x *TenantUsage) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[112]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TenantUsage.ProtoReflect.Descriptor instead.
+func (*TenantUsage) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{112}
+}
+
+func (x *TenantUsage) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *TenantUsage) GetQuota() *Quota {
+	if x != nil {
+		return x.Quota
+	}
+	return nil
+}
+
+func (x *TenantUsage) GetKeys() uint64 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
+func (x *TenantUsage) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *TenantUsage) GetIndexBytes() uint64 {
+	if x != nil {
+		return x.IndexBytes
+	}
+	return 0
+}
+
+func (x *TenantUsage) GetHistoryBytes() uint64 {
+	if x != nil {
+		return x.HistoryBytes
+	}
+	return 0
+}
+
+func (x *TenantUsage) GetFull() bool {
+	if x != nil {
+		return x.Full
+	}
+	return false
+}
+
 var File_kvstore_v1_kv_proto protoreflect.FileDescriptor
 
 const file_kvstore_v1_kv_proto_rawDesc = "" +
@@ -8442,12 +9970,13 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x1b\n" +
 	"\x06leader\x18\x02 \x01(\rH\x00R\x06leader\x88\x01\x01\x12\x1a\n" +
 	"\breplicas\x18\x03 \x03(\rR\breplicasB\t\n" +
-	"\a_leader\"i\n" +
+	"\a_leader\"\x8e\x01\n" +
 	"\x0eMembershipTest\x12\x18\n" +
 	"\apointer\x18\x01 \x01(\tR\apointer\x12\x1c\n" +
 	"\bcontains\x18\x02 \x01(\tH\x00R\bcontains\x12\x17\n" +
-	"\x06one_of\x18\x03 \x01(\tH\x00R\x05oneOfB\x06\n" +
-	"\x04test\"\xc6\x04\n" +
+	"\x06one_of\x18\x03 \x01(\tH\x00R\x05oneOf\x12#\n" +
+	"\fcontains_any\x18\x04 \x01(\tH\x00R\vcontainsAnyB\x06\n" +
+	"\x04test\"\xdf\x04\n" +
 	"\fQueryRequest\x12\x1b\n" +
 	"\tstart_key\x18\x01 \x01(\tR\bstartKey\x12\x17\n" +
 	"\aend_key\x18\x02 \x01(\tR\x06endKey\x12\x16\n" +
@@ -8471,7 +10000,8 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x04sort\x18\x0f \x03(\tR\x04sort\x12\x1f\n" +
 	"\vignore_case\x18\x10 \x03(\tR\n" +
 	"ignoreCase\x12\x14\n" +
-	"\x05index\x18\x11 \x01(\tR\x05indexB\v\n" +
+	"\x05index\x18\x11 \x01(\tR\x05index\x12\x17\n" +
+	"\aas_time\x18\x12 \x03(\tR\x06asTimeB\v\n" +
 	"\t_order_byB\b\n" +
 	"\x06_limit\"\xc5\x01\n" +
 	"\rQueryResponse\x12&\n" +
@@ -8479,7 +10009,7 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12\x14\n" +
 	"\x05count\x18\x03 \x01(\x04R\x05count\x12)\n" +
 	"\x04plan\x18\x04 \x01(\v2\x15.kvstore.v1.QueryPlanR\x04plan\x12#\n" +
-	"\rquery_version\x18\x05 \x01(\rR\fqueryVersion\"\x81\x02\n" +
+	"\rquery_version\x18\x05 \x01(\rR\fqueryVersion\"\x99\x02\n" +
 	"\tQueryPlan\x12\x18\n" +
 	"\aindexes\x18\x01 \x03(\tR\aindexes\x12\x1f\n" +
 	"\vshards_read\x18\x02 \x01(\rR\n" +
@@ -8489,16 +10019,19 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"scanReason\x12#\n" +
 	"\rrows_examined\x18\x05 \x01(\x04R\frowsExamined\x12)\n" +
 	"\x10entries_examined\x18\x06 \x01(\x04R\x0fentriesExamined\x12!\n" +
-	"\frows_skipped\x18\a \x01(\x04R\vrowsSkipped\"\x92\x01\n" +
+	"\frows_skipped\x18\a \x01(\x04R\vrowsSkipped\x12\x16\n" +
+	"\x06advice\x18\b \x01(\tR\x06advice\"\xac\x01\n" +
 	"\x12CreateIndexRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x16\n" +
 	"\x06fields\x18\x03 \x03(\tR\x06fields\x12\x1a\n" +
 	"\bsegments\x18\x04 \x01(\rR\bsegments\x12\x1c\n" +
-	"\tdelimiter\x18\x05 \x01(\tR\tdelimiter\"X\n" +
+	"\tdelimiter\x18\x05 \x01(\tR\tdelimiter\x12\x18\n" +
+	"\apattern\x18\x06 \x01(\tR\apattern\"r\n" +
 	"\x13CreateIndexResponse\x12'\n" +
 	"\x05index\x18\x01 \x01(\v2\x11.kvstore.v1.IndexR\x05index\x12\x18\n" +
-	"\acreated\x18\x02 \x01(\bR\acreated\"\xc8\x03\n" +
+	"\acreated\x18\x02 \x01(\bR\acreated\x12\x18\n" +
+	"\awarning\x18\x03 \x01(\tR\awarning\"\xe2\x03\n" +
 	"\x05Index\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x16\n" +
@@ -8515,7 +10048,8 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"size_bytes\x18\v \x01(\x04H\x00R\tsizeBytes\x88\x01\x01\x12\x19\n" +
 	"\x05reads\x18\f \x01(\x04H\x01R\x05reads\x88\x01\x01\x12%\n" +
 	"\flast_read_ms\x18\r \x01(\x04H\x02R\n" +
-	"lastReadMs\x88\x01\x01B\r\n" +
+	"lastReadMs\x88\x01\x01\x12\x18\n" +
+	"\apattern\x18\x0e \x01(\tR\apatternB\r\n" +
 	"\v_size_bytesB\b\n" +
 	"\x06_readsB\x0f\n" +
 	"\r_last_read_ms\"\x14\n" +
@@ -8634,7 +10168,131 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x13PurgeHistoryRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\".\n" +
 	"\x14PurgeHistoryResponse\x12\x16\n" +
-	"\x06purged\x18\x01 \x01(\rR\x06purged*\x90\x01\n" +
+	"\x06purged\x18\x01 \x01(\rR\x06purged\"\xd4\x03\n" +
+	"\x10AggregateRequest\x12\x1b\n" +
+	"\tstart_key\x18\x01 \x01(\tR\bstartKey\x12\x17\n" +
+	"\aend_key\x18\x02 \x01(\tR\x06endKey\x12\x16\n" +
+	"\x06prefix\x18\x03 \x01(\tR\x06prefix\x12-\n" +
+	"\x06filter\x18\x04 \x03(\v2\x15.kvstore.v1.FieldTestR\x06filter\x12:\n" +
+	"\n" +
+	"membership\x18\x05 \x03(\v2\x1a.kvstore.v1.MembershipTestR\n" +
+	"membership\x12\x16\n" +
+	"\x06fields\x18\x06 \x03(\tR\x06fields\x12\x1e\n" +
+	"\bgroup_by\x18\a \x01(\tH\x00R\agroupBy\x88\x01\x01\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\b \x01(\tR\tpageToken\x129\n" +
+	"\vconsistency\x18\t \x01(\x0e2\x17.kvstore.v1.ConsistencyR\vconsistency\x12\x18\n" +
+	"\aexplain\x18\n" +
+	" \x01(\bR\aexplain\x12\x1f\n" +
+	"\vignore_case\x18\v \x03(\tR\n" +
+	"ignoreCase\x12\x17\n" +
+	"\aas_time\x18\f \x03(\tR\x06asTime\x12\x14\n" +
+	"\x05index\x18\r \x01(\tR\x05indexB\v\n" +
+	"\t_group_by\"\x9a\x01\n" +
+	"\x11AggregateResponse\x122\n" +
+	"\x06groups\x18\x01 \x03(\v2\x1a.kvstore.v1.AggregateGroupR\x06groups\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12)\n" +
+	"\x04plan\x18\x03 \x01(\v2\x15.kvstore.v1.QueryPlanR\x04plan\"|\n" +
+	"\x0eAggregateGroup\x12\x19\n" +
+	"\x05value\x18\x01 \x01(\tH\x00R\x05value\x88\x01\x01\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x04R\x05count\x12/\n" +
+	"\x06fields\x18\x03 \x03(\v2\x17.kvstore.v1.FieldTotalsR\x06fieldsB\b\n" +
+	"\x06_value\"\xdf\x01\n" +
+	"\vFieldTotals\x12\x18\n" +
+	"\apointer\x18\x01 \x01(\tR\apointer\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x18\n" +
+	"\askipped\x18\x03 \x01(\x04R\askipped\x12\x15\n" +
+	"\x03sum\x18\x04 \x01(\tH\x00R\x03sum\x88\x01\x01\x12\x15\n" +
+	"\x03min\x18\x05 \x01(\tH\x01R\x03min\x88\x01\x01\x12\x15\n" +
+	"\x03max\x18\x06 \x01(\tH\x02R\x03max\x88\x01\x01\x12\x1d\n" +
+	"\aaverage\x18\a \x01(\tH\x03R\aaverage\x88\x01\x01B\x06\n" +
+	"\x04_sumB\x06\n" +
+	"\x04_minB\x06\n" +
+	"\x04_maxB\n" +
+	"\n" +
+	"\b_average\"l\n" +
+	"\x0fGetUsageRequest\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1c\n" +
+	"\tdelimiter\x18\x02 \x01(\tR\tdelimiter\x12\x19\n" +
+	"\x05limit\x18\x03 \x01(\rH\x00R\x05limit\x88\x01\x01B\b\n" +
+	"\x06_limit\"\xd4\x01\n" +
+	"\x10GetUsageResponse\x12-\n" +
+	"\x05total\x18\x01 \x01(\v2\x17.kvstore.v1.FolderUsageR\x05total\x121\n" +
+	"\afolders\x18\x02 \x03(\v2\x17.kvstore.v1.FolderUsageR\afolders\x12/\n" +
+	"\x06direct\x18\x03 \x01(\v2\x17.kvstore.v1.FolderUsageR\x06direct\x12-\n" +
+	"\x05other\x18\x04 \x01(\v2\x17.kvstore.v1.FolderUsageR\x05other\"m\n" +
+	"\vFolderUsage\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x12\n" +
+	"\x04keys\x18\x02 \x01(\x04R\x04keys\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x1c\n" +
+	"\testimated\x18\x04 \x01(\bR\testimated\"M\n" +
+	"\x12GetActivityRequest\x12\x19\n" +
+	"\x05limit\x18\x01 \x01(\rH\x00R\x05limit\x88\x01\x01\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04nodeB\b\n" +
+	"\x06_limit\"\xb5\x01\n" +
+	"\x13GetActivityResponse\x12(\n" +
+	"\x04keys\x18\x01 \x03(\v2\x14.kvstore.v1.ActivityR\x04keys\x12*\n" +
+	"\x05users\x18\x02 \x03(\v2\x14.kvstore.v1.ActivityR\x05users\x12%\n" +
+	"\x0ewindow_seconds\x18\x03 \x01(\x01R\rwindowSeconds\x12!\n" +
+	"\fsilent_nodes\x18\x04 \x03(\tR\vsilentNodes\"\xc5\x01\n" +
+	"\bActivity\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06hidden\x18\x02 \x01(\bR\x06hidden\x12(\n" +
+	"\x10reads_per_second\x18\x03 \x01(\x01R\x0ereadsPerSecond\x12*\n" +
+	"\x11writes_per_second\x18\x04 \x01(\x01R\x0fwritesPerSecond\x127\n" +
+	"\x18written_bytes_per_second\x18\x05 \x01(\x01R\x15writtenBytesPerSecond\"\xce\x01\n" +
+	"\x0fSetQuotaRequest\x12\x1b\n" +
+	"\x06prefix\x18\x01 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x18\n" +
+	"\apattern\x18\x02 \x01(\tR\apattern\x12\x1c\n" +
+	"\tdelimiter\x18\x03 \x01(\tR\tdelimiter\x12 \n" +
+	"\tmax_bytes\x18\x04 \x01(\x04H\x01R\bmaxBytes\x88\x01\x01\x12\x1e\n" +
+	"\bmax_keys\x18\x05 \x01(\x04H\x02R\amaxKeys\x88\x01\x01B\t\n" +
+	"\a_prefixB\f\n" +
+	"\n" +
+	"_max_bytesB\v\n" +
+	"\t_max_keys\"o\n" +
+	"\x10SetQuotaResponse\x12'\n" +
+	"\x05quota\x18\x01 \x01(\v2\x11.kvstore.v1.QuotaR\x05quota\x12\x18\n" +
+	"\acreated\x18\x02 \x01(\bR\acreated\x12\x18\n" +
+	"\awarning\x18\x03 \x01(\tR\awarning\"\xda\x01\n" +
+	"\x05Quota\x12\x1b\n" +
+	"\x06prefix\x18\x01 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x18\n" +
+	"\apattern\x18\x02 \x01(\tR\apattern\x12\x1c\n" +
+	"\tdelimiter\x18\x03 \x01(\tR\tdelimiter\x12 \n" +
+	"\tmax_bytes\x18\x04 \x01(\x04H\x01R\bmaxBytes\x88\x01\x01\x12\x1e\n" +
+	"\bmax_keys\x18\x05 \x01(\x04H\x02R\amaxKeys\x88\x01\x01\x12\x14\n" +
+	"\x05ready\x18\x06 \x01(\bR\x05readyB\t\n" +
+	"\a_prefixB\f\n" +
+	"\n" +
+	"_max_bytesB\v\n" +
+	"\t_max_keys\"V\n" +
+	"\x12DeleteQuotaRequest\x12\x1b\n" +
+	"\x06prefix\x18\x01 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x18\n" +
+	"\apattern\x18\x02 \x01(\tR\apatternB\t\n" +
+	"\a_prefix\"/\n" +
+	"\x13DeleteQuotaResponse\x12\x18\n" +
+	"\adeleted\x18\x01 \x01(\bR\adeleted\"\x13\n" +
+	"\x11ListQuotasRequest\"?\n" +
+	"\x12ListQuotasResponse\x12)\n" +
+	"\x06quotas\x18\x01 \x03(\v2\x11.kvstore.v1.QuotaR\x06quotas\"p\n" +
+	"\x12ListTenantsRequest\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x19\n" +
+	"\x05limit\x18\x02 \x01(\rH\x00R\x05limit\x88\x01\x01\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x03 \x01(\tR\tpageTokenB\b\n" +
+	"\x06_limit\"p\n" +
+	"\x13ListTenantsResponse\x121\n" +
+	"\atenants\x18\x01 \x03(\v2\x17.kvstore.v1.TenantUsageR\atenants\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xd2\x01\n" +
+	"\vTenantUsage\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12'\n" +
+	"\x05quota\x18\x02 \x01(\v2\x11.kvstore.v1.QuotaR\x05quota\x12\x12\n" +
+	"\x04keys\x18\x03 \x01(\x04R\x04keys\x12\x14\n" +
+	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12\x1f\n" +
+	"\vindex_bytes\x18\x05 \x01(\x04R\n" +
+	"indexBytes\x12#\n" +
+	"\rhistory_bytes\x18\x06 \x01(\x04R\fhistoryBytes\x12\x12\n" +
+	"\x04full\x18\a \x01(\bR\x04full*\x90\x01\n" +
 	"\vConsistency\x12\x1b\n" +
 	"\x17CONSISTENCY_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18CONSISTENCY_LINEARIZABLE\x10\x01\x12\x15\n" +
@@ -8696,7 +10354,17 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"GetVersion\x12\x1d.kvstore.v1.GetVersionRequest\x1a\x1e.kvstore.v1.GetVersionResponse\"\x1f\x82\xd3\xe4\x93\x02\x19\x12\x17/api/v1/history/version\x12x\n" +
 	"\fPlanRollback\x12\x1f.kvstore.v1.PlanRollbackRequest\x1a .kvstore.v1.PlanRollbackResponse\"%\x82\xd3\xe4\x93\x02\x1f\x12\x1d/api/v1/history/rollback-plan\x12j\n" +
 	"\bRollback\x12\x1b.kvstore.v1.RollbackRequest\x1a\x1c.kvstore.v1.RollbackResponse\"#\x82\xd3\xe4\x93\x02\x1d:\x01*\"\x18/api/v1/history/rollback\x12s\n" +
-	"\fPurgeHistory\x12\x1f.kvstore.v1.PurgeHistoryRequest\x1a .kvstore.v1.PurgeHistoryResponse\" \x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/api/v1/history/purgeBa\n" +
+	"\fPurgeHistory\x12\x1f.kvstore.v1.PurgeHistoryRequest\x1a .kvstore.v1.PurgeHistoryResponse\" \x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/api/v1/history/purge2\x91\x01\n" +
+	"\x12AggregationService\x12{\n" +
+	"\tAggregate\x12\x1c.kvstore.v1.AggregateRequest\x1a\x1d.kvstore.v1.AggregateResponse\"1\x82\xd3\xe4\x93\x02+Z\x16:\x01*\"\x11/api/v1/aggregate\x12\x11/api/v1/aggregate2\x83\x05\n" +
+	"\fUsageService\x12\\\n" +
+	"\bGetUsage\x12\x1b.kvstore.v1.GetUsageRequest\x1a\x1c.kvstore.v1.GetUsageResponse\"\x15\x82\xd3\xe4\x93\x02\x0f\x12\r/api/v1/usage\x12h\n" +
+	"\vGetActivity\x12\x1e.kvstore.v1.GetActivityRequest\x1a\x1f.kvstore.v1.GetActivityResponse\"\x18\x82\xd3\xe4\x93\x02\x12\x12\x10/api/v1/activity\x12d\n" +
+	"\bSetQuota\x12\x1b.kvstore.v1.SetQuotaRequest\x1a\x1c.kvstore.v1.SetQuotaResponse\"\x1d\x82\xd3\xe4\x93\x02\x17:\x01*\"\x12/api/v1/quotas/set\x12p\n" +
+	"\vDeleteQuota\x12\x1e.kvstore.v1.DeleteQuotaRequest\x1a\x1f.kvstore.v1.DeleteQuotaResponse\" \x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/api/v1/quotas/delete\x12c\n" +
+	"\n" +
+	"ListQuotas\x12\x1d.kvstore.v1.ListQuotasRequest\x1a\x1e.kvstore.v1.ListQuotasResponse\"\x16\x82\xd3\xe4\x93\x02\x10\x12\x0e/api/v1/quotas\x12n\n" +
+	"\vListTenants\x12\x1e.kvstore.v1.ListTenantsRequest\x1a\x1f.kvstore.v1.ListTenantsResponse\"\x1e\x82\xd3\xe4\x93\x02\x18\x12\x16/api/v1/quotas/tenantsBa\n" +
 	"\x14io.github.kvstore.v1B\aKvProtoP\x01Z>github.com/kvstore/kvstore/clients/go/gen/kvstore/v1;kvstorev1b\x06proto3"
 
 var (
@@ -8712,7 +10380,7 @@ func file_kvstore_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_kvstore_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kvstore_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
+var file_kvstore_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 115)
 var file_kvstore_v1_kv_proto_goTypes = []any{
 	(Consistency)(0),                    // 0: kvstore.v1.Consistency
 	(EventKind)(0),                      // 1: kvstore.v1.EventKind
@@ -8810,13 +10478,33 @@ var file_kvstore_v1_kv_proto_goTypes = []any{
 	(*RollbackResponse)(nil),            // 93: kvstore.v1.RollbackResponse
 	(*PurgeHistoryRequest)(nil),         // 94: kvstore.v1.PurgeHistoryRequest
 	(*PurgeHistoryResponse)(nil),        // 95: kvstore.v1.PurgeHistoryResponse
-	nil,                                 // 96: kvstore.v1.BatchPutRequest.EntriesEntry
-	nil,                                 // 97: kvstore.v1.StatsResponse.OperationsEntry
-	(*status.Status)(nil),               // 98: google.rpc.Status
+	(*AggregateRequest)(nil),            // 96: kvstore.v1.AggregateRequest
+	(*AggregateResponse)(nil),           // 97: kvstore.v1.AggregateResponse
+	(*AggregateGroup)(nil),              // 98: kvstore.v1.AggregateGroup
+	(*FieldTotals)(nil),                 // 99: kvstore.v1.FieldTotals
+	(*GetUsageRequest)(nil),             // 100: kvstore.v1.GetUsageRequest
+	(*GetUsageResponse)(nil),            // 101: kvstore.v1.GetUsageResponse
+	(*FolderUsage)(nil),                 // 102: kvstore.v1.FolderUsage
+	(*GetActivityRequest)(nil),          // 103: kvstore.v1.GetActivityRequest
+	(*GetActivityResponse)(nil),         // 104: kvstore.v1.GetActivityResponse
+	(*Activity)(nil),                    // 105: kvstore.v1.Activity
+	(*SetQuotaRequest)(nil),             // 106: kvstore.v1.SetQuotaRequest
+	(*SetQuotaResponse)(nil),            // 107: kvstore.v1.SetQuotaResponse
+	(*Quota)(nil),                       // 108: kvstore.v1.Quota
+	(*DeleteQuotaRequest)(nil),          // 109: kvstore.v1.DeleteQuotaRequest
+	(*DeleteQuotaResponse)(nil),         // 110: kvstore.v1.DeleteQuotaResponse
+	(*ListQuotasRequest)(nil),           // 111: kvstore.v1.ListQuotasRequest
+	(*ListQuotasResponse)(nil),          // 112: kvstore.v1.ListQuotasResponse
+	(*ListTenantsRequest)(nil),          // 113: kvstore.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),         // 114: kvstore.v1.ListTenantsResponse
+	(*TenantUsage)(nil),                 // 115: kvstore.v1.TenantUsage
+	nil,                                 // 116: kvstore.v1.BatchPutRequest.EntriesEntry
+	nil,                                 // 117: kvstore.v1.StatsResponse.OperationsEntry
+	(*status.Status)(nil),               // 118: google.rpc.Status
 }
 var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	0,   // 0: kvstore.v1.GetRequest.consistency:type_name -> kvstore.v1.Consistency
-	96,  // 1: kvstore.v1.BatchPutRequest.entries:type_name -> kvstore.v1.BatchPutRequest.EntriesEntry
+	116, // 1: kvstore.v1.BatchPutRequest.entries:type_name -> kvstore.v1.BatchPutRequest.EntriesEntry
 	0,   // 2: kvstore.v1.BatchGetRequest.consistency:type_name -> kvstore.v1.Consistency
 	33,  // 3: kvstore.v1.BatchGetResponse.items:type_name -> kvstore.v1.Item
 	18,  // 4: kvstore.v1.TxnRequest.conditions:type_name -> kvstore.v1.Condition
@@ -8872,7 +10560,7 @@ var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	14,  // 54: kvstore.v1.SessionResponse.batch_put:type_name -> kvstore.v1.BatchPutResponse
 	16,  // 55: kvstore.v1.SessionResponse.batch_get:type_name -> kvstore.v1.BatchGetResponse
 	35,  // 56: kvstore.v1.SessionResponse.range:type_name -> kvstore.v1.RangeResponse
-	98,  // 57: kvstore.v1.SessionResponse.status:type_name -> google.rpc.Status
+	118, // 57: kvstore.v1.SessionResponse.status:type_name -> google.rpc.Status
 	27,  // 58: kvstore.v1.SessionResponse.txn:type_name -> kvstore.v1.TxnResponse
 	12,  // 59: kvstore.v1.SessionResponse.patch:type_name -> kvstore.v1.PatchResponse
 	10,  // 60: kvstore.v1.SessionResponse.touch:type_name -> kvstore.v1.TouchResponse
@@ -8882,7 +10570,7 @@ var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	50,  // 64: kvstore.v1.SessionResponse.revoke_lease:type_name -> kvstore.v1.RevokeLeaseResponse
 	52,  // 65: kvstore.v1.SessionResponse.get_lease:type_name -> kvstore.v1.GetLeaseResponse
 	54,  // 66: kvstore.v1.SessionResponse.list_leases:type_name -> kvstore.v1.ListLeasesResponse
-	97,  // 67: kvstore.v1.StatsResponse.operations:type_name -> kvstore.v1.StatsResponse.OperationsEntry
+	117, // 67: kvstore.v1.StatsResponse.operations:type_name -> kvstore.v1.StatsResponse.OperationsEntry
 	60,  // 68: kvstore.v1.StatsResponse.shards:type_name -> kvstore.v1.ShardStats
 	64,  // 69: kvstore.v1.GetRingResponse.nodes:type_name -> kvstore.v1.RingNode
 	65,  // 70: kvstore.v1.GetRingResponse.placements:type_name -> kvstore.v1.RingShard
@@ -8901,79 +10589,109 @@ var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	84,  // 83: kvstore.v1.GetVersionResponse.version:type_name -> kvstore.v1.KeyVersion
 	89,  // 84: kvstore.v1.PlanRollbackResponse.steps:type_name -> kvstore.v1.RollbackStep
 	89,  // 85: kvstore.v1.RollbackRequest.steps:type_name -> kvstore.v1.RollbackStep
-	3,   // 86: kvstore.v1.KvService.Put:input_type -> kvstore.v1.PutRequest
-	5,   // 87: kvstore.v1.KvService.Get:input_type -> kvstore.v1.GetRequest
-	7,   // 88: kvstore.v1.KvService.Delete:input_type -> kvstore.v1.DeleteRequest
-	9,   // 89: kvstore.v1.KvService.Touch:input_type -> kvstore.v1.TouchRequest
-	11,  // 90: kvstore.v1.KvService.Patch:input_type -> kvstore.v1.PatchRequest
-	13,  // 91: kvstore.v1.KvService.BatchPut:input_type -> kvstore.v1.BatchPutRequest
-	15,  // 92: kvstore.v1.KvService.BatchGet:input_type -> kvstore.v1.BatchGetRequest
-	17,  // 93: kvstore.v1.KvService.Txn:input_type -> kvstore.v1.TxnRequest
-	31,  // 94: kvstore.v1.KvService.DeleteRange:input_type -> kvstore.v1.DeleteRangeRequest
-	34,  // 95: kvstore.v1.KvService.Range:input_type -> kvstore.v1.RangeRequest
-	36,  // 96: kvstore.v1.KvService.Scan:input_type -> kvstore.v1.ScanRequest
-	38,  // 97: kvstore.v1.KvService.Count:input_type -> kvstore.v1.CountRequest
-	40,  // 98: kvstore.v1.KvService.Watch:input_type -> kvstore.v1.WatchRequest
-	43,  // 99: kvstore.v1.KvService.Poll:input_type -> kvstore.v1.PollRequest
-	45,  // 100: kvstore.v1.KvService.GrantLease:input_type -> kvstore.v1.GrantLeaseRequest
-	47,  // 101: kvstore.v1.KvService.RenewLeases:input_type -> kvstore.v1.RenewLeasesRequest
-	49,  // 102: kvstore.v1.KvService.RevokeLease:input_type -> kvstore.v1.RevokeLeaseRequest
-	51,  // 103: kvstore.v1.KvService.GetLease:input_type -> kvstore.v1.GetLeaseRequest
-	53,  // 104: kvstore.v1.KvService.ListLeases:input_type -> kvstore.v1.ListLeasesRequest
-	56,  // 105: kvstore.v1.KvService.Session:input_type -> kvstore.v1.SessionRequest
-	58,  // 106: kvstore.v1.KvService.Stats:input_type -> kvstore.v1.StatsRequest
-	61,  // 107: kvstore.v1.KvService.GetRing:input_type -> kvstore.v1.GetRingRequest
-	67,  // 108: kvstore.v1.QueryService.Query:input_type -> kvstore.v1.QueryRequest
-	70,  // 109: kvstore.v1.QueryService.CreateIndex:input_type -> kvstore.v1.CreateIndexRequest
-	73,  // 110: kvstore.v1.QueryService.ListIndexes:input_type -> kvstore.v1.ListIndexesRequest
-	75,  // 111: kvstore.v1.QueryService.DropIndex:input_type -> kvstore.v1.DropIndexRequest
-	78,  // 112: kvstore.v1.HistoryService.EnableHistory:input_type -> kvstore.v1.EnableHistoryRequest
-	80,  // 113: kvstore.v1.HistoryService.DisableHistory:input_type -> kvstore.v1.DisableHistoryRequest
-	82,  // 114: kvstore.v1.HistoryService.ListHistoryPolicies:input_type -> kvstore.v1.ListHistoryPoliciesRequest
-	85,  // 115: kvstore.v1.HistoryService.ListVersions:input_type -> kvstore.v1.ListVersionsRequest
-	87,  // 116: kvstore.v1.HistoryService.GetVersion:input_type -> kvstore.v1.GetVersionRequest
-	90,  // 117: kvstore.v1.HistoryService.PlanRollback:input_type -> kvstore.v1.PlanRollbackRequest
-	92,  // 118: kvstore.v1.HistoryService.Rollback:input_type -> kvstore.v1.RollbackRequest
-	94,  // 119: kvstore.v1.HistoryService.PurgeHistory:input_type -> kvstore.v1.PurgeHistoryRequest
-	4,   // 120: kvstore.v1.KvService.Put:output_type -> kvstore.v1.PutResponse
-	6,   // 121: kvstore.v1.KvService.Get:output_type -> kvstore.v1.GetResponse
-	8,   // 122: kvstore.v1.KvService.Delete:output_type -> kvstore.v1.DeleteResponse
-	10,  // 123: kvstore.v1.KvService.Touch:output_type -> kvstore.v1.TouchResponse
-	12,  // 124: kvstore.v1.KvService.Patch:output_type -> kvstore.v1.PatchResponse
-	14,  // 125: kvstore.v1.KvService.BatchPut:output_type -> kvstore.v1.BatchPutResponse
-	16,  // 126: kvstore.v1.KvService.BatchGet:output_type -> kvstore.v1.BatchGetResponse
-	27,  // 127: kvstore.v1.KvService.Txn:output_type -> kvstore.v1.TxnResponse
-	32,  // 128: kvstore.v1.KvService.DeleteRange:output_type -> kvstore.v1.DeleteRangeResponse
-	35,  // 129: kvstore.v1.KvService.Range:output_type -> kvstore.v1.RangeResponse
-	37,  // 130: kvstore.v1.KvService.Scan:output_type -> kvstore.v1.ScanResponse
-	39,  // 131: kvstore.v1.KvService.Count:output_type -> kvstore.v1.CountResponse
-	41,  // 132: kvstore.v1.KvService.Watch:output_type -> kvstore.v1.WatchResponse
-	44,  // 133: kvstore.v1.KvService.Poll:output_type -> kvstore.v1.PollResponse
-	46,  // 134: kvstore.v1.KvService.GrantLease:output_type -> kvstore.v1.GrantLeaseResponse
-	48,  // 135: kvstore.v1.KvService.RenewLeases:output_type -> kvstore.v1.RenewLeasesResponse
-	50,  // 136: kvstore.v1.KvService.RevokeLease:output_type -> kvstore.v1.RevokeLeaseResponse
-	52,  // 137: kvstore.v1.KvService.GetLease:output_type -> kvstore.v1.GetLeaseResponse
-	54,  // 138: kvstore.v1.KvService.ListLeases:output_type -> kvstore.v1.ListLeasesResponse
-	57,  // 139: kvstore.v1.KvService.Session:output_type -> kvstore.v1.SessionResponse
-	59,  // 140: kvstore.v1.KvService.Stats:output_type -> kvstore.v1.StatsResponse
-	62,  // 141: kvstore.v1.KvService.GetRing:output_type -> kvstore.v1.GetRingResponse
-	68,  // 142: kvstore.v1.QueryService.Query:output_type -> kvstore.v1.QueryResponse
-	71,  // 143: kvstore.v1.QueryService.CreateIndex:output_type -> kvstore.v1.CreateIndexResponse
-	74,  // 144: kvstore.v1.QueryService.ListIndexes:output_type -> kvstore.v1.ListIndexesResponse
-	76,  // 145: kvstore.v1.QueryService.DropIndex:output_type -> kvstore.v1.DropIndexResponse
-	79,  // 146: kvstore.v1.HistoryService.EnableHistory:output_type -> kvstore.v1.EnableHistoryResponse
-	81,  // 147: kvstore.v1.HistoryService.DisableHistory:output_type -> kvstore.v1.DisableHistoryResponse
-	83,  // 148: kvstore.v1.HistoryService.ListHistoryPolicies:output_type -> kvstore.v1.ListHistoryPoliciesResponse
-	86,  // 149: kvstore.v1.HistoryService.ListVersions:output_type -> kvstore.v1.ListVersionsResponse
-	88,  // 150: kvstore.v1.HistoryService.GetVersion:output_type -> kvstore.v1.GetVersionResponse
-	91,  // 151: kvstore.v1.HistoryService.PlanRollback:output_type -> kvstore.v1.PlanRollbackResponse
-	93,  // 152: kvstore.v1.HistoryService.Rollback:output_type -> kvstore.v1.RollbackResponse
-	95,  // 153: kvstore.v1.HistoryService.PurgeHistory:output_type -> kvstore.v1.PurgeHistoryResponse
-	120, // [120:154] is the sub-list for method output_type
-	86,  // [86:120] is the sub-list for method input_type
-	86,  // [86:86] is the sub-list for extension type_name
-	86,  // [86:86] is the sub-list for extension extendee
-	0,   // [0:86] is the sub-list for field type_name
+	19,  // 86: kvstore.v1.AggregateRequest.filter:type_name -> kvstore.v1.FieldTest
+	66,  // 87: kvstore.v1.AggregateRequest.membership:type_name -> kvstore.v1.MembershipTest
+	0,   // 88: kvstore.v1.AggregateRequest.consistency:type_name -> kvstore.v1.Consistency
+	98,  // 89: kvstore.v1.AggregateResponse.groups:type_name -> kvstore.v1.AggregateGroup
+	69,  // 90: kvstore.v1.AggregateResponse.plan:type_name -> kvstore.v1.QueryPlan
+	99,  // 91: kvstore.v1.AggregateGroup.fields:type_name -> kvstore.v1.FieldTotals
+	102, // 92: kvstore.v1.GetUsageResponse.total:type_name -> kvstore.v1.FolderUsage
+	102, // 93: kvstore.v1.GetUsageResponse.folders:type_name -> kvstore.v1.FolderUsage
+	102, // 94: kvstore.v1.GetUsageResponse.direct:type_name -> kvstore.v1.FolderUsage
+	102, // 95: kvstore.v1.GetUsageResponse.other:type_name -> kvstore.v1.FolderUsage
+	105, // 96: kvstore.v1.GetActivityResponse.keys:type_name -> kvstore.v1.Activity
+	105, // 97: kvstore.v1.GetActivityResponse.users:type_name -> kvstore.v1.Activity
+	108, // 98: kvstore.v1.SetQuotaResponse.quota:type_name -> kvstore.v1.Quota
+	108, // 99: kvstore.v1.ListQuotasResponse.quotas:type_name -> kvstore.v1.Quota
+	115, // 100: kvstore.v1.ListTenantsResponse.tenants:type_name -> kvstore.v1.TenantUsage
+	108, // 101: kvstore.v1.TenantUsage.quota:type_name -> kvstore.v1.Quota
+	3,   // 102: kvstore.v1.KvService.Put:input_type -> kvstore.v1.PutRequest
+	5,   // 103: kvstore.v1.KvService.Get:input_type -> kvstore.v1.GetRequest
+	7,   // 104: kvstore.v1.KvService.Delete:input_type -> kvstore.v1.DeleteRequest
+	9,   // 105: kvstore.v1.KvService.Touch:input_type -> kvstore.v1.TouchRequest
+	11,  // 106: kvstore.v1.KvService.Patch:input_type -> kvstore.v1.PatchRequest
+	13,  // 107: kvstore.v1.KvService.BatchPut:input_type -> kvstore.v1.BatchPutRequest
+	15,  // 108: kvstore.v1.KvService.BatchGet:input_type -> kvstore.v1.BatchGetRequest
+	17,  // 109: kvstore.v1.KvService.Txn:input_type -> kvstore.v1.TxnRequest
+	31,  // 110: kvstore.v1.KvService.DeleteRange:input_type -> kvstore.v1.DeleteRangeRequest
+	34,  // 111: kvstore.v1.KvService.Range:input_type -> kvstore.v1.RangeRequest
+	36,  // 112: kvstore.v1.KvService.Scan:input_type -> kvstore.v1.ScanRequest
+	38,  // 113: kvstore.v1.KvService.Count:input_type -> kvstore.v1.CountRequest
+	40,  // 114: kvstore.v1.KvService.Watch:input_type -> kvstore.v1.WatchRequest
+	43,  // 115: kvstore.v1.KvService.Poll:input_type -> kvstore.v1.PollRequest
+	45,  // 116: kvstore.v1.KvService.GrantLease:input_type -> kvstore.v1.GrantLeaseRequest
+	47,  // 117: kvstore.v1.KvService.RenewLeases:input_type -> kvstore.v1.RenewLeasesRequest
+	49,  // 118: kvstore.v1.KvService.RevokeLease:input_type -> kvstore.v1.RevokeLeaseRequest
+	51,  // 119: kvstore.v1.KvService.GetLease:input_type -> kvstore.v1.GetLeaseRequest
+	53,  // 120: kvstore.v1.KvService.ListLeases:input_type -> kvstore.v1.ListLeasesRequest
+	56,  // 121: kvstore.v1.KvService.Session:input_type -> kvstore.v1.SessionRequest
+	58,  // 122: kvstore.v1.KvService.Stats:input_type -> kvstore.v1.StatsRequest
+	61,  // 123: kvstore.v1.KvService.GetRing:input_type -> kvstore.v1.GetRingRequest
+	67,  // 124: kvstore.v1.QueryService.Query:input_type -> kvstore.v1.QueryRequest
+	70,  // 125: kvstore.v1.QueryService.CreateIndex:input_type -> kvstore.v1.CreateIndexRequest
+	73,  // 126: kvstore.v1.QueryService.ListIndexes:input_type -> kvstore.v1.ListIndexesRequest
+	75,  // 127: kvstore.v1.QueryService.DropIndex:input_type -> kvstore.v1.DropIndexRequest
+	78,  // 128: kvstore.v1.HistoryService.EnableHistory:input_type -> kvstore.v1.EnableHistoryRequest
+	80,  // 129: kvstore.v1.HistoryService.DisableHistory:input_type -> kvstore.v1.DisableHistoryRequest
+	82,  // 130: kvstore.v1.HistoryService.ListHistoryPolicies:input_type -> kvstore.v1.ListHistoryPoliciesRequest
+	85,  // 131: kvstore.v1.HistoryService.ListVersions:input_type -> kvstore.v1.ListVersionsRequest
+	87,  // 132: kvstore.v1.HistoryService.GetVersion:input_type -> kvstore.v1.GetVersionRequest
+	90,  // 133: kvstore.v1.HistoryService.PlanRollback:input_type -> kvstore.v1.PlanRollbackRequest
+	92,  // 134: kvstore.v1.HistoryService.Rollback:input_type -> kvstore.v1.RollbackRequest
+	94,  // 135: kvstore.v1.HistoryService.PurgeHistory:input_type -> kvstore.v1.PurgeHistoryRequest
+	96,  // 136: kvstore.v1.AggregationService.Aggregate:input_type -> kvstore.v1.AggregateRequest
+	100, // 137: kvstore.v1.UsageService.GetUsage:input_type -> kvstore.v1.GetUsageRequest
+	103, // 138: kvstore.v1.UsageService.GetActivity:input_type -> kvstore.v1.GetActivityRequest
+	106, // 139: kvstore.v1.UsageService.SetQuota:input_type -> kvstore.v1.SetQuotaRequest
+	109, // 140: kvstore.v1.UsageService.DeleteQuota:input_type -> kvstore.v1.DeleteQuotaRequest
+	111, // 141: kvstore.v1.UsageService.ListQuotas:input_type -> kvstore.v1.ListQuotasRequest
+	113, // 142: kvstore.v1.UsageService.ListTenants:input_type -> kvstore.v1.ListTenantsRequest
+	4,   // 143: kvstore.v1.KvService.Put:output_type -> kvstore.v1.PutResponse
+	6,   // 144: kvstore.v1.KvService.Get:output_type -> kvstore.v1.GetResponse
+	8,   // 145: kvstore.v1.KvService.Delete:output_type -> kvstore.v1.DeleteResponse
+	10,  // 146: kvstore.v1.KvService.Touch:output_type -> kvstore.v1.TouchResponse
+	12,  // 147: kvstore.v1.KvService.Patch:output_type -> kvstore.v1.PatchResponse
+	14,  // 148: kvstore.v1.KvService.BatchPut:output_type -> kvstore.v1.BatchPutResponse
+	16,  // 149: kvstore.v1.KvService.BatchGet:output_type -> kvstore.v1.BatchGetResponse
+	27,  // 150: kvstore.v1.KvService.Txn:output_type -> kvstore.v1.TxnResponse
+	32,  // 151: kvstore.v1.KvService.DeleteRange:output_type -> kvstore.v1.DeleteRangeResponse
+	35,  // 152: kvstore.v1.KvService.Range:output_type -> kvstore.v1.RangeResponse
+	37,  // 153: kvstore.v1.KvService.Scan:output_type -> kvstore.v1.ScanResponse
+	39,  // 154: kvstore.v1.KvService.Count:output_type -> kvstore.v1.CountResponse
+	41,  // 155: kvstore.v1.KvService.Watch:output_type -> kvstore.v1.WatchResponse
+	44,  // 156: kvstore.v1.KvService.Poll:output_type -> kvstore.v1.PollResponse
+	46,  // 157: kvstore.v1.KvService.GrantLease:output_type -> kvstore.v1.GrantLeaseResponse
+	48,  // 158: kvstore.v1.KvService.RenewLeases:output_type -> kvstore.v1.RenewLeasesResponse
+	50,  // 159: kvstore.v1.KvService.RevokeLease:output_type -> kvstore.v1.RevokeLeaseResponse
+	52,  // 160: kvstore.v1.KvService.GetLease:output_type -> kvstore.v1.GetLeaseResponse
+	54,  // 161: kvstore.v1.KvService.ListLeases:output_type -> kvstore.v1.ListLeasesResponse
+	57,  // 162: kvstore.v1.KvService.Session:output_type -> kvstore.v1.SessionResponse
+	59,  // 163: kvstore.v1.KvService.Stats:output_type -> kvstore.v1.StatsResponse
+	62,  // 164: kvstore.v1.KvService.GetRing:output_type -> kvstore.v1.GetRingResponse
+	68,  // 165: kvstore.v1.QueryService.Query:output_type -> kvstore.v1.QueryResponse
+	71,  // 166: kvstore.v1.QueryService.CreateIndex:output_type -> kvstore.v1.CreateIndexResponse
+	74,  // 167: kvstore.v1.QueryService.ListIndexes:output_type -> kvstore.v1.ListIndexesResponse
+	76,  // 168: kvstore.v1.QueryService.DropIndex:output_type -> kvstore.v1.DropIndexResponse
+	79,  // 169: kvstore.v1.HistoryService.EnableHistory:output_type -> kvstore.v1.EnableHistoryResponse
+	81,  // 170: kvstore.v1.HistoryService.DisableHistory:output_type -> kvstore.v1.DisableHistoryResponse
+	83,  // 171: kvstore.v1.HistoryService.ListHistoryPolicies:output_type -> kvstore.v1.ListHistoryPoliciesResponse
+	86,  // 172: kvstore.v1.HistoryService.ListVersions:output_type -> kvstore.v1.ListVersionsResponse
+	88,  // 173: kvstore.v1.HistoryService.GetVersion:output_type -> kvstore.v1.GetVersionResponse
+	91,  // 174: kvstore.v1.HistoryService.PlanRollback:output_type -> kvstore.v1.PlanRollbackResponse
+	93,  // 175: kvstore.v1.HistoryService.Rollback:output_type -> kvstore.v1.RollbackResponse
+	95,  // 176: kvstore.v1.HistoryService.PurgeHistory:output_type -> kvstore.v1.PurgeHistoryResponse
+	97,  // 177: kvstore.v1.AggregationService.Aggregate:output_type -> kvstore.v1.AggregateResponse
+	101, // 178: kvstore.v1.UsageService.GetUsage:output_type -> kvstore.v1.GetUsageResponse
+	104, // 179: kvstore.v1.UsageService.GetActivity:output_type -> kvstore.v1.GetActivityResponse
+	107, // 180: kvstore.v1.UsageService.SetQuota:output_type -> kvstore.v1.SetQuotaResponse
+	110, // 181: kvstore.v1.UsageService.DeleteQuota:output_type -> kvstore.v1.DeleteQuotaResponse
+	112, // 182: kvstore.v1.UsageService.ListQuotas:output_type -> kvstore.v1.ListQuotasResponse
+	114, // 183: kvstore.v1.UsageService.ListTenants:output_type -> kvstore.v1.ListTenantsResponse
+	143, // [143:184] is the sub-list for method output_type
+	102, // [102:143] is the sub-list for method input_type
+	102, // [102:102] is the sub-list for extension type_name
+	102, // [102:102] is the sub-list for extension extendee
+	0,   // [0:102] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_v1_kv_proto_init() }
@@ -9096,6 +10814,7 @@ func file_kvstore_v1_kv_proto_init() {
 	file_kvstore_v1_kv_proto_msgTypes[63].OneofWrappers = []any{
 		(*MembershipTest_Contains)(nil),
 		(*MembershipTest_OneOf)(nil),
+		(*MembershipTest_ContainsAny)(nil),
 	}
 	file_kvstore_v1_kv_proto_msgTypes[64].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[69].OneofWrappers = []any{}
@@ -9110,15 +10829,24 @@ func file_kvstore_v1_kv_proto_init() {
 	file_kvstore_v1_kv_proto_msgTypes[86].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[87].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[89].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[93].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[95].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[96].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[97].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[100].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[103].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[105].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[106].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[110].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_v1_kv_proto_rawDesc), len(file_kvstore_v1_kv_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   95,
+			NumMessages:   115,
 			NumExtensions: 0,
-			NumServices:   3,
+			NumServices:   5,
 		},
 		GoTypes:           file_kvstore_v1_kv_proto_goTypes,
 		DependencyIndexes: file_kvstore_v1_kv_proto_depIdxs,

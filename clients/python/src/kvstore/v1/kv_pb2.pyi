@@ -2547,22 +2547,28 @@ class MembershipTest(google.protobuf.message.Message):
     POINTER_FIELD_NUMBER: builtins.int
     CONTAINS_FIELD_NUMBER: builtins.int
     ONE_OF_FIELD_NUMBER: builtins.int
+    CONTAINS_ANY_FIELD_NUMBER: builtins.int
     pointer: builtins.str
     """The part, as a JSON Pointer such as `/tags`. Empty for the whole document."""
     contains: builtins.str
     """The part is an array with an element that equals this JSON text."""
     one_of: builtins.str
     """The part equals an element of this JSON array, such as `["open","paid"]`."""
+    contains_any: builtins.str
+    """The part is an array that shares an element with this JSON array, such as `["gift","rush"]`.
+    Needs cluster version 6.
+    """
     def __init__(
         self,
         *,
         pointer: builtins.str = ...,
         contains: builtins.str = ...,
         one_of: builtins.str = ...,
+        contains_any: builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["contains", b"contains", "one_of", b"one_of", "test", b"test"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["contains", b"contains", "one_of", b"one_of", "pointer", b"pointer", "test", b"test"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["test", b"test"]) -> typing.Literal["contains", "one_of"] | None: ...
+    def HasField(self, field_name: typing.Literal["contains", b"contains", "contains_any", b"contains_any", "one_of", b"one_of", "test", b"test"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["contains", b"contains", "contains_any", b"contains_any", "one_of", b"one_of", "pointer", b"pointer", "test", b"test"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["test", b"test"]) -> typing.Literal["contains", "one_of", "contains_any"] | None: ...
 
 global___MembershipTest = MembershipTest
 
@@ -2589,6 +2595,7 @@ class QueryRequest(google.protobuf.message.Message):
     SORT_FIELD_NUMBER: builtins.int
     IGNORE_CASE_FIELD_NUMBER: builtins.int
     INDEX_FIELD_NUMBER: builtins.int
+    AS_TIME_FIELD_NUMBER: builtins.int
     start_key: builtins.str
     """The start of the key range, inclusive. If empty, the range has no lower bound."""
     end_key: builtins.str
@@ -2637,7 +2644,7 @@ class QueryRequest(google.protobuf.message.Message):
     @property
     def membership(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___MembershipTest]:
         """Selects only the documents that also pass all of these tests. An index on `each(POINTER)` serves
-        `contains`, and an index on the pointer itself serves `one_of`.
+        `contains` and `contains_any`, and an index on the pointer itself serves `one_of`.
         """
 
     @property
@@ -2661,6 +2668,13 @@ class QueryRequest(google.protobuf.message.Message):
         cluster version 5; see `query_version` in the response.
         """
 
+    @property
+    def as_time(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The JSON Pointers whose RFC 3339 strings the tests and the order compare as instants, whatever
+        their offset and precision. Each must appear in a test or in the order. An index on `time(POINTER)`
+        serves such a field. Needs cluster version 6; see `query_version` in the response.
+        """
+
     def __init__(
         self,
         *,
@@ -2681,9 +2695,10 @@ class QueryRequest(google.protobuf.message.Message):
         sort: collections.abc.Iterable[builtins.str] | None = ...,
         ignore_case: collections.abc.Iterable[builtins.str] | None = ...,
         index: builtins.str = ...,
+        as_time: collections.abc.Iterable[builtins.str] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_limit", b"_limit", "_order_by", b"_order_by", "limit", b"limit", "order_by", b"order_by"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_limit", b"_limit", "_order_by", b"_order_by", "consistency", b"consistency", "count_only", b"count_only", "end_key", b"end_key", "explain", b"explain", "fields", b"fields", "filter", b"filter", "ignore_case", b"ignore_case", "index", b"index", "keys_only", b"keys_only", "limit", b"limit", "membership", b"membership", "order_by", b"order_by", "page_token", b"page_token", "prefix", b"prefix", "reverse", b"reverse", "sort", b"sort", "start_key", b"start_key"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_limit", b"_limit", "_order_by", b"_order_by", "as_time", b"as_time", "consistency", b"consistency", "count_only", b"count_only", "end_key", b"end_key", "explain", b"explain", "fields", b"fields", "filter", b"filter", "ignore_case", b"ignore_case", "index", b"index", "keys_only", b"keys_only", "limit", b"limit", "membership", b"membership", "order_by", b"order_by", "page_token", b"page_token", "prefix", b"prefix", "reverse", b"reverse", "sort", b"sort", "start_key", b"start_key"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_limit", b"_limit"]) -> typing.Literal["limit"] | None: ...
     @typing.overload
@@ -2711,6 +2726,7 @@ class QueryResponse(google.protobuf.message.Message):
     query_version: builtins.int
     """At least 2 if the node supports `sort`, `ignore_case` and `index`. A node of release 0.4.0 ignores
     those fields and returns 0, so a client that has set one of them must then discard the response.
+    Likewise, it is at least 3 if the node supports `as_time`.
     """
     @property
     def items(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Item]:
@@ -2749,6 +2765,7 @@ class QueryPlan(google.protobuf.message.Message):
     ROWS_EXAMINED_FIELD_NUMBER: builtins.int
     ENTRIES_EXAMINED_FIELD_NUMBER: builtins.int
     ROWS_SKIPPED_FIELD_NUMBER: builtins.int
+    ADVICE_FIELD_NUMBER: builtins.int
     shards_read: builtins.int
     """The number of shards that were read."""
     shards_scanned: builtins.int
@@ -2765,6 +2782,10 @@ class QueryPlan(google.protobuf.message.Message):
     """The number of deleted, expired or overwritten rows that were skipped. Compaction removes such
     rows. In REST: a JSON string.
     """
+    advice: builtins.str
+    """The command that creates an index for this query. Empty if no shard scanned, or if no new index
+    would help.
+    """
     @property
     def indexes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """The names of the indexes that were used."""
@@ -2779,8 +2800,9 @@ class QueryPlan(google.protobuf.message.Message):
         rows_examined: builtins.int = ...,
         entries_examined: builtins.int = ...,
         rows_skipped: builtins.int = ...,
+        advice: builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["entries_examined", b"entries_examined", "indexes", b"indexes", "rows_examined", b"rows_examined", "rows_skipped", b"rows_skipped", "scan_reason", b"scan_reason", "shards_read", b"shards_read", "shards_scanned", b"shards_scanned"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["advice", b"advice", "entries_examined", b"entries_examined", "indexes", b"indexes", "rows_examined", b"rows_examined", "rows_skipped", b"rows_skipped", "scan_reason", b"scan_reason", "shards_read", b"shards_read", "shards_scanned", b"shards_scanned"]) -> None: ...
 
 global___QueryPlan = QueryPlan
 
@@ -2795,6 +2817,7 @@ class CreateIndexRequest(google.protobuf.message.Message):
     FIELDS_FIELD_NUMBER: builtins.int
     SEGMENTS_FIELD_NUMBER: builtins.int
     DELIMITER_FIELD_NUMBER: builtins.int
+    PATTERN_FIELD_NUMBER: builtins.int
     name: builtins.str
     """The name: 1 to 64 ASCII letters, digits, `-` or `_`, not starting with `-`."""
     prefix: builtins.str
@@ -2805,13 +2828,20 @@ class CreateIndexRequest(google.protobuf.message.Message):
     omits keys that have fewer delimiters.
     """
     delimiter: builtins.str
-    """The ASCII punctuation character that ends a segment. Defaults to `/`. Needs `segments`."""
+    """The ASCII punctuation character that ends a segment. Defaults to `/`. Needs `segments` or `pattern`."""
+    pattern: builtins.str
+    """The index covers the keys that start with this pattern, in which a segment `*` stands for any one
+    segment, as in `tenants/*/orders/`. Each matching prefix is a partition. Cannot be combined with
+    `prefix` or `segments`. Needs cluster version 6, which a client must check first, because an
+    older node would ignore the field and index all keys.
+    """
     @property
     def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """One to four distinct fields. A field is a JSON Pointer of at most 256 bytes, such as `/status`, or
         one of these expressions, which need cluster version 5: `-/total` is in descending order,
         `nocase(/email)` ignores case, and `each(/tags)` indexes each element of an array. They combine as
-        `-nocase(/name)` and `nocase(each(/tags))`. At most one field can have `each`.
+        `-nocase(/name)` and `nocase(each(/tags))`. At most one field can have `each`. From cluster
+        version 6, `time(/placed)` can take the place of `nocase`, and indexes RFC 3339 strings as instants.
         """
 
     def __init__(
@@ -2822,8 +2852,9 @@ class CreateIndexRequest(google.protobuf.message.Message):
         fields: collections.abc.Iterable[builtins.str] | None = ...,
         segments: builtins.int = ...,
         delimiter: builtins.str = ...,
+        pattern: builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["delimiter", b"delimiter", "fields", b"fields", "name", b"name", "prefix", b"prefix", "segments", b"segments"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["delimiter", b"delimiter", "fields", b"fields", "name", b"name", "pattern", b"pattern", "prefix", b"prefix", "segments", b"segments"]) -> None: ...
 
 global___CreateIndexRequest = CreateIndexRequest
 
@@ -2835,8 +2866,11 @@ class CreateIndexResponse(google.protobuf.message.Message):
 
     INDEX_FIELD_NUMBER: builtins.int
     CREATED_FIELD_NUMBER: builtins.int
+    WARNING_FIELD_NUMBER: builtins.int
     created: builtins.bool
     """False if the index already existed."""
+    warning: builtins.str
+    """Describes a probable mistake in the definition, such as a `*` in `prefix`. Usually empty."""
     @property
     def index(self) -> global___Index:
         """The index, with the progress of its build."""
@@ -2846,9 +2880,10 @@ class CreateIndexResponse(google.protobuf.message.Message):
         *,
         index: global___Index | None = ...,
         created: builtins.bool = ...,
+        warning: builtins.str = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["index", b"index"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["created", b"created", "index", b"index"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["created", b"created", "index", b"index", "warning", b"warning"]) -> None: ...
 
 global___CreateIndexResponse = CreateIndexResponse
 
@@ -2871,6 +2906,7 @@ class Index(google.protobuf.message.Message):
     SIZE_BYTES_FIELD_NUMBER: builtins.int
     READS_FIELD_NUMBER: builtins.int
     LAST_READ_MS_FIELD_NUMBER: builtins.int
+    PATTERN_FIELD_NUMBER: builtins.int
     name: builtins.str
     """The name."""
     prefix: builtins.str
@@ -2904,6 +2940,10 @@ class Index(google.protobuf.message.Message):
     """When a responding node last read from the index, in milliseconds since the Unix epoch. Absent if
     none has since it started. In REST: a JSON string.
     """
+    pattern: builtins.str
+    """The pattern of the keys that the index covers, if it has one. `prefix` is then the text before the
+    first wildcard, and `segments` is the number of segments in the pattern.
+    """
     @property
     def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """The indexed fields, as in CreateIndexRequest."""
@@ -2924,9 +2964,10 @@ class Index(google.protobuf.message.Message):
         size_bytes: builtins.int | None = ...,
         reads: builtins.int | None = ...,
         last_read_ms: builtins.int | None = ...,
+        pattern: builtins.str = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_last_read_ms", b"_last_read_ms", "_reads", b"_reads", "_size_bytes", b"_size_bytes", "last_read_ms", b"last_read_ms", "reads", b"reads", "size_bytes", b"size_bytes"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_last_read_ms", b"_last_read_ms", "_reads", b"_reads", "_size_bytes", b"_size_bytes", "delimiter", b"delimiter", "documents_backfilled", b"documents_backfilled", "fields", b"fields", "last_read_ms", b"last_read_ms", "name", b"name", "prefix", b"prefix", "reads", b"reads", "ready", b"ready", "segments", b"segments", "shards", b"shards", "shards_ready", b"shards_ready", "shards_unavailable", b"shards_unavailable", "size_bytes", b"size_bytes"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_last_read_ms", b"_last_read_ms", "_reads", b"_reads", "_size_bytes", b"_size_bytes", "delimiter", b"delimiter", "documents_backfilled", b"documents_backfilled", "fields", b"fields", "last_read_ms", b"last_read_ms", "name", b"name", "pattern", b"pattern", "prefix", b"prefix", "reads", b"reads", "ready", b"ready", "segments", b"segments", "shards", b"shards", "shards_ready", b"shards_ready", "shards_unavailable", b"shards_unavailable", "size_bytes", b"size_bytes"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_last_read_ms", b"_last_read_ms"]) -> typing.Literal["last_read_ms"] | None: ...
     @typing.overload
@@ -3575,3 +3616,697 @@ class PurgeHistoryResponse(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["purged", b"purged"]) -> None: ...
 
 global___PurgeHistoryResponse = PurgeHistoryResponse
+
+@typing.final
+class AggregateRequest(google.protobuf.message.Message):
+    """Selects documents as QueryRequest does, and names the fields to total."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    START_KEY_FIELD_NUMBER: builtins.int
+    END_KEY_FIELD_NUMBER: builtins.int
+    PREFIX_FIELD_NUMBER: builtins.int
+    FILTER_FIELD_NUMBER: builtins.int
+    MEMBERSHIP_FIELD_NUMBER: builtins.int
+    FIELDS_FIELD_NUMBER: builtins.int
+    GROUP_BY_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    CONSISTENCY_FIELD_NUMBER: builtins.int
+    EXPLAIN_FIELD_NUMBER: builtins.int
+    IGNORE_CASE_FIELD_NUMBER: builtins.int
+    AS_TIME_FIELD_NUMBER: builtins.int
+    INDEX_FIELD_NUMBER: builtins.int
+    start_key: builtins.str
+    """The start of the key range, inclusive. If empty, the range has no lower bound."""
+    end_key: builtins.str
+    """The end of the key range, exclusive. If empty, the range has no upper bound."""
+    prefix: builtins.str
+    """Restricts the range to keys with this prefix."""
+    group_by: builtins.str
+    """Groups the documents by the part at this JSON Pointer. Values that a filter considers equal form
+    one group. More than 10,000 groups return INVALID_ARGUMENT with the reason LIMIT_EXCEEDED.
+    """
+    page_token: builtins.str
+    """The `next_page_token` of the previous response. The rest of the request must stay the same. A
+    token carries the totals so far, so send it with POST in REST.
+    """
+    consistency: global___Consistency.ValueType
+    """The consistency level. Defaults to linearizable."""
+    explain: builtins.bool
+    """Also return how the documents were read."""
+    index: builtins.str
+    """The name of the index to use, as in QueryRequest."""
+    @property
+    def filter(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FieldTest]:
+        """Selects only the documents that pass all of these tests."""
+
+    @property
+    def membership(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___MembershipTest]:
+        """Selects only the documents that also pass all of these tests."""
+
+    @property
+    def fields(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The JSON Pointers of up to eight distinct fields to total. Without any, the call only counts."""
+
+    @property
+    def ignore_case(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """As in QueryRequest. It can also name `group_by`."""
+
+    @property
+    def as_time(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """As in QueryRequest. It can also name `group_by`, or one of `fields`, which then has the earliest
+        and the latest time as its minimum and maximum.
+        """
+
+    def __init__(
+        self,
+        *,
+        start_key: builtins.str = ...,
+        end_key: builtins.str = ...,
+        prefix: builtins.str = ...,
+        filter: collections.abc.Iterable[global___FieldTest] | None = ...,
+        membership: collections.abc.Iterable[global___MembershipTest] | None = ...,
+        fields: collections.abc.Iterable[builtins.str] | None = ...,
+        group_by: builtins.str | None = ...,
+        page_token: builtins.str = ...,
+        consistency: global___Consistency.ValueType = ...,
+        explain: builtins.bool = ...,
+        ignore_case: collections.abc.Iterable[builtins.str] | None = ...,
+        as_time: collections.abc.Iterable[builtins.str] | None = ...,
+        index: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_group_by", b"_group_by", "group_by", b"group_by"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_group_by", b"_group_by", "as_time", b"as_time", "consistency", b"consistency", "end_key", b"end_key", "explain", b"explain", "fields", b"fields", "filter", b"filter", "group_by", b"group_by", "ignore_case", b"ignore_case", "index", b"index", "membership", b"membership", "page_token", b"page_token", "prefix", b"prefix", "start_key", b"start_key"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_group_by", b"_group_by"]) -> typing.Literal["group_by"] | None: ...
+
+global___AggregateRequest = AggregateRequest
+
+@typing.final
+class AggregateResponse(google.protobuf.message.Message):
+    """Either the totals, or a token to continue with."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    GROUPS_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    PLAN_FIELD_NUMBER: builtins.int
+    next_page_token: builtins.str
+    """If not empty, the call has reached its work limit. Repeat it with this token."""
+    @property
+    def groups(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___AggregateGroup]:
+        """The totals of the entire range, ordered by the groups' values as in `order_by`. Only the last
+        response has them. Without `group_by` there is exactly one group, even if no document matches.
+        """
+
+    @property
+    def plan(self) -> global___QueryPlan:
+        """How this response's documents were read. Set if the request had `explain`."""
+
+    def __init__(
+        self,
+        *,
+        groups: collections.abc.Iterable[global___AggregateGroup] | None = ...,
+        next_page_token: builtins.str = ...,
+        plan: global___QueryPlan | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["plan", b"plan"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["groups", b"groups", "next_page_token", b"next_page_token", "plan", b"plan"]) -> None: ...
+
+global___AggregateResponse = AggregateResponse
+
+@typing.final
+class AggregateGroup(google.protobuf.message.Message):
+    """The totals of the documents that share a value."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    VALUE_FIELD_NUMBER: builtins.int
+    COUNT_FIELD_NUMBER: builtins.int
+    FIELDS_FIELD_NUMBER: builtins.int
+    value: builtins.str
+    """The value at `group_by`, as JSON text. Absent for the documents that lack the field, and without
+    `group_by`.
+    """
+    count: builtins.int
+    """The number of documents. In REST: a JSON string."""
+    @property
+    def fields(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FieldTotals]:
+        """The totals, in the order of the request's `fields`."""
+
+    def __init__(
+        self,
+        *,
+        value: builtins.str | None = ...,
+        count: builtins.int = ...,
+        fields: collections.abc.Iterable[global___FieldTotals] | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_value", b"_value", "value", b"value"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_value", b"_value", "count", b"count", "fields", b"fields", "value", b"value"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_value", b"_value"]) -> typing.Literal["value"] | None: ...
+
+global___AggregateGroup = AggregateGroup
+
+@typing.final
+class FieldTotals(google.protobuf.message.Message):
+    """The totals of one field in one group. Results are JSON text, so that decimals stay exact."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    POINTER_FIELD_NUMBER: builtins.int
+    COUNT_FIELD_NUMBER: builtins.int
+    SKIPPED_FIELD_NUMBER: builtins.int
+    SUM_FIELD_NUMBER: builtins.int
+    MIN_FIELD_NUMBER: builtins.int
+    MAX_FIELD_NUMBER: builtins.int
+    AVERAGE_FIELD_NUMBER: builtins.int
+    pointer: builtins.str
+    """The field's JSON Pointer."""
+    count: builtins.int
+    """The number of values in the totals. In REST: a JSON string."""
+    skipped: builtins.int
+    """The number of documents that were left out, because the field is missing, or is not a number (with
+    `as_time`: not a time). In REST: a JSON string.
+    """
+    sum: builtins.str
+    """The exact sum, which is `0` if `count` is 0. Absent with `as_time`."""
+    min: builtins.str
+    """The smallest value. Absent if `count` is 0."""
+    max: builtins.str
+    """The largest value. Absent if `count` is 0."""
+    average: builtins.str
+    """The sum divided by `count`, rounded half to even to 34 significant digits. Absent if `count` is 0,
+    and with `as_time`.
+    """
+    def __init__(
+        self,
+        *,
+        pointer: builtins.str = ...,
+        count: builtins.int = ...,
+        skipped: builtins.int = ...,
+        sum: builtins.str | None = ...,
+        min: builtins.str | None = ...,
+        max: builtins.str | None = ...,
+        average: builtins.str | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_average", b"_average", "_max", b"_max", "_min", b"_min", "_sum", b"_sum", "average", b"average", "max", b"max", "min", b"min", "sum", b"sum"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_average", b"_average", "_max", b"_max", "_min", b"_min", "_sum", b"_sum", "average", b"average", "count", b"count", "max", b"max", "min", b"min", "pointer", b"pointer", "skipped", b"skipped", "sum", b"sum"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_average", b"_average"]) -> typing.Literal["average"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_max", b"_max"]) -> typing.Literal["max"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_min", b"_min"]) -> typing.Literal["min"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_sum", b"_sum"]) -> typing.Literal["sum"] | None: ...
+
+global___FieldTotals = FieldTotals
+
+@typing.final
+class GetUsageRequest(google.protobuf.message.Message):
+    """Names a folder."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: builtins.int
+    DELIMITER_FIELD_NUMBER: builtins.int
+    LIMIT_FIELD_NUMBER: builtins.int
+    prefix: builtins.str
+    """The prefix whose keys to measure. Empty for all keys."""
+    delimiter: builtins.str
+    """The ASCII punctuation character that ends a folder's name. Defaults to `/`."""
+    limit: builtins.int
+    """The maximum number of folders to list, from 1 to 10,000. Defaults to 100."""
+    def __init__(
+        self,
+        *,
+        prefix: builtins.str = ...,
+        delimiter: builtins.str = ...,
+        limit: builtins.int | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_limit", b"_limit", "limit", b"limit"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_limit", b"_limit", "delimiter", b"delimiter", "limit", b"limit", "prefix", b"prefix"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_limit", b"_limit"]) -> typing.Literal["limit"] | None: ...
+
+global___GetUsageRequest = GetUsageRequest
+
+@typing.final
+class GetUsageResponse(google.protobuf.message.Message):
+    """The size of a folder and of its parts. `folders`, `direct` and `other` add up to `total`."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOTAL_FIELD_NUMBER: builtins.int
+    FOLDERS_FIELD_NUMBER: builtins.int
+    DIRECT_FIELD_NUMBER: builtins.int
+    OTHER_FIELD_NUMBER: builtins.int
+    @property
+    def total(self) -> global___FolderUsage:
+        """All keys with the prefix."""
+
+    @property
+    def folders(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FolderUsage]:
+        """The largest folders directly below the prefix, by descending bytes."""
+
+    @property
+    def direct(self) -> global___FolderUsage:
+        """The keys that have no delimiter after the prefix."""
+
+    @property
+    def other(self) -> global___FolderUsage:
+        """The keys that are in neither `folders` nor `direct`, because of `limit` or the call's work limit.
+        Absent if there are none.
+        """
+
+    def __init__(
+        self,
+        *,
+        total: global___FolderUsage | None = ...,
+        folders: collections.abc.Iterable[global___FolderUsage] | None = ...,
+        direct: global___FolderUsage | None = ...,
+        other: global___FolderUsage | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["direct", b"direct", "other", b"other", "total", b"total"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["direct", b"direct", "folders", b"folders", "other", b"other", "total", b"total"]) -> None: ...
+
+global___GetUsageResponse = GetUsageResponse
+
+@typing.final
+class FolderUsage(google.protobuf.message.Message):
+    """The size of a set of keys."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: builtins.int
+    KEYS_FIELD_NUMBER: builtins.int
+    BYTES_FIELD_NUMBER: builtins.int
+    ESTIMATED_FIELD_NUMBER: builtins.int
+    prefix: builtins.str
+    """The prefix of the keys."""
+    keys: builtins.int
+    """The number of keys. In REST: a JSON string."""
+    bytes: builtins.int
+    """The bytes of the keys and their current values, in one replica and before compression. In REST: a
+    JSON string.
+    """
+    estimated: builtins.bool
+    """True if the numbers are estimates."""
+    def __init__(
+        self,
+        *,
+        prefix: builtins.str = ...,
+        keys: builtins.int = ...,
+        bytes: builtins.int = ...,
+        estimated: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "estimated", b"estimated", "keys", b"keys", "prefix", b"prefix"]) -> None: ...
+
+global___FolderUsage = FolderUsage
+
+@typing.final
+class GetActivityRequest(google.protobuf.message.Message):
+    """Selects the nodes whose requests to report."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    LIMIT_FIELD_NUMBER: builtins.int
+    NODE_FIELD_NUMBER: builtins.int
+    limit: builtins.int
+    """The maximum number of keys and of users, from 1 to 100. Defaults to 10."""
+    node: builtins.str
+    """The id of the only node to include. Empty for all nodes."""
+    def __init__(
+        self,
+        *,
+        limit: builtins.int | None = ...,
+        node: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_limit", b"_limit", "limit", b"limit"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_limit", b"_limit", "limit", b"limit", "node", b"node"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_limit", b"_limit"]) -> typing.Literal["limit"] | None: ...
+
+global___GetActivityRequest = GetActivityRequest
+
+@typing.final
+class GetActivityResponse(google.protobuf.message.Message):
+    """The busiest keys and users. All rates are estimates."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    KEYS_FIELD_NUMBER: builtins.int
+    USERS_FIELD_NUMBER: builtins.int
+    WINDOW_SECONDS_FIELD_NUMBER: builtins.int
+    SILENT_NODES_FIELD_NUMBER: builtins.int
+    window_seconds: builtins.float
+    """The length of the period that the samples cover."""
+    @property
+    def keys(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Activity]:
+        """The busiest keys, by descending request rate. A range or a query counts for its prefix or start
+        key.
+        """
+
+    @property
+    def users(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Activity]:
+        """The busiest users, likewise. The name is empty for requests without a user."""
+
+    @property
+    def silent_nodes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The ids of the nodes that did not respond, and whose requests are missing."""
+
+    def __init__(
+        self,
+        *,
+        keys: collections.abc.Iterable[global___Activity] | None = ...,
+        users: collections.abc.Iterable[global___Activity] | None = ...,
+        window_seconds: builtins.float = ...,
+        silent_nodes: collections.abc.Iterable[builtins.str] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["keys", b"keys", "silent_nodes", b"silent_nodes", "users", b"users", "window_seconds", b"window_seconds"]) -> None: ...
+
+global___GetActivityResponse = GetActivityResponse
+
+@typing.final
+class Activity(google.protobuf.message.Message):
+    """The request rates of a key or a user."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    HIDDEN_FIELD_NUMBER: builtins.int
+    READS_PER_SECOND_FIELD_NUMBER: builtins.int
+    WRITES_PER_SECOND_FIELD_NUMBER: builtins.int
+    WRITTEN_BYTES_PER_SECOND_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """The key or the user. Empty if `hidden` is true."""
+    hidden: builtins.bool
+    """True for a key that the client may not read."""
+    reads_per_second: builtins.float
+    """The rate of reads."""
+    writes_per_second: builtins.float
+    """The rate of writes, including rejected writes."""
+    written_bytes_per_second: builtins.float
+    """The bytes of keys and values in those writes."""
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        hidden: builtins.bool = ...,
+        reads_per_second: builtins.float = ...,
+        writes_per_second: builtins.float = ...,
+        written_bytes_per_second: builtins.float = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["hidden", b"hidden", "name", b"name", "reads_per_second", b"reads_per_second", "writes_per_second", b"writes_per_second", "written_bytes_per_second", b"written_bytes_per_second"]) -> None: ...
+
+global___Activity = Activity
+
+@typing.final
+class SetQuotaRequest(google.protobuf.message.Message):
+    """Defines a quota. It needs either `prefix` or `pattern`, and at least one limit. A key must satisfy
+    the quotas of all tenants that contain it. If a prefix and a pattern name the same tenant, the quota
+    of the prefix replaces that of the pattern.
+    """
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: builtins.int
+    PATTERN_FIELD_NUMBER: builtins.int
+    DELIMITER_FIELD_NUMBER: builtins.int
+    MAX_BYTES_FIELD_NUMBER: builtins.int
+    MAX_KEYS_FIELD_NUMBER: builtins.int
+    prefix: builtins.str
+    """The keys with this prefix form one tenant. An empty prefix covers all keys."""
+    pattern: builtins.str
+    """Each prefix that matches this pattern is a tenant with its own limits. A segment `*` stands for
+    any one segment, as in `tenants/*/`.
+    """
+    delimiter: builtins.str
+    """The ASCII punctuation character that ends a segment. Defaults to `/`. Needs `pattern`."""
+    max_bytes: builtins.int
+    """The limit on a tenant's keys, values, index rows and key history, in one replica and before
+    compression. Absent for no limit. In REST: a JSON string.
+    """
+    max_keys: builtins.int
+    """The limit on a tenant's number of keys. Absent for no limit. In REST: a JSON string."""
+    def __init__(
+        self,
+        *,
+        prefix: builtins.str | None = ...,
+        pattern: builtins.str = ...,
+        delimiter: builtins.str = ...,
+        max_bytes: builtins.int | None = ...,
+        max_keys: builtins.int | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_max_bytes", b"_max_bytes", "_max_keys", b"_max_keys", "_prefix", b"_prefix", "max_bytes", b"max_bytes", "max_keys", b"max_keys", "prefix", b"prefix"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_max_bytes", b"_max_bytes", "_max_keys", b"_max_keys", "_prefix", b"_prefix", "delimiter", b"delimiter", "max_bytes", b"max_bytes", "max_keys", b"max_keys", "pattern", b"pattern", "prefix", b"prefix"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_max_bytes", b"_max_bytes"]) -> typing.Literal["max_bytes"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_max_keys", b"_max_keys"]) -> typing.Literal["max_keys"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+
+global___SetQuotaRequest = SetQuotaRequest
+
+@typing.final
+class SetQuotaResponse(google.protobuf.message.Message):
+    """The stored quota."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    QUOTA_FIELD_NUMBER: builtins.int
+    CREATED_FIELD_NUMBER: builtins.int
+    WARNING_FIELD_NUMBER: builtins.int
+    created: builtins.bool
+    """False if the quota already existed."""
+    warning: builtins.str
+    """Describes a probable mistake in the definition, such as a `*` in `prefix`. Usually empty."""
+    @property
+    def quota(self) -> global___Quota:
+        """The quota."""
+
+    def __init__(
+        self,
+        *,
+        quota: global___Quota | None = ...,
+        created: builtins.bool = ...,
+        warning: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["quota", b"quota"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["created", b"created", "quota", b"quota", "warning", b"warning"]) -> None: ...
+
+global___SetQuotaResponse = SetQuotaResponse
+
+@typing.final
+class Quota(google.protobuf.message.Message):
+    """The limits of each tenant that a prefix or a pattern names."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: builtins.int
+    PATTERN_FIELD_NUMBER: builtins.int
+    DELIMITER_FIELD_NUMBER: builtins.int
+    MAX_BYTES_FIELD_NUMBER: builtins.int
+    MAX_KEYS_FIELD_NUMBER: builtins.int
+    READY_FIELD_NUMBER: builtins.int
+    prefix: builtins.str
+    """The prefix. Absent if the quota has a pattern."""
+    pattern: builtins.str
+    """The pattern, if the quota has one."""
+    delimiter: builtins.str
+    """The character that ends a segment of the pattern."""
+    max_bytes: builtins.int
+    """The limit on a tenant's bytes. Absent for no limit. In REST: a JSON string."""
+    max_keys: builtins.int
+    """The limit on a tenant's number of keys. Absent for no limit. In REST: a JSON string."""
+    ready: builtins.bool
+    """True if every shard has counted its keys. Until then, the usage can be inexact."""
+    def __init__(
+        self,
+        *,
+        prefix: builtins.str | None = ...,
+        pattern: builtins.str = ...,
+        delimiter: builtins.str = ...,
+        max_bytes: builtins.int | None = ...,
+        max_keys: builtins.int | None = ...,
+        ready: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_max_bytes", b"_max_bytes", "_max_keys", b"_max_keys", "_prefix", b"_prefix", "max_bytes", b"max_bytes", "max_keys", b"max_keys", "prefix", b"prefix"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_max_bytes", b"_max_bytes", "_max_keys", b"_max_keys", "_prefix", b"_prefix", "delimiter", b"delimiter", "max_bytes", b"max_bytes", "max_keys", b"max_keys", "pattern", b"pattern", "prefix", b"prefix", "ready", b"ready"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_max_bytes", b"_max_bytes"]) -> typing.Literal["max_bytes"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_max_keys", b"_max_keys"]) -> typing.Literal["max_keys"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+
+global___Quota = Quota
+
+@typing.final
+class DeleteQuotaRequest(google.protobuf.message.Message):
+    """Names a quota, as SetQuotaRequest does."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: builtins.int
+    PATTERN_FIELD_NUMBER: builtins.int
+    prefix: builtins.str
+    """The quota's prefix."""
+    pattern: builtins.str
+    """The quota's pattern."""
+    def __init__(
+        self,
+        *,
+        prefix: builtins.str | None = ...,
+        pattern: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_prefix", b"_prefix", "pattern", b"pattern", "prefix", b"prefix"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+
+global___DeleteQuotaRequest = DeleteQuotaRequest
+
+@typing.final
+class DeleteQuotaResponse(google.protobuf.message.Message):
+    """The result of removing a quota."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    DELETED_FIELD_NUMBER: builtins.int
+    deleted: builtins.bool
+    """False if there was no such quota."""
+    def __init__(
+        self,
+        *,
+        deleted: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["deleted", b"deleted"]) -> None: ...
+
+global___DeleteQuotaResponse = DeleteQuotaResponse
+
+@typing.final
+class ListQuotasRequest(google.protobuf.message.Message):
+    """Requests the quotas."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___ListQuotasRequest = ListQuotasRequest
+
+@typing.final
+class ListQuotasResponse(google.protobuf.message.Message):
+    """The quotas."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    QUOTAS_FIELD_NUMBER: builtins.int
+    @property
+    def quotas(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Quota]:
+        """The quotas, ordered by prefix or pattern."""
+
+    def __init__(
+        self,
+        *,
+        quotas: collections.abc.Iterable[global___Quota] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["quotas", b"quotas"]) -> None: ...
+
+global___ListQuotasResponse = ListQuotasResponse
+
+@typing.final
+class ListTenantsRequest(google.protobuf.message.Message):
+    """Selects a page of tenants."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: builtins.int
+    LIMIT_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    prefix: builtins.str
+    """Lists only the tenants whose prefix starts with this text."""
+    limit: builtins.int
+    """The maximum number of tenants in the page, from 1 to 10,000. Defaults to 1,000."""
+    page_token: builtins.str
+    """The `next_page_token` of the previous page. Empty for the first page."""
+    def __init__(
+        self,
+        *,
+        prefix: builtins.str = ...,
+        limit: builtins.int | None = ...,
+        page_token: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_limit", b"_limit", "limit", b"limit"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_limit", b"_limit", "limit", b"limit", "page_token", b"page_token", "prefix", b"prefix"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_limit", b"_limit"]) -> typing.Literal["limit"] | None: ...
+
+global___ListTenantsRequest = ListTenantsRequest
+
+@typing.final
+class ListTenantsResponse(google.protobuf.message.Message):
+    """A page of tenants."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TENANTS_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    next_page_token: builtins.str
+    """An opaque token for the next page. Empty on the last page."""
+    @property
+    def tenants(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___TenantUsage]:
+        """The tenants, in prefix order."""
+
+    def __init__(
+        self,
+        *,
+        tenants: collections.abc.Iterable[global___TenantUsage] | None = ...,
+        next_page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "tenants", b"tenants"]) -> None: ...
+
+global___ListTenantsResponse = ListTenantsResponse
+
+@typing.final
+class TenantUsage(google.protobuf.message.Message):
+    """A tenant's usage, and the quota that applies to it."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PREFIX_FIELD_NUMBER: builtins.int
+    QUOTA_FIELD_NUMBER: builtins.int
+    KEYS_FIELD_NUMBER: builtins.int
+    BYTES_FIELD_NUMBER: builtins.int
+    INDEX_BYTES_FIELD_NUMBER: builtins.int
+    HISTORY_BYTES_FIELD_NUMBER: builtins.int
+    FULL_FIELD_NUMBER: builtins.int
+    prefix: builtins.str
+    """The prefix of the tenant's keys, such as `tenants/acme/`."""
+    keys: builtins.int
+    """The number of keys. In REST: a JSON string."""
+    bytes: builtins.int
+    """The bytes that count towards the quota, including the next two fields. In REST: a JSON string."""
+    index_bytes: builtins.int
+    """The bytes of the keys' index rows. In REST: a JSON string."""
+    history_bytes: builtins.int
+    """The bytes of the keys' history. In REST: a JSON string."""
+    full: builtins.bool
+    """True if the tenant has reached a limit, so that writes which add to it fail."""
+    @property
+    def quota(self) -> global___Quota:
+        """The quota."""
+
+    def __init__(
+        self,
+        *,
+        prefix: builtins.str = ...,
+        quota: global___Quota | None = ...,
+        keys: builtins.int = ...,
+        bytes: builtins.int = ...,
+        index_bytes: builtins.int = ...,
+        history_bytes: builtins.int = ...,
+        full: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["quota", b"quota"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "full", b"full", "history_bytes", b"history_bytes", "index_bytes", b"index_bytes", "keys", b"keys", "prefix", b"prefix", "quota", b"quota"]) -> None: ...
+
+global___TenantUsage = TenantUsage

@@ -1381,3 +1381,314 @@ class HistoryService(object):
             kvstore_dot_v1_dot_kv__pb2.PurgeHistoryResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+
+class AggregationServiceStub(object):
+    """Computes totals over the documents of a query. Needs cluster version 6.
+    """
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.Aggregate = channel.unary_unary(
+                '/kvstore.v1.AggregationService/Aggregate',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.AggregateRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.AggregateResponse.FromString,
+                )
+
+
+class AggregationServiceServicer(object):
+    """Computes totals over the documents of a query. Needs cluster version 6.
+    """
+
+    def Aggregate(self, request, context):
+        """Counts the documents that pass a filter, and computes the sum, minimum, maximum and average of
+        their fields. Filters, plans, consistency levels and permissions are the same as in Query.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_AggregationServiceServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'Aggregate': grpc.unary_unary_rpc_method_handler(
+                    servicer.Aggregate,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.AggregateRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.AggregateResponse.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'kvstore.v1.AggregationService', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+
+
+ # This class is part of an EXPERIMENTAL API.
+class AggregationService(object):
+    """Computes totals over the documents of a query. Needs cluster version 6.
+    """
+
+    @staticmethod
+    def Aggregate(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.AggregationService/Aggregate',
+            kvstore_dot_v1_dot_kv__pb2.AggregateRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.AggregateResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+
+class UsageServiceStub(object):
+    """Shows whose data and requests a cluster serves, and limits the data of each tenant. Needs cluster
+    version 6.
+    """
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.GetUsage = channel.unary_unary(
+                '/kvstore.v1.UsageService/GetUsage',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.GetUsageRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.GetUsageResponse.FromString,
+                )
+        self.GetActivity = channel.unary_unary(
+                '/kvstore.v1.UsageService/GetActivity',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.GetActivityRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.GetActivityResponse.FromString,
+                )
+        self.SetQuota = channel.unary_unary(
+                '/kvstore.v1.UsageService/SetQuota',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.SetQuotaRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.SetQuotaResponse.FromString,
+                )
+        self.DeleteQuota = channel.unary_unary(
+                '/kvstore.v1.UsageService/DeleteQuota',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.DeleteQuotaRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.DeleteQuotaResponse.FromString,
+                )
+        self.ListQuotas = channel.unary_unary(
+                '/kvstore.v1.UsageService/ListQuotas',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.ListQuotasRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.ListQuotasResponse.FromString,
+                )
+        self.ListTenants = channel.unary_unary(
+                '/kvstore.v1.UsageService/ListTenants',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.ListTenantsRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.ListTenantsResponse.FromString,
+                )
+
+
+class UsageServiceServicer(object):
+    """Shows whose data and requests a cluster serves, and limits the data of each tenant. Needs cluster
+    version 6.
+    """
+
+    def GetUsage(self, request, context):
+        """Lists the keys and bytes below a prefix by folder, like `du`. Large folders are estimated. Needs
+        the permission to read all keys with the prefix.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetActivity(self, request, context):
+        """Lists the busiest keys and users of all nodes, from samples of recent requests. Needs the observe
+        permission.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetQuota(self, request, context):
+        """Creates a quota, or replaces its limits. The shards first count the existing keys, and ListQuotas
+        reports when the quota is ready. Needs the admin permission.
+
+        Over a quota, a write that adds data fails with RESOURCE_EXHAUSTED, the reason QUOTA, and the
+        metadata `quota` and `tenant`. Clients do not retry that error.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteQuota(self, request, context):
+        """Removes a quota. Needs the admin permission.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListQuotas(self, request, context):
+        """Lists the quotas that cover keys which the user may read. Administrators see all quotas.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListTenants(self, request, context):
+        """Reads one page of the tenants that have a quota and data, with their exact usage. It lists only
+        tenants whose keys the user may read.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_UsageServiceServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'GetUsage': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetUsage,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.GetUsageRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.GetUsageResponse.SerializeToString,
+            ),
+            'GetActivity': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetActivity,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.GetActivityRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.GetActivityResponse.SerializeToString,
+            ),
+            'SetQuota': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetQuota,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.SetQuotaRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.SetQuotaResponse.SerializeToString,
+            ),
+            'DeleteQuota': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteQuota,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.DeleteQuotaRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.DeleteQuotaResponse.SerializeToString,
+            ),
+            'ListQuotas': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListQuotas,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.ListQuotasRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.ListQuotasResponse.SerializeToString,
+            ),
+            'ListTenants': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListTenants,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.ListTenantsRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.ListTenantsResponse.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'kvstore.v1.UsageService', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+
+
+ # This class is part of an EXPERIMENTAL API.
+class UsageService(object):
+    """Shows whose data and requests a cluster serves, and limits the data of each tenant. Needs cluster
+    version 6.
+    """
+
+    @staticmethod
+    def GetUsage(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.UsageService/GetUsage',
+            kvstore_dot_v1_dot_kv__pb2.GetUsageRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.GetUsageResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def GetActivity(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.UsageService/GetActivity',
+            kvstore_dot_v1_dot_kv__pb2.GetActivityRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.GetActivityResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def SetQuota(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.UsageService/SetQuota',
+            kvstore_dot_v1_dot_kv__pb2.SetQuotaRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.SetQuotaResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def DeleteQuota(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.UsageService/DeleteQuota',
+            kvstore_dot_v1_dot_kv__pb2.DeleteQuotaRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.DeleteQuotaResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListQuotas(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.UsageService/ListQuotas',
+            kvstore_dot_v1_dot_kv__pb2.ListQuotasRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.ListQuotasResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListTenants(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.UsageService/ListTenants',
+            kvstore_dot_v1_dot_kv__pb2.ListTenantsRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.ListTenantsResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

@@ -1104,3 +1104,212 @@ class HistoryServiceServicer(metaclass=abc.ABCMeta):
         """
 
 def add_HistoryServiceServicer_to_server(servicer: HistoryServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+
+class AggregationServiceStub:
+    """Computes totals over the documents of a query. Needs cluster version 6."""
+
+    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
+    Aggregate: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.AggregateRequest,
+        kvstore.v1.kv_pb2.AggregateResponse,
+    ]
+    """Counts the documents that pass a filter, and computes the sum, minimum, maximum and average of
+    their fields. Filters, plans, consistency levels and permissions are the same as in Query.
+    """
+
+class AggregationServiceAsyncStub:
+    """Computes totals over the documents of a query. Needs cluster version 6."""
+
+    Aggregate: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.AggregateRequest,
+        kvstore.v1.kv_pb2.AggregateResponse,
+    ]
+    """Counts the documents that pass a filter, and computes the sum, minimum, maximum and average of
+    their fields. Filters, plans, consistency levels and permissions are the same as in Query.
+    """
+
+class AggregationServiceServicer(metaclass=abc.ABCMeta):
+    """Computes totals over the documents of a query. Needs cluster version 6."""
+
+    @abc.abstractmethod
+    def Aggregate(
+        self,
+        request: kvstore.v1.kv_pb2.AggregateRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.AggregateResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.AggregateResponse]]:
+        """Counts the documents that pass a filter, and computes the sum, minimum, maximum and average of
+        their fields. Filters, plans, consistency levels and permissions are the same as in Query.
+        """
+
+def add_AggregationServiceServicer_to_server(servicer: AggregationServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+
+class UsageServiceStub:
+    """Shows whose data and requests a cluster serves, and limits the data of each tenant. Needs cluster
+    version 6.
+    """
+
+    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
+    GetUsage: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.GetUsageRequest,
+        kvstore.v1.kv_pb2.GetUsageResponse,
+    ]
+    """Lists the keys and bytes below a prefix by folder, like `du`. Large folders are estimated. Needs
+    the permission to read all keys with the prefix.
+    """
+
+    GetActivity: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.GetActivityRequest,
+        kvstore.v1.kv_pb2.GetActivityResponse,
+    ]
+    """Lists the busiest keys and users of all nodes, from samples of recent requests. Needs the observe
+    permission.
+    """
+
+    SetQuota: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.SetQuotaRequest,
+        kvstore.v1.kv_pb2.SetQuotaResponse,
+    ]
+    """Creates a quota, or replaces its limits. The shards first count the existing keys, and ListQuotas
+    reports when the quota is ready. Needs the admin permission.
+
+    Over a quota, a write that adds data fails with RESOURCE_EXHAUSTED, the reason QUOTA, and the
+    metadata `quota` and `tenant`. Clients do not retry that error.
+    """
+
+    DeleteQuota: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.DeleteQuotaRequest,
+        kvstore.v1.kv_pb2.DeleteQuotaResponse,
+    ]
+    """Removes a quota. Needs the admin permission."""
+
+    ListQuotas: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.ListQuotasRequest,
+        kvstore.v1.kv_pb2.ListQuotasResponse,
+    ]
+    """Lists the quotas that cover keys which the user may read. Administrators see all quotas."""
+
+    ListTenants: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.ListTenantsRequest,
+        kvstore.v1.kv_pb2.ListTenantsResponse,
+    ]
+    """Reads one page of the tenants that have a quota and data, with their exact usage. It lists only
+    tenants whose keys the user may read.
+    """
+
+class UsageServiceAsyncStub:
+    """Shows whose data and requests a cluster serves, and limits the data of each tenant. Needs cluster
+    version 6.
+    """
+
+    GetUsage: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.GetUsageRequest,
+        kvstore.v1.kv_pb2.GetUsageResponse,
+    ]
+    """Lists the keys and bytes below a prefix by folder, like `du`. Large folders are estimated. Needs
+    the permission to read all keys with the prefix.
+    """
+
+    GetActivity: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.GetActivityRequest,
+        kvstore.v1.kv_pb2.GetActivityResponse,
+    ]
+    """Lists the busiest keys and users of all nodes, from samples of recent requests. Needs the observe
+    permission.
+    """
+
+    SetQuota: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.SetQuotaRequest,
+        kvstore.v1.kv_pb2.SetQuotaResponse,
+    ]
+    """Creates a quota, or replaces its limits. The shards first count the existing keys, and ListQuotas
+    reports when the quota is ready. Needs the admin permission.
+
+    Over a quota, a write that adds data fails with RESOURCE_EXHAUSTED, the reason QUOTA, and the
+    metadata `quota` and `tenant`. Clients do not retry that error.
+    """
+
+    DeleteQuota: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.DeleteQuotaRequest,
+        kvstore.v1.kv_pb2.DeleteQuotaResponse,
+    ]
+    """Removes a quota. Needs the admin permission."""
+
+    ListQuotas: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.ListQuotasRequest,
+        kvstore.v1.kv_pb2.ListQuotasResponse,
+    ]
+    """Lists the quotas that cover keys which the user may read. Administrators see all quotas."""
+
+    ListTenants: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.ListTenantsRequest,
+        kvstore.v1.kv_pb2.ListTenantsResponse,
+    ]
+    """Reads one page of the tenants that have a quota and data, with their exact usage. It lists only
+    tenants whose keys the user may read.
+    """
+
+class UsageServiceServicer(metaclass=abc.ABCMeta):
+    """Shows whose data and requests a cluster serves, and limits the data of each tenant. Needs cluster
+    version 6.
+    """
+
+    @abc.abstractmethod
+    def GetUsage(
+        self,
+        request: kvstore.v1.kv_pb2.GetUsageRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.GetUsageResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.GetUsageResponse]]:
+        """Lists the keys and bytes below a prefix by folder, like `du`. Large folders are estimated. Needs
+        the permission to read all keys with the prefix.
+        """
+
+    @abc.abstractmethod
+    def GetActivity(
+        self,
+        request: kvstore.v1.kv_pb2.GetActivityRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.GetActivityResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.GetActivityResponse]]:
+        """Lists the busiest keys and users of all nodes, from samples of recent requests. Needs the observe
+        permission.
+        """
+
+    @abc.abstractmethod
+    def SetQuota(
+        self,
+        request: kvstore.v1.kv_pb2.SetQuotaRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.SetQuotaResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.SetQuotaResponse]]:
+        """Creates a quota, or replaces its limits. The shards first count the existing keys, and ListQuotas
+        reports when the quota is ready. Needs the admin permission.
+
+        Over a quota, a write that adds data fails with RESOURCE_EXHAUSTED, the reason QUOTA, and the
+        metadata `quota` and `tenant`. Clients do not retry that error.
+        """
+
+    @abc.abstractmethod
+    def DeleteQuota(
+        self,
+        request: kvstore.v1.kv_pb2.DeleteQuotaRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.DeleteQuotaResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.DeleteQuotaResponse]]:
+        """Removes a quota. Needs the admin permission."""
+
+    @abc.abstractmethod
+    def ListQuotas(
+        self,
+        request: kvstore.v1.kv_pb2.ListQuotasRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.ListQuotasResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.ListQuotasResponse]]:
+        """Lists the quotas that cover keys which the user may read. Administrators see all quotas."""
+
+    @abc.abstractmethod
+    def ListTenants(
+        self,
+        request: kvstore.v1.kv_pb2.ListTenantsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.ListTenantsResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.ListTenantsResponse]]:
+        """Reads one page of the tenants that have a quota and data, with their exact usage. It lists only
+        tenants whose keys the user may read.
+        """
+
+def add_UsageServiceServicer_to_server(servicer: UsageServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

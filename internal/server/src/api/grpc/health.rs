@@ -26,16 +26,20 @@ use crate::proto::admin::etcd_admin_service_server::EtcdAdminServiceServer;
 use crate::proto::admin::history_backup_service_server::HistoryBackupServiceServer;
 use crate::proto::admin::maintenance_service_server::MaintenanceServiceServer;
 use crate::proto::admin::security_service_server::SecurityServiceServer;
+use crate::proto::v1::aggregation_service_server::AggregationServiceServer;
 use crate::proto::v1::history_service_server::HistoryServiceServer;
 use crate::proto::v1::kv_service_server::KvServiceServer;
 use crate::proto::v1::query_service_server::QueryServiceServer;
+use crate::proto::v1::usage_service_server::UsageServiceServer;
 use crate::telemetry::{self, Health};
 
 /// The service names that can be checked.
-const NAMES: [&str; 10] = [
+const NAMES: [&str; 12] = [
     "",
     KvServiceServer::<Api>::NAME,
     QueryServiceServer::<Api>::NAME,
+    AggregationServiceServer::<Api>::NAME,
+    UsageServiceServer::<Api>::NAME,
     HistoryServiceServer::<Api>::NAME,
     AdminServiceServer::<AdminApi>::NAME,
     MaintenanceServiceServer::<AdminApi>::NAME,

@@ -29,9 +29,11 @@ use crate::proto::admin::etcd_admin_service_server::EtcdAdminServiceServer;
 use crate::proto::admin::history_backup_service_server::HistoryBackupServiceServer;
 use crate::proto::admin::maintenance_service_server::MaintenanceServiceServer;
 use crate::proto::admin::security_service_server::SecurityServiceServer;
+use crate::proto::v1::aggregation_service_server::AggregationServiceServer;
 use crate::proto::v1::history_service_server::HistoryServiceServer;
 use crate::proto::v1::kv_service_server::KvServiceServer;
 use crate::proto::v1::query_service_server::QueryServiceServer;
+use crate::proto::v1::usage_service_server::UsageServiceServer;
 use crate::telemetry::Health;
 
 /// Allowance for a page's encoding overhead beyond its keys and values: tags, lengths and item
@@ -64,49 +66,36 @@ pub(crate) fn kv_service(
 /// All gRPC services.
 pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
     let bounds = Bounds::of(api);
-    let max = bounds.request_bytes;
-    let query = QueryServiceServer::new(api.clone())
-        .max_decoding_message_size(max)
-        .max_encoding_message_size(bounds.response_bytes)
-        .accept_compressed(CompressionEncoding::Gzip)
-        .accept_compressed(CompressionEncoding::Zstd);
-    let key_history = HistoryServiceServer::new(api.clone())
-        .max_decoding_message_size(max)
-        .max_encoding_message_size(bounds.response_bytes)
-        .accept_compressed(CompressionEncoding::Gzip)
-        .accept_compressed(CompressionEncoding::Zstd);
     let health = admin.health();
-    let maintenance = MaintenanceServiceServer::new(admin.clone())
-        .max_decoding_message_size(max)
-        .accept_compressed(CompressionEncoding::Gzip)
-        .accept_compressed(CompressionEncoding::Zstd);
-    let etcd_admin = EtcdAdminServiceServer::new(admin.clone())
-        .max_decoding_message_size(max)
-        .accept_compressed(CompressionEncoding::Gzip)
-        .accept_compressed(CompressionEncoding::Zstd);
-    let security = SecurityServiceServer::new(admin.clone())
-        .max_decoding_message_size(max)
-        .accept_compressed(CompressionEncoding::Gzip)
-        .accept_compressed(CompressionEncoding::Zstd);
-    let history_backup = HistoryBackupServiceServer::new(admin.clone())
-        .max_decoding_message_size(max)
-        .accept_compressed(CompressionEncoding::Gzip)
-        .accept_compressed(CompressionEncoding::Zstd);
-    let admin = AdminServiceServer::new(admin)
-        .max_decoding_message_size(max)
-        .accept_compressed(CompressionEncoding::Gzip)
-        .accept_compressed(CompressionEncoding::Zstd);
+
+    // The generated servers have the same methods, but no common trait.
+    macro_rules! configure {
+        ($server:expr) => {
+            $server
+                .max_decoding_message_size(bounds.request_bytes)
+                .accept_compressed(CompressionEncoding::Gzip)
+                .accept_compressed(CompressionEncoding::Zstd)
+        };
+    }
+    macro_rules! data_service {
+        ($server:ident) => {{
+            let server = $server::new(api.clone()).max_encoding_message_size(bounds.response_bytes);
+            EpochService { inner: bounds.around(configure!(server)), api: api.clone() }
+        }};
+    }
 
     let mut routes = Routes::builder();
     routes
         .add_service(kv_service(api))
-        .add_service(EpochService { inner: bounds.around(query), api: api.clone() })
-        .add_service(EpochService { inner: bounds.around(key_history), api: api.clone() })
-        .add_service(bounds.around(admin))
-        .add_service(bounds.around(maintenance))
-        .add_service(bounds.around(security))
-        .add_service(bounds.around(history_backup))
-        .add_service(bounds.around(etcd_admin));
+        .add_service(data_service!(QueryServiceServer))
+        .add_service(data_service!(AggregationServiceServer))
+        .add_service(data_service!(UsageServiceServer))
+        .add_service(data_service!(HistoryServiceServer))
+        .add_service(bounds.around(configure!(AdminServiceServer::new(admin.clone()))))
+        .add_service(bounds.around(configure!(MaintenanceServiceServer::new(admin.clone()))))
+        .add_service(bounds.around(configure!(SecurityServiceServer::new(admin.clone()))))
+        .add_service(bounds.around(configure!(HistoryBackupServiceServer::new(admin.clone()))))
+        .add_service(bounds.around(configure!(EtcdAdminServiceServer::new(admin))));
     add_standard_services(&mut routes, api, health, DESCRIPTORS);
     routes.routes()
 }

@@ -174,6 +174,8 @@ pub(super) fn admin_operation(method: &Method, path: &str) -> Option<&'static st
             Some("DisableHistory")
         }
         "/kvstore.v1.HistoryService/PurgeHistory" | "/api/v1/history/purge" => Some("PurgeHistory"),
+        "/kvstore.v1.UsageService/SetQuota" | "/api/v1/quotas/set" => Some("SetQuota"),
+        "/kvstore.v1.UsageService/DeleteQuota" | "/api/v1/quotas/delete" => Some("DeleteQuota"),
         _ if method == Method::POST && paths::is_of_indexes(path) => Some("CreateIndex"),
         _ if method == Method::DELETE && paths::is_of_indexes(path) => Some("DropIndex"),
         _ => None,

@@ -253,8 +253,8 @@ type Alarm struct {
 	// damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
 	// certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded,
 	// many_leases, restore_point_late, index_mismatch, commits_stalled, replica_stalled, bad_link,
-	// backup_target_shared, other_cluster, unfit_issuer, stale_crl, security_reload_failed or
-	// resharding_stalled. Later releases may add more.
+	// backup_target_shared, other_cluster, unfit_issuer, stale_crl, security_reload_failed,
+	// resharding_stalled, quota_filling or quota_reached. Later releases may add more.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// "page" (act now) or "warn" (act within days).
 	Severity string `protobuf:"bytes,2,opt,name=severity,proto3" json:"severity,omitempty"`
@@ -6173,7 +6173,9 @@ type SlowCall struct {
 	// The latency breakdown of a write. Absent for reads, and for writes whose outcome is unknown.
 	Stages *WriteStages `protobuf:"bytes,6,opt,name=stages,proto3" json:"stages,omitempty"`
 	// The error reason. Empty if the call succeeded.
-	Reason        string `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
+	Reason string `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`
+	// The authenticated user. Empty if the call had none.
+	User          string `protobuf:"bytes,8,opt,name=user,proto3" json:"user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6253,6 +6255,13 @@ func (x *SlowCall) GetStages() *WriteStages {
 func (x *SlowCall) GetReason() string {
 	if x != nil {
 		return x.Reason
+	}
+	return ""
+}
+
+func (x *SlowCall) GetUser() string {
+	if x != nil {
+		return x.User
 	}
 	return ""
 }
@@ -12938,7 +12947,7 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x0fListSlowRequest\"X\n" +
 	"\x10ListSlowResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x120\n" +
-	"\x05calls\x18\x02 \x03(\v2\x1a.kvstore.admin.v1.SlowCallR\x05calls\"\xcd\x01\n" +
+	"\x05calls\x18\x02 \x03(\v2\x1a.kvstore.admin.v1.SlowCallR\x05calls\"\xe1\x01\n" +
 	"\bSlowCall\x12\x0e\n" +
 	"\x02op\x18\x01 \x01(\tR\x02op\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x1b\n" +
@@ -12946,7 +12955,8 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\bbegan_ms\x18\x04 \x01(\x04R\abeganMs\x12\x18\n" +
 	"\aseconds\x18\x05 \x01(\x01R\aseconds\x125\n" +
 	"\x06stages\x18\x06 \x01(\v2\x1d.kvstore.admin.v1.WriteStagesR\x06stages\x12\x16\n" +
-	"\x06reason\x18\a \x01(\tR\x06reason\"\xa3\x01\n" +
+	"\x06reason\x18\a \x01(\tR\x06reason\x12\x12\n" +
+	"\x04user\x18\b \x01(\tR\x04user\"\xa3\x01\n" +
 	"\vWriteStages\x12#\n" +
 	"\rqueue_seconds\x18\x01 \x01(\x01R\fqueueSeconds\x12\x1f\n" +
 	"\vlog_seconds\x18\x02 \x01(\x01R\n" +

@@ -148,8 +148,8 @@ class Alarm(google.protobuf.message.Message):
     damaged, backup_failed, backup_late, mixed_versions, clocks_apart, certificate_ended,
     certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded,
     many_leases, restore_point_late, index_mismatch, commits_stalled, replica_stalled, bad_link,
-    backup_target_shared, other_cluster, unfit_issuer, stale_crl, security_reload_failed or
-    resharding_stalled. Later releases may add more.
+    backup_target_shared, other_cluster, unfit_issuer, stale_crl, security_reload_failed,
+    resharding_stalled, quota_filling or quota_reached. Later releases may add more.
     """
     severity: builtins.str
     """"page" (act now) or "warn" (act within days)."""
@@ -2735,6 +2735,7 @@ class SlowCall(google.protobuf.message.Message):
     SECONDS_FIELD_NUMBER: builtins.int
     STAGES_FIELD_NUMBER: builtins.int
     REASON_FIELD_NUMBER: builtins.int
+    USER_FIELD_NUMBER: builtins.int
     op: builtins.str
     """The operation's name as used in metrics, such as put, get or batch_put."""
     key: builtins.str
@@ -2749,6 +2750,8 @@ class SlowCall(google.protobuf.message.Message):
     """The call's duration on this node, in seconds."""
     reason: builtins.str
     """The error reason. Empty if the call succeeded."""
+    user: builtins.str
+    """The authenticated user. Empty if the call had none."""
     @property
     def stages(self) -> global___WriteStages:
         """The latency breakdown of a write. Absent for reads, and for writes whose outcome is unknown."""
@@ -2763,9 +2766,10 @@ class SlowCall(google.protobuf.message.Message):
         seconds: builtins.float = ...,
         stages: global___WriteStages | None = ...,
         reason: builtins.str = ...,
+        user: builtins.str = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["stages", b"stages"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["began_ms", b"began_ms", "key", b"key", "more_keys", b"more_keys", "op", b"op", "reason", b"reason", "seconds", b"seconds", "stages", b"stages"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["began_ms", b"began_ms", "key", b"key", "more_keys", b"more_keys", "op", b"op", "reason", b"reason", "seconds", b"seconds", "stages", b"stages", "user", b"user"]) -> None: ...
 
 global___SlowCall = SlowCall
 
