@@ -18,6 +18,8 @@ const (
 	documentsVersion = 3
 	// The cluster version that added key history and comments.
 	historyVersion = 6
+	// The cluster version that added key patterns, time fields, ContainsAny and aggregates.
+	multiTenancyVersion = 6
 	// A node that has just started may briefly report a lower version, so the check is repeated.
 	versionWaitMax  = 3 * time.Second
 	versionInterval = 100 * time.Millisecond
@@ -75,6 +77,16 @@ func requiredVersion(request any) uint32 {
 	case *pb.EnableHistoryRequest, *pb.DisableHistoryRequest, *pb.ListHistoryPoliciesRequest, *pb.ListVersionsRequest,
 		*pb.GetVersionRequest, *pb.PlanRollbackRequest, *pb.RollbackRequest, *pb.PurgeHistoryRequest:
 		return historyVersion
+	case *pb.AggregateRequest:
+		return multiTenancyVersion
+	case *pb.CreateIndexRequest:
+		if r.Pattern != "" {
+			return multiTenancyVersion
+		}
+	case *pb.QueryRequest:
+		if len(r.AsTime) > 0 || slices.ContainsFunc(r.Membership, isContainsAny) {
+			return multiTenancyVersion
+		}
 	case interface{ GetComment() string }:
 		if r.GetComment() != "" {
 			return historyVersion
@@ -86,6 +98,8 @@ func requiredVersion(request any) uint32 {
 	}
 	return 0
 }
+
+func isContainsAny(test *pb.MembershipTest) bool { return test.GetContainsAny() != "" }
 
 func needsDocumentsVersion(request any) bool {
 	switch r := request.(type) {

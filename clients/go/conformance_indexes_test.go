@@ -18,7 +18,12 @@ func (r *caseRun) index(ctx context.Context, name string, step map[string]any) (
 		if segments, given := step["segments"]; given {
 			definition.Segments = uint32(r.unsigned(segments))
 		}
-		index, err := r.client.CreateIndex(ctx, definition)
+
+		var options []kvstore.Option
+		if pattern, given := step["pattern"].(string); given {
+			options = append(options, kvstore.WithPattern(pattern))
+		}
+		index, err := r.client.CreateIndex(ctx, definition, options...)
 		return shapeOfIndex(index), err
 	case "list_indexes":
 		indexes, err := r.client.IndexStats(ctx)
@@ -36,10 +41,39 @@ func (r *caseRun) index(ctx context.Context, name string, step map[string]any) (
 	return nil, nil
 }
 
+func (r *caseRun) aggregate(ctx context.Context, step map[string]any) (map[string]any, error) {
+	pointers := textsOf(step["fields"])
+	delete(step, "fields")
+	groups, err := r.client.Aggregate(ctx, pointers, r.options(step)...)
+
+	var shapes []any
+	for _, group := range groups {
+		fields := map[string]any{}
+		for pointer, totals := range group.Fields {
+			fields[pointer] = map[string]any{
+				"count": number(totals.Count), "skipped": number(totals.Skipped), "sum": textOrNil(totals.Sum),
+				"minimum": textOrNil(totals.Min), "maximum": textOrNil(totals.Max), "average": textOrNil(totals.Average),
+			}
+		}
+		shapes = append(shapes, map[string]any{"value": textOrNil(group.Value), "count": number(group.Count), "fields": fields})
+	}
+	return map[string]any{"groups": shapes}, err
+}
+
+func textOrNil[T json.Number | json.RawMessage](text T) any {
+	if len(text) == 0 {
+		return nil
+	}
+	return string(text)
+}
+
 func filterOf(test map[string]any) kvstore.Option {
 	field := kvstore.Field(test["pointer"].(string))
 	if text, given := test["contains"].(string); given {
 		return kvstore.WithMembership(field.Contains(json.RawMessage(text)))
+	}
+	if text, given := test["contains_any"].(string); given {
+		return kvstore.WithMembership(field.ContainsAny(json.RawMessage(text)))
 	}
 	if text, given := test["one_of"].(string); given {
 		return kvstore.WithMembership(field.OneOf(json.RawMessage(text)))
@@ -59,6 +93,7 @@ func shapeOfIndex(index *kvstore.IndexInfo) map[string]any {
 
 func shapeOfIndexStats(stats *kvstore.IndexStats) map[string]any {
 	shape := shapeOfIndex(&stats.IndexInfo)
+	shape["pattern"] = stats.Pattern
 	if stats.SizeBytes != nil {
 		shape["size_bytes"] = number(*stats.SizeBytes)
 	}
@@ -78,7 +113,7 @@ func shapeOfPlan(plan *kvstore.QueryProfile, err error) (map[string]any, error) 
 	return map[string]any{
 		"indexes": untyped(plan.Indexes), "shards_read": number(plan.ShardsRead), "shards_scanned": number(plan.ShardsScanned),
 		"scan_reason": plan.ScanReason, "rows_examined": number(plan.RowsExamined),
-		"entries_examined": number(plan.EntriesExamined), "rows_skipped": number(plan.RowsSkipped),
+		"entries_examined": number(plan.EntriesExamined), "rows_skipped": number(plan.RowsSkipped), "advice": plan.Advice,
 	}, nil
 }
 

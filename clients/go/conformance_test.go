@@ -169,6 +169,10 @@ func (r *caseRun) do(step map[string]any) (map[string]any, error) {
 	if name, given := step["name"].(string); given {
 		return r.index(context.Background(), name, step)
 	}
+	if step["op"] == "aggregate" {
+		return r.aggregate(context.Background(), step)
+	}
+
 	ctx, options := context.Background(), r.options(step)
 	key, _ := step["key"].(string)
 	switch step["op"] {
@@ -548,6 +552,10 @@ func (r *caseRun) options(step map[string]any) (options []kvstore.Option) {
 			options = append(options, kvstore.WithSort(textsOf(value)...))
 		case "ignore_case":
 			options = append(options, kvstore.WithIgnoreCase(textsOf(value)...))
+		case "as_time":
+			options = append(options, kvstore.WithAsTime(textsOf(value)...))
+		case "group_by":
+			options = append(options, kvstore.WithGroupBy(value.(string)))
 		case "index":
 			options = append(options, kvstore.WithIndex(value.(string)))
 		case "fields":

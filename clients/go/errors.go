@@ -32,6 +32,9 @@ var (
 	ErrUnsupported = errors.New("kvstore: unsupported")
 	// ErrOverloaded means that a server limit was reached. Nothing was written.
 	ErrOverloaded = errors.New("kvstore: overloaded")
+	// ErrQuotaExceeded means that the write would add data to a tenant that has reached its quota. Nothing was written,
+	// and the client does not retry. Metadata["tenant"] is the tenant's prefix.
+	ErrQuotaExceeded = errors.New("kvstore: quota exceeded")
 	// ErrUnavailable means that no node can currently serve the request. Nothing was written.
 	ErrUnavailable = errors.New("kvstore: unavailable")
 	// ErrOutcomeUnknown means that a write may or may not have been applied. Retrying it with the same
@@ -74,6 +77,7 @@ const (
 	reasonLeaseNotFound      = "LEASE_NOT_FOUND"
 	reasonOutcomeUnknown     = "OUTCOME_UNKNOWN"
 	reasonPatchFailed        = "PATCH_FAILED"
+	reasonQuota              = "QUOTA"
 	reasonVersionMismatch    = "VERSION_MISMATCH"
 )
 
@@ -139,7 +143,9 @@ func (e *Error) Is(target error) bool {
 	case ErrUnsupported:
 		return e.unsupported
 	case ErrOverloaded:
-		return e.Code == codes.ResourceExhausted && !e.unknown
+		return e.Code == codes.ResourceExhausted && !e.unknown && !e.isOverQuota()
+	case ErrQuotaExceeded:
+		return e.isOverQuota()
 	case ErrUnavailable:
 		return e.Code == codes.Unavailable && !e.unknown
 	case ErrCorruption:
@@ -163,7 +169,13 @@ func (e *Error) GRPCStatus() *status.Status { return status.New(e.Code, e.Messag
 
 // retryable reports whether another attempt may succeed.
 func (e *Error) retryable() bool {
-	return e.cause == nil && (e.unknown || e.Code == codes.Unavailable || e.Code == codes.ResourceExhausted)
+	return e.cause == nil && !e.isOverQuota() && (e.unknown || e.Code == codes.Unavailable || e.Code == codes.ResourceExhausted)
+}
+
+// isOverQuota tests for the metadata's presence, because the tenant of a quota on all keys is empty.
+func (e *Error) isOverQuota() bool {
+	_, hasTenant := e.Metadata["tenant"]
+	return hasTenant && e.Reason == reasonQuota
 }
 
 // settles reports whether this error also decides the outcome of earlier attempts of the same write. That is

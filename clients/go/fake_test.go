@@ -37,6 +37,7 @@ type fake struct {
 	onCount   func(*pb.CountRequest) *pb.CountResponse
 	queries   pb.QueryServiceServer // nil: UNIMPLEMENTED, as an older server
 	history   pb.HistoryServiceServer
+	totals    pb.AggregationServiceServer
 
 	calls   atomic.Int32  // excludes GetRing calls
 	rings   atomic.Int32  // GetRing calls
@@ -136,6 +137,9 @@ func (f *fake) serve(t *testing.T, listener net.Listener) *fake {
 	if f.history != nil {
 		pb.RegisterHistoryServiceServer(f.server, f.history)
 	}
+	if f.totals != nil {
+		pb.RegisterAggregationServiceServer(f.server, f.totals)
+	}
 	healthpb.RegisterHealthServer(f.server, f.health)
 	server := f.server // A test may start another one.
 	go func() { _ = server.Serve(listener) }()
@@ -221,7 +225,8 @@ func refusalWithRetry(code codes.Code, reason string, after time.Duration) error
 }
 
 var sentinels = []error{ErrInvalidArgument, ErrVersionMismatch, ErrOverloaded, ErrUnavailable, ErrOutcomeUnknown, ErrCorruption, ErrClosed,
-	ErrUnauthenticated, ErrPermissionDenied, ErrKeyNotFound, ErrFieldNotFound, ErrLeaseNotFound, ErrPatchFailed, ErrUnsupported}
+	ErrUnauthenticated, ErrPermissionDenied, ErrKeyNotFound, ErrFieldNotFound, ErrLeaseNotFound, ErrPatchFailed, ErrUnsupported,
+	ErrQuotaExceeded}
 
 // mustBe checks that err is an *Error that matches want and no other sentinel. If want is nil, no sentinel may match.
 func mustBe(t *testing.T, err, want error) *Error {

@@ -45,13 +45,7 @@ func (s scriptedHistory) Rollback(_ context.Context, request *pb.RollbackRequest
 func historyClient(t *testing.T, version uint32, history scriptedHistory) *Client {
 	server := answering("a")
 	server.history = history
-	server.onRing = func(context.Context) (*pb.GetRingResponse, error) {
-		return &pb.GetRingResponse{ClusterVersion: version}, nil
-	}
-
-	client, _ := connect(t, Config{WithoutRouting: true, Timeout: time.Minute}, server.start(t))
-	client.sleep = sleep
-	return client
+	return connectToVersion(t, version, server)
 }
 
 func TestCommentsNeverReachAnOldCluster(t *testing.T) {

@@ -3,6 +3,7 @@ package kvstore
 import (
 	"cmp"
 	"context"
+	"log/slog"
 	"time"
 
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
@@ -19,7 +20,7 @@ type IndexDefinition struct {
 	// Segments, if not 0, partitions the index by this many leading key segments. The index then serves only ranges
 	// within one partition.
 	Segments uint32
-	// Delimiter is the character that ends a segment, "/" by default. It needs Segments.
+	// Delimiter is the character that ends a segment, "/" by default. It needs Segments or [WithPattern].
 	Delimiter string
 }
 
@@ -41,6 +42,8 @@ type IndexStats struct {
 	_ struct{} // prevents unkeyed literals, so that fields can be added
 
 	IndexInfo
+	// Pattern is the argument of [WithPattern], or empty. Prefix is then the text before the first wildcard.
+	Pattern string
 	// SizeBytes is the estimated size of the index, for one replica of each shard.
 	SizeBytes *uint64
 	// Reads is the number of pages that the index has served, on all nodes since each node started.
@@ -54,10 +57,25 @@ func WithoutWait() Option {
 	return option("WithoutWait", callCreateIndex, func(o *options) { o.noWait = true })
 }
 
+// WithPattern indexes the keys that start with this pattern, in which a segment "*" stands for any one segment, as in
+// "tenants/*/orders/". The index serves ranges within one matching prefix. It excludes the definition's Prefix and
+// Segments, and needs cluster version 6. For CreateIndex.
+func WithPattern(pattern string) Option {
+	return Option{"WithPattern", callCreateIndex, func(o *options) error {
+		if pattern == "" {
+			return invalid(reasonInvalidRequest, "the pattern is empty; it needs a wildcard, as in tenants/*/orders/")
+		}
+
+		o.pattern = pattern
+		return checkText(reasonInvalidRequest, "the pattern", pattern)
+	}}
+}
+
 // CreateIndex creates a secondary index and waits until it is ready. Only ctx limits the wait, and the build continues
-// after ctx ends. It needs the admin permission. Options: [WithoutWait].
+// after ctx ends. It needs the admin permission. Options: [WithPattern] and [WithoutWait].
 //
-// Repeating the call is not an error, but a different definition with the same name is.
+// Repeating the call is not an error, but a different definition with the same name is. The server's warning about a
+// probable mistake, such as a "*" in the prefix, is logged with slog.
 func (c *Client) CreateIndex(ctx context.Context, definition IndexDefinition, given ...Option) (*IndexInfo, error) {
 	o, err := collect(callCreateIndex, given)
 	err = cmp.Or(
@@ -71,11 +89,15 @@ func (c *Client) CreateIndex(ctx context.Context, definition IndexDefinition, gi
 
 	request := &pb.CreateIndexRequest{
 		Name: definition.Name, Prefix: definition.Prefix, Fields: definition.Fields,
-		Segments: definition.Segments, Delimiter: definition.Delimiter,
+		Segments: definition.Segments, Delimiter: definition.Delimiter, Pattern: o.pattern,
 	}
 	response, err := invokeQueryService(ctx, c, write, request, stubs.CreateIndex)
 	if err != nil {
 		return nil, err
+	}
+
+	if warning := response.GetWarning(); warning != "" {
+		slog.WarnContext(ctx, "kvstore: "+warning, "index", definition.Name)
 	}
 
 	if index := response.GetIndex(); o.noWait || index.GetReady() {
@@ -98,7 +120,7 @@ func (c *Client) ListIndexes(ctx context.Context) ([]*IndexInfo, error) {
 	return indexes, nil
 }
 
-// IndexStats is like ListIndexes, but also returns each index's size and use.
+// IndexStats is like ListIndexes, but also returns each index's pattern, size and use.
 func (c *Client) IndexStats(ctx context.Context) ([]*IndexStats, error) {
 	response, err := invokeQueryService(ctx, c, read, &pb.ListIndexesRequest{}, stubs.ListIndexes)
 	if err != nil {
@@ -107,7 +129,7 @@ func (c *Client) IndexStats(ctx context.Context) ([]*IndexStats, error) {
 
 	stats := make([]*IndexStats, len(response.GetIndexes()))
 	for i, index := range response.GetIndexes() {
-		stats[i] = &IndexStats{IndexInfo: *indexInfoOf(index), SizeBytes: index.SizeBytes, Reads: index.Reads}
+		stats[i] = &IndexStats{IndexInfo: *indexInfoOf(index), Pattern: index.GetPattern(), SizeBytes: index.SizeBytes, Reads: index.Reads}
 		if index.LastReadMs != nil {
 			stats[i].LastRead = time.UnixMilli(int64(index.GetLastReadMs()))
 		}

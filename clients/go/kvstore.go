@@ -99,10 +99,14 @@ type stubs struct {
 	pb.KvServiceClient
 	pb.QueryServiceClient
 	pb.HistoryServiceClient
+	pb.AggregationServiceClient
 }
 
 func newStubs(connection grpc.ClientConnInterface) stubs {
-	return stubs{pb.NewKvServiceClient(connection), pb.NewQueryServiceClient(connection), pb.NewHistoryServiceClient(connection)}
+	return stubs{
+		pb.NewKvServiceClient(connection), pb.NewQueryServiceClient(connection),
+		pb.NewHistoryServiceClient(connection), pb.NewAggregationServiceClient(connection),
+	}
 }
 
 // New creates a client. It does not connect until the first call, so it fails only if config is invalid.

@@ -17,7 +17,7 @@ type Option struct {
 }
 
 // calls is a set of methods.
-type calls uint
+type calls uint64
 
 const (
 	callPut calls = 1 << iota
@@ -53,12 +53,13 @@ const (
 	callHistory
 	callRollback
 	callApplyRollback
+	callAggregate
 
 	writes  = callPut | callDelete | callBatchPut | callTxn | callTouch | callPatch | callGrantLease | callRollback
 	reads   = callGet | callBatchGet | ranges | counts
 	ranges  = callRange | callScan | callListFolder | queries
 	queries = callQuery | callQueryPage | callExplain
-	counts  = callCount | callQueryCount
+	counts  = callCount | callQueryCount | callAggregate
 	bounds  = ranges | callWatch | callDeleteRange | counts
 
 	conditionalWrites = callPut | callDelete | callTouch | callPatch | callRollback
@@ -74,7 +75,7 @@ var callNames = map[calls]string{
 	callCampaign: "Campaign", callCache: "Cache", callQuery: "Query", callQueryPage: "QueryPage",
 	callQueryCount: "QueryCount", callExplain: "Explain or Profile", callCreateIndex: "CreateIndex",
 	callEnableHistory: "EnableHistory", callHistory: "History or HistoryPrefix", callRollback: "Rollback",
-	callApplyRollback: "ApplyRollback",
+	callApplyRollback: "ApplyRollback", callAggregate: "Aggregate",
 }
 
 type options struct {
@@ -120,6 +121,9 @@ type options struct {
 	orderBy    *string
 	sort       []string
 	ignoreCase []string
+	asTime     []string
+	groupBy    *string
+	pattern    string
 	index      string
 	noWait     bool
 

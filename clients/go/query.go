@@ -14,8 +14,12 @@ import (
 	pb "github.com/kvstore/kvstore/clients/go/gen/kvstore/v1"
 )
 
-// The first QueryResponse.query_version of nodes that apply WithSort, WithIgnoreCase and WithIndex.
-const queryVersionWithOptions = 2
+const (
+	// The first QueryResponse.query_version of nodes that apply WithSort, WithIgnoreCase and WithIndex.
+	queryVersionWithOptions = 2
+	// The first version of nodes that apply WithAsTime.
+	queryVersionWithTimes = 3
+)
 
 // MembershipTest is a test for membership in an array, for [WithMembership]. A missing part and a raw value fail it.
 type MembershipTest struct {
@@ -32,12 +36,22 @@ func (f Field) Contains(value any) MembershipTest {
 // OneOf holds if the part equals an element of values, which must encode as a JSON array, such as
 // []string{"open", "paid"}. A nil slice is an empty array.
 func (f Field) OneOf(values any) MembershipTest {
-	if list := reflect.ValueOf(values); list.Kind() == reflect.Slice && list.IsNil() {
-		values = []any{}
-	}
-
-	text, err := operand(values)
+	text, err := arrayOperand(values)
 	return f.membership(&pb.MembershipTest{Test: &pb.MembershipTest_OneOf{OneOf: text}}, err)
+}
+
+// ContainsAny holds if the part is an array that shares an element with values, which are as in [Field.OneOf]. It
+// needs cluster version 6.
+func (f Field) ContainsAny(values any) MembershipTest {
+	text, err := arrayOperand(values)
+	return f.membership(&pb.MembershipTest{Test: &pb.MembershipTest_ContainsAny{ContainsAny: text}}, err)
+}
+
+func arrayOperand(values any) (string, error) {
+	if list := reflect.ValueOf(values); list.Kind() == reflect.Slice && list.IsNil() {
+		return "[]", nil
+	}
+	return operand(values)
 }
 
 func (f Field) membership(message *pb.MembershipTest, err error) MembershipTest {
@@ -46,9 +60,9 @@ func (f Field) membership(message *pb.MembershipTest, err error) MembershipTest 
 }
 
 // WithMembership selects the documents that pass all tests, in addition to those of [WithFilter]. It may be repeated.
-// For Query, QueryPage, QueryCount and Explain.
+// For Query, QueryPage, QueryCount, Explain and Aggregate.
 func WithMembership(tests ...MembershipTest) Option {
-	return Option{"WithMembership", queries | callQueryCount, func(o *options) error {
+	return Option{"WithMembership", queries | callQueryCount | callAggregate, func(o *options) error {
 		for _, test := range tests {
 			if test.err != nil {
 				return test.err
@@ -81,18 +95,27 @@ func WithSort(fields ...string) Option {
 }
 
 // WithIgnoreCase makes the tests and the ordering compare the strings at these JSON Pointers case-folded. It may be
-// repeated, and needs cluster version 5. For Query, QueryPage, QueryCount and Explain.
+// repeated, and needs cluster version 5. For Query, QueryPage, QueryCount, Explain and Aggregate.
 func WithIgnoreCase(pointers ...string) Option {
-	return Option{"WithIgnoreCase", queries | callQueryCount, func(o *options) error {
+	return Option{"WithIgnoreCase", queries | callQueryCount | callAggregate, func(o *options) error {
 		o.ignoreCase = append(o.ignoreCase, pointers...)
 		return checkText(reasonInvalidPointer, "the pointer", pointers...)
 	}}
 }
 
+// WithAsTime compares the RFC 3339 strings at these JSON Pointers as instants. An operand is such a string or a
+// time.Time. It may be repeated, and needs cluster version 6. For Query, QueryPage, QueryCount, Explain and Aggregate.
+func WithAsTime(pointers ...string) Option {
+	return Option{"WithAsTime", queries | callQueryCount | callAggregate, func(o *options) error {
+		o.asTime = append(o.asTime, pointers...)
+		return checkText(reasonInvalidPointer, "the pointer", pointers...)
+	}}
+}
+
 // WithIndex uses this index instead of the planner's choice. The call fails if the index cannot serve the query. It
-// needs cluster version 5. For Query, QueryPage, QueryCount and Explain.
+// needs cluster version 5. For Query, QueryPage, QueryCount, Explain and Aggregate.
 func WithIndex(name string) Option {
-	return Option{"WithIndex", queries | callQueryCount, func(o *options) error {
+	return Option{"WithIndex", queries | callQueryCount | callAggregate, func(o *options) error {
 		o.index = name
 		return checkText(reasonInvalidRequest, "the index name", name)
 	}}
@@ -140,10 +163,12 @@ type QueryProfile struct {
 	EntriesExamined int
 	// RowsSkipped is the number of deleted, expired or overwritten rows that were skipped.
 	RowsSkipped int
+	// Advice is the command that creates an index for this query. It is empty if no further index would help.
+	Advice string
 }
 
 // Query is like Range, but can also order by fields and test membership. It needs cluster version 4.
-// Options: those of Range, [WithOrderBy], [WithSort], [WithMembership], [WithIgnoreCase] and [WithIndex].
+// Options: those of Range, [WithOrderBy], [WithSort], [WithMembership], [WithIgnoreCase], [WithAsTime] and [WithIndex].
 func (c *Client) Query(ctx context.Context, given ...Option) iter.Seq2[*Entry, error] {
 	return func(yield func(*Entry, error) bool) {
 		o, err := rangeOptions(callQuery, given)
@@ -194,7 +219,8 @@ func (c *Client) Explain(ctx context.Context, given ...Option) (*QueryPlan, erro
 	return &profile.QueryPlan, nil
 }
 
-// Profile is like Explain, but also counts index entries and skipped rows. Options: those of Explain.
+// Profile is like Explain, but also counts index entries and skipped rows, and advises an index.
+// Options: those of Explain.
 func (c *Client) Profile(ctx context.Context, given ...Option) (*QueryProfile, error) {
 	o, err := rangeOptions(callExplain, given)
 	if err != nil {
@@ -214,12 +240,12 @@ func (c *Client) Profile(ctx context.Context, given ...Option) (*QueryProfile, e
 			Indexes: plan.GetIndexes(), ShardsRead: int(plan.GetShardsRead()), ShardsScanned: int(plan.GetShardsScanned()),
 			ScanReason: plan.GetScanReason(), RowsExamined: int(plan.GetRowsExamined()), RowsReturned: len(page.GetItems()),
 		},
-		EntriesExamined: int(plan.GetEntriesExamined()), RowsSkipped: int(plan.GetRowsSkipped()),
+		EntriesExamined: int(plan.GetEntriesExamined()), RowsSkipped: int(plan.GetRowsSkipped()), Advice: plan.GetAdvice(),
 	}, nil
 }
 
 // QueryCount returns the number of entries that Query would return.
-// Options: those of Count, [WithOrderBy], [WithSort], [WithMembership], [WithIgnoreCase] and [WithIndex].
+// Options: those of Count, [WithOrderBy], [WithSort], [WithMembership], [WithIgnoreCase], [WithAsTime] and [WithIndex].
 func (c *Client) QueryCount(ctx context.Context, given ...Option) (int, error) {
 	o, err := rangeOptions(callQueryCount, given)
 	if err != nil {
@@ -244,7 +270,7 @@ func queryRequest(o options) *pb.QueryRequest {
 	request := &pb.QueryRequest{
 		StartKey: o.start, EndKey: o.end, Filter: o.filter, Membership: o.membership, OrderBy: o.orderBy, Reverse: o.reverse,
 		PageToken: o.token, Consistency: o.consistency, KeysOnly: o.keysOnly, Fields: o.fields,
-		Sort: o.sort, IgnoreCase: o.ignoreCase, Index: o.index,
+		Sort: o.sort, IgnoreCase: o.ignoreCase, AsTime: o.asTime, Index: o.index,
 	}
 	if o.prefix != nil {
 		request.Prefix = *o.prefix
@@ -262,27 +288,29 @@ func (c *Client) fetchQueryPage(ctx context.Context, request *pb.QueryRequest) (
 
 	hasOptions := len(request.Sort) > 0 || len(request.IgnoreCase) > 0 || request.Index != ""
 	if hasOptions && page.GetQueryVersion() < queryVersionWithOptions {
-		return nil, &Error{
-			Code: codes.FailedPrecondition, Reason: reasonFailedPrecondition, unsupported: true,
-			Message: "WithSort, WithIgnoreCase and WithIndex need cluster version 5, but a node runs release 0.4.0; " +
-				"upgrade all nodes and run `kvstore cluster upgrade`",
-		}
+		return nil, outdatedNode("WithSort, WithIgnoreCase and WithIndex need cluster version 5, but a node runs release 0.4.0")
+	}
+	if len(request.AsTime) > 0 && page.GetQueryVersion() < queryVersionWithTimes {
+		return nil, outdatedNode("WithAsTime needs cluster version 6, but a node runs release 0.5.0 or earlier")
 	}
 	return page, nil
 }
 
-// invokeQueryService is invoke for the methods of QueryService. They need no version check, because a node that lacks
-// the service rejects them.
+// invokeQueryService is invoke for the methods of QueryService. It needs no check for version 4, because a node that
+// lacks the service rejects them.
 func invokeQueryService[Q, A any](
 	ctx context.Context, c *Client, kind kind, request Q, method func(stubs, context.Context, Q, ...grpc.CallOption) (A, error),
 ) (A, error) {
 	response, err := invoke(ctx, c, kind, request, method)
 	if status.Code(err) == codes.Unimplemented {
-		return response, &Error{
-			Code: codes.FailedPrecondition, Reason: reasonFailedPrecondition, unsupported: true,
-			Message: "the node does not implement queries and indexes, which need cluster version 4; " +
-				"upgrade all nodes and run `kvstore cluster upgrade`",
-		}
+		return response, outdatedNode("the node does not implement queries and indexes, which need cluster version 4")
 	}
 	return response, err
+}
+
+func outdatedNode(problem string) *Error {
+	return &Error{
+		Code: codes.FailedPrecondition, Reason: reasonFailedPrecondition, unsupported: true,
+		Message: problem + "; upgrade all nodes and run `kvstore cluster upgrade`",
+	}
 }

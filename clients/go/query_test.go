@@ -22,6 +22,7 @@ type scriptedQueries struct {
 	pages    []*pb.QueryResponse
 	listings [][]*pb.Index
 	outage   int // the number of ListIndexes calls that fail first
+	warning  string
 	requests []*pb.QueryRequest
 }
 
@@ -44,7 +45,7 @@ func (s *scriptedQueries) Query(_ context.Context, request *pb.QueryRequest) (*p
 }
 
 func (s *scriptedQueries) CreateIndex(_ context.Context, request *pb.CreateIndexRequest) (*pb.CreateIndexResponse, error) {
-	return &pb.CreateIndexResponse{Index: &pb.Index{Name: request.GetName()}, Created: true}, nil
+	return &pb.CreateIndexResponse{Index: &pb.Index{Name: request.GetName()}, Created: true, Warning: s.warning}, nil
 }
 
 func (s *scriptedQueries) ListIndexes(context.Context, *pb.ListIndexesRequest) (*pb.ListIndexesResponse, error) {

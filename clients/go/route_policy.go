@@ -70,6 +70,8 @@ func routingKey(request any) (string, bool) {
 		return lowerBound(request.GetPrefix(), request.GetStartKey()), true
 	case *pb.QueryRequest:
 		return lowerBound(request.GetPrefix(), request.GetStartKey()), true
+	case *pb.AggregateRequest:
+		return lowerBound(request.GetPrefix(), request.GetStartKey()), true
 	case *pb.CountRequest:
 		return lowerBound(request.GetPrefix(), request.GetStartKey()), true
 	case interface{ GetKey() string }:

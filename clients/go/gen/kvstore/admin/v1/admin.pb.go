@@ -9309,8 +9309,8 @@ type ClusterEvent struct {
 	// The time by the clock of `node`, in milliseconds since the Unix epoch. For a range delete, the
 	// time just before its first key was deleted.
 	TimeMs uint64 `protobuf:"varint,1,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
-	// One of range_delete, election, membership, alarm, split, restore, index and history. Later
-	// releases may add more.
+	// One of range_delete, election, membership, alarm, split, restore, index, history and quota.
+	// Later releases may add more.
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	// The node that recorded the event.
 	Node string `protobuf:"bytes,3,opt,name=node,proto3" json:"node,omitempty"`
