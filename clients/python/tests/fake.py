@@ -55,7 +55,12 @@ def answer(message: Any) -> Act:
     return lambda request, context: message
 
 
-class Fake(kv_pb2_grpc.KvServiceServicer, kv_pb2_grpc.QueryServiceServicer, kv_pb2_grpc.HistoryServiceServicer):
+class Fake(
+    kv_pb2_grpc.KvServiceServicer,
+    kv_pb2_grpc.QueryServiceServicer,
+    kv_pb2_grpc.HistoryServiceServicer,
+    kv_pb2_grpc.AggregationServiceServicer,
+):
     """One endpoint. Handles calls with `acts` in order, repeating the last."""
 
     def __init__(self, *acts: Act, credentials: grpc.ServerCredentials | None = None) -> None:
@@ -79,6 +84,7 @@ class Fake(kv_pb2_grpc.KvServiceServicer, kv_pb2_grpc.QueryServiceServicer, kv_p
         kv_pb2_grpc.add_KvServiceServicer_to_server(self, self._server)
         kv_pb2_grpc.add_QueryServiceServicer_to_server(self, self._server)
         kv_pb2_grpc.add_HistoryServiceServicer_to_server(self, self._server)
+        kv_pb2_grpc.add_AggregationServiceServicer_to_server(self, self._server)
         health: Any = grpc.unary_unary_rpc_method_handler(self._health)
         handlers = grpc.method_handlers_generic_handler("grpc.health.v1.Health", {"Check": health})
         self._server.add_generic_rpc_handlers((handlers,))
@@ -118,7 +124,7 @@ class Fake(kv_pb2_grpc.KvServiceServicer, kv_pb2_grpc.QueryServiceServicer, kv_p
 
     Get = Delete = DeleteRange = BatchPut = BatchGet = Txn = Range = Stats = Poll = Put
     Touch = Patch = Count = GrantLease = RenewLeases = RevokeLease = GetLease = ListLeases = Put
-    Query = CreateIndex = ListIndexes = DropIndex = Put
+    Query = Aggregate = CreateIndex = ListIndexes = DropIndex = Put
     EnableHistory = ListHistoryPolicies = ListVersions = PlanRollback = Rollback = Put
 
     def GetRing(self, request: Any, context: Any) -> Any:  # noqa: N802

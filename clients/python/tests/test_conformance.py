@@ -8,6 +8,7 @@ import re
 import secrets
 from contextlib import AsyncExitStack
 from dataclasses import asdict
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -114,6 +115,8 @@ async def perform(client: Any, keys: Any, arguments: dict[str, Any]) -> dict[str
             return listed(await collect(getattr(client, op)(**arguments)))
         case "count" | "query_count":
             return {"count": await settled(getattr(client, op)(**arguments))}
+        case "aggregate":
+            return {"groups": [group_result(group) for group in await settled(client.aggregate(**arguments))]}
         case "explain" | "create_index":
             return asdict(await settled(getattr(client, op)(**arguments)))
         case "list_indexes":
@@ -168,6 +171,8 @@ def patch(target: Any, key: str, merge: str | None = None, json_patch: str | Non
 def filter_test(given: dict[str, Any]) -> kv_pb2.FieldTest | kv_pb2.MembershipTest:
     if "contains" in given:
         return kvstore.field_contains_text(given["pointer"], given["contains"])
+    if "contains_any" in given:
+        return kvstore.field_contains_any_text(given["pointer"], given["contains_any"])
     if "one_of" in given:
         return kvstore.field_one_of_text(given["pointer"], given["one_of"])
     return field_test(given)
@@ -207,6 +212,26 @@ def operation(given: dict[str, Any]) -> Any:
             return patch(kvstore, **given)
         case op:
             return getattr(kvstore, op)(**given)
+
+
+def group_result(group: kvstore.AggregateGroup) -> dict[str, Any]:
+    def text(total: Decimal | str | None) -> str | None:
+        if total is None:
+            return None
+        return str(total) if isinstance(total, Decimal) else json.dumps(total)
+
+    totals = {
+        pointer: {
+            "count": each.count,
+            "skipped": each.skipped,
+            "sum": text(each.sum),
+            "minimum": text(each.min),
+            "maximum": text(each.max),
+            "average": text(each.average),
+        }
+        for pointer, each in group.fields.items()
+    }
+    return {"value": group.text, "count": group.count, "fields": totals}
 
 
 def operation_result(result: OperationResult) -> dict[str, Any]:

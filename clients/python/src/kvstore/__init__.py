@@ -8,16 +8,19 @@
 `AsyncClient` has the same methods for asyncio. The generated code is in `kvstore.v1` and `kvstore.admin.v1`.
 """
 
+from kvstore._aggregates import AggregateGroup, FieldTotals
 from kvstore._aio_client import AsyncClient
 from kvstore._aio_lock import AsyncElection, AsyncLeadership, AsyncLock
 from kvstore._aio_session import AsyncSession
 from kvstore._cache import AsyncCache, Cache
 from kvstore._client import Client
-from kvstore._field_expressions import descending, each, nocase
+from kvstore._field_expressions import as_time, descending, each, nocase
 from kvstore._fields import (
     Comparison,
     field,
     field_contains,
+    field_contains_any,
+    field_contains_any_text,
     field_contains_text,
     field_exists,
     field_one_of,
@@ -71,6 +74,7 @@ from kvstore.errors import (
     Overloaded,
     PatchFailed,
     PermissionDenied,
+    QuotaExceeded,
     Unauthenticated,
     Unavailable,
     Unsupported,
@@ -80,6 +84,7 @@ from kvstore.errors import (
 __version__ = "0.6.0"
 
 __all__ = [
+    "AggregateGroup",
     "AsyncCache",
     "AsyncClient",
     "AsyncElection",
@@ -100,6 +105,7 @@ __all__ = [
     "Election",
     "Entry",
     "FieldNotFound",
+    "FieldTotals",
     "HistoryOperation",
     "HistoryPolicy",
     "IndexInfo",
@@ -119,6 +125,7 @@ __all__ = [
     "PermissionDenied",
     "QueryPage",
     "QueryPlan",
+    "QuotaExceeded",
     "RollbackPlan",
     "RollbackStep",
     "Session",
@@ -133,12 +140,15 @@ __all__ = [
     "__version__",
     "absent",
     "add",
+    "as_time",
     "delete",
     "descending",
     "each",
     "exists",
     "field",
     "field_contains",
+    "field_contains_any",
+    "field_contains_any_text",
     "field_contains_text",
     "field_exists",
     "field_one_of",

@@ -14,6 +14,7 @@ from kvstore import _arguments as arguments
 from kvstore import _leases as leases
 from kvstore import _operations as operations
 from kvstore import _queries as queries
+from kvstore._aggregates import AggregateGroup, AggregatePages
 from kvstore._aio_history_methods import AsyncHistoryMethods
 from kvstore._aio_lock import AsyncElection, AsyncLock, acquire
 from kvstore._aio_session import AsyncSession
@@ -551,6 +552,7 @@ class AsyncClient(AsyncHistoryMethods):
         order_by: str | None = None,
         sort: Iterable[str] = (),
         ignore_case: Iterable[str] = (),
+        as_time: Iterable[str] = (),
         index: str | None = None,
         reverse: bool = False,
         limit: int | None = None,
@@ -562,10 +564,12 @@ class AsyncClient(AsyncHistoryMethods):
     ) -> AsyncGenerator[Entry, None]:
         """Like `range`, but can also order by fields and test membership. Needs cluster version 4.
 
-        filter: field tests, and the membership tests `field_contains` and `field_one_of`.
+        filter: field tests, and the membership tests `field_contains`, `field_contains_any` and `field_one_of`.
         order_by: order by the part at this JSON Pointer, and then by key. Without a suitable index, it raises a
         `KvError` with code FAILED_PRECONDITION, whose `metadata` has the `command` that creates the index, or the name
         of the `index` that is still building.
+        as_time: the JSON Pointers whose RFC 3339 strings the tests and the ordering compare as instants. An operand is
+        such a string, or a `datetime` with a time zone. Needs cluster version 6.
 
         These options need cluster version 5:
 
@@ -583,6 +587,7 @@ class AsyncClient(AsyncHistoryMethods):
             order_by=order_by,
             sort=sort,
             ignore_case=ignore_case,
+            as_time=as_time,
             index=index,
             reverse=reverse,
             keys_only=keys_only,
@@ -600,6 +605,7 @@ class AsyncClient(AsyncHistoryMethods):
         order_by: str | None = None,
         sort: Iterable[str] = (),
         ignore_case: Iterable[str] = (),
+        as_time: Iterable[str] = (),
         index: str | None = None,
         reverse: bool = False,
         limit: int | None = None,
@@ -623,6 +629,7 @@ class AsyncClient(AsyncHistoryMethods):
             order_by=order_by,
             sort=sort,
             ignore_case=ignore_case,
+            as_time=as_time,
             index=index,
             reverse=reverse,
             keys_only=keys_only,
@@ -642,13 +649,23 @@ class AsyncClient(AsyncHistoryMethods):
         order_by: str | None = None,
         sort: Iterable[str] = (),
         ignore_case: Iterable[str] = (),
+        as_time: Iterable[str] = (),
         index: str | None = None,
         consistency: Consistency = "linearizable",
         timeout: float | None = None,
     ) -> int:
         """Counts the entries that `query` would return. `timeout` applies to each page."""
         request = queries.request(
-            prefix, start, end, filter, consistency, order_by=order_by, sort=sort, ignore_case=ignore_case, index=index
+            prefix,
+            start,
+            end,
+            filter,
+            consistency,
+            order_by=order_by,
+            sort=sort,
+            ignore_case=ignore_case,
+            as_time=as_time,
+            index=index,
         )
 
         pages = QueryCountPages(request)
@@ -656,6 +673,46 @@ class AsyncClient(AsyncHistoryMethods):
         while not pages.finished:
             total += await self._run(pages.page(), timeout)
         return total
+
+    async def aggregate(
+        self,
+        *,
+        prefix: str | None = None,
+        start: str | None = None,
+        end: str | None = None,
+        filter: Iterable[FieldTest | MembershipTest] = (),
+        fields: Iterable[str] = (),
+        group_by: str | None = None,
+        ignore_case: Iterable[str] = (),
+        as_time: Iterable[str] = (),
+        index: str | None = None,
+        consistency: Consistency = "linearizable",
+        timeout: float | None = None,
+    ) -> list[AggregateGroup]:
+        """Counts and totals the documents that `query` would return. Needs cluster version 6.
+
+        fields: up to eight JSON Pointers, whose sum, minimum, maximum and average to compute.
+        group_by: return one group for each value at this JSON Pointer, in the order of the values. Without it, there
+        is exactly one group.
+        timeout: applies to each page.
+        """
+        request = queries.request(
+            prefix,
+            start,
+            end,
+            filter,
+            consistency,
+            ignore_case=ignore_case,
+            as_time=as_time,
+            index=index,
+            fields=fields,
+        )
+
+        pages = AggregatePages(request, group_by)
+        while True:
+            groups = await self._run(pages.page(), timeout)
+            if pages.finished:
+                return groups
 
     async def explain(
         self,
@@ -667,6 +724,7 @@ class AsyncClient(AsyncHistoryMethods):
         order_by: str | None = None,
         sort: Iterable[str] = (),
         ignore_case: Iterable[str] = (),
+        as_time: Iterable[str] = (),
         index: str | None = None,
         reverse: bool = False,
         limit: int | None = None,
@@ -686,6 +744,7 @@ class AsyncClient(AsyncHistoryMethods):
             order_by=order_by,
             sort=sort,
             ignore_case=ignore_case,
+            as_time=as_time,
             index=index,
             reverse=reverse,
             keys_only=keys_only,
@@ -697,7 +756,8 @@ class AsyncClient(AsyncHistoryMethods):
         self,
         name: str,
         *,
-        prefix: str,
+        prefix: str | None = None,
+        pattern: str | None = None,
         fields: Iterable[str],
         segments: int | None = None,
         delimiter: str | None = None,
@@ -706,8 +766,11 @@ class AsyncClient(AsyncHistoryMethods):
     ) -> IndexInfo:
         """Creates a secondary index of the keys with `prefix`, and waits until it is ready. Needs the admin permission.
 
-        Repeating the call is not an error, but a different definition with the same name is.
+        Repeating the call is not an error, but a different definition with the same name is. The server's warning about
+        a probable mistake, such as a "*" in `prefix`, goes to the logger "kvstore".
 
+        pattern: replaces `prefix` and `segments`. A segment "*" stands for any one segment, as in "tenants/*/orders/",
+        and the index serves ranges within one matching prefix. Needs cluster version 6.
         fields: one to four JSON Pointers or, with cluster version 5, results of `descending`, `nocase` and `each`.
         segments, delimiter: partition the index by this many leading key segments, each of which ends with
         `delimiter` ("/" by default). The index then serves only ranges within one partition.
@@ -717,7 +780,7 @@ class AsyncClient(AsyncHistoryMethods):
         """
         waits = arguments.flag("wait", wait)
         build = BuildWait("index", name, timeout)
-        index = await self._run(queries.create_index(name, prefix, fields, segments, delimiter), timeout)
+        index = await self._run(queries.create_index(name, prefix, pattern, fields, segments, delimiter), timeout)
 
         while waits and not index.ready:
             await asyncio.sleep(build.delay())

@@ -18,7 +18,7 @@ from kvstore._drain import DrainingInterceptor
 from kvstore._fork import FORKS, GRPC_FORK_SUPPORT
 from kvstore._security import Security
 from kvstore._streams import STREAMS_PER_CHANNEL
-from kvstore.v1.kv_pb2_grpc import HistoryServiceStub, KvServiceStub, QueryServiceStub
+from kvstore.v1.kv_pb2_grpc import AggregationServiceStub, HistoryServiceStub, KvServiceStub, QueryServiceStub
 
 #: A gRPC channel argument.
 Option = tuple[str, int | str]
@@ -60,13 +60,14 @@ LOOP_INTERCEPTORS: tuple[type, ...] = (
 )
 
 
-class Stub(KvServiceStub, QueryServiceStub, HistoryServiceStub):
+class Stub(KvServiceStub, QueryServiceStub, HistoryServiceStub, AggregationServiceStub):
     """The methods of all key services on one channel."""
 
     def __init__(self, channel: grpc.Channel | grpc.aio.Channel) -> None:
         KvServiceStub.__init__(self, channel)
         QueryServiceStub.__init__(self, channel)
         HistoryServiceStub.__init__(self, channel)
+        AggregationServiceStub.__init__(self, channel)
 
 
 @dataclass(frozen=True)

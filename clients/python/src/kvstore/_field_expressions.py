@@ -6,7 +6,7 @@ from kvstore import _arguments as arguments
 def descending(field: str) -> str:
     """Orders a field of an index or of `sort` from its greatest value to its least.
 
-    field: a JSON Pointer or, in an index, a result of `nocase`.
+    field: a JSON Pointer or, in an index, a result of `nocase` or `as_time`.
     """
     return f"-{arguments.text('field', field)}"
 
@@ -17,6 +17,14 @@ def nocase(field: str) -> str:
     field: a JSON Pointer or a result of `each`.
     """
     return f"nocase({arguments.text('field', field)})"
+
+
+def as_time(field: str) -> str:
+    """Indexes RFC 3339 strings as instants, for queries with the option `as_time`. Needs cluster version 6.
+
+    field: a JSON Pointer or a result of `each`.
+    """
+    return f"time({arguments.text('field', field)})"
 
 
 def each(pointer: str) -> str:

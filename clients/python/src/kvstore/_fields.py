@@ -51,12 +51,26 @@ def field_contains_text(pointer: str, text: str) -> MembershipTest:
 
 def field_one_of(pointer: str, values: Iterable[object]) -> MembershipTest:
     """Tests whether the part at a JSON Pointer equals one of `values`. For queries only."""
-    # A string would be read as its characters, and a mapping as its keys.
-    if isinstance(values, (str, bytes, bytearray, memoryview, Mapping)) or not isinstance(values, Iterable):
-        raise arguments.wrong_type("values", "a list of values", values)
-    return field_one_of_text(pointer, arguments.json_text("values", list(values)))
+    return field_one_of_text(pointer, _array_text(values))
 
 
 def field_one_of_text(pointer: str, text: str) -> MembershipTest:
     """Like `field_one_of`, but takes an encoded JSON array."""
     return MembershipTest(pointer=arguments.text("pointer", pointer), one_of=arguments.text("text", text))
+
+
+def field_contains_any(pointer: str, values: Iterable[object]) -> MembershipTest:
+    """Like `field_contains`, but the element may equal any of `values`. Needs cluster version 6."""
+    return field_contains_any_text(pointer, _array_text(values))
+
+
+def field_contains_any_text(pointer: str, text: str) -> MembershipTest:
+    """Like `field_contains_any`, but takes an encoded JSON array."""
+    return MembershipTest(pointer=arguments.text("pointer", pointer), contains_any=arguments.text("text", text))
+
+
+def _array_text(values: Iterable[object]) -> str:
+    # A string would be read as its characters, and a mapping as its keys.
+    if isinstance(values, (str, bytes, bytearray, memoryview, Mapping)) or not isinstance(values, Iterable):
+        raise arguments.wrong_type("values", "a list of values", values)
+    return arguments.json_text("values", list(values))

@@ -39,7 +39,7 @@ RoutePolicy = Literal["leader", "any-replica", "leader-unless-busy"]
 
 #: The cluster version of patches, filters and leases.
 DOCUMENTS_VERSION = 3
-#: The cluster version of key history and comments.
+#: The cluster version of key history, and also of key patterns, time fields, `contains_any` and aggregates.
 HISTORY_VERSION = 6
 
 #: The server's default page size, unless its operator has changed it.
@@ -325,25 +325,32 @@ def _read(
     | kv_pb2.BatchGetRequest
     | kv_pb2.RangeRequest
     | kv_pb2.CountRequest
-    | kv_pb2.QueryRequest,
+    | kv_pb2.QueryRequest
+    | kv_pb2.AggregateRequest,
     decode: Callable[[Any], T],
     key: str | None,
     *,
     missing: str | None = None,
     needs_v3: bool = False,
+    needs_v6: bool = False,
 ) -> Operation[T]:
     """Returns a read that is routed according to its consistency level."""
     if request.consistency == kv_pb2.CONSISTENCY_STALE:
         key = None
     # The leader holds the lease, and one node holds a snapshot's view for all pages.
     pinned = request.consistency in (kv_pb2.CONSISTENCY_LEASE, kv_pb2.CONSISTENCY_SNAPSHOT)
+    policy: RoutePolicy = "leader" if pinned else "any-replica"
     return Operation(
-        name, request, decode, key=key, policy="leader" if pinned else "any-replica", missing=missing, needs_v3=needs_v3
+        name, request, decode, key=key, policy=policy, missing=missing, needs_v3=needs_v3, needs_v6=needs_v6
     )
 
 
 def _lower_bound(
-    request: kv_pb2.RangeRequest | kv_pb2.DeleteRangeRequest | kv_pb2.CountRequest | kv_pb2.QueryRequest,
+    request: kv_pb2.RangeRequest
+    | kv_pb2.DeleteRangeRequest
+    | kv_pb2.CountRequest
+    | kv_pb2.QueryRequest
+    | kv_pb2.AggregateRequest,
 ) -> str:
     """Returns the first possible key of a non-empty range."""
     return request.start_key if request.start_key.startswith(request.prefix) else request.prefix

@@ -5,6 +5,7 @@ This module does no I/O and does not sleep.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
@@ -19,6 +20,8 @@ T = TypeVar("T")
 
 #: The first `QueryResponse.query_version` of nodes that apply `sort`, `ignore_case` and `index`.
 _QUERY_VERSION_WITH_OPTIONS = 2
+#: The first version of nodes that apply `as_time`.
+_QUERY_VERSION_WITH_TIMES = 3
 
 _UNIMPLEMENTED = "UNIMPLEMENTED"
 
@@ -56,6 +59,9 @@ class QueryPlan:
     #: The number of deleted, expired or overwritten rows that were skipped.
     rows_skipped: int = field(default=0, kw_only=True, compare=False)
 
+    #: The command that creates an index for this query; empty if no further index would help.
+    advice: str = field(default="", kw_only=True, compare=False)
+
 
 @dataclass(frozen=True, slots=True)
 class IndexInfo:
@@ -87,6 +93,8 @@ class IndexInfo:
     reads: int | None = field(default=None, kw_only=True, compare=False)
     #: The Unix time of the last of those reads, in milliseconds.
     last_read_ms: int | None = field(default=None, kw_only=True, compare=False)
+    #: The pattern of the keys that the index covers, if any. `prefix` is then the text before the first wildcard.
+    pattern: str = field(default="", kw_only=True)
 
 
 def request(
@@ -96,10 +104,11 @@ def request(
     filter: Iterable[FieldTest | MembershipTest],
     consistency: Consistency,
     *,
-    order_by: str | None,
-    sort: Iterable[str],
     ignore_case: Iterable[str],
+    as_time: Iterable[str],
     index: str | None,
+    order_by: str | None = None,
+    sort: Iterable[str] = (),
     reverse: bool = False,
     keys_only: bool = False,
     fields: Iterable[str] = (),
@@ -115,6 +124,7 @@ def request(
         order_by=arguments.optional_text("order_by", order_by),
         sort=arguments.texts("sort", sort),
         ignore_case=arguments.texts("ignore_case", ignore_case),
+        as_time=arguments.texts("as_time", as_time),
         index=arguments.optional_text("index", index) or "",
         reverse=arguments.flag("reverse", reverse),
         keys_only=arguments.flag("keys_only", keys_only),
@@ -197,18 +207,27 @@ class QueryCountPages:
 
 
 def create_index(
-    name: str, prefix: str, fields: Iterable[str], segments: int | None, delimiter: str | None
+    name: str,
+    prefix: str | None,
+    pattern: str | None,
+    fields: Iterable[str],
+    segments: int | None,
+    delimiter: str | None,
 ) -> Operation[IndexInfo]:
     """Creates an index without waiting for its build. It is idempotent, so it needs no request id."""
+    if prefix is None and not pattern:
+        raise TypeError('create_index needs a prefix or a pattern; prefix="" covers all keys')
+
     request = kv_pb2.CreateIndexRequest(
         name=arguments.text("name", name),
-        prefix=arguments.text("prefix", prefix),
+        prefix=arguments.optional_text("prefix", prefix) or "",
+        pattern=arguments.optional_text("pattern", pattern) or "",
         fields=arguments.texts("fields", fields),
         segments=arguments.whole("segments", segments) or 0,
         delimiter=arguments.optional_text("delimiter", delimiter) or "",
     )
-    decode = _supported(lambda response: _index(response.index))
-    return Operation("create_index", request, decode, write=True, missing=_UNIMPLEMENTED)
+    decode = _supported(_created_index)
+    return Operation("create_index", request, decode, write=True, missing=_UNIMPLEMENTED, needs_v6=bool(pattern))
 
 
 def list_indexes() -> Operation[list[IndexInfo]]:
@@ -230,14 +249,15 @@ def _query(request: kv_pb2.QueryRequest, decode: Callable[[kv_pb2.QueryResponse]
     def checked(response: kv_pb2.QueryResponse) -> T:
         has_options = request.sort or request.ignore_case or request.index
         if has_options and response.query_version < _QUERY_VERSION_WITH_OPTIONS:
-            message = (
-                "sort, ignore_case and index need cluster version 5, but a node runs release 0.4.0;"
-                " upgrade all nodes and run `kvstore cluster upgrade`"
-            )
-            raise Unsupported(message, "FAILED_PRECONDITION", "FAILED_PRECONDITION")
+            raise _outdated("sort, ignore_case and index need cluster version 5, but a node runs release 0.4.0")
+        if request.as_time and response.query_version < _QUERY_VERSION_WITH_TIMES:
+            raise _outdated("as_time needs cluster version 6, but a node runs release 0.5.0 or earlier")
         return decode(response)
 
-    return _read("query", request, _supported(checked), _lower_bound(request), missing=_UNIMPLEMENTED)
+    needs_v6 = bool(request.as_time) or any(test.HasField("contains_any") for test in request.membership)
+    return _read(
+        "query", request, _supported(checked), _lower_bound(request), missing=_UNIMPLEMENTED, needs_v6=needs_v6
+    )
 
 
 def _supported(decode: Callable[[Any], T]) -> Callable[[Any], T]:
@@ -245,14 +265,15 @@ def _supported(decode: Callable[[Any], T]) -> Callable[[Any], T]:
 
     def checked(response: Any) -> T:
         if response is None:
-            message = (
-                "the node does not implement queries and indexes, which need cluster version 4;"
-                " upgrade all nodes and run `kvstore cluster upgrade`"
-            )
-            raise Unsupported(message, "FAILED_PRECONDITION", "FAILED_PRECONDITION")
+            raise _outdated("the node does not implement queries and indexes, which need cluster version 4")
         return decode(response)
 
     return checked
+
+
+def _outdated(problem: str) -> Unsupported:
+    message = f"{problem}; upgrade all nodes and run `kvstore cluster upgrade`"
+    return Unsupported(message, "FAILED_PRECONDITION", "FAILED_PRECONDITION")
 
 
 def _plan(response: kv_pb2.QueryResponse) -> QueryPlan:
@@ -266,13 +287,21 @@ def _plan(response: kv_pb2.QueryResponse) -> QueryPlan:
         rows_returned=len(response.items),
         entries_examined=plan.entries_examined,
         rows_skipped=plan.rows_skipped,
+        advice=plan.advice,
     )
+
+
+def _created_index(response: kv_pb2.CreateIndexResponse) -> IndexInfo:
+    if response.warning:
+        logging.getLogger("kvstore").warning("index %r: %s", response.index.name, response.warning)
+    return _index(response.index)
 
 
 def _index(index: kv_pb2.Index) -> IndexInfo:
     return IndexInfo(
         name=index.name,
         prefix=index.prefix,
+        pattern=index.pattern,
         fields=tuple(index.fields),
         segments=index.segments,
         delimiter=index.delimiter,

@@ -100,6 +100,15 @@ class Overloaded(KvError):
     """The request was not applied because a server limit was reached. Reduce the request rate."""
 
 
+class QuotaExceeded(KvError):
+    """The write would add data to a tenant that has reached its quota. It was not applied, and is not retried."""
+
+    @property
+    def tenant(self) -> str:
+        """The tenant's prefix, such as "tenants/acme/"."""
+        return self.metadata.get("tenant", "")
+
+
 class Unavailable(KvError):
     """The request was not applied because no node can currently serve it."""
 
@@ -202,5 +211,7 @@ def _build(code: str, message: str, details: Iterable[Any], *, write: bool) -> K
     kind = OutcomeUnknown if unknown else _BY_REASON.get(reason) or _BY_CODE.get(code, KvError)
     if kind is VersionMismatch and reason != "VERSION_MISMATCH":
         kind = KvError
+    if reason == "QUOTA" and "tenant" in info.metadata:
+        kind = QuotaExceeded
     retry_after = retry.retry_delay.seconds + retry.retry_delay.nanos / 1e9
     return kind(message, code, reason, dict(info.metadata) if reason else None, retry_after)

@@ -4150,8 +4150,8 @@ class ClusterEvent(google.protobuf.message.Message):
     time just before its first key was deleted.
     """
     kind: builtins.str
-    """One of range_delete, election, membership, alarm, split, restore, index and history. Later
-    releases may add more.
+    """One of range_delete, election, membership, alarm, split, restore, index, history and quota.
+    Later releases may add more.
     """
     node: builtins.str
     """The node that recorded the event."""

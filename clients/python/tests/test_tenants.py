@@ -1,0 +1,84 @@
+"""The quota error, aggregates, times and key patterns against a scripted server."""
+
+from collections.abc import Callable
+from datetime import datetime, timezone
+from decimal import Decimal
+from functools import partial
+from typing import Any
+
+import pytest
+from fake import Fake, answer, refuse
+
+from kvstore import QuotaExceeded, Unsupported, as_time, descending, field, field_contains_any
+from kvstore.v1 import kv_pb2
+
+Serve = Callable[..., Fake]
+Open = Callable[..., Any]
+
+
+def with_version(version: int, server: Fake) -> Fake:
+    server.ring = answer(kv_pb2.GetRingResponse(cluster_version=version))
+    return server
+
+
+def test_quota_error_is_final_and_keeps_the_endpoint(serve: Serve, open_client: Open) -> None:
+    quota = partial(refuse, "RESOURCE_EXHAUSTED", "QUOTA")
+    spare = serve(answer(kv_pb2.PutResponse(version=7)))
+    kv = open_client(serve(quota(tenant="t/a/"), quota(tenant=""), quota()), spare)
+
+    for tenant in ("t/a/", ""):
+        with pytest.raises(QuotaExceeded) as raised:
+            kv.put("a", 1)
+        assert raised.value.tenant == tenant
+
+    assert kv.put("a", 1) == 7, "a limit without a tenant is retried"
+
+
+def test_requests_never_reach_an_old_cluster(serve: Serve, open_client: Open, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvstore._version.STARTUP_SECONDS", 0.0)
+    server = with_version(5, serve(refuse("INTERNAL", "INTERNAL")))
+    kv = open_client(server, route=False)
+
+    for call in (
+        partial(kv.query_count, as_time=["/a"]),
+        partial(kv.query_count, filter=[field_contains_any("/a", [1])]),
+        partial(kv.create_index, "i", pattern="*/", fields=["/a"]),
+        kv.aggregate,
+    ):
+        with pytest.raises(Unsupported, match="cluster version 6"):
+            call()
+    assert not server.requests
+
+
+def test_time_query_encodes_its_operand_and_checks_every_page(serve: Serve, open_client: Open) -> None:
+    current = answer(kv_pb2.QueryResponse(query_version=3, next_page_token="more"))
+    server = with_version(6, serve(current, answer(kv_pb2.QueryResponse(query_version=2))))
+    before = field("/a", "<", datetime(2026, 3, 1, 9, tzinfo=timezone.utc))
+
+    with pytest.raises(Unsupported, match="as_time"):
+        open_client(server, route=False).query_count(filter=[before], as_time=["/a"])
+    assert server.requests[1].filter[0].less == '"2026-03-01T09:00:00.000000Z"'
+
+
+def test_aggregate_follows_tokens_and_keeps_every_digit(serve: Serve, open_client: Open) -> None:
+    exact = "1234567890" * 4 + ".01"
+    last = kv_pb2.AggregateResponse()
+    last.groups.add(value="0.1").fields.add(pointer="/a", sum=exact)
+    server = with_version(6, serve(answer(kv_pb2.AggregateResponse(next_page_token="more")), answer(last)))
+
+    (group,) = open_client(server, route=False).aggregate(fields=["/a"], group_by="/rate")
+
+    assert (group.value, group.fields["/a"].sum) == (Decimal("0.1"), Decimal(exact))
+    assert [each.page_token for each in server.requests] == ["", "more"]
+
+
+def test_create_index_reports_mistakes(serve: Serve, open_client: Open, caplog: pytest.LogCaptureFixture) -> None:
+    server = serve(answer(kv_pb2.CreateIndexResponse(warning="use a pattern")))
+    create = partial(open_client(server).create_index, "i", fields=[descending(as_time("/a"))], wait=False)
+
+    with pytest.raises(TypeError, match="a prefix or a pattern"):
+        create(pattern="")
+
+    create(prefix="*/")
+    assert "use a pattern" in caplog.text
+    assert server.requests[0].fields == ["-time(/a)"]
