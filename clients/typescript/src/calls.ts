@@ -5,7 +5,7 @@
 
 import { ConnectError, createClient, type CallOptions as AttemptOptions, type Client, type Transport } from "@connectrpc/connect";
 
-import { HistoryService, KvService, QueryService, type GetRingResponse } from "../gen/kvstore/v1/kv_pb.js";
+import { AggregationService, HistoryService, KvService, QueryService, type GetRingResponse } from "../gen/kvstore/v1/kv_pb.js";
 import { cancelled, failureOf, invalid, KvError, settles } from "./errors.js";
 import type { Router } from "./routing.js";
 
@@ -33,7 +33,10 @@ export interface Channel {
 }
 
 /** The generated clients of one endpoint's services. */
-export type Stub = Client<typeof KvService> & Client<typeof QueryService> & Client<typeof HistoryService>;
+export type Stub = Client<typeof KvService> &
+  Client<typeof QueryService> &
+  Client<typeof HistoryService> &
+  Client<typeof AggregationService>;
 
 /** The target of an attempt: an endpoint, by index, or a shard's replica, by URL. */
 export interface Place {
@@ -263,6 +266,7 @@ export class Calls {
         ...createClient(KvService, channel.transport),
         ...createClient(QueryService, channel.transport),
         ...createClient(HistoryService, channel.transport),
+        ...createClient(AggregationService, channel.transport),
       };
       open = { channel, stub };
       this.#channels.set(url, open);

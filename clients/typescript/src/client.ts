@@ -35,15 +35,15 @@ import { Lease, type GetLeaseOptions, type LeaseDetails, type LeaseInfo, type Li
 import { Acquisition, Election, type Lock, type LockOptions } from "./lock.js";
 import { checkPrivate, type Token } from "./login.js";
 import { checkOptions, isList, rejectOptions, SCHEMAS } from "./options.js";
-import { checkQueryVersion, indexDefinition, indexInfo, indexName, planOf, rethrowUnsupported, selectionOf } from "./queries.js";
-import type { CreateIndexOptions, IndexInfo, QueryPage, QueryPlan } from "./queries.js";
+import { checkQueryVersion, indexDefinition, indexInfo, indexName, planOf, queryNeedsV6, rethrowUnsupported, selectionOf } from "./queries.js";
+import type { CreateIndexOptions, CreatePatternIndexOptions, IndexInfo, QueryPage, QueryPlan } from "./queries.js";
 import type { DocumentQueryOptions, QueryCountOptions, QueryPageOptions } from "./queries.js";
 import { awaitBuild } from "./readiness.js";
 import type { Router } from "./routing.js";
 import { Scan } from "./scan.js";
 import { Runs, Transaction, type ExpiryOptions } from "./transact.js";
 import { putNeedsV3, someKey, txnNeedsV3, txnRequest, txnResult, type TxnOptions, type TxnResult } from "./txn.js";
-import { HISTORY_VERSION, VersionCheck } from "./version.js";
+import { HISTORY_VERSION, MULTI_TENANCY_VERSION, VersionCheck } from "./version.js";
 import { Watch, type Change, type FilteredChange, type FilteredWatchOptions, type WatchOptions } from "./watch.js";
 
 export interface ClientOptions {
@@ -182,7 +182,7 @@ export interface DeleteRangeOptions extends CallOptions, CommentOptions {
 /** The responding node's statistics, in total and per shard. */
 export type Stats = Omit<StatsResponse, "$typeName" | "$unknown">;
 
-/** The key of the method through which `keyHistory` shares a client's connections. */
+/** The key of the method through which `keyHistory` and `aggregate` share a client's connections. */
 export const INTERNALS = Symbol.for("kvstore.internals");
 
 const TIMEOUT_MS = 5_000;
@@ -520,24 +520,32 @@ export abstract class BaseClient {
 
   async #query(request: QueryRequest, options: DocumentQueryOptions): Promise<QueryResponse> {
     const route = readRoute(lowerBound(options), options);
-    const page = await this.#runV4(false, options, (stub, call) => stub.query(request, call), route);
+    const checked = queryNeedsV6(request) ? await this.#version.require(options, MULTI_TENANCY_VERSION) : options;
+    const page = await this.#runV4(false, checked, (stub, call) => stub.query(request, call), route);
     checkQueryVersion(request, page);
     return page;
   }
 
   /**
    * Creates a secondary index, and waits until it is ready. Needs the admin permission. Repeating the call is not an
-   * error, but a different definition with the same name is.
+   * error, but a different definition with the same name is. The server's warning about a probable mistake, such as a `*` in
+   * the prefix, goes to `console.warn`.
    *
    * `timeoutMs` includes the wait. Without it, the client's timeout applies to each request, and only `signal` limits the
    * wait. The build continues after a timeout.
    */
-  async createIndex(name: string, options: CreateIndexOptions): Promise<IndexInfo> {
+  async createIndex(name: string, options: CreateIndexOptions | CreatePatternIndexOptions): Promise<IndexInfo> {
     checkOptions("createIndex", options, SCHEMAS.createIndex);
     const request = indexDefinition(name, options);
     const deadline = options.timeoutMs === undefined ? Infinity : this.#calls.deadline(options);
 
-    const { index } = await this.#runV4(true, options, (stub, call) => stub.createIndex(request, call));
+    // An older node would ignore the pattern, and index all keys.
+    const checked = request.pattern === "" ? options : await this.#version.require(options, MULTI_TENANCY_VERSION);
+    const { index, warning } = await this.#runV4(true, checked, (stub, call) => stub.createIndex(request, call));
+    if (warning !== "") {
+      console.warn(`kvstore: index ${JSON.stringify(name)}: ${warning}`);
+    }
+
     if (options.wait === false || index?.ready) {
       return indexInfo(index);
     }
@@ -721,7 +729,7 @@ export abstract class BaseClient {
   readonly #runV3: Calls["run"] = async (write, options, attempt, route) =>
     this.#calls.run(write, await this.#version.require(options), attempt, route);
 
-  /** Runs a call of QueryService. It needs no version check, because a node that lacks the service rejects the call. */
+  /** Runs a call of QueryService. It needs no check for version 4, because a node that lacks the service rejects the call. */
   readonly #runV4: Calls["run"] = async (write, options, attempt, route) =>
     this.#calls.run(write, options, attempt, route).catch(rethrowUnsupported);
 
@@ -751,7 +759,7 @@ function endpointUrl(endpoint: string): string {
   throw invalid("INVALID_ENDPOINT", `endpoint ${JSON.stringify(endpoint)} is not http://host:port, https://host:port or host:port`);
 }
 
-function queryRequest(options: DocumentQueryOptions): QueryRequest {
+export function queryRequest(options: DocumentQueryOptions): QueryRequest {
   return create(QueryRequestSchema, { ...bounds(options), ...freshness(options), ...selectionOf(options) });
 }
 
@@ -773,14 +781,14 @@ function writeRoute(key: string | undefined): Route {
   return { key, policy: "leader-unless-busy" };
 }
 
-function readRoute(key: string | undefined, { consistency }: ReadOptions): Route {
+export function readRoute(key: string | undefined, { consistency }: ReadOptions): Route {
   // The leader holds the lease, and one node holds a snapshot's view for all pages.
   const pinned = consistency === "lease" || consistency === "snapshot";
   return { key: consistency === "stale" ? undefined : key, policy: pinned ? "leader" : "any-replica" };
 }
 
 /** Returns the first possible key of a non-empty range. */
-function lowerBound({ prefix = "", start = "" }: Omit<ScanOptions, "filter">): string {
+export function lowerBound({ prefix = "", start = "" }: Omit<ScanOptions, "filter">): string {
   return start.startsWith(prefix) ? start : prefix;
 }
 

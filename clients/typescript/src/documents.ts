@@ -43,6 +43,12 @@ export interface Query {
 
 const TESTS = { "==": "equal", "!=": "notEqual", "<": "less", "<=": "lessOrEqual", ">": "greater", ">=": "greaterOrEqual" } as const;
 
+export type MembershipOp = "contains" | "containsAny" | "oneOf";
+
+export function isMembershipOp(op: unknown): op is MembershipOp {
+  return op === "contains" || op === "containsAny" || op === "oneOf";
+}
+
 export function fieldTestMessage(test: unknown, where: string): FieldTestMessage {
   checkOptions(where, test, SCHEMAS.fieldTest);
   const given = test as Members;
@@ -51,7 +57,7 @@ export function fieldTestMessage(test: unknown, where: string): FieldTestMessage
   if (only(given, ["exists", "op"], where) === "exists") {
     return create(FieldTestSchema, { pointer, test: { case: "exists", value: given["exists"] === true } });
   }
-  if (given["op"] === "contains" || given["op"] === "oneOf") {
+  if (isMembershipOp(given["op"])) {
     throw invalid("INVALID_REQUEST", `${where}: only queries accept the op "${given["op"]}"; use query, queryPage or queryCount`);
   }
   const op = given["op"] as Comparison;

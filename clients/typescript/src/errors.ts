@@ -48,7 +48,7 @@ export type KvErrorCode = (typeof CODES)[Code];
  * - `unauthenticated`: the server requires a credential, or rejected the token or certificate.
  * - `permission-denied`: the authenticated user lacks permission for the operation.
  * - `corruption`: data on the responding node is corrupt.
- * - `other`: see `code` and `reason`.
+ * - `other`: see `code` and `reason`. A write over a quota has this kind, and a `tenant`.
  */
 export type KvErrorKind =
   | "invalid-argument"
@@ -78,6 +78,11 @@ const KINDS_BY_REASON = new Map<string, KvErrorKind>([
 /** The error of a failed call. `message` is human-readable, and `cause` is the underlying error, if any. */
 export class KvError extends Error {
   override readonly name = "KvError";
+  /**
+   * Set only if the write would add data to a tenant that has reached its quota. Nothing was written, and the client does
+   * not retry. It is the tenant's prefix, which is empty for a quota on all keys.
+   */
+  declare readonly tenant?: string;
 
   constructor(
     /** The error's category. */
@@ -92,7 +97,16 @@ export class KvError extends Error {
     options?: ErrorOptions,
   ) {
     super(message, options);
+
+    const tenant = tenantOverQuota(reason, metadata);
+    if (tenant !== undefined) {
+      this.tenant = tenant;
+    }
   }
+}
+
+function tenantOverQuota(reason: string, metadata: Readonly<Record<string, string>>): string | undefined {
+  return reason === "QUOTA" ? metadata["tenant"] : undefined;
 }
 
 /** Returns the error for a request that is rejected before it is sent, with the reason that the server would use. */
@@ -148,7 +162,10 @@ export function failureOf(thrown: unknown, write: boolean, late = false): Failur
   }
   const delay = cause.findDetails(RetryInfoSchema)[0]?.retryDelay;
   const retryAfterMs = delay === undefined ? 0 : Number(delay.seconds) * 1000 + delay.nanos / 1e6;
-  const kind = KINDS_BY_REASON.get(info.reason) ?? kindOf(cause.code, info.reason);
+
+  // A quota error has no kind of its own, because programs match the kinds exhaustively.
+  const isOverQuota = tenantOverQuota(info.reason, info.metadata) !== undefined;
+  const kind = isOverQuota ? "other" : (KINDS_BY_REASON.get(info.reason) ?? kindOf(cause.code, info.reason));
   const error = new KvError(kind, CODES[cause.code], info.reason, cause.rawMessage, info.metadata, { cause });
   return { error, retryAfterMs, unsent: false };
 }

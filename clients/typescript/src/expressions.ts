@@ -4,7 +4,7 @@ import { pointerText } from "./arguments.js";
 
 /**
  * Orders a field of an index or of `sort` from its greatest value to its least. `field` is a JSON Pointer or, in an index,
- * a result of `nocase`.
+ * a result of `nocase` or `time`.
  */
 export function descending(field: string): string {
   return `-${pointerText(field)}`;
@@ -13,6 +13,14 @@ export function descending(field: string): string {
 /** Indexes case-folded strings, for queries with `ignoreCase`. `field` is a JSON Pointer or a result of `each`. */
 export function nocase(field: string): string {
   return `nocase(${pointerText(field)})`;
+}
+
+/**
+ * Indexes RFC 3339 strings as instants, for queries with `asTime`. `field` is a JSON Pointer or a result of `each`. Needs
+ * cluster version 6.
+ */
+export function time(field: string): string {
+  return `time(${pointerText(field)})`;
 }
 
 /**

@@ -1,5 +1,6 @@
 // The common exports of both entry points, besides their `Client`.
 
+export { aggregate, type AggregateGroup, type AggregateOptions, type FieldTotals } from "./aggregate.js";
 export type { Cache, CacheOptions } from "./cache.js";
 export type { CallOptions, Channel } from "./calls.js";
 export type {
@@ -26,13 +27,13 @@ export type {
 export type { Comparison, FieldTest, JsonPatchOperation, QueryOptions } from "./documents.js";
 export { Entry } from "./entry.js";
 export { KvError, type KvErrorCode, type KvErrorKind } from "./errors.js";
-export { descending, each, nocase } from "./expressions.js";
+export { descending, each, nocase, time } from "./expressions.js";
 export { keyHistory, type ApplyRollbackOptions, type EnableHistoryOptions, type HistoryOptions } from "./history.js";
 export type { KeyHistory, RollbackOptions } from "./history.js";
 export type { HistoryOperation, HistoryPolicy, KeyVersion, RollbackPlan, RollbackStep } from "./history-types.js";
 export type { GetLeaseOptions, Lease, LeaseDetails, LeaseInfo, ListLeasesOptions } from "./lease.js";
 export type { CampaignOptions, Election, Leadership, Lock, LockOptions } from "./lock.js";
-export type { CreateIndexOptions, IndexInfo, MembershipTest, QueryPage, QueryPlan } from "./queries.js";
+export type { CreateIndexOptions, CreatePatternIndexOptions, IndexInfo, MembershipTest, QueryPage, QueryPlan } from "./queries.js";
 export type { DocumentQueryOptions, QueryCountOptions, QueryPageOptions } from "./queries.js";
 export type { StandardSchema, TypedEntry } from "./schema.js";
 export type { ExpiryOptions, Transaction } from "./transact.js";

@@ -1,6 +1,7 @@
 // Rejects options that are unsafe to ignore. TypeScript checks only object literals, and plain
 // JavaScript checks nothing, so a misspelled condition or bound would overwrite or delete too much.
 
+import type { AggregateOptions } from "./aggregate.js";
 import type { CacheOptions } from "./cache.js";
 import type { CallOptions } from "./calls.js";
 import type {
@@ -21,7 +22,7 @@ import type {
 import { invalid } from "./errors.js";
 import type { GetLeaseOptions, ListLeasesOptions } from "./lease.js";
 import type { CampaignOptions, LockOptions } from "./lock.js";
-import type { CreateIndexOptions, DocumentQueryOptions, QueryCountOptions, QueryPageOptions } from "./queries.js";
+import type { CreateIndexOptions, CreatePatternIndexOptions, DocumentQueryOptions, QueryCountOptions, QueryPageOptions } from "./queries.js";
 import type { ExpiryOptions } from "./transact.js";
 import type { TxnOptions } from "./txn.js";
 import type { FilteredWatchOptions } from "./watch.js";
@@ -57,7 +58,8 @@ const READ: Schema<ReadOptions> = { ...NO_WRITE, consistency: "other", ...CALL }
 const CONDITION = { ifVersion: "other", ifUnchanged: "other" } as const;
 const BOUNDS = { prefix: "other", start: "other", end: "other" } as const;
 const QUERY = { filter: "list", fields: "list" } as const;
-const PLANNING = { orderBy: "other", sort: "list", ignoreCase: "list", index: "other" } as const;
+const MATCHING = { ignoreCase: "list", asTime: "list", index: "other" } as const;
+const PLANNING = { orderBy: "other", sort: "list", ...MATCHING } as const;
 const SCAN: Schema<ScanOptions> = { ...BOUNDS, ...READ, limit: "other", reverse: "flag", keysOnly: "flag", ...QUERY };
 // In a single page, `limit` is the page size, so ignoring `pageSize` would return more entries than the caller expects.
 const { pageSize: _pageSize, ...ONE_PAGE } = { ...SCAN, pageSize: "ignored", ...PLANNING } as const;
@@ -97,14 +99,16 @@ export const SCHEMAS = {
   query: { ...ONE_PAGE, pageSize: "other" } satisfies Schema<DocumentQueryOptions>,
   queryPage: { ...ONE_PAGE, pageToken: "other" } satisfies Schema<QueryPageOptions>,
   queryCount: { ...BOUNDS, filter: "list", ...PLANNING, consistency: "other", ...CALL } satisfies Schema<QueryCountOptions>,
+  aggregate: { ...BOUNDS, ...QUERY, groupBy: "other", ...MATCHING, consistency: "other", ...CALL } satisfies Schema<AggregateOptions>,
   createIndex: {
     prefix: "other",
+    pattern: "other",
     fields: "list",
     segments: "other",
     delimiter: "other",
     wait: "flag",
     ...CALL,
-  } satisfies Schema<CreateIndexOptions>,
+  } satisfies Schema<CreateIndexOptions & CreatePatternIndexOptions>,
   getLease: { keys: "flag", ...CALL } satisfies Schema<GetLeaseOptions>,
   listLeases: { pageSize: "other", ...CALL } satisfies Schema<ListLeasesOptions>,
   lock: { value: "other", ...CAMPAIGN } satisfies Schema<LockOptions>,

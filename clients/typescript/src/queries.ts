@@ -12,7 +12,7 @@ import {
 import { only, pointerText, text, uint, valueText, type Members } from "./arguments.js";
 import type { CallOptions } from "./calls.js";
 import type { RangeOptions } from "./client.js";
-import { fieldTestMessage, type FieldTest } from "./documents.js";
+import { fieldTestMessage, isMembershipOp, type FieldTest, type MembershipOp } from "./documents.js";
 import type { Entry } from "./entry.js";
 import { invalid, KvError } from "./errors.js";
 import { jsonText } from "./json.js";
@@ -20,12 +20,13 @@ import { checkOptions, SCHEMAS } from "./options.js";
 
 /**
  * A test for membership in an array, for queries only. With `contains`, the part is an array with an element that equals
- * the operand. With `oneOf`, the part equals an element of the operand. `text` is an already encoded operand.
+ * the operand. With `oneOf`, the part equals an element of the operand. With `containsAny`, which needs cluster version 6,
+ * the part is an array that shares an element with the operand. `text` is an already encoded operand.
  */
 export type MembershipTest = { readonly pointer: string } & (
   | { readonly op: "contains"; readonly value: unknown }
-  | { readonly op: "oneOf"; readonly value: readonly unknown[] }
-  | { readonly op: "contains" | "oneOf"; readonly text: string }
+  | { readonly op: "containsAny" | "oneOf"; readonly value: readonly unknown[] }
+  | { readonly op: MembershipOp; readonly text: string }
 );
 
 /** The options of `query` and `explain`. */
@@ -45,6 +46,11 @@ export interface DocumentQueryOptions extends Omit<RangeOptions, "filter"> {
   sort?: readonly string[] | undefined;
   /** The JSON Pointers whose strings the tests and the ordering compare case-folded. Needs cluster version 5. */
   ignoreCase?: readonly string[] | undefined;
+  /**
+   * The JSON Pointers whose RFC 3339 strings the tests and the ordering compare as instants. An operand is such a string or
+   * a `Date`. Needs cluster version 6.
+   */
+  asTime?: readonly string[] | undefined;
   /** Uses this index instead of the planner's choice, and fails if it cannot serve the query. Needs cluster version 5. */
   index?: string | undefined;
 }
@@ -83,6 +89,8 @@ export interface QueryPlan {
   readonly entriesExamined?: number;
   /** The number of deleted, expired or overwritten rows that were skipped. `explain` always sets it. */
   readonly rowsSkipped?: number;
+  /** The command that creates an index for this query. Absent if no further index would help. */
+  readonly advice?: string;
 }
 
 export interface CreateIndexOptions extends CallOptions {
@@ -92,16 +100,26 @@ export interface CreateIndexOptions extends CallOptions {
   fields: readonly string[];
   /** Partitions the index by this many leading key segments. The index then serves only ranges within one partition. */
   segments?: number | undefined;
-  /** The character that ends a segment. Defaults to `/`. Needs `segments`. */
+  /** The character that ends a segment. Defaults to `/`. Needs `segments` or `pattern`. */
   delimiter?: string | undefined;
   /** With false, return while the index is still building. Defaults to true. */
   wait?: boolean | undefined;
+}
+
+export interface CreatePatternIndexOptions extends Omit<CreateIndexOptions, "prefix" | "segments"> {
+  /**
+   * The index covers the keys that start with this pattern, in which a segment `*` stands for any one segment. It serves
+   * ranges within one matching prefix. Needs cluster version 6.
+   */
+  pattern: string;
 }
 
 /** A secondary index and the progress of its build. Its size and use are absent if unknown, or if the user may not see them. */
 export interface IndexInfo {
   readonly name: string;
   readonly prefix: string;
+  /** The pattern of the keys that the index covers, if it has one. `prefix` is then the text before the first wildcard. */
+  readonly pattern?: string;
   readonly fields: readonly string[];
   /** The number of leading key segments that name a partition, or 0 if the index has no partitions. */
   readonly segments: number;
@@ -125,11 +143,13 @@ export interface IndexInfo {
 
 /** The first `QueryResponse.queryVersion` of nodes that apply `sort`, `ignoreCase` and `index`. */
 const QUERY_VERSION_WITH_OPTIONS = 2;
+/** The first version of nodes that apply `asTime`. */
+const QUERY_VERSION_WITH_TIMES = 3;
 
-type Selection = Pick<QueryRequest, "filter" | "membership" | "fields" | "orderBy" | "sort" | "ignoreCase" | "index">;
+type Selection = Pick<QueryRequest, "filter" | "membership" | "fields" | "orderBy" | "sort" | "ignoreCase" | "asTime" | "index">;
 
 /** Returns the request fields that select, order and project the documents. */
-export function selectionOf({ filter, fields, orderBy, sort, ignoreCase, index }: DocumentQueryOptions): Selection {
+export function selectionOf({ filter, fields, orderBy, sort, ignoreCase, asTime, index }: DocumentQueryOptions): Selection {
   const selection: Selection = {
     filter: [],
     membership: [],
@@ -137,6 +157,7 @@ export function selectionOf({ filter, fields, orderBy, sort, ignoreCase, index }
     ...(orderBy !== undefined && { orderBy: pointerText(orderBy) }),
     sort: Array.from(sort ?? [], pointerText),
     ignoreCase: Array.from(ignoreCase ?? [], pointerText),
+    asTime: Array.from(asTime ?? [], pointerText),
     index: indexName(index ?? ""),
   };
 
@@ -144,7 +165,7 @@ export function selectionOf({ filter, fields, orderBy, sort, ignoreCase, index }
     const where = `filter[${position}]`;
     checkOptions(where, test, SCHEMAS.fieldTest);
     const op = (test as Members)["op"];
-    if (op === "contains" || op === "oneOf") {
+    if (isMembershipOp(op)) {
       selection.membership.push(membershipMessage(test, op, where));
     } else {
       selection.filter.push(fieldTestMessage(test, where));
@@ -153,26 +174,36 @@ export function selectionOf({ filter, fields, orderBy, sort, ignoreCase, index }
   return selection;
 }
 
-function membershipMessage(test: Members, op: "contains" | "oneOf", where: string): MembershipTestMessage {
+function membershipMessage(test: Members, op: MembershipOp, where: string): MembershipTestMessage {
   only(test, ["exists", "op"], where);
   const operand = only(test, ["value", "text"], where);
-  if (op === "oneOf" && operand === "value" && !Array.isArray(test["value"])) {
-    throw invalid("INVALID_REQUEST", `${where}: the value of oneOf must be an array`);
+  if (op !== "contains" && operand === "value" && !Array.isArray(test["value"])) {
+    throw invalid("INVALID_REQUEST", `${where}: the value of ${op} must be an array`);
   }
 
   const value = operand === "text" ? valueText(test["text"]) : jsonText(test["value"]);
   return create(MembershipTestSchema, { pointer: pointerText(test["pointer"]), test: { case: op, value } });
 }
 
+/** True if the query may be sent only after the check for cluster version 6. */
+export function queryNeedsV6({ asTime, membership }: QueryRequest): boolean {
+  return asTime.length > 0 || membership.some(({ test }) => test.case === "containsAny");
+}
+
 /** Throws if the node ignored an option. Every page is checked, because each may come from a different node. */
-export function checkQueryVersion({ sort, ignoreCase, index }: QueryRequest, { queryVersion }: QueryResponse): void {
+export function checkQueryVersion({ sort, ignoreCase, asTime, index }: QueryRequest, { queryVersion }: QueryResponse): void {
   const hasOptions = sort.length > 0 || ignoreCase.length > 0 || index !== "";
   if (hasOptions && queryVersion < QUERY_VERSION_WITH_OPTIONS) {
-    const message =
-      "sort, ignoreCase and index need cluster version 5, but a node runs release 0.4.0; " +
-      "upgrade all nodes and run `kvstore cluster upgrade`";
-    throw new KvError("unsupported", "FAILED_PRECONDITION", "FAILED_PRECONDITION", message);
+    throw outdatedNode("sort, ignoreCase and index need cluster version 5, but a node runs release 0.4.0");
   }
+  if (asTime.length > 0 && queryVersion < QUERY_VERSION_WITH_TIMES) {
+    throw outdatedNode("asTime needs cluster version 6, but a node runs release 0.5.0 or earlier");
+  }
+}
+
+function outdatedNode(problem: string, options?: ErrorOptions): KvError {
+  const message = `${problem}; upgrade all nodes and run \`kvstore cluster upgrade\``;
+  return new KvError("unsupported", "FAILED_PRECONDITION", "FAILED_PRECONDITION", message, {}, options);
 }
 
 export function planOf({ plan, items }: QueryResponse): QueryPlan {
@@ -189,6 +220,7 @@ export function planOf({ plan, items }: QueryResponse): QueryPlan {
     rowsReturned: items.length,
     entriesExamined: Number(plan.entriesExamined),
     rowsSkipped: Number(plan.rowsSkipped),
+    ...(plan.advice !== "" && { advice: plan.advice }),
   };
 }
 
@@ -196,10 +228,16 @@ export function indexName(name: unknown): string {
   return text(name, "the index name", "INVALID_REQUEST");
 }
 
-export function indexDefinition(name: string, { prefix, fields, segments, delimiter }: CreateIndexOptions) {
+export function indexDefinition(name: string, options: Partial<CreateIndexOptions & CreatePatternIndexOptions>) {
+  const { prefix, pattern, fields, segments, delimiter } = options;
+  if (prefix === undefined && !pattern) {
+    throw invalid("INVALID_KEY", 'createIndex needs a prefix or a pattern; the prefix "" covers all keys');
+  }
+
   return {
     name: indexName(name),
-    prefix: text(prefix, "prefix", "INVALID_KEY"),
+    prefix: prefix === undefined ? "" : text(prefix, "prefix", "INVALID_KEY"),
+    pattern: text(pattern ?? "", "pattern", "INVALID_REQUEST"),
     fields: Array.from(fields ?? [], pointerText),
     segments: uint("segments", segments ?? 0, "INVALID_REQUEST"),
     delimiter: text(delimiter ?? "", "delimiter", "INVALID_REQUEST"),
@@ -211,9 +249,10 @@ export function indexInfo(index: Index | undefined): IndexInfo {
     throw new KvError("other", "INTERNAL", "", "the node returned no index");
   }
 
-  const { $typeName: _type, $unknown: _unknown, documentsBackfilled, sizeBytes, reads, lastReadMs, ...rest } = index;
+  const { $typeName: _type, $unknown: _unknown, pattern, documentsBackfilled, sizeBytes, reads, lastReadMs, ...rest } = index;
   return {
     ...rest,
+    ...(pattern !== "" && { pattern }),
     documentsBackfilled: Number(documentsBackfilled),
     ...(sizeBytes !== undefined && { sizeBytes: Number(sizeBytes) }),
     ...(reads !== undefined && { reads: Number(reads) }),
@@ -224,10 +263,7 @@ export function indexInfo(index: Index | undefined): IndexInfo {
 /** A rejection handler that turns the UNIMPLEMENTED of a node without QueryService into `unsupported`. */
 export function rethrowUnsupported(error: unknown): never {
   if (error instanceof KvError && error.code === "UNIMPLEMENTED") {
-    const message =
-      "the node does not implement queries and indexes, which need cluster version 4; " +
-      "upgrade all nodes and run `kvstore cluster upgrade`";
-    throw new KvError("unsupported", "FAILED_PRECONDITION", "FAILED_PRECONDITION", message, {}, { cause: error });
+    throw outdatedNode("the node does not implement queries and indexes, which need cluster version 4", { cause: error });
   }
   throw error;
 }

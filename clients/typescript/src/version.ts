@@ -10,6 +10,8 @@ import { StallDetector } from "./stall.js";
 const DOCUMENTS_VERSION = 3;
 /** The cluster version of key history and comments. */
 export const HISTORY_VERSION = 6;
+/** The cluster version of key patterns, time fields, `containsAny` and aggregates. */
+export const MULTI_TENANCY_VERSION = 6;
 /** How long a node that has just started may report a lower version. */
 const STARTUP_MS = 3_000;
 const RETRY_MS = 100;

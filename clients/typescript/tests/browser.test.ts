@@ -8,9 +8,9 @@ import { after, before, describe, test } from "node:test";
 
 import { chromium, type Browser, type Page } from "playwright-core";
 
-import type { Client, KvError, typed } from "../src/browser.js";
+import type { Client, KvError } from "../src/browser.js";
 import { startTestServer } from "../src/testing.js";
-import type { runCase } from "./cases.js";
+import type { Functions, runCase } from "./cases.js";
 import { deadUrl } from "./fake.js";
 import { suite } from "./suite.js";
 
@@ -35,11 +35,10 @@ const FLAGS = [
 ];
 
 /** The global variables of the test page. */
-interface Kit {
+interface Kit extends Functions {
   Client: typeof Client;
   KvError: typeof KvError;
   runCase: typeof runCase;
-  typed: typeof typed;
 }
 declare const kit: Kit;
 
@@ -294,7 +293,7 @@ describe("the client in a browser", () => {
     for (const [file, cases] of suite()) {
       for (const each of cases) {
         test(`${file}: ${each.name}`, () =>
-          page.evaluate(([endpoint, each]) => kit.runCase(new kit.Client({ endpoints: endpoint, timeoutMs: 30_000 }), each, kit.typed), [ENDPOINT, each] as const));
+          page.evaluate(([endpoint, each]) => kit.runCase(new kit.Client({ endpoints: endpoint, timeoutMs: 30_000 }), each, kit), [ENDPOINT, each] as const));
       }
     }
   });

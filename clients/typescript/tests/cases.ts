@@ -1,6 +1,7 @@
 // Runs one case of ../conformance against a client. This file has no imports, so that it runs unchanged in Node and in
 // the browser.
 
+import type { aggregate, AggregateGroup, FieldTotals } from "../src/aggregate.js";
 import type { BaseClient } from "../src/client.js";
 import type { FieldTest } from "../src/documents.js";
 import type { Entry } from "../src/entry.js";
@@ -18,11 +19,17 @@ export interface Case {
   clients?: string[];
 }
 
+/** The functions of the entry point under test. */
+export interface Functions {
+  aggregate: typeof aggregate;
+  typed: typeof typed;
+}
+
 type Json = unknown;
 type Fields = Record<string, Json>;
 
 /** Runs the steps in order. Throws an Error that describes the failed step. */
-export async function runCase(client: BaseClient, { steps }: Case, view: typeof typed): Promise<void> {
+export async function runCase(client: BaseClient, { steps }: Case, functions: Functions): Promise<void> {
   const kept = new Map<string, Json>();
   const random = crypto.getRandomValues(new Uint32Array(3));
   const prefix = "p" + Array.from(random, (part) => part.toString(16)).join("");
@@ -31,7 +38,7 @@ export async function runCase(client: BaseClient, { steps }: Case, view: typeof 
     const at = `step ${number + 1}, ${shown(step)}`;
     let result: Json;
     try {
-      result = await perform(client, op, resolve(given, kept) as Fields, view);
+      result = await perform(client, op, resolve(given, kept) as Fields, functions);
     } catch (thrown) {
       if (isKvError(thrown) && error?.["code"] === thrown.code && error["reason"] === thrown.reason && hasMetadata(thrown, error)) {
         continue;
@@ -54,8 +61,8 @@ function hasMetadata({ metadata }: KvError, expected: Fields): boolean {
   return ((expected["has_metadata"] ?? []) as string[]).every((name) => metadata[name]);
 }
 
-async function perform(client: BaseClient, op: string, given: Fields, view: typeof typed): Promise<Json> {
-  const { key, value, raw_base64, entries, keys, if_version, request_id, ttl, start, end, keys_only, page_size, per_shard, order_by, ignore_case, name, ...rest } = given as Fields & {
+async function perform(client: BaseClient, op: string, given: Fields, functions: Functions): Promise<Json> {
+  const { key, value, raw_base64, entries, keys, if_version, request_id, ttl, start, end, keys_only, page_size, per_shard, order_by, ignore_case, as_time, group_by, name, ...rest } = given as Fields & {
     key: string;
     name: string;
     value: string;
@@ -66,7 +73,7 @@ async function perform(client: BaseClient, op: string, given: Fields, view: type
   const write = { ...lifetimeOf(given), requestId: request_id as string, ifVersion };
   const filter = (given["filter"] as Fields[] | undefined)?.map(fieldTest);
   const range = { ...rest, start: start as string, end: end as string, keysOnly: keys_only as boolean, filter };
-  const query = { ...range, orderBy: order_by as string, ignoreCase: ignore_case as string[], pageSize: page_size as number };
+  const query = { ...range, orderBy: order_by as string, ignoreCase: ignore_case as string[], asTime: as_time as string[], pageSize: page_size as number };
   const id = given["id"] as bigint;
   switch (op) {
     case "put":
@@ -103,8 +110,10 @@ async function perform(client: BaseClient, op: string, given: Fields, view: type
       return listed(await all(client.query(query)));
     case "query_count":
       return { count: await client.queryCount(query) };
+    case "aggregate":
+      return { groups: (await functions.aggregate(client, { ...query, groupBy: group_by as string })).map(groupResult) };
     case "explain":
-      return snakeCase(await client.explain(query));
+      return snakeCase({ advice: "", ...(await client.explain(query)) });
     case "create_index":
       return snakeCase(await client.createIndex(name, rest as unknown as CreateIndexOptions));
     case "list_indexes":
@@ -144,7 +153,7 @@ async function perform(client: BaseClient, op: string, given: Fields, view: type
     case "put_lossy":
       return rejection("INVALID_JSON", () => client.put(key, { nested: [given["content"] === "nan" ? NaN : new ArrayBuffer(1)] }));
     case "read_typed":
-      return readTyped(client, view(client, PERSON), key, given["through"] as string).catch((error: KvError) => {
+      return readTyped(client, functions.typed(client, PERSON), key, given["through"] as string).catch((error: KvError) => {
         if (error.reason !== "TYPE_MISMATCH" || !error.message.includes(key)) throw error;
         return { mismatch: error.metadata["key"] };
       });
@@ -153,6 +162,16 @@ async function perform(client: BaseClient, op: string, given: Fields, view: type
     default:
       throw new Error(`there is no operation ${op}`);
   }
+}
+
+function groupResult({ text, count, fields }: AggregateGroup): Fields {
+  const totals = Object.entries(fields).map(([pointer, each]) => [pointer, totalsResult(each)]);
+  return { value: text, count, fields: Object.fromEntries(totals) };
+}
+
+function totalsResult({ min, max, ...rest }: FieldTotals): Fields {
+  const isTime = rest.sum === undefined;
+  return { ...rest, minimum: isTime ? JSON.stringify(min) : min, maximum: isTime ? JSON.stringify(max) : max };
 }
 
 function snakeCase(result: object): Fields {
@@ -174,7 +193,7 @@ function resolve(value: Json, kept: Map<string, Json>): Json {
 }
 
 const COMPARISONS = { equal: "==", not_equal: "!=", less: "<", less_or_equal: "<=", greater: ">", greater_or_equal: ">=" };
-const OPERATORS = { ...COMPARISONS, contains: "contains", one_of: "oneOf" };
+const OPERATORS = { ...COMPARISONS, contains: "contains", contains_any: "containsAny", one_of: "oneOf" };
 
 function fieldTest(given: Fields): FieldTest {
   const [name, op] = Object.entries(OPERATORS).find(([name]) => name in given) ?? [];

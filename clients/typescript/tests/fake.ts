@@ -11,13 +11,15 @@ import { type Code, ConnectError, type HandlerContext, type ServiceImpl } from "
 import { connectNodeAdapter } from "@connectrpc/connect-node";
 
 import { ErrorInfoSchema, RetryInfoSchema } from "../gen/google/rpc/error_details_pb.js";
-import { HistoryService, KvService, QueryService } from "../gen/kvstore/v1/kv_pb.js";
+import { AggregationService, HistoryService, KvService, QueryService } from "../gen/kvstore/v1/kv_pb.js";
 import type { Calls, Clock } from "../src/calls.js";
 import { grpc, grpcWeb } from "../src/channels.js";
 import { BaseClient, type ClientOptions } from "../src/client.js";
 import type { Router } from "../src/routing.js";
 
-export type Handlers = Partial<ServiceImpl<typeof KvService> & ServiceImpl<typeof QueryService> & ServiceImpl<typeof HistoryService>>;
+export type Handlers = Partial<
+  ServiceImpl<typeof KvService> & ServiceImpl<typeof QueryService> & ServiceImpl<typeof HistoryService> & ServiceImpl<typeof AggregationService>
+>;
 
 export interface Fake extends AsyncDisposable {
   readonly url: string;
@@ -41,6 +43,7 @@ export async function fake(
     routes: (router) => {
       router.service(KvService, handlers);
       router.service(HistoryService, handlers);
+      router.service(AggregationService, handlers);
       // Without query handlers, the fake lacks the whole service, as an older node does.
       if (QueryService.methods.some(({ localName }) => localName in handlers)) {
         router.service(QueryService, handlers);
