@@ -7,6 +7,7 @@ import java.time.Instant;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.BinaryOperator;
 import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.function.Supplier;
@@ -70,26 +71,33 @@ public final class AsyncKvClient extends AsyncKvCommands {
     return sum(token -> calls.count(range, options, token));
   }
 
-  private CompletableFuture<Long> sum(Function<String, Call<?, ?, PartialCount>> pageAt) {
-    var result = new CompletableFuture<Long>();
-    sumFrom(pageAt, "", 0, result);
+  private CompletableFuture<Long> sum(Function<String, Call<?, ?, PartialResult<Long>>> pageAt) {
+    return reduce(pageAt, 0L, Long::sum);
+  }
+
+  private <T> CompletableFuture<T> reduce(
+      Function<String, Call<?, ?, PartialResult<T>>> pageAt, T initial, BinaryOperator<T> merge) {
+    var result = new CompletableFuture<T>();
+    reduceFrom(pageAt, "", initial, merge, result);
     return result;
   }
 
-  private void sumFrom(
-      Function<String, Call<?, ?, PartialCount>> pageAt,
+  private <T> void reduceFrom(
+      Function<String, Call<?, ?, PartialResult<T>>> pageAt,
       String token,
-      long counted,
-      CompletableFuture<Long> result) {
-    this.<PartialCount>submit(() -> pageAt.apply(token))
+      T total,
+      BinaryOperator<T> merge,
+      CompletableFuture<T> result) {
+    this.<PartialResult<T>>submit(() -> pageAt.apply(token))
         .whenComplete(
             (page, error) -> {
               if (error != null) {
                 result.completeExceptionally(error);
               } else if (page.nextPageToken().isEmpty()) {
-                result.complete(counted + page.count());
+                result.complete(merge.apply(total, page.value()));
               } else if (!result.isDone()) {
-                sumFrom(pageAt, page.nextPageToken(), counted + page.count(), result);
+                reduceFrom(
+                    pageAt, page.nextPageToken(), merge.apply(total, page.value()), merge, result);
               }
             });
   }
@@ -110,12 +118,21 @@ public final class AsyncKvClient extends AsyncKvCommands {
     return sum(token -> QueryCursor.of(range, options, transport.json()).count(token));
   }
 
+  /** Counts and totals the selected documents; see {@link KvClient#aggregate}. */
+  public CompletableFuture<List<AggregateGroup>> aggregate(
+      KeyRange range, AggregateOptions options) {
+    return reduce(
+        token -> options.page(range, token, transport.json()), List.of(), (earlier, last) -> last);
+  }
+
   /** Reads the first page of a query, and returns how the page was read. */
   public CompletableFuture<QueryPlan> explain(KeyRange range, QueryOptions options) {
     return submit(() -> QueryCursor.of(range, options, transport.json()).explain());
   }
 
-  /** Like {@link #explain}, but also counts index entries and skipped rows. */
+  /**
+   * Like {@link #explain}, but also counts index entries and skipped rows, and advises an index.
+   */
   public CompletableFuture<QueryProfile> profile(KeyRange range, QueryOptions options) {
     return submit(() -> QueryCursor.of(range, options, transport.json()).profile());
   }

@@ -8,7 +8,6 @@ import io.github.kvstore.v1.QueryServiceGrpc;
 import io.github.kvstore.v1.RevokeLeaseRequest;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status.Code;
-import java.util.Map;
 import java.util.Optional;
 import java.util.function.Function;
 
@@ -47,11 +46,8 @@ record Call<Q, R, T>(
       return error;
     }
 
-    String message =
-        "the node does not implement queries and indexes, which need cluster version 4;"
-            + " upgrade all nodes and run `kvstore cluster upgrade`";
-    return new UnsupportedException(
-        Code.FAILED_PRECONDITION, "FAILED_PRECONDITION", message, Map.of());
+    return Errors.outdatedNode(
+        "the node does not implement queries and indexes, which need cluster version 4");
   }
 
   boolean isFailure(KvException error) {

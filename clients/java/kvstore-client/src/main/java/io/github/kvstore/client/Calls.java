@@ -210,7 +210,7 @@ final class Calls {
         KvServiceGrpc.getDeleteRangeMethod(), request.build(), DeleteRangeResponse::getDeleted);
   }
 
-  Call<?, ?, PartialCount> count(KeyRange range, CountOptions options, String pageToken) {
+  Call<?, ?, PartialResult<Long>> count(KeyRange range, CountOptions options, String pageToken) {
     var request =
         CountRequest.newBuilder()
             .setPrefix(range.prefix)
@@ -222,7 +222,7 @@ final class Calls {
     return Call.of(
         KvServiceGrpc.getCountMethod(),
         request.build(),
-        page -> new PartialCount(page.getCount(), page.getNextPageToken()));
+        page -> new PartialResult<>(page.getCount(), page.getNextPageToken()));
   }
 
   Call<?, ?, StatsResponse> stats() {

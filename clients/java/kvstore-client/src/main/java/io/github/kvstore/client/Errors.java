@@ -81,7 +81,7 @@ final class Errors {
     KvException error =
         transport && write
             ? outcomeUnknown(code, message)
-            : category(code, info.getReason())
+            : category(code, info.getReason(), info.getMetadataMap())
                 .create(code, info.getReason(), message, info.getMetadataMap());
     error.retryAfterNanos = retryAfter;
     return error;
@@ -113,7 +113,11 @@ final class Errors {
     KvException create(Code code, String reason, String message, Map<String, String> metadata);
   }
 
-  private static Category category(Code code, String reason) {
+  private static Category category(Code code, String reason, Map<String, String> metadata) {
+    if (reason.equals("QUOTA") && metadata.containsKey("tenant")) {
+      return QuotaExceededException::new;
+    }
+
     return switch (reason) {
       case "OUTCOME_UNKNOWN" -> OutcomeUnknownException::new;
       case "VERSION_MISMATCH" -> VersionMismatchException::new;
@@ -138,7 +142,7 @@ final class Errors {
   /** Returns an error of the same category, with another message and other metadata. */
   static KvException wrap(KvException error, String message, Map<String, String> metadata) {
     // The code and the reason do not identify the categories that the client assigns.
-    Category category = category(error.code(), error.reason());
+    Category category = category(error.code(), error.reason(), error.metadata());
     if (error instanceof OutcomeUnknownException) {
       category = OutcomeUnknownException::new;
     } else if (error instanceof UnsupportedException) {
@@ -154,6 +158,12 @@ final class Errors {
 
   static KvException invalid(String reason, String message) {
     return new InvalidArgumentException(Code.INVALID_ARGUMENT, reason, message, Map.of());
+  }
+
+  static KvException outdatedNode(String problem) {
+    String message = problem + "; upgrade all nodes and run `kvstore cluster upgrade`";
+    return new UnsupportedException(
+        Code.FAILED_PRECONDITION, "FAILED_PRECONDITION", message, Map.of());
   }
 
   static KvException closed(String what) {

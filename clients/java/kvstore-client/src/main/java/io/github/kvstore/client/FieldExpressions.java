@@ -6,7 +6,7 @@ public final class FieldExpressions {
 
   /**
    * Orders a field from its greatest value to its least. The field is a JSON Pointer or, in an
-   * index, a result of {@link #nocase}.
+   * index, a result of {@link #nocase} or {@link #time}.
    */
   public static String descending(String field) {
     return "-" + Checks.pointer(field);
@@ -18,6 +18,14 @@ public final class FieldExpressions {
    */
   public static String nocase(String field) {
     return "nocase(" + Checks.pointer(field) + ")";
+  }
+
+  /**
+   * Indexes RFC 3339 strings as instants, for {@link QueryOptions#withAsTime}. The field is a JSON
+   * Pointer or a result of {@link #each}. Needs cluster version 6.
+   */
+  public static String time(String field) {
+    return "time(" + Checks.pointer(field) + ")";
   }
 
   /**

@@ -1,5 +1,6 @@
 package io.github.kvstore.client;
 
+import io.github.kvstore.v1.CreateIndexResponse;
 import io.github.kvstore.v1.DropIndexRequest;
 import io.github.kvstore.v1.DropIndexResponse;
 import io.github.kvstore.v1.Index;
@@ -9,13 +10,23 @@ import java.util.List;
 
 /** Builds the calls that manage indexes. They are idempotent, so they need no request id. */
 final class IndexCalls {
+  private static final System.Logger LOG = System.getLogger(KvClient.class.getName());
+
   private IndexCalls() {}
 
   static Call<?, ?, IndexInfo> create(String name, IndexOptions options) {
     return Call.of(
         QueryServiceGrpc.getCreateIndexMethod(),
         options.definition.toBuilder().setName(checkedName(name)).build(),
-        response -> infoOf(response.getIndex()));
+        IndexCalls::created);
+  }
+
+  private static IndexInfo created(CreateIndexResponse response) {
+    IndexInfo index = infoOf(response.getIndex());
+    if (!response.getWarning().isEmpty()) {
+      LOG.log(System.Logger.Level.WARNING, "index " + index.name() + ": " + response.getWarning());
+    }
+    return index;
   }
 
   static Call<?, ?, List<IndexInfo>> list() {

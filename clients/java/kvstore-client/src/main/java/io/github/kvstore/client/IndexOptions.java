@@ -26,6 +26,19 @@ public final class IndexOptions {
   }
 
   /**
+   * Like {@link #of}, over the keys that start with a pattern, in which a segment {@code *} stands
+   * for any one segment. The index serves ranges within one matching prefix. Excludes {@link
+   * #withSegments}, and needs cluster version 6.
+   */
+  public static IndexOptions ofPattern(String pattern, String... fields) {
+    if (Checks.text("INVALID_REQUEST", "the pattern", pattern).isEmpty()) {
+      throw Errors.invalid(
+          "INVALID_REQUEST", "the pattern is empty; it needs a wildcard, as in tenants/*/orders/");
+    }
+    return new IndexOptions(of("", fields).definition.toBuilder().setPattern(pattern), true);
+  }
+
+  /**
    * Partitions the index by this many leading key segments. The index then serves only ranges
    * within one partition.
    */
@@ -37,7 +50,7 @@ public final class IndexOptions {
     return new IndexOptions(definition.toBuilder().setSegments(segments), waits);
   }
 
-  /** Sets the character that ends a segment, a slash by default. Needs {@link #withSegments}. */
+  /** Sets the character that ends a segment, a slash by default. Needs segments or a pattern. */
   public IndexOptions withDelimiter(String delimiter) {
     String checked = Checks.text("INVALID_REQUEST", "the delimiter", delimiter);
     return new IndexOptions(definition.toBuilder().setDelimiter(checked), waits);

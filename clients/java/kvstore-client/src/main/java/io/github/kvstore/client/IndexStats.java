@@ -21,6 +21,14 @@ public final class IndexStats {
     return IndexCalls.infoOf(message);
   }
 
+  /**
+   * Returns the pattern of an index from {@link IndexOptions#ofPattern}. Its prefix is the text
+   * before the first wildcard.
+   */
+  public Optional<String> pattern() {
+    return Optional.of(message.getPattern()).filter(pattern -> !pattern.isEmpty());
+  }
+
   /** Returns the estimated size of the index, for one replica of each shard. */
   public OptionalLong sizeBytes() {
     return message.hasSizeBytes() ? OptionalLong.of(message.getSizeBytes()) : OptionalLong.empty();
@@ -42,7 +50,7 @@ public final class IndexStats {
 
   @Override
   public String toString() {
-    return "IndexStats[index=%s, sizeBytes=%s, reads=%s, lastRead=%s]"
-        .formatted(index(), sizeBytes(), reads(), lastRead());
+    return "IndexStats[index=%s, pattern=%s, sizeBytes=%s, reads=%s, lastRead=%s]"
+        .formatted(index(), pattern(), sizeBytes(), reads(), lastRead());
   }
 }

@@ -8,6 +8,7 @@ import java.util.Collection;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.function.BinaryOperator;
 import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.stream.Stream;
@@ -255,12 +256,17 @@ public final class KvClient implements AutoCloseable {
     return sum(token -> calls.count(range, options, token));
   }
 
-  private long sum(Function<String, Call<?, ?, PartialCount>> pageAt) {
-    long total = 0;
+  private long sum(Function<String, Call<?, ?, PartialResult<Long>>> pageAt) {
+    return reduce(pageAt, 0L, Long::sum);
+  }
+
+  private <T> T reduce(
+      Function<String, Call<?, ?, PartialResult<T>>> pageAt, T initial, BinaryOperator<T> merge) {
+    T total = initial;
     String token = "";
     do {
-      PartialCount page = execute(pageAt.apply(token));
-      total += page.count();
+      PartialResult<T> page = execute(pageAt.apply(token));
+      total = merge.apply(total, page.value());
       token = page.nextPageToken();
     } while (!token.isEmpty());
     return total;
@@ -291,12 +297,23 @@ public final class KvClient implements AutoCloseable {
     return sum(QueryCursor.of(range, options, transport.json())::count);
   }
 
+  /**
+   * Counts and totals the selected documents. Without {@link AggregateOptions#withGroupBy}, there
+   * is exactly one group. The timeout applies to each page. Needs cluster version 6.
+   */
+  public List<AggregateGroup> aggregate(KeyRange range, AggregateOptions options) {
+    return reduce(
+        token -> options.page(range, token, transport.json()), List.of(), (earlier, last) -> last);
+  }
+
   /** Reads the first page of a query, and returns how the page was read. */
   public QueryPlan explain(KeyRange range, QueryOptions options) {
     return execute(QueryCursor.of(range, options, transport.json()).explain());
   }
 
-  /** Like {@link #explain}, but also counts index entries and skipped rows. */
+  /**
+   * Like {@link #explain}, but also counts index entries and skipped rows, and advises an index.
+   */
   public QueryProfile profile(KeyRange range, QueryOptions options) {
     return execute(QueryCursor.of(range, options, transport.json()).profile());
   }
@@ -305,6 +322,8 @@ public final class KvClient implements AutoCloseable {
    * Creates a secondary index, and waits until it is ready. Only {@link #withTimeout} limits the
    * wait, and the build continues after a timeout. Repeating the call is not an error, but a
    * different definition with the same name is. Needs the admin permission.
+   *
+   * <p>The server's warning about a probable mistake, such as a wildcard in the prefix, is logged.
    */
   public IndexInfo createIndex(String name, IndexOptions options) {
     Threads.checkMayBlock();

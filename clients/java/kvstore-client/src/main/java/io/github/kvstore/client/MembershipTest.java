@@ -26,17 +26,33 @@ public final class MembershipTest {
   /** The part equals one of the values. */
   public static MembershipTest oneOf(String pointer, Collection<?> values) {
     var copy = new ArrayList<Object>(values);
-    // Each value is encoded separately, so that a value may be a JsonText.
-    return new MembershipTest(
-        pointer,
-        (test, json) ->
-            test.setOneOf("[" + String.join(",", copy.stream().map(json::encode).toList()) + "]"));
+    return new MembershipTest(pointer, (test, json) -> test.setOneOf(encodeArray(copy, json)));
   }
 
   /** Like {@link #oneOf}, but takes an encoded JSON array. */
   public static MembershipTest oneOfText(String pointer, String array) {
     return new MembershipTest(
         pointer, (test, json) -> test.setOneOf(json.encode(new JsonText(array))));
+  }
+
+  /**
+   * The part is an array with an element that equals one of the values. Needs cluster version 6.
+   */
+  public static MembershipTest containsAny(String pointer, Collection<?> values) {
+    var copy = new ArrayList<Object>(values);
+    return new MembershipTest(
+        pointer, (test, json) -> test.setContainsAny(encodeArray(copy, json)));
+  }
+
+  /** Like {@link #containsAny}, but takes an encoded JSON array. */
+  public static MembershipTest containsAnyText(String pointer, String array) {
+    return new MembershipTest(
+        pointer, (test, json) -> test.setContainsAny(json.encode(new JsonText(array))));
+  }
+
+  /** Encodes each value separately, so that a value may be a {@link JsonText}. */
+  private static String encodeArray(Collection<?> values, Json json) {
+    return "[" + String.join(",", values.stream().map(json::encode).toList()) + "]";
   }
 
   io.github.kvstore.v1.MembershipTest toProto(Json json) {

@@ -3,9 +3,7 @@ package io.github.kvstore.client;
 import io.github.kvstore.v1.QueryRequest;
 import io.github.kvstore.v1.QueryResponse;
 import io.github.kvstore.v1.QueryServiceGrpc;
-import io.grpc.Status.Code;
 import java.util.List;
-import java.util.Map;
 import java.util.Optional;
 import java.util.function.Function;
 
@@ -13,6 +11,9 @@ import java.util.function.Function;
 record QueryCursor(QueryRequest request, long remaining, Json json) implements PageCursor<Entry> {
   /** The first query version of nodes that apply sort fields, case folding and a named index. */
   private static final int QUERY_VERSION_WITH_OPTIONS = 2;
+
+  /** The first query version of nodes that compare times. */
+  private static final int QUERY_VERSION_WITH_TIMES = 3;
 
   static QueryCursor of(KeyRange range, QueryOptions options, Json json) {
     long limit = options.range.limit;
@@ -55,7 +56,7 @@ record QueryCursor(QueryRequest request, long remaining, Json json) implements P
   }
 
   /** Returns the call that counts the page with this token. */
-  Call<?, ?, PartialCount> count(String token) {
+  Call<?, ?, PartialResult<Long>> count(String token) {
     if (remaining != Long.MAX_VALUE
         || request.hasLimit()
         || request.getKeysOnly()
@@ -67,7 +68,7 @@ record QueryCursor(QueryRequest request, long remaining, Json json) implements P
 
     return call(
         request.toBuilder().setCountOnly(true).setPageToken(token),
-        response -> new PartialCount(response.getCount(), response.getNextPageToken()));
+        response -> new PartialResult<>(response.getCount(), response.getNextPageToken()));
   }
 
   private QueryRequest.Builder limitedRequest() {
@@ -104,7 +105,8 @@ record QueryCursor(QueryRequest request, long remaining, Json json) implements P
 
   private static QueryProfile profileOf(QueryResponse response) {
     var plan = response.getPlan();
-    return new QueryProfile(planOf(response), plan.getEntriesExamined(), plan.getRowsSkipped());
+    return new QueryProfile(
+        planOf(response), plan.getEntriesExamined(), plan.getRowsSkipped(), plan.getAdvice());
   }
 
   private <T> Call<?, ?, T> call(QueryRequest.Builder page, Function<QueryResponse, T> decoder) {
@@ -122,11 +124,13 @@ record QueryCursor(QueryRequest request, long remaining, Json json) implements P
             || request.getIgnoreCaseCount() > 0
             || !request.getIndex().isEmpty();
     if (hasOptions && response.getQueryVersion() < QUERY_VERSION_WITH_OPTIONS) {
-      String message =
+      throw Errors.outdatedNode(
           "withSort, withIgnoreCase and withIndex need cluster version 5, but a node runs release"
-              + " 0.4.0; upgrade all nodes and run `kvstore cluster upgrade`";
-      throw new UnsupportedException(
-          Code.FAILED_PRECONDITION, "FAILED_PRECONDITION", message, Map.of());
+              + " 0.4.0");
+    }
+    if (request.getAsTimeCount() > 0 && response.getQueryVersion() < QUERY_VERSION_WITH_TIMES) {
+      throw Errors.outdatedNode(
+          "withAsTime needs cluster version 6, but a node runs release 0.5.0 or earlier");
     }
     return response;
   }

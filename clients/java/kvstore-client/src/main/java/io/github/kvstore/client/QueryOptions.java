@@ -11,7 +11,7 @@ public final class QueryOptions {
 
   final RangeOptions range;
   private final List<MembershipTest> membership;
-  private final QueryRequest template; // the ordering, case folding and index
+  private final QueryRequest template; // the ordering, collations and index
 
   private QueryOptions(RangeOptions range, List<MembershipTest> membership, QueryRequest template) {
     this.range = range;
@@ -76,6 +76,15 @@ public final class QueryOptions {
    */
   public QueryOptions withIgnoreCase(String... pointers) {
     return with(template.toBuilder().addAllIgnoreCase(checked(pointers)));
+  }
+
+  /**
+   * Adds JSON Pointers whose RFC 3339 strings the tests and the ordering compare as instants. An
+   * operand is such a string, or a value that the codec encodes as one, such as an {@code Instant}
+   * or an {@code OffsetDateTime}. Needs cluster version 6.
+   */
+  public QueryOptions withAsTime(String... pointers) {
+    return with(template.toBuilder().addAllAsTime(checked(pointers)));
   }
 
   /**

@@ -1,5 +1,6 @@
 package io.github.kvstore.client;
 
+import io.github.kvstore.v1.AggregateRequest;
 import io.github.kvstore.v1.BatchGetRequest;
 import io.github.kvstore.v1.BatchPutRequest;
 import io.github.kvstore.v1.CountRequest;
@@ -37,6 +38,9 @@ record RoutingHint(Target target, String key) {
       return read(range.getConsistency(), lowerBound(range.getPrefix(), range.getStartKey()));
     }
     if (request instanceof QueryRequest query) {
+      return read(query.getConsistency(), lowerBound(query.getPrefix(), query.getStartKey()));
+    }
+    if (request instanceof AggregateRequest query) {
       return read(query.getConsistency(), lowerBound(query.getPrefix(), query.getStartKey()));
     }
     if (request instanceof CountRequest count) {

@@ -1,7 +1,9 @@
 package io.github.kvstore.client;
 
+import io.github.kvstore.v1.AggregateRequest;
 import io.github.kvstore.v1.BatchPutRequest;
 import io.github.kvstore.v1.CountRequest;
+import io.github.kvstore.v1.CreateIndexRequest;
 import io.github.kvstore.v1.DeleteRangeRequest;
 import io.github.kvstore.v1.DeleteRequest;
 import io.github.kvstore.v1.GetLeaseRequest;
@@ -11,6 +13,7 @@ import io.github.kvstore.v1.ListLeasesRequest;
 import io.github.kvstore.v1.Operation;
 import io.github.kvstore.v1.PatchRequest;
 import io.github.kvstore.v1.PutRequest;
+import io.github.kvstore.v1.QueryRequest;
 import io.github.kvstore.v1.RangeRequest;
 import io.github.kvstore.v1.RenewLeasesRequest;
 import io.github.kvstore.v1.RevokeLeaseRequest;
@@ -33,6 +36,7 @@ import java.util.concurrent.TimeUnit;
 final class VersionCheck {
   private static final int DOCUMENTS_VERSION = 3;
   private static final int HISTORY_VERSION = 6;
+  private static final int MULTI_TENANCY_VERSION = 6;
 
   // A node that has just started may briefly report a lower version.
   private static final long MAX_WAIT = TimeUnit.SECONDS.toNanos(3);
@@ -109,7 +113,19 @@ final class VersionCheck {
     if (hasComment(request) || HistoryCalls.isRead(request) || HistoryCalls.isWrite(request)) {
       return HISTORY_VERSION;
     }
+    if (needsMultiTenancyVersion(request)) {
+      return MULTI_TENANCY_VERSION;
+    }
     return needsDocumentsVersion(request) ? DOCUMENTS_VERSION : 0;
+  }
+
+  private static boolean needsMultiTenancyVersion(Object request) {
+    if (request instanceof QueryRequest query) {
+      return query.getAsTimeCount() > 0
+          || query.getMembershipList().stream().anyMatch(test -> test.hasContainsAny());
+    }
+    return request instanceof AggregateRequest
+        || (request instanceof CreateIndexRequest index && !index.getPattern().isEmpty());
   }
 
   private static boolean hasComment(Object request) {

@@ -2,6 +2,7 @@ package io.github.kvstore.conformance;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import io.github.kvstore.client.AddOptions;
+import io.github.kvstore.client.AggregateOptions;
 import io.github.kvstore.client.BatchPutOptions;
 import io.github.kvstore.client.Condition;
 import io.github.kvstore.client.Consistency;
@@ -94,7 +95,7 @@ final class Arguments {
 
   static RangeOptions rangeOptions(Fields step) {
     var options = RangeOptions.filter(filter(step));
-    options = options.withFields(step.list("fields", JsonNode::textValue).toArray(String[]::new));
+    options = options.withFields(texts(step, "fields"));
     options = step.flag("reverse") ? options.withReverse() : options;
     options = step.flag("keys_only") ? options.withKeysOnly() : options;
     options = step.apply(options, "limit", JsonNode::longValue, RangeOptions::withLimit);
@@ -113,19 +114,18 @@ final class Arguments {
     var options = QueryOptions.defaults();
     for (JsonNode test : step.list("filter", each -> each)) {
       options =
-          test.has("contains") || test.has("one_of")
+          isMembership(test)
               ? options.withMembership(Fields.read(test, Arguments::membershipTest))
               : options.withFilter(Fields.read(test, Arguments::fieldTest));
     }
 
-    options = options.withFields(step.list("fields", JsonNode::textValue).toArray(String[]::new));
+    options = options.withFields(texts(step, "fields"));
     options = step.flag("reverse") ? options.withReverse() : options;
     options = step.flag("keys_only") ? options.withKeysOnly() : options;
     options = step.apply(options, "order_by", JsonNode::textValue, QueryOptions::withOrderBy);
-    options = options.withSort(step.list("sort", JsonNode::textValue).toArray(String[]::new));
-    options =
-        options.withIgnoreCase(
-            step.list("ignore_case", JsonNode::textValue).toArray(String[]::new));
+    options = options.withSort(texts(step, "sort"));
+    options = options.withIgnoreCase(texts(step, "ignore_case"));
+    options = options.withAsTime(texts(step, "as_time"));
     options = step.apply(options, "index", JsonNode::textValue, QueryOptions::withIndex);
     options = step.apply(options, "limit", JsonNode::longValue, QueryOptions::withLimit);
     options = step.apply(options, "page_size", JsonNode::intValue, QueryOptions::withPageSize);
@@ -133,9 +133,29 @@ final class Arguments {
         options, "consistency", Arguments::consistency, QueryOptions::withConsistency);
   }
 
+  static AggregateOptions aggregateOptions(Fields step) {
+    var options = AggregateOptions.of(texts(step, "fields"));
+    for (JsonNode test : step.list("filter", each -> each)) {
+      options =
+          isMembership(test)
+              ? options.withMembership(Fields.read(test, Arguments::membershipTest))
+              : options.withFilter(Fields.read(test, Arguments::fieldTest));
+    }
+
+    options = options.withIgnoreCase(texts(step, "ignore_case"));
+    options = options.withAsTime(texts(step, "as_time"));
+    options = step.apply(options, "group_by", JsonNode::textValue, AggregateOptions::withGroupBy);
+    options = step.apply(options, "index", JsonNode::textValue, AggregateOptions::withIndex);
+    return step.apply(
+        options, "consistency", Arguments::consistency, AggregateOptions::withConsistency);
+  }
+
   static IndexOptions indexOptions(Fields step) {
-    String[] fields = step.list("fields", JsonNode::textValue).toArray(String[]::new);
-    var options = IndexOptions.of(step.text("prefix"), fields);
+    String[] fields = texts(step, "fields");
+    var options =
+        step.has("pattern")
+            ? IndexOptions.ofPattern(step.text("pattern"), fields)
+            : IndexOptions.of(step.text("prefix"), fields);
     options = step.apply(options, "segments", JsonNode::intValue, IndexOptions::withSegments);
     return step.apply(options, "delimiter", JsonNode::textValue, IndexOptions::withDelimiter);
   }
@@ -148,6 +168,14 @@ final class Arguments {
             .then(operations(step, "do"))
             .otherwise(operations(step, "otherwise"));
     return step.apply(txn, "request_id", JsonNode::textValue, Txn::withRequestId);
+  }
+
+  private static String[] texts(Fields step, String name) {
+    return step.list(name, JsonNode::textValue).toArray(String[]::new);
+  }
+
+  private static boolean isMembership(JsonNode test) {
+    return test.has("contains") || test.has("contains_any") || test.has("one_of");
   }
 
   private static FieldTest[] filter(Fields step) {
@@ -169,6 +197,9 @@ final class Arguments {
 
   private static MembershipTest membershipTest(Fields test) {
     String pointer = test.text("pointer");
+    if (test.has("contains_any")) {
+      return MembershipTest.containsAnyText(pointer, test.text("contains_any"));
+    }
     return test.has("contains")
         ? MembershipTest.contains(pointer, new JsonText(test.text("contains")))
         : MembershipTest.oneOfText(pointer, test.text("one_of"));

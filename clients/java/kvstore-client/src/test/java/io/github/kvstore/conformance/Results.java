@@ -1,6 +1,8 @@
 package io.github.kvstore.conformance;
 
+import io.github.kvstore.client.AggregateGroup;
 import io.github.kvstore.client.Entry;
+import io.github.kvstore.client.FieldTotals;
 import io.github.kvstore.client.FolderItem;
 import io.github.kvstore.client.IndexInfo;
 import io.github.kvstore.client.IndexStats;
@@ -57,6 +59,7 @@ final class Results {
 
     IndexStats stats = found.get();
     var fields = new HashMap<>(index(stats.index()));
+    fields.put("pattern", stats.pattern().orElse(""));
     fields.put("size_bytes", stats.sizeBytes().isPresent() ? stats.sizeBytes().getAsLong() : null);
     fields.put("reads", stats.reads().isPresent() ? stats.reads().getAsLong() : null);
     fields.put("last_read_ms", stats.lastRead().map(Instant::toEpochMilli).orElse(null));
@@ -83,7 +86,29 @@ final class Results {
         "scan_reason", plan.scanReason(),
         "rows_examined", plan.rowsExamined(),
         "entries_examined", profile.entriesExamined(),
-        "rows_skipped", profile.rowsSkipped());
+        "rows_skipped", profile.rowsSkipped(),
+        "advice", profile.advice().orElse(""));
+  }
+
+  static Map<String, Object> group(AggregateGroup group) {
+    Map<String, Object> byPointer = new HashMap<>();
+    group.fields().forEach((pointer, each) -> byPointer.put(pointer, totals(each)));
+
+    var fields = new HashMap<String, Object>(Map.of("count", group.count(), "fields", byPointer));
+    group.text().ifPresent(text -> fields.put("value", text));
+    return fields;
+  }
+
+  private static Map<String, Object> totals(FieldTotals totals) {
+    var fields =
+        new HashMap<String, Object>(Map.of("count", totals.count(), "skipped", totals.skipped()));
+    totals.sum().ifPresent(sum -> fields.put("sum", sum.toPlainString()));
+    totals.average().ifPresent(average -> fields.put("average", average.toPlainString()));
+    totals.min().ifPresent(min -> fields.put("minimum", min.toPlainString()));
+    totals.max().ifPresent(max -> fields.put("maximum", max.toPlainString()));
+    totals.earliest().ifPresent(time -> fields.put("minimum", '"' + time + '"'));
+    totals.latest().ifPresent(time -> fields.put("maximum", '"' + time + '"'));
+    return fields;
   }
 
   static Map<String, Object> txn(TxnResult result) {

@@ -2,6 +2,7 @@ package io.github.kvstore.conformance;
 
 import com.fasterxml.jackson.annotation.JsonIgnoreProperties;
 import com.fasterxml.jackson.databind.JsonNode;
+import io.github.kvstore.client.AggregateGroup;
 import io.github.kvstore.client.AsyncKvClient;
 import io.github.kvstore.client.AsyncKvCommands;
 import io.github.kvstore.client.Change;
@@ -86,6 +87,7 @@ final class Steps implements AutoCloseable {
       case "query" ->
           Results.entries(query(Arguments.keyRange(step), Arguments.queryOptions(step)));
       case "query_count" -> Map.of("count", queryCount(step));
+      case "aggregate" -> Map.of("groups", aggregate(step).stream().map(Results::group).toList());
       case "explain" -> Results.plan(explain(step));
       case "create_index" -> Results.index(createIndex(step));
       case "list_indexes" -> Results.indexStats(findIndex(step.text("name")));
@@ -228,6 +230,12 @@ final class Steps implements AutoCloseable {
     KeyRange range = Arguments.keyRange(step);
     var options = Arguments.queryOptions(step);
     return blocking ? client.queryCount(range, options) : await(async.queryCount(range, options));
+  }
+
+  private List<AggregateGroup> aggregate(Fields step) {
+    KeyRange range = Arguments.keyRange(step);
+    var options = Arguments.aggregateOptions(step);
+    return blocking ? client.aggregate(range, options) : await(async.aggregate(range, options));
   }
 
   private QueryProfile explain(Fields step) {
