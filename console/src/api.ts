@@ -4,9 +4,11 @@ import { createClient } from "@connectrpc/connect";
 import { createGrpcWebTransport } from "@connectrpc/connect-web";
 
 import {
+  AggregationService,
   HistoryService,
   KvService,
   QueryService,
+  UsageService,
 } from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { Client, KvError } from "../../clients/typescript/src/browser.js";
 import { failureOf } from "../../clients/typescript/src/errors.js";
@@ -49,6 +51,12 @@ export const queryService = createClient(QueryService, transport);
 
 /** The client for history policies and versions, which need cluster version 6. It does not retry. */
 export const historyService = createClient(HistoryService, transport);
+
+/** The client for totals, which need cluster version 6. It does not retry. */
+export const aggregationService = createClient(AggregationService, transport);
+
+/** The client for usage, activity and quotas, which need cluster version 6. It does not retry. */
+export const usageService = createClient(UsageService, transport);
 
 /** Converts anything that a call throws to a KvError. */
 export function errorOf(thrown: unknown): KvError {

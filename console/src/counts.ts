@@ -24,6 +24,6 @@ export function totalOf(counts: readonly Count[]): Count {
 }
 
 /** Returns the prefix that marks an estimate, or an empty string. */
-export function about({ exact }: Count): string {
+export function about({ exact }: Pick<Count, "exact">): string {
   return exact ? "" : "about ";
 }

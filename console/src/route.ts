@@ -17,6 +17,9 @@ export type Page =
   | "leases"
   | "indexes"
   | "history"
+  | "usage"
+  | "quotas"
+  | "activity"
   | "metrics"
   | "cluster"
   | "access";

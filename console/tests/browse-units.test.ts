@@ -37,6 +37,7 @@ const ALL: Query = {
   membership: [],
   sort: [],
   ignoreCase: [],
+  asTime: [],
   index: "",
   cursor: "",
   reverse: false,

@@ -215,3 +215,20 @@ test("the undo command restores a deleted UTF-8 prefix, and no other key", async
   assert.equal((await get("größe/1"))?.value, "eins");
   assert.equal(await get("größer"), undefined);
 });
+
+test("usage and quotas show and accept UTF-8 prefixes", () =>
+  cluster.visit("#/quotas", async (page) => {
+    await put("/städte/köln/1", "x");
+    await button(page, "New quota").click();
+    await page.getByLabel("Key pattern").fill("/städte/*/");
+    await page.getByLabel("Maximum keys").fill("1");
+    await runHint(page);
+    await button(page, "Set quota").click();
+    await page.getByText("Limits changed").waitFor();
+    await page.getByText("1 tenant is full: /städte/köln/").waitFor();
+
+    await page.getByRole("link", { name: "/städte/köln/" }).click();
+    await page.getByRole("heading", { name: "Usage of /städte/köln/" }).waitFor();
+    await page.getByText("Keys directly in this folder").waitFor();
+    assert.match(await runHint(page), /\b1\b/);
+  }));

@@ -17,8 +17,16 @@ import {
   parseCommand,
   validate,
 } from "../src/indexes/definition.js";
+import { matchesPattern } from "../src/pattern.js";
 
-const DRAFT: Draft = { name: "by-a", prefix: "o/", fields: "a", segments: "", delimiter: "/" };
+const DRAFT: Draft = {
+  name: "by-a",
+  prefix: "o/",
+  pattern: "",
+  fields: "a",
+  segments: "",
+  delimiter: "/",
+};
 const { signal } = new AbortController();
 
 test("membership tests have the CLI's syntax, and keep their digits", () => {
@@ -28,6 +36,9 @@ test("membership tests have the CLI's syntax, and keep their digits", () => {
     ['/tags contains "a=b"', "/tags", "contains", '"a=b"'],
     [". contains 12345678901234567891", "", "contains", "12345678901234567891"],
     ['status in ["a", "b"]', "/status", "oneOf", '["a", "b"]'],
+    ['tags contains-any ["a",1.0]', "/tags", "containsAny", '["a",1.0]'],
+    ["tags contains-any gift", "/tags", "containsAny", '["gift"]'],
+    ['a in b, 007,1.0,"c d"', "/a", "oneOf", '["b","007",1.0,"c d"]'],
     ["in in[1.0]", "/in", "oneOf", "[1.0]"],
   ] as const) {
     const parsed = parseTest(text) ?? assert.fail(text);
@@ -40,7 +51,14 @@ test("membership tests have the CLI's syntax, and keep their digits", () => {
     assert.deepEqual(parseTest(formatTest(parsed)), parsed);
   }
 
-  for (const text of ["a in 1", "a in (1,2)", "a in [1", "a contains", "a contains x y"]) {
+  for (const text of [
+    "a in 1",
+    "a in (1,2)",
+    "a in [1",
+    "a in b,",
+    "a contains",
+    "a contains x y",
+  ]) {
     assert.equal(parseTest(text), undefined, text);
   }
   assert.equal(parseTest('a="b in [1]"')?.operator, "=");
@@ -65,6 +83,7 @@ test("the form reports each invalid input", () => {
       "nocase(a",
       "a)",
       "lower(a)",
+      "time(nocase(a))",
     ],
     segments: ["-1", "1.5", "two"],
     delimiter: ["", "a", "::"],
@@ -89,6 +108,25 @@ test("a definition survives its command", () => {
   assert.deepEqual(parseCommand(`kvstore ${createCommand(definition)}`), definition);
 });
 
+test("a pattern replaces the prefix and the segments, and survives its command", () => {
+  const draft = { ...DRAFT, pattern: "it's:*:", segments: "2", delimiter: ":" };
+  const { definition, problems } = validate(draft, true);
+  assert.deepEqual([problems, definition.prefix, definition.segments], [{}, "", 0]);
+  assert.deepEqual(parseCommand(`kvstore ${createCommand(definition)}`), definition);
+
+  for (const pattern of ["", "a:", "a:*", "a*:", "a/*/"]) {
+    assert.deepEqual(Object.keys(validate({ ...draft, pattern }, true).problems), ["pattern"]);
+  }
+});
+
+test("a wildcard matches exactly one segment", () => {
+  const keys = ["t/a/o/", "t//o/1/2", "t/a/o", "t/a/b/o/", "t/o/", "u/a/o/"];
+  assert.deepEqual(
+    keys.filter((key) => matchesPattern(key, "t/*/o/", "/")),
+    keys.slice(0, 2),
+  );
+});
+
 test("field expressions convert between the CLI's and the API's syntax", () => {
   for (const [cli, api] of [
     ["-total", "-/total"],
@@ -97,6 +135,8 @@ test("field expressions convert between the CLI's and the API's syntax", () => {
     ["-nocase(a.b)", "-nocase(/a/b)"],
     ['nocase(each("a,b)"))', "nocase(each(/a,b)))"],
     ['"each(a)"', "/each(a)"],
+    ["-time(a)", "-time(/a)"],
+    ["time(each(a))", "time(each(/a))"],
     ["each", "/each"],
     ["each(.)", "each()"],
     ["-.", "-"],
@@ -111,7 +151,7 @@ test("field expressions convert between the CLI's and the API's syntax", () => {
 
 test("the server's command is parsed completely, or not at all", () => {
   const start = "kvstore index create i";
-  const plain = { name: "i", prefix: "", segments: 0, delimiter: "" };
+  const plain = { name: "i", prefix: "", pattern: "", segments: 0, delimiter: "" };
   assert.deepEqual(parseCommand(`${start} --prefix '' --fields a,/b/c`), {
     ...plain,
     fields: ["/a", "/b/c"],
@@ -148,6 +188,7 @@ test("sorted pages are full, and list every match once in the server's order", a
     filter: [],
     membership: [],
     ignoreCase: [],
+    asTime: [],
     index: "",
   };
 
@@ -176,7 +217,12 @@ test("sorted pages are full, and list every match once in the server's order", a
 });
 
 test("a page's plan reports a scan in any of its requests", () => {
-  const scan = create(QueryPlanSchema, { shardsScanned: 1, scanReason: "why", rowsExamined: 5n });
+  const scan = create(QueryPlanSchema, {
+    shardsScanned: 1,
+    scanReason: "why",
+    advice: "how",
+    rowsExamined: 5n,
+  });
   const lookup = create(QueryPlanSchema, {
     indexes: ["i"],
     rowsExamined: 2n,
@@ -187,6 +233,7 @@ test("a page's plan reports a scan in any of its requests", () => {
     indexes: ["i"],
     scanned: true,
     reason: "why",
+    advice: "how",
     examined: 9,
     entries: 6,
     skipped: 8,

@@ -228,7 +228,7 @@ test("the index suggested for one tenant has expressions, and serves the other t
   const view = '#/keys?where=tags contains "x"&sort=name&nocase=name&prefix=tenants/';
 
   await cluster.visit(`${view}acme/`, async (page) => {
-    await page.getByText("Note: omit --prefix").waitFor();
+    await page.getByText("--pattern 'tenants/*/'").waitFor();
     await button(page, "Create index and sort").click();
     await shows(page, named("a", "B", "c"));
     const index = (await listIndexes()).find(({ segments }) => segments === 2);
@@ -403,7 +403,7 @@ test("membership tests filter the table, the export and the deletion", async () 
     await button(page, "Filter by field").click();
     await page.keyboard.type("status");
     await page.getByLabel("Operator").selectOption("in");
-    await page.getByLabel("Value").fill("open");
+    await page.getByLabel("Value").fill("[open");
     await button(page, "Apply filter").click();
     await page.getByText("Enter a JSON array").waitFor();
     await assertAccessible(page);

@@ -6,7 +6,7 @@ import { after, test } from "node:test";
 import type { Page } from "playwright-core";
 
 import { keyHistory } from "../../clients/typescript/src/history.js";
-import { eventually, MARKUP, PREFIX, startCluster } from "./support/index.js";
+import { click, confirm, eventually, MARKUP, PREFIX, startCluster } from "./support/index.js";
 
 const KEY = `${PREFIX}settings`;
 const PAGE = `#/document?key=${KEY}`;
@@ -18,12 +18,6 @@ after(() => cluster.stop());
 const { kv } = cluster;
 
 const stored = async () => (await kv.get(KEY))?.text;
-const click = (page: Page, name: string) => page.getByRole("button", { name, exact: true }).click();
-
-async function confirm(page: Page, name: string): Promise<void> {
-  await click(page, name);
-  await page.getByRole("dialog").waitFor({ state: "detached" });
-}
 
 async function setTimeoutTo(page: Page, timeout: number, comment: string): Promise<void> {
   await click(page, "Edit");

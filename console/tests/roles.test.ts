@@ -31,13 +31,16 @@ function cases(last: string): Record<PageName, Case> {
     new: { query: "?key=orders/", role: "prefix", shows: /New document.*Format.*Create/ },
     history: { role: "prefix", shows: /No history is kept/ },
     indexes: { role: "prefix", shows: /No indexes/ },
+    usage: { query: "?prefix=orders/", role: "prefix", shows: /2025\/.*KiB/ },
+    quotas: { role: "prefix", shows: /No quotas/ },
+    activity: { role: "observer", shows: /Busiest users.*grace/ },
     leases: { role: "prefix", shows: /orders\/lock/ },
     cluster: { role: "observer", shows: new RegExp(`eu-west-1a.*${last}`) },
     shards: { role: "observer", shows: /Leader.*n\d.*\d KiB/ },
     node: { query: `?id=${last}`, role: "observer", shows: new RegExp(`${last}.*Uptime ?\\d`) },
     access: { shows: /ada.*orders.*grace.*oncall/ },
     backups: { role: "observer", shows: /No backups are scheduled/ },
-    slow: { shows: /session:|users\// },
+    slow: { shows: /grace.*(session:|users\/)/ },
     events: { role: "observer", shows: /Events.*(UTC|No events)/ },
     metrics: { role: "observer", shows: /Reads ?[\d.]*[1-9].*p99 ?\d/ },
     "": { role: "observer", shows: new RegExp(`Documents ?(about )?\\d{3}.*${last}`) },
@@ -47,13 +50,14 @@ function cases(last: string): Record<PageName, Case> {
 const OBSERVER_LINKS = [
   "Overview",
   "Metrics",
+  "Activity",
   "Events",
   "Cluster map",
   "Nodes",
   "Shards",
   "Backups",
 ];
-const PREFIX_LINKS = ["Documents", "History", "Indexes", "Leases and locks"];
+const PREFIX_LINKS = ["Documents", "History", "Indexes", "Usage", "Quotas", "Leases and locks"];
 const LINKS: Record<Role, string[]> = {
   prefix: PREFIX_LINKS,
   observer: OBSERVER_LINKS,

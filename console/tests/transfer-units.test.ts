@@ -179,7 +179,7 @@ test("imports and exports are bounded", async () => {
   assert.equal(
     await exportKeys(
       { range, query: range },
-      { prefix: "", filter: [], ignoreCase: [] },
+      { prefix: "", filter: [], ignoreCase: [], asTime: [] },
       "snapshot",
       signal,
       () => {},

@@ -1,6 +1,7 @@
 // Links to the folders above a key or folder.
 
 import { ArrowLeft, ChevronRight } from "lucide";
+import type { ComponentChildren } from "preact";
 
 import { parse } from "../route.js";
 import { visibleKey } from "../text.js";
@@ -24,21 +25,40 @@ export function listAddress(key: string): string {
 export function Breadcrumbs({ path, params }: { path: string; params?: Params }) {
   const origin = !params && memory.opened?.key === path ? memory.opened.params : undefined;
   const view = params ?? origin ?? paramsOf(parse(""));
-  const folders = ["", ...ancestors(path, view.delimiter).slice(-FOLDERS_MAX)];
+  const linkTo = (folder: string): string =>
+    folder === origin?.prefix ? addressOf(origin) : folderAddress(view, folder);
   return (
-    <nav class="browse-crumbs" aria-label="Breadcrumbs">
+    <FolderLinks path={path} delimiter={view.delimiter} current={params?.prefix} linkTo={linkTo}>
       {origin && (
         <Button small icon={ArrowLeft} href={addressOf(origin)}>
           Back to the list
         </Button>
       )}
+    </FolderLinks>
+  );
+}
+
+interface LinksProps {
+  readonly path: string;
+  readonly delimiter: string;
+  /** The folder that the page shows. */
+  readonly current: string | undefined;
+  readonly children?: ComponentChildren;
+  linkTo(folder: string): string;
+}
+
+export function FolderLinks({ path, delimiter, current, linkTo, children }: LinksProps) {
+  const folders = ["", ...ancestors(path, delimiter).slice(-FOLDERS_MAX)];
+  return (
+    <nav class="browse-crumbs" aria-label="Breadcrumbs">
+      {children}
       {folders.map((folder, index) => (
         <span key={folder}>
           {index > 0 && <Icon icon={ChevronRight} size={12} />}
           <a
             class="truncate"
-            href={folder === origin?.prefix ? addressOf(origin) : folderAddress(view, folder)}
-            aria-current={folder === params?.prefix ? "location" : undefined}
+            href={linkTo(folder)}
+            aria-current={folder === current ? "location" : undefined}
           >
             {visibleKey(folder.slice(folders[index - 1]?.length)) || "All keys"}
           </a>

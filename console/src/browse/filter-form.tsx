@@ -13,8 +13,11 @@ import {
   isUnary,
   type Operator,
   operandOf,
+  parseList,
   parseTest,
   type Test,
+  takesList,
+  testsElements,
   typeOf,
   type ValueType,
 } from "./filter.js";
@@ -29,6 +32,7 @@ const OPERATORS: Record<Operator, string> = {
   ">": ">",
   ">=": "≥",
   contains: "contains",
+  "contains-any": "contains any",
   in: "in",
   exists: "exists",
   "!exists": "is missing",
@@ -42,7 +46,8 @@ const TYPES = [
 
 const VALUE_HINTS: Partial<Record<Operator, string>> = {
   contains: "A whole element of the array, not a part of one.",
-  in: 'A JSON array, such as ["open", "paid"].',
+  "contains-any": "Words such as gift, rush, or a JSON array.",
+  in: "Words such as open, paid, or a JSON array.",
 };
 
 const OFFERED_MAX = 24;
@@ -63,7 +68,7 @@ function arrayHint(fields: Suggestions, { path, operator, operand }: Test): stri
     return "A path into an array, such as items.0, tests one position. To test all elements, use the array itself with “contains”.";
   }
 
-  const testsWhole = operator !== "contains" && !isUnary(operator);
+  const testsWhole = !testsElements(operator) && !isUnary(operator);
   return samples?.elements && testsWhole && (operator === "in" || !isArray(operand))
     ? "This field is an array. To test its elements, use “contains”."
     : undefined;
@@ -77,8 +82,10 @@ function inputOf(json: string): string {
 
 function valueProblem(operator: Operator, input: string, type: ValueType): string | undefined {
   const operand = operandOf(input, type);
-  if (operator === "in") {
-    return isArray(input.trim()) ? undefined : 'Enter a JSON array, such as ["open", "paid"].';
+  if (takesList(operator)) {
+    return parseList(input.trim())
+      ? undefined
+      : 'Enter a JSON array, such as ["open", "on hold"], or words separated by commas.';
   }
   if (input.trim() === "") {
     return 'Enter a value, or "" for empty text.';
@@ -106,7 +113,7 @@ export function FilterForm(props: FormProps) {
   const [chosenOperator, setOperator] = useState(initial?.operator);
   const [input, setInput] = useState(inputOf(initial?.operand ?? ""));
   const [chosenType, setType] = useState(
-    initial?.operand && initial.operator !== "in" ? typeOf(initial.operand) : undefined,
+    initial?.operand && !takesList(initial.operator) ? typeOf(initial.operand) : undefined,
   );
   const [submitted, setSubmitted] = useState(false);
   const fieldInput = useFocus<HTMLInputElement>();
@@ -114,21 +121,23 @@ export function FilterForm(props: FormProps) {
   const id = useId();
 
   const names = [...fields.keys()].filter(
-    (name) => chosenOperator !== "contains" || fields.get(name)?.elements,
+    (name) => !testsElements(chosenOperator) || fields.get(name)?.elements,
   );
-  const operators = (Object.keys(OPERATORS) as Operator[]).filter(
-    (other) => props.folders.source.indexes || !isMembership(other),
+  const { source } = props.folders;
+  const operators = (Object.keys(OPERATORS) as Operator[]).filter((other) =>
+    other === "contains-any" ? source.tenants : source.indexes || !isMembership(other),
   );
   const path = parsePath(field.trim());
   const known = path && fields.get(formatPath(path));
   const operator =
     chosenOperator ?? (known?.elements && operators.includes("contains") ? "contains" : "=");
-  const list = operator === "in";
-  const samples = operator === "contains" ? known?.elements : known?.values;
+  const list = takesList(operator);
+  const samples = testsElements(operator) ? known?.elements : known?.values;
   const type = chosenType ?? inferType(input || ([...(samples ?? [])][0] ?? ""), samples);
   const unary = isUnary(operator);
   const problem = unary ? undefined : valueProblem(operator, input, type);
-  const operand = unary ? "" : (operandOf(input, list ? "json" : type) ?? "");
+  const parsed = list ? parseList(input.trim()) : operandOf(input, type);
+  const operand = unary ? "" : (parsed ?? "");
   // A whole test, such as `age>=18`, may also be typed in place of the field.
   const test = path && !problem ? { path, operator, operand } : parseTest(field.trim());
   const draft = test ?? (path && { path, operator, operand });
@@ -216,7 +225,7 @@ export function FilterForm(props: FormProps) {
               onClick={() => {
                 setField(name);
                 setType(undefined);
-                if (fields.get(name)?.elements && !unary) {
+                if (fields.get(name)?.elements && !unary && !testsElements(operator)) {
                   setOperator(undefined);
                 }
                 valueInput.current?.focus();

@@ -19,7 +19,11 @@ const COMPARISONS = {
   ">=": "greaterOrEqual",
 } as const;
 
-const MEMBERSHIPS = { contains: "contains", in: "oneOf" } as const;
+export const MEMBERSHIPS = {
+  contains: "contains",
+  "contains-any": "containsAny",
+  in: "oneOf",
+} as const;
 
 export type Operator = keyof typeof COMPARISONS | keyof typeof MEMBERSHIPS | "exists" | "!exists";
 
@@ -38,8 +42,18 @@ export function isMembership(operator: Operator): operator is keyof typeof MEMBE
   return operator in MEMBERSHIPS;
 }
 
+/** True if the operand is a JSON array of alternatives. */
+export function takesList(operator: Operator): boolean {
+  return operator === "in" || operator === "contains-any";
+}
+
+/** True if the operator tests the elements of an array. */
+export function testsElements(operator: Operator | undefined): boolean {
+  return operator === "contains" || operator === "contains-any";
+}
+
 const MEMBERSHIP = new RegExp(
-  String.raw`^(${DOTTED}|/[^\s=!<>]*)\s+(contains|in)(?:\s+|(?=["[]))(.+)$`,
+  String.raw`^(${DOTTED}|/[^\s=!<>]*)\s+(contains-any|contains|in)(?:\s+|(?=["[]))(.+)$`,
   "su",
 );
 const COMPARISON = new RegExp(String.raw`^(${DOTTED}|/[^=!<>]*)\s*([=!<>]=|[=<>])\s*(.+)$`, "su");
@@ -56,6 +70,18 @@ export function isArray(text: string): boolean {
   return text.startsWith("[") && isJson(text);
 }
 
+/** Converts a list of words, such as `gift,rush`, to a JSON array. A JSON array stays unchanged. */
+export function parseList(text: string): string | undefined {
+  if (isArray(text)) {
+    return text;
+  }
+
+  const items = text.split(",").map((item) => normalizeNumber(item.trim()));
+  const values = items.map((item) => (isJson(item) ? item : JSON.stringify(item)));
+  const valid = items.every((item) => isJson(item) || /^[\p{L}\p{M}\p{N}_@.:/+-]+$/u.test(item));
+  return valid ? `[${values.join(",")}]` : undefined;
+}
+
 /** Parses a test such as `age>=18`, `!exists(email)`, `tags contains "x"` or `n in [1,2]`. */
 export function parseTest(text: string): Test | undefined {
   // A comparison takes precedence, because its JSON Pointer may contain spaces, as in `/a in b=1`.
@@ -68,8 +94,11 @@ function parseWith(binaryPattern: RegExp, text: string): Test | undefined {
   const value = normalizeNumber(input);
   const path = parsePath((inner ?? field ?? "").trim());
   const operator = (unary ?? (binary === "==" ? "=" : binary)) as Operator;
-  if (operator === "in" && !isArray(value)) {
-    return undefined;
+  if (takesList(operator)) {
+    // A single word after `in` is more likely a field, as in `"x" in tags`.
+    const ambiguous = operator === "in" && !/[[,]/.test(value);
+    const operand = parseList(value);
+    return path && operand && !ambiguous ? { path, operator, operand } : undefined;
   }
   if (unary || isJson(value)) {
     return path && { path, operator, operand: value };

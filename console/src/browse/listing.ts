@@ -30,6 +30,7 @@ export interface Query {
   readonly sort: string[];
   /** JSON Pointers. */
   readonly ignoreCase: string[];
+  readonly asTime: string[];
   /** Empty if the server chooses the index. */
   readonly index: string;
   /** The exclusive key at which the page starts, or a sorted page's token. Empty for the first page. */
@@ -43,6 +44,8 @@ export interface Plan {
   /** True if any shard used no index, for this `reason`. */
   readonly scanned: boolean;
   readonly reason: string;
+  /** The command that creates an index for the query. Empty if none would help. */
+  readonly advice: string;
   readonly examined: number;
   readonly entries: number;
   readonly skipped: number;
@@ -56,6 +59,7 @@ export function withPlan(sum: Plan | undefined, plan: QueryPlan | undefined): Pl
     indexes: [...new Set([...(sum?.indexes ?? []), ...plan.indexes])],
     scanned: sum?.scanned || plan.shardsScanned > 0,
     reason: sum?.reason || plan.scanReason,
+    advice: sum?.advice || plan.advice,
     examined: (sum?.examined ?? 0) + Number(plan.rowsExamined),
     entries: (sum?.entries ?? 0) + Number(plan.entriesExamined),
     skipped: (sum?.skipped ?? 0) + Number(plan.rowsSkipped),
@@ -131,7 +135,7 @@ export async function advance(
   listing: Listing,
   signal: AbortSignal,
 ): Promise<Listing> {
-  const { cursor, reverse, delimiter, filter, membership, ignoreCase, index } = query;
+  const { cursor, reverse, delimiter, filter, membership, ignoreCase, asTime, index } = query;
   const scopes = query.scopes
     .filter((scope) => followsCursor(query, scope) || (!reverse && cursor.startsWith(scope)))
     .sort((left, right) => order(query, left, right));
@@ -149,6 +153,7 @@ export async function advance(
       filter,
       membership,
       ignoreCase,
+      asTime,
       index,
       explain: isFiltered(query) || index !== "",
       reverse,

@@ -31,7 +31,8 @@ async function countPage(
   // A count has no sort, so the fields that are only sorted by do not apply.
   const tested = [...filter, ...membership].map(({ pointer }) => pointer);
   const ignoreCase = query.ignoreCase.filter((pointer) => tested.includes(pointer));
-  const request = { prefix, pageToken, filter, membership, ignoreCase };
+  const asTime = query.asTime.filter((pointer) => tested.includes(pointer));
+  const request = { prefix, pageToken, filter, membership, ignoreCase, asTime };
 
   // The server cannot search within keys.
   if (query.contains) {

@@ -1,14 +1,21 @@
-// The choice of a query's sort fields, case-insensitive fields and index.
+// The choice of a query's sort fields, collations and index.
 
 import { useId, useState } from "preact/hooks";
 
 import { queryService } from "../api.js";
 import { FIELDS_MAX, fieldName } from "../indexes/definition.js";
 import { useLoaded } from "../load.js";
+import { matchesPattern } from "../pattern.js";
 import { visible } from "../text.js";
 import { Button, Failure, Field } from "../ui/index.js";
 import { formatPath, PATH_HELP, parsePath } from "./fields.js";
-import { type ControlProps, comparedFields, FIRST_PAGE, withSortField } from "./params.js";
+import {
+  type Collation,
+  type ControlProps,
+  collatableFields,
+  FIRST_PAGE,
+  withSortField,
+} from "./params.js";
 import { TIMEOUT_MS } from "./source.js";
 import { type SampleProps, useSuggestions } from "./suggestions.js";
 
@@ -16,7 +23,10 @@ export function QueryOptions(props: ControlProps & SampleProps) {
   return (
     <div class="browse-columns browse-options">
       <SortChoice {...props} />
-      <CaseChoice {...props} />
+      <CollationChoice {...props} collation="ignoreCase" legend="Ignore case in" />
+      {props.folders.source.tenants && (
+        <CollationChoice {...props} collation="asTime" legend="Compare as time" />
+      )}
       <IndexChoice {...props} />
     </div>
   );
@@ -76,22 +86,27 @@ function SortChoice(props: ControlProps & SampleProps) {
   );
 }
 
-function CaseChoice({ params, change }: ControlProps) {
-  const fields = comparedFields(params);
-  const ignore = (field: string, ignored: boolean): void => {
-    const others = params.ignoreCase.filter((other) => other !== field);
-    change({ ...FIRST_PAGE, ignoreCase: ignored ? [...others, field] : others });
+function CollationChoice(props: ControlProps & { collation: Collation; legend: string }) {
+  const { params, change, collation, legend } = props;
+  const fields = collatableFields(params, collation);
+  const choose = (field: string, chosen: boolean): void => {
+    const without = (list: readonly string[]) => list.filter((other) => other !== field);
+    const next = { ignoreCase: without(params.ignoreCase), asTime: without(params.asTime) };
+    if (chosen) {
+      next[collation].push(field);
+    }
+    change({ ...FIRST_PAGE, ...next });
   };
   return (
     <fieldset>
-      <legend>Ignore case in</legend>
+      <legend>{legend}</legend>
       {fields.length === 0 && <small>Filter or sort by a field first.</small>}
       {fields.map((field) => (
         <label key={field} class="check">
           <input
             type="checkbox"
-            checked={params.ignoreCase.includes(field)}
-            onChange={(event) => ignore(field, event.currentTarget.checked)}
+            checked={params[collation].includes(field)}
+            onChange={(event) => choose(field, event.currentTarget.checked)}
           />
           <code class="truncate">{visible(field)}</code>
         </label>
@@ -108,7 +123,8 @@ function IndexChoice({ params: { prefix, index }, change }: ControlProps) {
 
   const labels = new Map([["", "Automatic"]]);
   for (const other of value?.indexes ?? []) {
-    if (prefix.startsWith(other.prefix) || other.prefix.startsWith(prefix)) {
+    const overlaps = prefix.startsWith(other.prefix) || other.prefix.startsWith(prefix);
+    if (other.pattern ? matchesPattern(prefix, other.pattern, other.delimiter) : overlaps) {
       labels.set(other.name, `${other.name}: ${other.fields.map(fieldName).join(", ")}`);
     }
   }

@@ -1,19 +1,21 @@
 // The data browser: a folder tree beside a table of documents.
 
 import { Lock, Plus } from "lucide";
-import { useLayoutEffect, useMemo } from "preact/hooks";
+import { useLayoutEffect, useMemo, useState } from "preact/hooks";
 import { kvService } from "../api.js";
 import {
   FIELDS_MAX,
   fieldName,
   INDEXES_VERSION,
   QUERY_OPTIONS_VERSION,
+  TENANTS_VERSION,
 } from "../indexes/definition.js";
 import { apiExpression } from "../indexes/expression.js";
 import { IndexNeeded, needsIndex } from "../indexes/needed.js";
 import { usePolled } from "../load.js";
 import { keyCommand, keyText } from "../notation.js";
 import { address, go } from "../route.js";
+import { WithPages } from "../shell/lazy.js";
 import { quoted, visibleKeyText } from "../text.js";
 import { PrefixActions } from "../transfer/actions.js";
 import {
@@ -30,14 +32,14 @@ import {
 import { Breadcrumbs } from "./breadcrumbs.js";
 import { Total } from "./counts.js";
 import { DelimiterChoice, DelimiterHint } from "./delimiter.js";
-import { parsePath, pointerOf } from "./fields.js";
+import { parsePath } from "./fields.js";
 import { parseTest, requestTests } from "./filter.js";
 import { Folders } from "./folders.js";
 import { scopesOf } from "./keys.js";
 import { isFiltered, PAGE_ROWS, type Query } from "./listing.js";
 import { LiveChanges } from "./live.js";
 import { bindMemory, memory } from "./memory.js";
-import { addressOf, isSearch, type Params, paramsOf } from "./params.js";
+import { addressOf, collationsOf, isSearch, NO_TOTALS, type Params, paramsOf } from "./params.js";
 import { Results } from "./results.js";
 import { createSource, TIMEOUT_MS, usesOptions } from "./source.js";
 import { Subfolders } from "./subfolders.js";
@@ -56,7 +58,7 @@ export function BrowsePage(props: PageProps) {
     failure,
     again,
   } = usePolled(async (signal) => {
-    if ((memory.version ?? 0) < QUERY_OPTIONS_VERSION) {
+    if ((memory.version ?? 0) < TENANTS_VERSION) {
       const ring = await kvService.getRing({}, { signal, timeoutMs: TIMEOUT_MS });
       memory.version = Math.max(memory.version ?? 0, ring.clusterVersion);
     }
@@ -90,12 +92,13 @@ function Browser({ route, session, version }: PageProps & { version: number }) {
     const path = parsePath(field);
     return path ? apiExpression({ path, descending }) : [];
   });
-  const ignoreCase = params.ignoreCase
-    .map(parsePath)
-    .flatMap((path) => (path ? pointerOf(path) : []));
+  const { ignoreCase, asTime } = collationsOf({ ...params, ...NO_TOTALS });
   const badSort = sort.length < params.sort.length || sort.length > FIELDS_MAX;
   const badOptions = usesOptions({ sort, ignoreCase, index }) && !folders.source.options;
-  const invalid = badFilter || badOptions;
+  const containsAny = filter.some(({ operator }) => operator === "contains-any");
+  const unsupported =
+    (containsAny || asTime.length > 0 || params.totals) && !folders.source.tenants;
+  const invalid = badFilter || badOptions || unsupported;
 
   const alwaysFlat = isSearch(params) || sort.length > 0 || index !== "";
   const recursive = params.flat || alwaysFlat || delimiter === "";
@@ -112,6 +115,7 @@ function Browser({ route, session, version }: PageProps & { version: number }) {
     ...tests,
     sort,
     ignoreCase,
+    asTime,
     index,
     cursor: params.before || params.after,
     reverse: params.before !== "",
@@ -120,7 +124,9 @@ function Browser({ route, session, version }: PageProps & { version: number }) {
   useLayoutEffect(() => void scrollTo(0, 0), [prefix, query.cursor]);
   useLayoutEffect(() => folders.reopen(prefix), [prefix]);
   const { items } = reader.listing;
+  const [refreshes, setRefreshes] = useState(0);
   const refresh = (): void => {
+    setRefreshes((last) => last + 1);
     folders.refresh();
     reader.act("reset");
   };
@@ -144,6 +150,7 @@ function Browser({ route, session, version }: PageProps & { version: number }) {
                   prefix={start}
                   filter={filter}
                   ignoreCase={ignoreCase}
+                  asTime={asTime}
                   session={session}
                   onChange={refresh}
                 />
@@ -180,6 +187,12 @@ function Browser({ route, session, version }: PageProps & { version: number }) {
               {QUERY_OPTIONS_VERSION}. Finish the upgrade, or remove them.
             </Notice>
           )}
+          {unsupported && (
+            <Notice tone="bad">
+              Times, totals and “contains any” need cluster version {TENANTS_VERSION}. Finish the
+              upgrade, or remove them.
+            </Notice>
+          )}
           {badFilter && (
             <Notice tone="bad">
               This filter cannot be applied
@@ -200,6 +213,13 @@ function Browser({ route, session, version }: PageProps & { version: number }) {
             />
           ) : (
             <Failure error={reader.failure} retry={refresh} />
+          )}
+          {params.totals && searchable && !invalid && (
+            <WithPages>
+              {({ TotalsPanel }) => (
+                <TotalsPanel {...shared} key={refreshes} items={items} query={query} />
+              )}
+            </WithPages>
           )}
           {params.live && query.scopes.length > 0 && <LiveChanges state={reader} />}
           {!recursive && <Subfolders {...shared} key={prefix} />}
@@ -263,7 +283,7 @@ function scopeOf(query: Query, writable: boolean): string {
 }
 
 function commandOf(
-  { prefix, delimiter, sort, ignoreCase, index }: Query,
+  { prefix, delimiter, sort, ignoreCase, asTime, index }: Query,
   { where }: Params,
 ): string {
   const option = (name: string, value: string): string =>
@@ -275,6 +295,7 @@ function commandOf(
     ...where.map((test) => option("where", test)),
     option("order-by", sort.map(fieldName).join(",")),
     option("ignore-case", ignoreCase.map(fieldName).join(",")),
+    option("as-time", asTime.map(fieldName).join(",")),
     option("index", index),
   ].join("");
 }

@@ -2,7 +2,7 @@
 
 import { address, type Route } from "../route.js";
 import { persisted } from "../store.js";
-import { formatPath, parsePath } from "./fields.js";
+import { formatPath, parsePath, pointerOf } from "./fields.js";
 import { isUnary, parseTest } from "./filter.js";
 
 export interface SortField {
@@ -26,6 +26,14 @@ export interface Params {
   readonly sort: readonly SortField[];
   /** The fields whose case the filter and the sort ignore. */
   readonly ignoreCase: readonly string[];
+  /** The fields that compare as RFC 3339 times. */
+  readonly asTime: readonly string[];
+  /** Whether the totals are shown. */
+  readonly totals: boolean;
+  /** The fields of the totals. */
+  readonly totalFields: readonly string[];
+  /** Empty if the totals are not grouped. */
+  readonly groupBy: string;
   /** Empty if the server chooses the index. */
   readonly index: string;
   /** The key after which the page starts or, with `sort`, its page token. */
@@ -33,6 +41,10 @@ export interface Params {
   readonly before: string;
 }
 
+/** The options that change how a field's strings compare. A field can have one of them. */
+export type Collation = "ignoreCase" | "asTime";
+
+export const NO_TOTALS = { totals: false, totalFields: [], groupBy: "" };
 export const FIRST_PAGE = { after: "", before: "" };
 /** The maximum number of tests, as on the server, and of columns. */
 export const TERMS_MAX = 32;
@@ -56,13 +68,37 @@ function normalized(field: string): string {
   return path ? formatPath(path) : field;
 }
 
-/** Returns the fields whose values the query compares, which are those whose case it can ignore. */
-export function comparedFields({ where, sort }: Pick<Params, "where" | "sort">): string[] {
+/** Returns the fields whose values the query compares. */
+function comparedFields({ where, sort }: Pick<Params, "where" | "sort">): string[] {
   const tested = where
     .flatMap((text) => parseTest(text) ?? [])
     .filter(({ operator }) => !isUnary(operator))
     .map(({ path }) => formatPath(path));
   return [...new Set([...tested, ...sort.map(({ field }) => field)])];
+}
+
+/** Returns the fields of the query and of the totals that can have a collation. */
+export function collatableFields(params: Params, collation: Collation): string[] {
+  const totalled = collation === "asTime" ? params.totalFields : [];
+  return [...new Set([...comparedFields(params), params.groupBy, ...totalled])].filter(Boolean);
+}
+
+/** Returns the fields that have a collation and are in use. The server rejects any others. */
+function collatedFields(params: Params, collation: Collation): string[] {
+  return collatableFields(params, collation).filter((field) => params[collation].includes(field));
+}
+
+/** Converts fields to JSON Pointers, and omits invalid fields. */
+export function pointersOf(fields: readonly string[]): string[] {
+  return fields.map(parsePath).flatMap((path) => (path ? pointerOf(path) : []));
+}
+
+/** Returns the collations of a request, as JSON Pointers. */
+export function collationsOf(params: Params): Record<Collation, string[]> {
+  return {
+    ignoreCase: pointersOf(collatedFields(params, "ignoreCase")),
+    asTime: pointersOf(collatedFields(params, "asTime")),
+  };
 }
 
 export function paramsOf(route: Route): Params {
@@ -76,8 +112,7 @@ export function paramsOf(route: Route): Params {
     field,
     descending: directions[at] === "desc",
   }));
-  const ignored = fields("nocase");
-  return {
+  const params: Params = {
     prefix: route.field("prefix"),
     delimiter: delimiter === NO_DELIMITER ? "" : delimiter,
     search: route.field("search"),
@@ -87,17 +122,25 @@ export function paramsOf(route: Route): Params {
     flat: route.field("flat") !== "",
     live: route.field("live") !== "",
     sort,
-    ignoreCase: comparedFields({ where, sort }).filter((field) => ignored.includes(field)),
+    ignoreCase: fields("nocase"),
+    asTime: fields("time"),
+    totals: ["totals", "sum", "group"].some(route.field),
+    totalFields: fields("sum"),
+    groupBy: normalized(route.field("group")),
     index: route.field("index"),
     after: route.field("after"),
     before: sort.length > 0 ? "" : route.field("before"),
+  };
+  return {
+    ...params,
+    ignoreCase: collatedFields(params, "ignoreCase"),
+    asTime: collatedFields(params, "asTime"),
   };
 }
 
 export function addressOf(params: Params): string {
   const { prefix, delimiter, search, sort, index, after, before } = params;
   const directions = sort.map(({ descending }) => (descending ? "desc" : "asc"));
-  const ignored = comparedFields(params).filter((field) => params.ignoreCase.includes(field));
   const isDefault = delimiter === "/" && remembered.value === "";
   return address("keys", {
     prefix,
@@ -110,7 +153,11 @@ export function addressOf(params: Params): string {
     live: params.live ? "yes" : "",
     sort: sort.map(({ field }) => field).join("\n"),
     order: directions.includes("desc") ? directions.join("\n") : "",
-    nocase: ignored.join("\n"),
+    nocase: collatedFields(params, "ignoreCase").join("\n"),
+    time: collatedFields(params, "asTime").join("\n"),
+    totals: params.totals ? "yes" : "",
+    sum: params.totalFields.join("\n"),
+    group: params.groupBy,
     index,
     after,
     before,
@@ -120,7 +167,7 @@ export function addressOf(params: Params): string {
 /** Drops the query and the columns, because another folder has other kinds of documents. */
 export function folderAddress(params: Params, prefix: string): string {
   const cleared = { ...FIRST_PAGE, search: "", where: [], columns: [], sort: [], index: "" };
-  return addressOf({ ...params, ...cleared, prefix });
+  return addressOf({ ...params, ...cleared, ...NO_TOTALS, prefix });
 }
 
 /** Sets the direction of a field, and appends the field if the sort lacks it. */

@@ -161,8 +161,9 @@ export class Reader {
   }
 
   async #poll(wait: number, signal: AbortSignal) {
-    const { scopes, ignoreCase } = this.query;
-    const filter = this.query.filter.filter(({ pointer }) => !ignoreCase.includes(pointer));
+    const { scopes, ignoreCase, asTime } = this.query;
+    const collated = [...ignoreCase, ...asTime];
+    const filter = this.query.filter.filter(({ pointer }) => !collated.includes(pointer));
     const response = await kvService.poll(
       { prefixes: [...scopes], filter, token: this.#token, wait },
       { signal, timeoutMs: TIMEOUT_MS },
@@ -177,8 +178,8 @@ export class Reader {
       this.#show({ live: "following" });
     }
     const wasFlooded = this.state.live === "flooded";
-    const { sort, membership, ignoreCase } = this.query;
-    const rereads = sort.length + membership.length + ignoreCase.length > 0;
+    const { sort, membership, ignoreCase, asTime } = this.query;
+    const rereads = sort.length + membership.length + ignoreCase.length + asTime.length > 0;
     await sleep(wasFlooded ? FLOOD.pauseMs : rereads ? REREAD_PAUSE_MS : POLL_PAUSE_MS);
     const wait = wasFlooded || this.state.failure ? 1 : POLL_WAIT_SECONDS;
     const { events, token } = await this.#poll(wait, signal);

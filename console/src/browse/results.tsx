@@ -3,6 +3,7 @@
 import { ChevronLeft, ChevronRight, ChevronsLeft, Folder, SearchX } from "lucide";
 import { useEffect } from "preact/hooks";
 
+import type { Session } from "../session.js";
 import { count, several } from "../text.js";
 import { Button, Empty, Loading } from "../ui/index.js";
 import { MatchTotal } from "./counts.js";
@@ -18,6 +19,7 @@ import type { ReaderView } from "./use-reader.js";
 
 type ResultsProps = ControlProps & {
   folders: Folders;
+  session: Session;
   query: Query;
   reader: ReaderView;
   alwaysFlat: boolean;
@@ -88,7 +90,13 @@ export function Results(props: ResultsProps) {
           <Button icon={ChevronRight} label="Next page" {...turn(hasNext && next)} />
         </div>
       </div>
-      {listing.plan && <PlanSummary plan={listing.plan} />}
+      {listing.plan && (
+        <PlanSummary
+          plan={listing.plan}
+          admin={props.session.admin}
+          retry={() => reader.act("reset")}
+        />
+      )}
       {(items.length > 0 || keepsHeadings) && (
         <DocumentTable {...props} items={items} changed={reader.changed} />
       )}

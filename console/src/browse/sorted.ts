@@ -29,9 +29,10 @@ export async function advanceSorted(
     return { ...listing, resume: undefined };
   }
 
-  const { filter, membership, sort, ignoreCase, index } = query;
+  const { filter, membership, sort, ignoreCase, asTime, index } = query;
   const pageToken = listing.resume.token || query.cursor;
-  const request = { prefix, filter, membership, sort, ignoreCase, index, pageToken, explain: true };
+  const selection = { prefix, filter, membership, sort, ignoreCase, asTime, index };
+  const request = { ...selection, pageToken, explain: true };
   const selected = ({ key }: Item): boolean => matchesSearch(query, key);
   const free = PAGE_ROWS - listing.items.length;
   let response = await source.range(

@@ -8,7 +8,7 @@ import type {
   RangeResponse,
 } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { errorOf, KvError, kvService, queryService } from "../api.js";
-import { INDEXES_VERSION, QUERY_OPTIONS_VERSION } from "../indexes/definition.js";
+import { INDEXES_VERSION, QUERY_OPTIONS_VERSION, TENANTS_VERSION } from "../indexes/definition.js";
 import { withFolders } from "./legacy.js";
 import { PAGE_ROWS } from "./listing.js";
 
@@ -16,6 +16,8 @@ import { PAGE_ROWS } from "./listing.js";
 const FILTERS_VERSION = 3;
 /** The `queryVersion` of a node that applies `sort`, `ignoreCase` and `index`. */
 const QUERY_VERSION = 2;
+/** The `queryVersion` of a node that also applies `asTime`. */
+const TIME_QUERY_VERSION = 3;
 
 export const TIMEOUT_MS = 15_000;
 export const RETRY_MS = 1_000;
@@ -34,6 +36,7 @@ interface Request {
   /** Cannot be combined with `reverse`. */
   sort?: string[];
   ignoreCase?: string[];
+  asTime?: string[];
   index?: string;
   /** Also returns the plan, if the cluster supports indexes. Cannot be combined with `delimiter`. */
   explain?: boolean;
@@ -50,6 +53,8 @@ export interface Source {
   readonly indexes: boolean;
   /** True if a query can sort by several fields, ignore case and name its index. */
   readonly options: boolean;
+  /** True if the cluster supports times, `contains-any` and totals. */
+  readonly tenants: boolean;
   range(request: Request, signal: AbortSignal): Promise<Page>;
   /** Reads the values of keys, in batches that fit a response. */
   values(keys: string[], signal: AbortSignal): AsyncIterable<Item[]>;
@@ -68,11 +73,19 @@ export function usesOptions({ sort = [], ignoreCase = [], index = "" }: Partial<
   return sort.length > 1 || ignoreCase.length > 0 || index !== "";
 }
 
+function requiredQueryVersion(request: Request): number {
+  if (request.asTime?.length) {
+    return TIME_QUERY_VERSION;
+  }
+  return usesOptions(request) ? QUERY_VERSION : 0;
+}
+
 /** Uses Query for everything that Range would ignore. */
 async function readPage(request: Request, signal: AbortSignal): Promise<Page> {
   const { sort = [], ...rest } = request;
   const call = { signal, timeoutMs: TIMEOUT_MS };
-  if (sort.length === 0 && !rest.membership?.length && !rest.explain && !usesOptions(request)) {
+  const required = requiredQueryVersion(request);
+  if (sort.length === 0 && !rest.membership?.length && !rest.explain && required === 0) {
     return kvService.range(rest, call);
   }
 
@@ -84,7 +97,7 @@ async function readPage(request: Request, signal: AbortSignal): Promise<Page> {
       : { sort };
   const response = await queryService.query({ ...rest, ...order }, call);
 
-  if (usesOptions(request) && response.queryVersion < QUERY_VERSION) {
+  if (response.queryVersion < required) {
     const message = "This node's release ignores the query's options. Upgrade it, or remove them.";
     throw new KvError("unsupported", "FAILED_PRECONDITION", "", message);
   }
@@ -95,6 +108,7 @@ export function createSource(version: number): Source {
   const queries = version >= FILTERS_VERSION;
   const indexes = version >= INDEXES_VERSION;
   const options = version >= QUERY_OPTIONS_VERSION;
+  const tenants = version >= TENANTS_VERSION;
 
   // An operator may have lowered `kvstore.limits.page-items`.
   let limitMax = Number.POSITIVE_INFINITY;
@@ -110,7 +124,14 @@ export function createSource(version: number): Source {
       }
     }
   };
-  return { queries, indexes, options, range: queries ? range : withFolders(range), values };
+  return {
+    queries,
+    indexes,
+    options,
+    tenants,
+    range: queries ? range : withFolders(range),
+    values,
+  };
 }
 
 async function* values(keys: string[], signal: AbortSignal): AsyncGenerator<Item[]> {

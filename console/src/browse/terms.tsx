@@ -7,6 +7,11 @@ import { visible } from "../text.js";
 import { Button } from "../ui/index.js";
 import { type ControlProps, FIRST_PAGE, type Params, withSortField } from "./params.js";
 
+const COLLATIONS = [
+  ["ignoreCase", "ignoring case in"],
+  ["asTime", "comparing times in"],
+] as const;
+
 interface TermProps {
   /** The words before the chip, such as "where". */
   readonly keyword: string;
@@ -35,8 +40,8 @@ export function Term({ keyword, name, children, onRemove }: TermProps) {
 }
 
 export function OptionTerms({ params, change, onRemove }: ControlProps & { onRemove(): void }) {
-  const { sort, ignoreCase, index } = params;
-  if (sort.length + ignoreCase.length === 0 && index === "") {
+  const { sort, ignoreCase, asTime, index } = params;
+  if (sort.length + ignoreCase.length + asTime.length === 0 && index === "") {
     return null;
   }
 
@@ -68,16 +73,18 @@ export function OptionTerms({ params, change, onRemove }: ControlProps & { onRem
           </Button>
         </Term>
       ))}
-      {ignoreCase.map((field, position) => (
-        <Term
-          key={field}
-          keyword={position === 0 ? "ignoring case in" : "and"}
-          name={`ignoring case in ${field}`}
-          onRemove={() => remove({ ignoreCase: ignoreCase.filter((other) => other !== field) })}
-        >
-          <code class="truncate">{visible(field)}</code>
-        </Term>
-      ))}
+      {COLLATIONS.map(([collation, keyword]) =>
+        params[collation].map((field, position, fields) => (
+          <Term
+            key={field}
+            keyword={position === 0 ? keyword : "and"}
+            name={`${keyword} ${field}`}
+            onRemove={() => remove({ [collation]: fields.filter((other) => other !== field) })}
+          >
+            <code class="truncate">{visible(field)}</code>
+          </Term>
+        )),
+      )}
       {index && (
         <Term
           keyword="using index"

@@ -1,6 +1,6 @@
-// The controls above the table: search, filters, query options, columns and live mode.
+// The controls above the table: search, filters, query options, columns, totals and live mode.
 
-import { Columns3, ListFilter, Radio, RefreshCw, SlidersHorizontal } from "lucide";
+import { Columns3, ListFilter, Radio, RefreshCw, Sigma, SlidersHorizontal } from "lucide";
 import { useRef, useState } from "preact/hooks";
 
 import { visible } from "../text.js";
@@ -9,14 +9,14 @@ import { ColumnChoice } from "./columns.js";
 import { parseTest } from "./filter.js";
 import { FilterForm, TestText } from "./filter-form.js";
 import { QueryOptions } from "./options.js";
-import { type ControlProps, FIRST_PAGE, TERMS_MAX } from "./params.js";
+import { type ControlProps, FIRST_PAGE, NO_TOTALS, TERMS_MAX } from "./params.js";
 import { KeySearch } from "./search.js";
 import type { SampleProps } from "./suggestions.js";
 import { OptionTerms, Term } from "./terms.js";
 
 export function Toolbar(props: ControlProps & SampleProps & { refresh(): void }) {
   const { params, change, folders, refresh } = props;
-  const { where, live } = params;
+  const { where, live, totals } = params;
   /** The test that the form edits. Empty for a new test. */
   const [edited, setEdited] = useState<string>();
   const buttons = useRef<HTMLDivElement>(null);
@@ -49,6 +49,15 @@ export function Toolbar(props: ControlProps & SampleProps & { refresh(): void })
           <Popover icon={Columns3} text="Columns">
             <ColumnChoice {...props} />
           </Popover>
+          {(folders.source.tenants || totals) && (
+            <Button
+              icon={Sigma}
+              aria-pressed={totals}
+              onClick={() => change({ ...NO_TOTALS, totals: !totals })}
+            >
+              Totals
+            </Button>
+          )}
           <Button icon={Radio} aria-pressed={live} onClick={() => change({ live: !live })}>
             Live
           </Button>

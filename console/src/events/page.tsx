@@ -39,6 +39,7 @@ const KINDS = new Map([
   ["split", "Split"],
   ["index", "Index"],
   ["history", "History"],
+  ["quota", "Quota"],
 ]);
 
 /** A kind that a later release adds keeps its identifier. */

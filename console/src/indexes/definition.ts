@@ -1,6 +1,7 @@
 // Index definitions: their form, their validation and their CLI command.
 
 import { keyCommand, keyText, nativeKey } from "../notation.js";
+import { delimiterProblem, patternProblem } from "../pattern.js";
 import { quoted } from "../text.js";
 import {
   apiExpression,
@@ -13,6 +14,8 @@ import {
 export const INDEXES_VERSION = 4;
 /** The cluster version that adds field expressions, and a query's `sort`, `ignoreCase` and `index`. */
 export const QUERY_OPTIONS_VERSION = 5;
+/** The cluster version that adds key patterns, times, `contains-any`, totals, usage and quotas. */
+export const TENANTS_VERSION = 6;
 
 /** The maximum number of fields in an index, and in a sort. */
 export const FIELDS_MAX = 4;
@@ -20,6 +23,8 @@ export const FIELDS_MAX = 4;
 export interface Definition {
   readonly name: string;
   readonly prefix: string;
+  /** If not empty, it takes the place of `prefix` and `segments`. */
+  readonly pattern: string;
   /** Field expressions in the API's syntax. */
   readonly fields: string[];
   /** 0 if the index has no partitions. */
@@ -38,7 +43,10 @@ export function fieldName(field: string): string {
 }
 
 /** Converts the form to a definition, which is valid only if there are no problems. */
-export function validate(draft: Draft): { definition: Definition; problems: Problems } {
+export function validate(
+  draft: Draft,
+  byPattern = false,
+): { definition: Definition; problems: Problems } {
   const problems: Problems = {};
 
   const name = draft.name.trim();
@@ -63,31 +71,45 @@ export function validate(draft: Draft): { definition: Definition; problems: Prob
     problems.fields = "A field with each() cannot be descending.";
   }
 
+  if (byPattern) {
+    const { delimiter } = draft;
+    const pattern = nativeKey(draft.pattern);
+    const badDelimiter = delimiterProblem(delimiter);
+    const problem = badDelimiter ?? patternProblem(pattern, delimiter);
+    if (problem) {
+      problems[badDelimiter ? "delimiter" : "pattern"] = problem;
+    }
+    return { definition: { name, prefix: "", pattern, fields, segments: 0, delimiter }, problems };
+  }
+
   const segments = Number(draft.segments);
   if (!/^\d{0,9}$/.test(draft.segments.trim())) {
     problems.segments = "Enter a whole number, or leave this empty.";
   }
 
   const delimiter = segments > 0 ? draft.delimiter : "";
-  if (segments > 0 && !/^[!-/:-@[-`{-~]$/.test(delimiter)) {
-    problems.delimiter = "Enter one ASCII punctuation character.";
+  const badDelimiter = segments > 0 && delimiterProblem(delimiter);
+  if (badDelimiter) {
+    problems.delimiter = badDelimiter;
   }
 
   return {
-    definition: { name, prefix: nativeKey(draft.prefix), fields, segments, delimiter },
+    definition: { name, prefix: nativeKey(draft.prefix), pattern: "", fields, segments, delimiter },
     problems,
   };
 }
 
 /** Returns the CLI's arguments for a definition. The `=` form allows values that start with a dash. */
-export function createCommand({ name, prefix, fields, segments, delimiter }: Definition): string {
-  const partition = [`--segments=${segments}`, `--delimiter=${quoted(delimiter)}`];
-  return [
+export function createCommand(definition: Definition): string {
+  const { name, prefix, pattern, fields, segments, delimiter } = definition;
+  const words = [
     keyCommand(`index create ${quoted(name)}`),
-    `--prefix=${quoted(keyText(prefix))}`,
+    `--${pattern ? "pattern" : "prefix"}=${quoted(keyText(pattern || prefix))}`,
     `--fields=${quoted(fields.map(fieldName).join(","))}`,
-    ...(segments > 0 ? partition : []),
-  ].join(" ");
+    segments > 0 && `--segments=${segments}`,
+    delimiter && `--delimiter=${quoted(delimiter)}`,
+  ];
+  return words.filter(Boolean).join(" ");
 }
 
 /** Splits a command at spaces, and removes single quotes and backslashes as a POSIX shell does. */
@@ -109,7 +131,14 @@ export function parseCommand(command: string): Definition | undefined {
     return undefined;
   }
 
-  const definition = { name, prefix: "", fields: [] as string[], segments: 0, delimiter: "" };
+  const definition = {
+    name,
+    prefix: "",
+    pattern: "",
+    fields: [] as string[],
+    segments: 0,
+    delimiter: "",
+  };
   while (words.length > 0) {
     const [option, attached] = (words.shift() ?? "").split(/=(.*)/s);
     const value = attached ?? words.shift();
@@ -119,6 +148,8 @@ export function parseCommand(command: string): Definition | undefined {
 
     if (option === "--prefix") {
       definition.prefix = value;
+    } else if (option === "--pattern") {
+      definition.pattern = value;
     } else if (option === "--delimiter") {
       definition.delimiter = value;
     } else if (option === "--segments" && /^\d+$/.test(value)) {

@@ -5,18 +5,19 @@ import { DOTTED, formatPath, type Path, parsePath, pointerOf } from "../browse/f
 export interface Expression {
   readonly path: Path;
   readonly descending?: boolean;
-  readonly nocase?: boolean;
+  /** How strings compare: `nocase` or `time`. By default, they compare by their bytes. */
+  readonly collation?: string | undefined;
   readonly each?: boolean;
 }
 
 function parseWith(text: string, pathOf: typeof parsePath): Expression | undefined {
   const descending = text.startsWith("-");
   const unsigned = descending ? text.slice(1) : text;
-  const folded = /^nocase\((.*)\)$/s.exec(unsigned)?.[1];
-  const array = /^each\((.*)\)$/s.exec(folded ?? unsigned)?.[1];
+  const [, collation, inner = unsigned] = /^(nocase|time)\((.*)\)$/s.exec(unsigned) ?? [];
+  const array = /^each\((.*)\)$/s.exec(inner)?.[1];
 
-  const path = pathOf(array ?? folded ?? unsigned);
-  return path && { path, descending, nocase: folded !== undefined, each: array !== undefined };
+  const path = pathOf(array ?? inner);
+  return path && { path, descending, collation, each: array !== undefined };
 }
 
 /** Parses one expression in the API's syntax. */
@@ -33,9 +34,9 @@ export function parseExpressions(text: string): Expression[] | undefined {
   return valid ? fields : undefined;
 }
 
-function wrapped(field: string, { descending, nocase, each }: Expression): string {
+function wrapped(field: string, { descending, collation, each }: Expression): string {
   const value = each ? `each(${field})` : field;
-  return (descending ? "-" : "") + (nocase ? `nocase(${value})` : value);
+  return (descending ? "-" : "") + (collation ? `${collation}(${value})` : value);
 }
 
 export function apiExpression(expression: Expression): string {

@@ -1,6 +1,7 @@
-// Explains why a sort must wait for an index, creates the index, and follows its build.
+// Shows the index that a sort needs or that would avoid a scan, creates the index
+// and follows its build.
 
-import { useState } from "preact/hooks";
+import { useRef, useState } from "preact/hooks";
 
 import type { Index } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { type KvError, queryService } from "../api.js";
@@ -12,6 +13,7 @@ import { visible } from "../text.js";
 import { Button, Failure, Notice } from "../ui/index.js";
 import { createCommand, type Definition, parseCommand } from "./definition.js";
 import { BUILD_POLL_MS, BuildProgress } from "./progress.js";
+import { createIndex } from "./request.js";
 
 /** Limits the rate of queries if a replica still lacks an index that its leader reports as ready. */
 const RETRY_PAUSE_MS = 300;
@@ -38,10 +40,14 @@ export function IndexNeeded({ error, order, admin, retry }: NeededProps) {
   const { command = "", index } = error.metadata;
   const [created, setCreated] = useState("");
   const building = index || created;
-  const suggested = parseCommand(command);
-  const definition = admin ? suggested : undefined;
+  const definition = admin ? parseCommand(command) : undefined;
   // The server may qualify its advice, for example by naming an index that the new one replaces.
   const remark = /; create one \((.+?)\) with: kvstore /s.exec(error.message)?.[1];
+  const follow = (name: string): void => {
+    // The button disappears, so return the focus to the heading that started the sort.
+    document.querySelector<HTMLElement>("[aria-sort] button")?.focus();
+    setCreated(name);
+  };
   const done = (): void => {
     setCreated("");
     retry();
@@ -59,33 +65,67 @@ export function IndexNeeded({ error, order, admin, retry }: NeededProps) {
               ? "Reads and writes continue while it is built."
               : "Ask an administrator to run this command.")}
         </p>
-        {building ? (
-          <Build name={building} onDone={done} />
-        ) : (
-          <Snippet
-            text={etcdMode && suggested ? `kvstore ${createCommand(suggested)}` : command}
-            label="Copy the command that creates the index"
-          />
-        )}
+        {building ? <Build name={building} onDone={done} /> : <Command command={command} />}
         {!building && remark && <p class="wrap">Note: {visible(remark)}.</p>}
-        {!building && definition && <Create definition={definition} onCreated={setCreated} />}
+        {!building && definition && (
+          <Create label="Create index and sort" definition={definition} onCreated={follow} />
+        )}
       </div>
     </Notice>
   );
 }
 
-function Create(props: { definition: Definition; onCreated(name: string): void }) {
+type AdviceProps = Pick<NeededProps, "admin" | "retry"> & { readonly command: string };
+
+/** Offers the index that a plan advises. It starts collapsed, because the query works without it. */
+export function IndexAdvice({ command, admin, retry }: AdviceProps) {
+  const [building, setBuilding] = useState("");
+  const summary = useRef<HTMLElement>(null);
+  const definition = admin ? parseCommand(command) : undefined;
+
+  const follow = (name: string): void => {
+    summary.current?.focus();
+    setBuilding(name);
+  };
+  const done = (): void => {
+    setBuilding("");
+    retry();
+  };
+  return (
+    <details class="index-advice">
+      <summary ref={summary}>An index would avoid this scan</summary>
+      <div class="stack index-needed">
+        {!admin && <p>Ask an administrator to run this command.</p>}
+        <Command command={command} />
+        {building && <Build name={building} onDone={done} />}
+        {!building && definition && (
+          <Create label="Create this index" definition={definition} onCreated={follow} />
+        )}
+      </div>
+    </details>
+  );
+}
+
+function Command({ command }: { command: string }) {
+  const definition = etcdMode && parseCommand(command);
+  return (
+    <Snippet
+      text={definition ? `kvstore ${createCommand(definition)}` : command}
+      label="Copy the command that creates the index"
+    />
+  );
+}
+
+function Create(props: { label: string; definition: Definition; onCreated(name: string): void }) {
   const { run, busy, failure } = useAction(async () => {
-    await queryService.createIndex(props.definition, { timeoutMs: TIMEOUT_MS });
-    // The button disappears, so return the focus to the heading that started the sort.
-    document.querySelector<HTMLElement>("[aria-sort] button")?.focus();
+    await createIndex(props.definition);
     props.onCreated(props.definition.name);
   });
   return (
     <>
       <div class="row">
         <Button variant="primary" busy={busy} onClick={run}>
-          Create index and sort
+          {props.label}
         </Button>
       </div>
       <Failure error={failure} />

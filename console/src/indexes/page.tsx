@@ -18,6 +18,7 @@ import {
   Empty,
   Failure,
   Loading,
+  Notice,
   PageHeader,
   type PageProps,
   Table,
@@ -53,6 +54,7 @@ export function IndexesPage({ session }: PageProps) {
   );
   const indexes = value === "unsupported" ? undefined : value;
 
+  const [warning, setWarning] = useState("");
   const [dialog, setDialog] = useState<"create" | Index | undefined>(undefined);
   const close = (): void => {
     setDialog(undefined);
@@ -77,6 +79,18 @@ export function IndexesPage({ session }: PageProps) {
         }
       />
       <Failure error={failure} retry={again} />
+      {warning && (
+        <Notice
+          tone="warn"
+          actions={
+            <Button small onClick={() => setWarning("")}>
+              Dismiss
+            </Button>
+          }
+        >
+          <p role="status">{visible(warning)}</p>
+        </Notice>
+      )}
       {!value && !failure && <Loading />}
       {value === "unsupported" && (
         <Card>
@@ -123,14 +137,14 @@ export function IndexesPage({ session }: PageProps) {
         </p>
       )}
       <CliHint command="index list" />
-      {dialog === "create" && <CreateDialog onClose={close} />}
+      {dialog === "create" && <CreateDialog onWarning={setWarning} onClose={close} />}
       {typeof dialog === "object" && <DropDialog index={dialog} onClose={close} />}
     </>
   );
 }
 
 function Row({ index, onDrop }: { index: Index; onDrop: (() => void) | false }) {
-  const { name, prefix, segments, delimiter, sizeBytes, reads, lastReadMs } = index;
+  const { name, prefix, pattern, segments, delimiter, sizeBytes, reads, lastReadMs } = index;
   const fields = index.fields.map(fieldName);
   const columns = index.fields
     .flatMap((field) => parseApiExpression(field) ?? [])
@@ -142,12 +156,16 @@ function Row({ index, onDrop }: { index: Index; onDrop: (() => void) | false }) 
       </th>
       <td class="wrap">
         <a
-          class={prefix && "mono"}
+          class={(pattern || prefix) && "mono"}
           href={address("keys", { prefix, columns: columns.join("\n"), flat: "yes" })}
         >
-          {visibleKey(prefix) || "All keys"}
+          {visibleKey(pattern || prefix) || "All keys"}
         </a>
-        {segments > 0 && (
+        {pattern && <div class="muted small">Pattern: each match is a partition</div>}
+        {!pattern && prefix.includes("*") && (
+          <div class="warn small">Prefix: * is not a wildcard</div>
+        )}
+        {!pattern && segments > 0 && (
           <div class="muted small">
             Partitioned by {several(segments, "segment")}, at <code>{delimiter}</code>
           </div>

@@ -7,7 +7,7 @@ import { historyService } from "../api.js";
 import { TIMEOUT_MS } from "../browse/source.js";
 import { seconds, shortSpan, spanArgument, visibleKey } from "../text.js";
 import { CliHint, ConfirmDialog, Notice, toast } from "../ui/index.js";
-import { Input } from "./input.js";
+import { Input } from "../ui/input.js";
 import { policyOption } from "./model.js";
 
 const VERSIONS_MIN = 2;

@@ -6,8 +6,8 @@ import { go, type Route } from "../route.js";
 import type { Session } from "../session.js";
 import { exactTimestamp, listed, visibleKey } from "../text.js";
 import { Button, Notice } from "../ui/index.js";
+import { Input } from "../ui/input.js";
 import { type Catalog, policyOf } from "./coverage.js";
-import { Input } from "./input.js";
 import { historyScopes, parseTime } from "./model.js";
 import { Plan } from "./plan.js";
 

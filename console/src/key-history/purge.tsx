@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 
 import { several, visibleKey } from "../text.js";
 import { CliHint, ConfirmDialog, toast } from "../ui/index.js";
-import { Input } from "./input.js";
+import { Input } from "../ui/input.js";
 import { withdrawUndo } from "./undo-offer.js";
 import { historyClient, noteHistoryEdit } from "./versions.js";
 

@@ -8,7 +8,7 @@ import { useLoaded } from "../load.js";
 import { keyText, nativeKey } from "../notation.js";
 import { FAN_OUT_TIMEOUT_MS } from "../observed.js";
 import { address, type Page } from "../route.js";
-import { count, duration, timestamp, visibleKey } from "../text.js";
+import { count, duration, timestamp, visible, visibleKey } from "../text.js";
 import {
   Badge,
   Button,
@@ -28,7 +28,15 @@ import { StageBar, StageLegend } from "./stages.js";
 
 const PAGE_ROWS = 50;
 /** The operations whose key is a prefix or a start key. */
-const RANGE_OPS = new Set(["range", "scan", "count", "delete_range"]);
+const RANGE_OPS = new Set([
+  "range",
+  "scan",
+  "count",
+  "query",
+  "aggregate",
+  "get_usage",
+  "delete_range",
+]);
 
 type Call = SlowCall & { readonly node?: string };
 
@@ -92,6 +100,7 @@ export function SlowCallsTable({ calls }: { calls: readonly Call[] }) {
     return <Empty icon={Timer} title="No slow calls in the last hour" />;
   }
   const hasNodes = calls.some(({ node }) => node);
+  const hasUsers = calls.some(({ user }) => user);
   return (
     <Table
       label="Slowest calls"
@@ -99,13 +108,14 @@ export function SlowCallsTable({ calls }: { calls: readonly Call[] }) {
       heads={[
         "Time",
         hasNodes && "Node",
+        hasUsers && "User",
         "Call",
         "Key",
         { label: "Duration", numeric: true },
         "Longest stage",
       ]}
     >
-      {calls.map(({ node, op, key, moreKeys, beganMs, seconds, stages, reason }) => (
+      {calls.map(({ node, user, op, key, moreKeys, beganMs, seconds, stages, reason }) => (
         <tr key={`${node} ${beganMs} ${key} ${seconds}`}>
           <td class="muted">{timestamp(Number(beganMs))}</td>
           {node && (
@@ -115,6 +125,7 @@ export function SlowCallsTable({ calls }: { calls: readonly Call[] }) {
               </span>
             </td>
           )}
+          {hasUsers && <td class="truncate">{visible(user) || "–"}</td>}
           <th scope="row">{op.replaceAll("_", " ")}</th>
           <td class="wrap slow-key">
             <KeyLink op={op} name={key} />{" "}

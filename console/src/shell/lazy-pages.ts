@@ -10,3 +10,7 @@ export { IndexesPage } from "../indexes/page.js";
 export { HistoryPage } from "../key-history/page.js";
 export { RollbackDialog } from "../key-history/rollback.js";
 export { LeasesPage } from "../leases/page.js";
+export { QuotasPage } from "../quotas/page.js";
+export { TotalsPanel } from "../totals/panel.js";
+export { ActivityPage } from "../usage/activity.js";
+export { UsagePage } from "../usage/page.js";

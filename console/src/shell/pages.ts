@@ -2,8 +2,11 @@
 
 import {
   Archive,
+  ChartBarDecreasing,
   ChartLine,
+  Flame,
   FolderTree,
+  Gauge,
   Grid2x2,
   History,
   LayoutDashboard,
@@ -43,6 +46,7 @@ interface PageEntry {
 export const PAGES: Record<Page, PageEntry> = {
   "": { component: OverviewPage, needs: "observe" },
   metrics: { component: MetricsPage, needs: "observe" },
+  activity: { component: lazyPage("ActivityPage", "Activity"), needs: "observe" },
   slow: { component: SlowCallsPage, needs: "admin" },
   events: { component: EventsPage, needs: "observe" },
   keys: { component: BrowsePage, needs: "read" },
@@ -50,6 +54,8 @@ export const PAGES: Record<Page, PageEntry> = {
   new: { component: lazyPage("NewDocumentPage", "New document"), needs: "write", parent: "keys" },
   history: { component: lazyPage("HistoryPage", "History"), needs: "read" },
   indexes: { component: lazyPage("IndexesPage", "Indexes"), needs: "read" },
+  usage: { component: lazyPage("UsagePage", "Usage"), needs: "read" },
+  quotas: { component: lazyPage("QuotasPage", "Quotas"), needs: "read" },
   leases: { component: lazyPage("LeasesPage", "Leases and locks"), needs: "write" },
   cluster: { component: ClusterPage, needs: "observe" },
   node: { component: NodePage, needs: "observe" },
@@ -62,6 +68,7 @@ export const NAVIGATION: Record<string, readonly (readonly [Page, string, IconNo
   Overview: [
     ["", "Overview", LayoutDashboard],
     ["metrics", "Metrics", ChartLine],
+    ["activity", "Activity", Flame],
     ["slow", "Slow calls", Timer],
     ["events", "Events", ScrollText],
   ],
@@ -69,6 +76,8 @@ export const NAVIGATION: Record<string, readonly (readonly [Page, string, IconNo
     ["keys", "Documents", FolderTree],
     ["history", "History", History],
     ["indexes", "Indexes", ListOrdered],
+    ["usage", "Usage", ChartBarDecreasing],
+    ["quotas", "Quotas", Gauge],
     ["leases", "Leases and locks", LockKeyhole],
   ],
   Cluster: [
@@ -93,7 +102,7 @@ export function mayOpen(page: Page, session: Session): boolean {
 
 /** Returns a page's URL. For a user with a single prefix, the data pages open at that prefix. */
 export function linkTo(page: Page, { read, write }: Session): string {
-  if (page === "keys" && read.length === 1) {
+  if ((page === "keys" || page === "usage") && read.length === 1) {
     return address(page, { prefix: read[0] ?? "" });
   }
   return address(page, page === "new" ? { key: write[0] ?? "" } : {});

@@ -5,7 +5,8 @@ import type { FieldTest } from "../../../clients/typescript/src/documents.js";
 import { undefinedOn } from "../../../clients/typescript/src/errors.js";
 import type { MembershipTest } from "../../../clients/typescript/src/queries.js";
 import { pointerOf } from "../browse/fields.js";
-import { formatTest, isMembership, isUnary, type Test } from "../browse/filter.js";
+import { formatTest, isMembership, isUnary, MEMBERSHIPS, type Test } from "../browse/filter.js";
+import type { Collation } from "../browse/params.js";
 import { fieldName } from "../indexes/definition.js";
 import { keyText } from "../notation.js";
 import { quoted } from "../text.js";
@@ -21,6 +22,8 @@ export interface Selection {
   readonly filter: readonly Test[];
   /** The JSON Pointers whose case is ignored. They may include fields that are only sorted. */
   readonly ignoreCase: readonly string[];
+  /** Likewise, the JSON Pointers that compare as times. */
+  readonly asTime: readonly string[];
 }
 
 export interface ListedKey {
@@ -28,9 +31,15 @@ export interface ListedKey {
   readonly version: bigint;
 }
 
-/** Returns the pointers whose case the filter ignores. The server rejects any that it does not test. */
-export function foldedPointers({ filter, ignoreCase }: Selection): string[] {
-  return ignoreCase.filter((pointer) => filter.some(({ path }) => pointerOf(path) === pointer));
+/** Returns the pointers of a collation that the filter tests. The server rejects any others. */
+function testedPointers(selection: Selection, collation: Collation): string[] {
+  const tested = selection.filter.map(({ path }) => pointerOf(path));
+  return selection[collation].filter((pointer) => tested.includes(pointer));
+}
+
+/** Like `testedPointers`, in the CLI's syntax. */
+export function testedFields(selection: Selection, collation: Collation): string[] {
+  return testedPointers(selection, collation).map(fieldName);
 }
 
 /** Returns the options for Range and Count, and those for Query if only Query can apply the filter. */
@@ -40,7 +49,7 @@ function requests(selection: Selection, signal: AbortSignal) {
   for (const { path, operator, operand: text } of selection.filter) {
     const pointer = pointerOf(path);
     if (isMembership(operator)) {
-      membership.push({ pointer, op: operator === "in" ? "oneOf" : operator, text });
+      membership.push({ pointer, op: MEMBERSHIPS[operator], text });
     } else if (isUnary(operator)) {
       filter.push({ pointer, exists: operator === "exists" });
     } else {
@@ -49,9 +58,10 @@ function requests(selection: Selection, signal: AbortSignal) {
   }
 
   const range = { prefix: selection.prefix, filter, signal, timeoutMs: TIMEOUT_MS };
-  const ignoreCase = foldedPointers(selection);
-  const query = { ...range, filter: [...filter, ...membership], ignoreCase };
-  return { range, query: membership.length + ignoreCase.length > 0 && query };
+  const ignoreCase = testedPointers(selection, "ignoreCase");
+  const asTime = testedPointers(selection, "asTime");
+  const query = { ...range, filter: [...filter, ...membership], ignoreCase, asTime };
+  return { range, query: membership.length + ignoreCase.length + asTime.length > 0 && query };
 }
 
 function entries(
@@ -67,11 +77,13 @@ function entries(
 /** Returns the CLI options for a selection. The `=` form allows values that start with a dash. */
 export function cliOptions(selection: Selection): string[] {
   const { prefix, filter } = selection;
-  const folded = foldedPointers(selection).map(fieldName).join(",");
+  const folded = testedFields(selection, "ignoreCase").join(",");
+  const times = testedFields(selection, "asTime").join(",");
   return [
     prefix && `--prefix=${quoted(keyText(prefix))}`,
     ...filter.map((test) => `--where=${quoted(formatTest(test))}`),
     folded && `--ignore-case=${quoted(folded)}`,
+    times && `--as-time=${quoted(times)}`,
   ].filter(Boolean);
 }
 

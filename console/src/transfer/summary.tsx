@@ -2,17 +2,17 @@
 
 import type { KvError } from "../api.js";
 import { formatTest } from "../browse/filter.js";
-import { fieldName } from "../indexes/definition.js";
 import { count, several, visible, visibleKey } from "../text.js";
 import { Notice } from "../ui/index.js";
 import type { Outcome } from "./batches.js";
-import { foldedPointers, type Selection } from "./selection.js";
+import { type Selection, testedFields } from "./selection.js";
 
 const SAMPLE_KEYS = 5;
 
 export function Scope({ keys, ...selection }: Selection & { keys: string }) {
   const { prefix, filter } = selection;
-  const folded = foldedPointers(selection).map(fieldName).join(", ");
+  const folded = testedFields(selection, "ignoreCase").join(", ");
+  const times = testedFields(selection, "asTime").join(", ");
   return (
     <dl class="pairs transfer-scope">
       <dt>Prefix</dt>
@@ -23,6 +23,7 @@ export function Scope({ keys, ...selection }: Selection & { keys: string }) {
           <dd>
             <code>{visible(filter.map(formatTest).join(" and "))}</code>
             {folded && `, ignoring case in ${visible(folded)}`}
+            {times && `, comparing times in ${visible(times)}`}
           </dd>
         </>
       )}

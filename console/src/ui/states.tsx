@@ -4,6 +4,7 @@ import { Inbox, LoaderCircle } from "lucide";
 import type { ComponentChildren } from "preact";
 
 import { advice, type KvError } from "../api.js";
+import { quotaProblem } from "../quotas/error.js";
 import { Button } from "./button.js";
 import { Icon, type IconNode } from "./icon.js";
 import { TONE_ICONS, type Tone } from "./values.js";
@@ -63,6 +64,8 @@ export function Failure({
   if (!error) {
     return null;
   }
+
+  const quota = quotaProblem(error);
   return (
     <Notice
       tone="bad"
@@ -75,9 +78,9 @@ export function Failure({
       }
     >
       <p>
-        <strong>{error.message}</strong> <code>{error.reason || error.code}</code>
+        <strong>{quota?.what ?? error.message}</strong> <code>{error.reason || error.code}</code>
       </p>
-      <p>{advice(error)}</p>
+      <p>{quota?.remedy ?? advice(error)}</p>
     </Notice>
   );
 }

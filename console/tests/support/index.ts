@@ -8,6 +8,7 @@
 export { assertAccessible } from "./accessibility.js";
 export { launch, tabTo, type VisitOptions, visit } from "./browser.js";
 export { Cluster, type ClusterOptions, PREFIX, type Role, startCluster } from "./cluster.js";
+export { assertRows, click, confirm } from "./controls.js";
 export { PROGRAM, TestNode } from "./nodes.js";
 export { respond } from "./respond.js";
 export { MARKUP, PRECISE, seed, startLoad } from "./seed.js";

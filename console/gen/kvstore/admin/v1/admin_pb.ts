@@ -5116,8 +5116,8 @@ export type ClusterEvent = Message<"kvstore.admin.v1.ClusterEvent"> & {
   timeMs: bigint;
 
   /**
-   * One of range_delete, election, membership, alarm, split, restore, index and history. Later
-   * releases may add more.
+   * One of range_delete, election, membership, alarm, split, restore, index, history and quota.
+   * Later releases may add more.
    *
    * @generated from field: string kind = 2;
    */

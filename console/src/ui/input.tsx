@@ -2,7 +2,7 @@
 
 import type { ComponentProps } from "preact";
 
-import { Field } from "../ui/index.js";
+import { Field } from "./field.js";
 
 interface InputProps extends Omit<ComponentProps<typeof Field>, "children"> {
   readonly value: string;

@@ -1,0 +1,122 @@
+// The dialogs that set and delete a quota.
+
+import { useState } from "preact/hooks";
+
+import type { Quota } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
+import { usageService } from "../api.js";
+import { TIMEOUT_MS } from "../browse/source.js";
+import { keyText, nativeKey } from "../notation.js";
+import { delimiterProblem, patternProblem } from "../pattern.js";
+import { quoted, visible } from "../text.js";
+import { CliHint, ConfirmDialog, Notice, toast } from "../ui/index.js";
+import { Input } from "../ui/input.js";
+import { KeysChoice } from "../ui/keys-choice.js";
+import { idOf, nameOf, parseCount, parseSize, quotaOption, sizeText } from "./model.js";
+
+interface QuotaProps {
+  /** The keys and the initial limits. Without it, the form also asks for the keys. */
+  readonly quota: Quota | undefined;
+  readonly quotas: readonly Quota[];
+  onClose(): void;
+}
+
+export function QuotaDialog({ quota, quotas, onClose }: QuotaProps) {
+  const [byPattern, setByPattern] = useState(quota?.pattern !== "");
+  const [text, setText] = useState(keyText(quota?.prefix ?? quota?.pattern ?? ""));
+  const [delimiter, setDelimiter] = useState(quota?.delimiter || "/");
+  const [size, setSize] = useState(quota?.maxBytes === undefined ? "" : sizeText(quota.maxBytes));
+  const [keys, setKeys] = useState(String(quota?.maxKeys ?? ""));
+
+  const id = byPattern ? { pattern: nativeKey(text) } : { prefix: nativeKey(text) };
+  const exists = quotas.some((other) => quotaOption(idOf(other)) === quotaOption(id));
+  const badDelimiter = byPattern && delimiterProblem(delimiter);
+  const badPattern = byPattern && !badDelimiter && patternProblem(nativeKey(text), delimiter);
+
+  const maxBytes = parseSize(size);
+  const maxKeys = parseCount(keys);
+  const badSize = size.trim() !== "" && maxBytes === undefined;
+  const badKeys = keys.trim() !== "" && maxKeys === undefined;
+  const limited = maxBytes !== undefined || maxKeys !== undefined;
+  const valid = limited && !badDelimiter && !badPattern && !badSize && !badKeys;
+
+  const save = async (): Promise<void> => {
+    const request = { ...id, delimiter: byPattern ? delimiter : "", maxBytes, maxKeys };
+    const { created, warning } = await usageService.setQuota(request, { timeoutMs: TIMEOUT_MS });
+    toast(created ? "Quota created" : "Limits changed");
+    if (warning) {
+      toast(visible(warning), "warn");
+    }
+  };
+  const command = [
+    `quota set ${quotaOption(id)}`,
+    byPattern && delimiter !== "/" && `--delimiter=${quoted(delimiter)}`,
+    maxBytes !== undefined && `--max-bytes=${sizeText(maxBytes)}`,
+    maxKeys !== undefined && `--max-keys=${maxKeys}`,
+  ];
+  return (
+    <ConfirmDialog
+      title={quota ? `Limits for ${nameOf(quota)}` : "New quota"}
+      confirm="Set quota"
+      disabled={!valid}
+      action={save}
+      onClose={onClose}
+    >
+      {quota && !exists && <p>This gives the tenant its own quota, in place of the pattern's.</p>}
+      {!quota && (
+        <KeysChoice byPattern={byPattern} text={text} onChange={setByPattern}>
+          <Input
+            label={byPattern ? "Key pattern" : "Key prefix"}
+            hint={
+              byPattern
+                ? "Such as tenants/*/. Each match is a tenant with its own limits."
+                : "Such as tenants/acme/. Leave it empty to limit all keys together."
+            }
+            error={text && badPattern}
+            value={text}
+            onChange={setText}
+          />
+          {byPattern && (
+            <Input
+              label="Segment delimiter"
+              error={badDelimiter}
+              value={delimiter}
+              onChange={setDelimiter}
+            />
+          )}
+          {exists && <Notice tone="warn">This replaces both limits of the existing quota.</Notice>}
+        </KeysChoice>
+      )}
+      <Input
+        label="Maximum size"
+        hint="Such as 100MiB, including indexes and history. Empty for no limit."
+        error={badSize && "Enter a whole number with a unit, such as 100MiB or 2GiB."}
+        value={size}
+        onChange={setSize}
+      />
+      <Input
+        label="Maximum keys"
+        hint="Empty for no limit. A quota needs at least one of the two limits."
+        error={badKeys && "Enter a whole number, such as 50000."}
+        value={keys}
+        onChange={setKeys}
+      />
+      {valid && <CliHint command={command.filter(Boolean).join(" ")} />}
+    </ConfirmDialog>
+  );
+}
+
+export function DeleteQuotaDialog({ quota, onClose }: { quota: Quota; onClose(): void }) {
+  const remove = async (): Promise<void> => {
+    const { deleted } = await usageService.deleteQuota(idOf(quota), { timeoutMs: TIMEOUT_MS });
+    toast(deleted ? "Quota deleted" : "The quota had already been deleted");
+  };
+  return (
+    <ConfirmDialog danger title="Delete quota" confirm="Delete" action={remove} onClose={onClose}>
+      <p class="wrap">
+        This removes the quota for <code>{nameOf(quota)}</code>, and keeps the documents. Any other
+        quota that covers these keys still applies.
+      </p>
+      <CliHint command={`quota delete ${quotaOption(idOf(quota))}`} />
+    </ConfirmDialog>
+  );
+}
