@@ -28,6 +28,7 @@
 //! | Read and write documents | [`Client::get`], [`Client::put`], [`Client::merge_patch`], [`Client::batch_put`] |
 //! | List and query | [`Client::range`], [`Client::scan`], [`Client::count`], [`Field`] |
 //! | Index and sort | [`Client::create_index`], [`FieldExpression`], [`Client::query`], [`Client::query_count`] |
+//! | Compute totals | [`Client::aggregate`] |
 //! | Change several keys atomically | [`Client::txn`], [`Client::transact`] |
 //! | Follow changes | [`Client::watch`], [`Client::cache`] |
 //! | See and undo past changes | [`Client::enable_history`], [`Client::history`], [`Client::rollback`], [`Client::plan_rollback`] |

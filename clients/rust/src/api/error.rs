@@ -49,6 +49,9 @@ pub enum ErrorKind {
     Decode,
     /// Any other error; see [`Error::reason`].
     Other,
+    /// The write would add data to a tenant that has reached its quota; see [`Error::tenant`].
+    /// Nothing was written, and the client does not retry.
+    QuotaExceeded,
 }
 
 /// The final error of a call, after all retries.
@@ -93,6 +96,12 @@ impl Error {
         &self.failure.metadata
     }
 
+    /// Returns the tenant's prefix, such as `tenants/acme/`, if the kind is
+    /// [`QuotaExceeded`](ErrorKind::QuotaExceeded).
+    pub fn tenant(&self) -> Option<&str> {
+        self.failure.tenant_over_quota()
+    }
+
     pub(super) fn new(code: Code, reason: &str, message: impl Into<String>) -> Self {
         Failure::new(code, reason, message.into(), false).into()
     }
@@ -126,6 +135,7 @@ impl From<Failure> for Error {
             (_, "PATCH_FAILED") => ErrorKind::PatchFailed,
             (_, "CLIENT_CLOSED") => ErrorKind::Closed,
             _ if failure.is_unsupported() => ErrorKind::Unsupported,
+            _ if failure.tenant_over_quota().is_some() => ErrorKind::QuotaExceeded,
             (Code::InvalidArgument, _) => ErrorKind::InvalidArgument,
             (Code::ResourceExhausted, _) => ErrorKind::Overloaded,
             (Code::Unavailable, _) => ErrorKind::Unavailable,

@@ -103,6 +103,13 @@ impl Field {
         self.membership(encode(value).map(Membership::Contains))
     }
 
+    /// Tests that the part is an array with an element that equals one of `values`. Needs cluster
+    /// version 6.
+    pub fn contains_any(self, values: impl IntoIterator<Item = impl Serialize>) -> QueryTest {
+        let values: Vec<_> = values.into_iter().collect();
+        self.membership(encode(&values).map(Membership::ContainsAny))
+    }
+
     /// Tests that the part equals one of `values`.
     pub fn one_of(self, values: impl IntoIterator<Item = impl Serialize>) -> QueryTest {
         let values: Vec<_> = values.into_iter().collect();

@@ -9,6 +9,7 @@ use std::fmt;
 /// assert_eq!(FieldExpression::at("/total").descending().to_string(), "-/total");
 /// assert_eq!(FieldExpression::at("/name").descending().nocase().to_string(), "-nocase(/name)");
 /// assert_eq!(FieldExpression::each("/tags").nocase().to_string(), "nocase(each(/tags))");
+/// assert_eq!(FieldExpression::at("/placed").time().descending().to_string(), "-time(/placed)");
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
@@ -35,6 +36,14 @@ impl FieldExpression {
     /// [`ignore_case`](crate::builders::Query::ignore_case).
     pub fn nocase(mut self) -> Self {
         self.ignores_case = true;
+        self
+    }
+
+    /// Indexes RFC 3339 strings as instants, for queries with
+    /// [`as_time`](crate::builders::Query::as_time). Excludes [`Self::nocase`], and needs cluster
+    /// version 6.
+    pub fn time(mut self) -> Self {
+        self.operand = format!("time({})", self.operand);
         self
     }
 

@@ -12,6 +12,9 @@ impl Client {
     ///
     /// A field is a JSON Pointer or, with cluster version 5, any
     /// [`FieldExpression`](crate::FieldExpression). Filters and orderings use the index automatically.
+    ///
+    /// If the definition is probably a mistake, such as a `*` in the prefix, the server's warning is
+    /// logged with `tracing`.
     pub fn create_index(
         &self,
         name: impl Into<String>,
@@ -52,6 +55,18 @@ impl CreateIndex {
         self
     }
 
+    /// Indexes only the keys that start with this pattern, in which a segment `*` stands for any
+    /// one segment, as in `tenants/*/orders/`. The index serves ranges within one matching prefix.
+    /// Excludes [`Self::prefix`] and [`Self::segments`], and needs cluster version 6.
+    pub fn pattern(mut self, pattern: impl Into<String>) -> Self {
+        self.message.pattern = pattern.into();
+        if self.message.pattern.is_empty() {
+            let message = "the pattern is empty; it needs a wildcard, as in tenants/*/orders/";
+            self.call.check::<()>(Err(Error::invalid("INVALID_REQUEST", message)));
+        }
+        self
+    }
+
     /// Partitions the index by this many leading segments of the key. The index then serves only
     /// ranges within one partition.
     pub fn segments(mut self, segments: u32) -> Self {
@@ -82,6 +97,10 @@ impl CreateIndex {
         let client = self.call.polling_client()?;
         let response = client.create_index(self.message).await?;
         let index = response.index.ok_or_else(|| Error::unexpected("response without an index"))?;
+        if !response.warning.is_empty() {
+            tracing::warn!(index = index.name.as_str(), "{}", response.warning);
+        }
+
         if !self.waits {
             return Ok(index);
         }

@@ -1,6 +1,7 @@
 //! The typed API. It converts between Rust types and protobuf messages, and leaves retries, routing,
 //! stream resumption and the lock protocol to [`crate::raw`].
 
+mod aggregate;
 mod batch;
 mod cache;
 mod cache_callback;
@@ -29,6 +30,7 @@ mod rollback;
 mod session;
 mod stream;
 mod test_server;
+mod timestamp;
 mod transact;
 mod txn;
 mod watch;
@@ -53,14 +55,18 @@ pub use self::request::Consistency;
 pub use self::session::{Pending, Session, SessionRequest};
 pub use self::stream::ResultStream;
 pub use self::test_server::{TestServer, TestServerBuilder};
+pub use self::timestamp::Timestamp;
 pub use self::transact::Transaction;
 pub use self::txn::{OpResult, TxnResult};
-pub use crate::proto::v1::{HistoryOperation, HistoryPolicy, Index, RollbackStep};
+pub use crate::proto::v1::{
+    AggregateGroup, FieldTotals, HistoryOperation, HistoryPolicy, Index, RollbackStep,
+};
 pub use crate::raw::RollbackPlan;
 
 /// The builders that the methods of [`Client`] and [`Op`] return. Each has only the options that
 /// apply to its call.
 pub mod builders {
+    pub use super::aggregate::Aggregate;
     pub use super::batch::{BatchGet, BatchPut};
     pub use super::cache::OpenCache;
     pub use super::history_policy::EnableHistory;

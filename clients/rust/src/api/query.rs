@@ -35,7 +35,7 @@ impl Client {
     }
 }
 
-/// Defines the options that select and order the documents of a `QueryRequest`.
+/// Defines the options that select the documents of a query or an aggregation.
 macro_rules! selection {
     () => {
         /// Selects only the keys with this prefix.
@@ -54,6 +54,37 @@ macro_rules! selection {
             self
         }
 
+        /// Makes the tests and the ordering compare the strings at these JSON Pointers, and at those
+        /// of earlier calls, case-folded. Needs cluster version 5.
+        pub fn ignore_case(
+            mut self,
+            pointers: impl IntoIterator<Item = impl Into<String>>,
+        ) -> Self {
+            self.message.ignore_case.extend(pointers.into_iter().map(Into::into));
+            self
+        }
+
+        /// Compares the RFC 3339 strings at these JSON Pointers, and at those of earlier calls, as
+        /// instants. An operand is such a string, a [`Timestamp`](crate::Timestamp), or another
+        /// type that serializes as one. Needs cluster version 6.
+        pub fn as_time(mut self, pointers: impl IntoIterator<Item = impl Into<String>>) -> Self {
+            self.message.as_time.extend(pointers.into_iter().map(Into::into));
+            self
+        }
+
+        /// Uses this index instead of the planner's choice, and fails if the index cannot serve the
+        /// query. Needs cluster version 5.
+        pub fn index(mut self, name: impl Into<String>) -> Self {
+            self.message.index = name.into();
+            self
+        }
+    };
+}
+pub(super) use selection;
+
+/// Defines the options that order the documents of a query.
+macro_rules! ordering {
+    () => {
         /// Orders by the part at this JSON Pointer, and then by key. Without a suitable index, the
         /// call fails, and the `command` in [`Error::metadata`] creates one.
         pub fn order_by(mut self, pointer: impl Into<String>) -> Self {
@@ -66,23 +97,6 @@ macro_rules! selection {
         /// and needs a suitable index and cluster version 5.
         pub fn sort(mut self, fields: impl IntoIterator<Item = impl Into<String>>) -> Self {
             self.message.sort = fields.into_iter().map(Into::into).collect();
-            self
-        }
-
-        /// Makes the tests and the ordering compare the strings at these JSON Pointers, and at those
-        /// of earlier calls, case-folded. Needs cluster version 5.
-        pub fn ignore_case(
-            mut self,
-            pointers: impl IntoIterator<Item = impl Into<String>>,
-        ) -> Self {
-            self.message.ignore_case.extend(pointers.into_iter().map(Into::into));
-            self
-        }
-
-        /// Uses this index instead of the planner's choice, and fails if the index cannot serve the
-        /// query. Needs cluster version 5.
-        pub fn index(mut self, name: impl Into<String>) -> Self {
-            self.message.index = name.into();
             self
         }
     };
@@ -99,6 +113,7 @@ pub struct Query {
 
 impl Query {
     selection!();
+    ordering!();
     options!(bounds, projection, reverse, limit, page_size, consistency, timeout);
 
     /// Returns the entries, fetching pages on demand.
@@ -120,17 +135,7 @@ impl Query {
     pub async fn explain(mut self) -> Result<QueryPlan> {
         self.message.explain = true;
         let page = self.next_page().await?;
-        let plan = page.plan.ok_or_else(|| Error::unexpected("page without a plan"))?;
-        Ok(QueryPlan {
-            indexes: plan.indexes,
-            shards_read: plan.shards_read,
-            shards_scanned: plan.shards_scanned,
-            scan_reason: plan.scan_reason,
-            rows_examined: plan.rows_examined,
-            rows_returned: page.items.len() as u64,
-            entries_examined: plan.entries_examined,
-            rows_skipped: plan.rows_skipped,
-        })
+        QueryPlan::from_proto(page.plan, page.items.len())
     }
 
     /// Returns one page, for applications that page across their own requests. `token` is empty, or
@@ -183,12 +188,31 @@ pub struct QueryPlan {
     pub scan_reason: String,
     /// The number of documents that were read to produce the page.
     pub rows_examined: u64,
-    /// The number of entries in the page.
+    /// The number of entries or groups in the page.
     pub rows_returned: u64,
     /// The number of index entries that were read, including the planner's probes.
     pub entries_examined: u64,
     /// The number of deleted, expired or overwritten rows that were skipped.
     pub rows_skipped: u64,
+    /// The command that creates an index for this query. Empty if no further index would help.
+    pub advice: String,
+}
+
+impl QueryPlan {
+    pub(super) fn from_proto(plan: Option<pb::QueryPlan>, rows_returned: usize) -> Result<Self> {
+        let plan = plan.ok_or_else(|| Error::unexpected("page without a plan"))?;
+        Ok(Self {
+            indexes: plan.indexes,
+            shards_read: plan.shards_read,
+            shards_scanned: plan.shards_scanned,
+            scan_reason: plan.scan_reason,
+            rows_examined: plan.rows_examined,
+            rows_returned: rows_returned as u64,
+            entries_examined: plan.entries_examined,
+            rows_skipped: plan.rows_skipped,
+            advice: plan.advice,
+        })
+    }
 }
 
 /// The builder of [`Client::query_count`].
@@ -203,6 +227,7 @@ awaitable!(QueryCount => u64);
 
 impl QueryCount {
     selection!();
+    ordering!();
     options!(bounds, consistency, timeout);
 
     async fn send(mut self) -> Result<u64> {

@@ -1,10 +1,12 @@
-//! The public methods of the writes whose released request types lack newer fields.
+//! The public methods of the calls whose released message types lack newer fields.
 
+use futures::future::BoxFuture;
 use prost::Message;
 use tonic::Code;
 
-use super::{Client, Failure};
-use crate::proto::v1;
+use super::{CallPolicy, Client, Failure, admin};
+use crate::proto::admin::{ListSlowRequest, ListSlowResponse};
+use crate::proto::{v1, working};
 
 /// Defines a method for the released request type, and one for any message with the same encoding.
 macro_rules! writes {
@@ -39,11 +41,40 @@ impl Client {
         /// Deletes the keys in a range. Returns the total count that the nodes reported.
         delete_range, delete_range_message: send_delete_range(DeleteRangeRequest) -> u64;
     }
+
+    /// Returns the slowest calls of the responding node. Not retried.
+    pub fn list_slow(
+        &self,
+        request: ListSlowRequest,
+    ) -> BoxFuture<'_, Result<ListSlowResponse, Failure>> {
+        Box::pin(async move { Ok(self.send_list_slow(request).await?.into_released()) })
+    }
+
+    /// Like [`Self::list_slow`], but returns a `ListSlowResponse` that was generated from the
+    /// current `admin.proto`, and so has the user of each call.
+    pub async fn list_slow_message<Response: Message + Default>(
+        &self,
+        request: ListSlowRequest,
+    ) -> Result<Response, Failure> {
+        transcode(&self.send_list_slow(request).await?)
+    }
+
+    fn send_list_slow(
+        &self,
+        request: ListSlowRequest,
+    ) -> BoxFuture<'_, Result<working::admin::ListSlowResponse, Failure>> {
+        Box::pin(async move {
+            self.call(CallPolicy::once(self.timeout), &request, |channel, request| async move {
+                admin(channel).list_slow(request).await
+            })
+            .await
+        })
+    }
 }
 
-fn transcode<Working: Message + Default>(request: &impl Message) -> Result<Working, Failure> {
-    Working::decode(&request.encode_to_vec()[..]).map_err(|cause| {
-        let message = format!("the message is not a request of this call: {cause}");
+fn transcode<Target: Message + Default>(source: &impl Message) -> Result<Target, Failure> {
+    Target::decode(&source.encode_to_vec()[..]).map_err(|cause| {
+        let message = format!("the message type does not belong to this call: {cause}");
         Failure::new(Code::InvalidArgument, "INVALID_REQUEST", message, false)
     })
 }

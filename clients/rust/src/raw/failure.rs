@@ -139,6 +139,12 @@ impl Failure {
         self.origin == Origin::VersionCheck
     }
 
+    /// Returns the prefix of the tenant whose quota rejected the write, or `None` for any other
+    /// failure. Such a write is not retried, because it fails until the tenant deletes data.
+    pub fn tenant_over_quota(&self) -> Option<&str> {
+        self.metadata.get("tenant").filter(|_| self.reason == "QUOTA").map(String::as_str)
+    }
+
     /// Creates the failure of a call on a closed client.
     pub(crate) fn closed() -> Self {
         Self::new(Code::Cancelled, "CLIENT_CLOSED", "the client is closed".to_owned(), false)
@@ -146,7 +152,8 @@ impl Failure {
 
     /// True if the failure is transient, so a retry at this or another endpoint may succeed.
     pub(crate) fn is_transient(&self) -> bool {
-        matches!(self.code, Code::Unavailable | Code::ResourceExhausted)
+        self.code == Code::Unavailable
+            || (self.code == Code::ResourceExhausted && self.tenant_over_quota().is_none())
             || self.reason == "OUTCOME_UNKNOWN"
     }
 

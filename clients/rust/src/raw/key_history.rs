@@ -1,39 +1,17 @@
 //! The calls of `HistoryService`.
 
-use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
 use tonic::Code;
 
-use super::call::CallPolicy;
 use super::query::{POLL_INTERVAL_FIRST, POLL_INTERVAL_MAX, failed_precondition};
-use super::version::KEY_HISTORY_VERSION;
+use super::version::{KEY_HISTORY_VERSION, versioned_calls};
 use super::{Channel, Client, Failure, RESPONSE_BYTES_MAX, request_id};
 use crate::proto::working::v1 as pb;
 use crate::proto::working::v1::history_service_client::HistoryServiceClient;
 
-/// Defines methods that check the cluster version, and then call the given RPC.
-macro_rules! calls {
-    ($($(#[$doc:meta])* $visibility:vis fn $name:ident: $rpc:ident($request:ident) -> $response:ident, $policy:ident;)+) => {
-        $(
-            $(#[$doc])*
-            $visibility fn $name(
-                &self,
-                request: pb::$request,
-            ) -> BoxFuture<'_, Result<pb::$response, Failure>> {
-                Box::pin(async move {
-                    let policy = CallPolicy::$policy(self.timeout).needs_version(KEY_HISTORY_VERSION);
-                    self.call(policy, &request, |channel, request| async move {
-                        history(channel).$rpc(request).await
-                    })
-                    .await
-                })
-            }
-        )+
-    };
-}
-
 impl Client {
-    calls! {
+    versioned_calls! {
+        history, KEY_HISTORY_VERSION;
         /// Creates or changes a history policy, which may not be ready yet. Idempotent.
         pub fn enable_history: enable_history(EnableHistoryRequest) -> EnableHistoryResponse, write;
         /// Removes a policy and its history. Idempotent, but `disabled` may be false after a retry.

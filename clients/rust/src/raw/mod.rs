@@ -40,6 +40,7 @@ mod session;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod usage;
 mod version;
 mod watch;
 
@@ -314,8 +315,6 @@ impl Client {
         status: admin(StatusRequest) -> StatusResponse, once;
         /// Returns the cluster's alarms and the current metrics of each node.
         observe: admin(ObserveRequest) -> ObserveResponse, read;
-        /// Returns the slowest calls of the responding node. Not retried.
-        list_slow: admin(ListSlowRequest) -> ListSlowResponse, once;
         /// Returns the nodes of the cluster.
         list_nodes: admin(ListNodesRequest) -> ListNodesResponse, read;
         /// Returns the shards of the cluster.
@@ -438,7 +437,6 @@ impl Client {
         list_certificate_rules: security(ListCertificateRulesRequest) -> ListCertificateRulesResponse, read;
         /// Returns each node's state of encryption at rest, and which keys can be removed.
         get_encryption: security(GetEncryptionRequest) -> GetEncryptionResponse, read;
-        /// Like `begin_backup`, for a cluster with history policies. Has no deadline.
         /// Creates the history policies of a backup during its restore. Idempotent.
         load_history_policies: history_backup(LoadHistoryPoliciesRequest) -> LoadHistoryPoliciesResponse, slow_write;
         /// Loads the history of keys from a backup. Idempotent.

@@ -1,4 +1,4 @@
-//! The calls of `QueryService`: queries and index management.
+//! The calls of `QueryService` and `AggregationService`: queries, totals and index management.
 
 use std::time::Duration;
 
@@ -8,11 +8,14 @@ use tonic::Code;
 
 use super::call::CallPolicy;
 use super::failure::Origin;
+use super::version::MULTI_TENANCY_VERSION;
 use super::{Channel, Client, Failure, RESPONSE_BYTES_MAX};
+use crate::proto::working::v1::aggregation_service_client::AggregationServiceClient;
+use crate::proto::working::v1::membership_test::Test;
 use crate::proto::working::v1::query_service_client::QueryServiceClient;
 use crate::proto::working::v1::{
-    CreateIndexRequest, CreateIndexResponse, DropIndexRequest, DropIndexResponse, Index,
-    ListIndexesRequest, ListIndexesResponse, QueryRequest, QueryResponse,
+    AggregateRequest, AggregateResponse, CreateIndexRequest, CreateIndexResponse, DropIndexRequest,
+    DropIndexResponse, Index, ListIndexesRequest, ListIndexesResponse, QueryRequest, QueryResponse,
 };
 
 /// The first delay between polls of a build. It is short, because small builds finish at once.
@@ -23,16 +26,35 @@ pub(super) const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The first `QueryResponse.query_version` of nodes that apply `sort`, `ignore_case` and `index`.
 const QUERY_VERSION_WITH_OPTIONS: u32 = 2;
 
+/// The first `QueryResponse.query_version` of nodes that apply `as_time`.
+const QUERY_VERSION_WITH_TIMES: u32 = 3;
+
 impl Client {
     /// Reads or counts one page of a query. Fails if the node is too old for one of its options.
     pub fn query(&self, request: QueryRequest) -> BoxFuture<'_, Result<QueryResponse, Failure>> {
         Box::pin(async move {
-            self.routed(CallPolicy::read(self.timeout), &request, |channel, request| async move {
+            let policy = CallPolicy::read(self.timeout).needs_version(version_to_check(&request));
+            self.routed(policy, &request, |channel, request| async move {
                 queries(channel).query(request).await
             })
             .await
             .map_err(explain_unimplemented)
             .and_then(|response| check_query_version(&request, response))
+        })
+    }
+
+    /// Makes one call of an aggregation. The response has either the totals, or a token with which
+    /// to repeat the call.
+    pub fn aggregate(
+        &self,
+        request: AggregateRequest,
+    ) -> BoxFuture<'_, Result<AggregateResponse, Failure>> {
+        Box::pin(async move {
+            let policy = CallPolicy::read(self.timeout).needs_version(MULTI_TENANCY_VERSION);
+            self.routed(policy, &request, |channel, request| async move {
+                aggregations(channel).aggregate(request).await
+            })
+            .await
         })
     }
 
@@ -42,7 +64,11 @@ impl Client {
         &self,
         request: CreateIndexRequest,
     ) -> Result<CreateIndexResponse, Failure> {
-        self.call(CallPolicy::write(self.timeout), &request, |channel, request| async move {
+        // An older node would ignore the pattern, and index all keys.
+        let version = if request.pattern.is_empty() { 0 } else { MULTI_TENANCY_VERSION };
+        let policy = CallPolicy::write(self.timeout).needs_version(version);
+
+        self.call(policy, &request, |channel, request| async move {
             queries(channel).create_index(request).await
         })
         .await
@@ -115,10 +141,21 @@ fn queries(channel: Channel) -> QueryServiceClient<Channel> {
     QueryServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
+fn aggregations(channel: Channel) -> AggregationServiceClient<Channel> {
+    AggregationServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
+}
+
+/// Returns the cluster version to check before `request` is sent, or 0 for no check.
+fn version_to_check(request: &QueryRequest) -> u32 {
+    let has_contains_any =
+        request.membership.iter().any(|it| matches!(it.test, Some(Test::ContainsAny(_))));
+    if has_contains_any || !request.as_time.is_empty() { MULTI_TENANCY_VERSION } else { 0 }
+}
+
 /// Compares the whole definition, because a name can be reused after its index is dropped.
 fn is_same(a: &Index, b: &Index) -> bool {
     (&a.name, &a.prefix, &a.fields) == (&b.name, &b.prefix, &b.fields)
-        && (a.segments, &a.delimiter) == (b.segments, &b.delimiter)
+        && (a.segments, &a.delimiter, &a.pattern) == (b.segments, &b.delimiter, &b.pattern)
 }
 
 /// Converts the response of a node that has no `QueryService` to an unsupported-version failure.
@@ -138,6 +175,13 @@ fn check_query_version(
     request: &QueryRequest,
     response: QueryResponse,
 ) -> Result<QueryResponse, Failure> {
+    if !request.as_time.is_empty() && response.query_version < QUERY_VERSION_WITH_TIMES {
+        return Err(unsupported(
+            "a query that compares times needs cluster version 6, but a node runs release 0.5.0 \
+             or earlier; upgrade all nodes, then run `kvstore cluster upgrade`",
+        ));
+    }
+
     let suits_any_node =
         request.sort.is_empty() && request.ignore_case.is_empty() && request.index.is_empty();
     if suits_any_node || response.query_version >= QUERY_VERSION_WITH_OPTIONS {

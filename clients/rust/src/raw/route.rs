@@ -1,8 +1,9 @@
 //! Determines the key by which a request is routed, and the replicas that may receive it.
 
 use crate::proto::working::v1::{
-    BatchGetRequest, BatchPutRequest, Consistency, CountRequest, DeleteRangeRequest, DeleteRequest,
-    GetRequest, PatchRequest, PutRequest, QueryRequest, RangeRequest, TouchRequest, TxnRequest,
+    AggregateRequest, BatchGetRequest, BatchPutRequest, Consistency, CountRequest,
+    DeleteRangeRequest, DeleteRequest, GetRequest, PatchRequest, PutRequest, QueryRequest,
+    RangeRequest, TouchRequest, TxnRequest,
 };
 
 /// The replicas that may receive the first attempt of a call.
@@ -50,6 +51,7 @@ routes! {
     RangeRequest: |range| read(lower_bound(range.prefix(), &range.start_key), range.consistency());
     CountRequest: |count| read(lower_bound(count.prefix(), &count.start_key), count.consistency());
     QueryRequest: |query| read(lower_bound(&query.prefix, &query.start_key), query.consistency());
+    AggregateRequest: |query| read(lower_bound(&query.prefix, &query.start_key), query.consistency());
     // The call may need its whole deadline, of which a follower would get only half.
     DeleteRangeRequest: |range| {
         let key = lower_bound(range.prefix(), &range.start_key);

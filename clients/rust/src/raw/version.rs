@@ -22,6 +22,35 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The cluster version that introduced key history and comments.
 pub(super) const KEY_HISTORY_VERSION: u32 = 6;
 
+/// The cluster version that introduced key patterns, time fields, `contains_any`, aggregates, usage
+/// and quotas.
+pub(super) const MULTI_TENANCY_VERSION: u32 = 6;
+
+/// Defines methods that check the cluster version, and then call an RPC of the given service.
+macro_rules! versioned_calls {
+    (
+        $service:ident, $version:ident;
+        $($(#[$doc:meta])* $visibility:vis fn $name:ident: $rpc:ident($request:ident) -> $response:ident, $policy:ident;)+
+    ) => {
+        $(
+            $(#[$doc])*
+            $visibility fn $name(
+                &self,
+                request: pb::$request,
+            ) -> futures::future::BoxFuture<'_, Result<pb::$response, Failure>> {
+                Box::pin(async move {
+                    let policy = super::CallPolicy::$policy(self.timeout).needs_version($version);
+                    self.call(policy, &request, |channel, request| async move {
+                        $service(channel).$rpc(request).await
+                    })
+                    .await
+                })
+            }
+        )+
+    };
+}
+pub(super) use versioned_calls;
+
 impl Client {
     /// Fails if the cluster version is below 3. Only success is cached, so that a running client
     /// notices an upgrade.

@@ -59,6 +59,10 @@ impl Fields {
             let element = RawValue::from_string(text).expect("JSON");
             return Field::at(self.text("pointer")).contains(&element);
         }
+        if let Some(text) = self.optional::<String>("contains_any") {
+            let values: Vec<&RawValue> = serde_json::from_str(&text).expect("an array");
+            return Field::at(self.text("pointer")).contains_any(values);
+        }
         if let Some(text) = self.optional::<String>("one_of") {
             let values: Vec<&RawValue> = serde_json::from_str(&text).expect("an array");
             return Field::at(self.text("pointer")).one_of(values);

@@ -7,7 +7,7 @@ use futures::TryStreamExt as _;
 use futures::future::try_join_all;
 use kvstore_client::builders::Query;
 use kvstore_client::{
-    Client, Condition, Entry, FolderItem, Index, LeaseInfo, Op, OpResult, Result,
+    AggregateGroup, Client, Condition, Entry, FolderItem, Index, LeaseInfo, Op, OpResult, Result,
 };
 use serde_json::{Value, json};
 
@@ -104,8 +104,14 @@ async fn query_service(client: &Client, op: &str, step: &mut Fields) -> Result<V
         "query_count" => {
             let count = with!(step, client.query_count(); start: String, end: String,
                 prefix: String, order_by: String, sort: Vec, ignore_case: Vec, index: String,
-                query_filter, consistency);
+                as_time: Vec, query_filter, consistency);
             json!({"count": count.await?})
+        }
+        "aggregate" => {
+            let aggregate = with!(step, client.aggregate(); start: String, end: String,
+                prefix: String, fields: Vec, group_by: String, ignore_case: Vec, as_time: Vec,
+                index: String, query_filter, consistency);
+            json!({"groups": aggregate.await?.iter().map(group).collect::<Value>()})
         }
         "explain" => {
             let plan = query(client, step).explain().await?;
@@ -117,12 +123,14 @@ async fn query_service(client: &Client, op: &str, step: &mut Fields) -> Result<V
                 "rows_examined": plan.rows_examined,
                 "entries_examined": plan.entries_examined,
                 "rows_skipped": plan.rows_skipped,
+                "advice": plan.advice,
             })
         }
         "create_index" => {
             let fields: Vec<String> = step.required("fields");
             let create = client.create_index(step.text("name"), fields);
-            index(&with!(step, create; prefix: String, segments: u32, delimiter: char).await?)
+            let create = with!(step, create; prefix: String, pattern: String);
+            index(&with!(step, create; segments: u32, delimiter: char).await?)
         }
         "list_indexes" => {
             let name = step.text("name");
@@ -137,13 +145,29 @@ async fn query_service(client: &Client, op: &str, step: &mut Fields) -> Result<V
 fn query(client: &Client, step: &mut Fields) -> Query {
     with!(step, client.query(); prefix: String, start: String, end: String, order_by: String,
         sort: Vec, ignore_case: Vec, index: String, limit: u64, reverse: bool, keys_only: bool,
-        consistency, query_filter, fields: Vec, page_size: u32)
+        as_time: Vec, consistency, query_filter, fields: Vec, page_size: u32)
+}
+
+fn group(group: &AggregateGroup) -> Value {
+    let mut fields = json!({});
+    for totals in &group.fields {
+        fields[&totals.pointer] = json!({
+            "count": totals.count,
+            "skipped": totals.skipped,
+            "sum": totals.sum,
+            "minimum": totals.min,
+            "maximum": totals.max,
+            "average": totals.average,
+        });
+    }
+    json!({"value": group.value, "count": group.count, "fields": fields})
 }
 
 fn index(index: &Index) -> Value {
     json!({
         "name": index.name,
         "prefix": index.prefix,
+        "pattern": index.pattern,
         "fields": index.fields,
         "segments": index.segments,
         "delimiter": index.delimiter,

@@ -9,6 +9,7 @@ mod locks;
 mod mistakes;
 mod node;
 mod proxy;
+mod quotas;
 mod streams;
 mod test_server;
 mod transact;

@@ -32,6 +32,8 @@ pub(super) enum Step {
     /// Fails with a reason, as a node does.
     Reject(Code, &'static str),
     RetryAfter(Duration),
+    /// Fails because this tenant has reached its quota.
+    OverQuota(&'static str),
     /// Drops all connections after receiving the request.
     Disconnect,
     Freeze,
@@ -168,6 +170,11 @@ impl FakeNode {
             Step::RetryAfter(delay) => {
                 let mut details = info("OVERLOADED");
                 details.set_retry_info(Some(delay));
+                Status::with_error_details(Code::ResourceExhausted, "scripted", details)
+            }
+            Step::OverQuota(tenant) => {
+                let metadata = [("tenant".to_owned(), tenant.to_owned())];
+                let details = ErrorDetails::with_error_info("QUOTA", "kvstore", metadata);
                 Status::with_error_details(Code::ResourceExhausted, "scripted", details)
             }
             Step::Disconnect => {

@@ -8,6 +8,7 @@ mod retries;
 mod routing;
 mod security;
 mod streams;
+mod tenants;
 
 use std::time::Duration;
 

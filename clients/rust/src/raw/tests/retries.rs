@@ -56,6 +56,7 @@ async fn only_a_definitive_response_resolves_an_unknown_outcome() {
         (Step::Reject(Code::Internal, "INTERNAL"), false),
         (Step::Bare(Code::InvalidArgument), false),
         (Step::RetryAfter(LONG), false),
+        (Step::OverQuota("tenants/acme/"), false),
     ] {
         let node = FakeNode::start(&[Step::Disconnect, last]);
         let failure = client(&[&node.endpoint]).put(put("k")).await.expect_err("it is final");
