@@ -1,12 +1,16 @@
 //! The definitions of secondary indexes, and the catalog that lists them.
 
+mod command_line;
+mod limits;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kvstore_json::{Case, Field, Pointer};
+use kvstore_json::{Collation, Field, Pointer};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::KeyGroups;
+pub use self::limits::IndexLimit;
+use super::{Capability, KeyGroups, KeyPattern};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 
 /// Maximum number of indexes in a cluster.
@@ -22,6 +26,9 @@ const NAME_BYTES_MAX: usize = 64;
 const PREFIX_BYTES_MAX: usize = 1024;
 const POINTER_BYTES_MAX: usize = 256;
 
+/// Replaces the number of segments in the binary encoding. Release 0.5.0 rejects this number.
+const PATTERN_MARKER: u8 = 0xff;
+
 /// A validated index definition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "DefinitionJson", into = "DefinitionJson")]
@@ -32,13 +39,19 @@ pub struct IndexDefinition {
     stored_fields: Vec<Field>,
     pointers: Vec<Pointer>,
     partition: Option<KeyGroups>,
+    /// Restricts the index to the matching partitions, and determines `prefix` and `partition`.
+    pattern: Option<KeyPattern>,
 }
 
 /// The form of a definition in the cluster state and in backups.
 #[derive(Serialize, Deserialize)]
 struct DefinitionJson {
     name: String,
-    prefix: String,
+    /// Absent with a pattern, so that release 0.5.0 fails instead of ignoring the pattern.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    prefix: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pattern: Option<KeyPattern>,
     fields: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     partition: Option<KeyGroups>,
@@ -109,6 +122,7 @@ impl IndexDefinition {
             stored_fields,
             pointers,
             partition,
+            pattern: None,
         })
     }
 
@@ -146,6 +160,10 @@ impl IndexDefinition {
     /// Returns the **scope** of `key`, or `None` if the index does not cover the key. The scope is
     /// the prefix that all keys of its partition share, or else the prefix of the index.
     pub fn scope<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
+        if let Some(pattern) = &self.pattern {
+            return pattern.scope(key);
+        }
+
         if !key.starts_with(self.prefix.as_bytes()) {
             return None;
         }
@@ -156,35 +174,16 @@ impl IndexDefinition {
         Some(&key[..bytes])
     }
 
-    /// Returns the command that creates this index, quoted for a POSIX shell.
-    pub fn create_command(&self) -> String {
-        let mut words = vec![format!("kvstore index create {}", self.name)];
-        if !self.prefix.is_empty() {
-            words.push(shell_option("prefix", &self.prefix));
-        }
-
-        let mut pointers = self.pointers.iter().map(Pointer::as_str);
-        // In a list of fields, these characters end a pointer.
-        let ends_field = |it: char| it.is_whitespace() || "=!<>,()".contains(it);
-        if pointers.any(|pointer| pointer.is_empty() || pointer.contains(ends_field)) {
-            words.extend(self.fields.iter().map(|field| shell_option("field", &field.to_string())));
-        } else {
-            let names: Vec<_> = self.fields.iter().map(short_expression).collect();
-            words.push(shell_option("fields", &names.join(",")));
-        }
-
-        if let Some(KeyGroups { delimiter, segments }) = self.partition {
-            words.push(format!("--segments {segments}"));
-            words.push(shell_option("delimiter", &delimiter.to_string()));
-        }
-        words.join(" ")
-    }
-
     /// Appends the binary encoding: name and prefix (slices), number of fields (varint), each a
-    /// slice, segments (1), and the delimiter (1) unless there are no segments.
+    /// slice, segments (1), and the delimiter (1) unless there are no segments. A pattern takes the place
+    /// of the prefix, and the byte `ff` that of the segments and the delimiter.
     pub fn put(&self, buffer: &mut Vec<u8>) {
         put_slice(buffer, self.name.as_bytes());
-        put_slice(buffer, self.prefix.as_bytes());
+        match &self.pattern {
+            Some(pattern) => pattern.put(buffer),
+            None => put_slice(buffer, self.prefix.as_bytes()),
+        }
+
         put_varint(buffer, self.fields.len() as u64);
         for field in &self.fields {
             // Every query encodes its shard's catalog, so the common case avoids an allocation.
@@ -196,6 +195,7 @@ impl IndexDefinition {
         }
 
         match self.partition {
+            _ if self.pattern.is_some() => buffer.push(PATTERN_MARKER),
             Some(rule) => buffer.extend_from_slice(&[rule.segments, rule.delimiter as u8]),
             None => buffer.push(0),
         }
@@ -210,9 +210,49 @@ impl IndexDefinition {
 
         let partition = match cursor.u8()? {
             0 => None,
+            PATTERN_MARKER => {
+                let pattern = KeyPattern::from_stored(prefix).ok()?;
+                return Self::with_pattern(name, pattern, &fields).ok();
+            }
             segments => Some(KeyGroups { delimiter: cursor.u8()?.into(), segments }),
         };
         Self::new(name, prefix, &fields, partition).ok()
+    }
+}
+
+/// The methods of a definition that are not part of the released API.
+#[easy_ext::ext(IndexPatternExt)]
+pub impl IndexDefinition {
+    /// Validates a definition that has a partition for each prefix that matches `pattern`.
+    ///
+    /// # Errors
+    ///
+    /// As [`IndexDefinition::new`].
+    fn with_pattern(name: &str, pattern: KeyPattern, fields: &[String]) -> Result<Self, String>
+    where
+        Self: Sized,
+    {
+        let partition = KeyGroups { delimiter: pattern.delimiter(), segments: pattern.segments() };
+        let partitioned = Self::new(name, pattern.literal_prefix(), fields, Some(partition))?;
+        Ok(Self { pattern: Some(pattern), ..partitioned })
+    }
+
+    /// Returns the pattern of the indexed keys, if the index has one.
+    fn pattern(&self) -> Option<&KeyPattern> {
+        self.pattern.as_ref()
+    }
+
+    /// Returns the latest capability that a node needs to decode the definition.
+    fn capability(&self) -> Capability {
+        if self.pattern.is_some() {
+            Capability::KeyPatterns
+        } else if self.fields.iter().any(|field| field.collation() == Collation::Time) {
+            Capability::TimeFields
+        } else if self.fields.iter().all(Field::is_plain) {
+            Capability::Indexes
+        } else {
+            Capability::FieldExpressions
+        }
     }
 }
 
@@ -233,13 +273,25 @@ impl TryFrom<DefinitionJson> for IndexDefinition {
     type Error = String;
 
     fn try_from(json: DefinitionJson) -> Result<Self, String> {
-        Self::new(&json.name, &json.prefix, &json.fields, json.partition)
+        let DefinitionJson { name, prefix, pattern, fields, partition } = json;
+        match (prefix, pattern, partition) {
+            (Some(prefix), None, _) => Self::new(&name, &prefix, &fields, partition),
+            (None, Some(pattern), None) => Self::with_pattern(&name, pattern, &fields),
+            _ => Err("an index has either a prefix, or a pattern without a partition".to_owned()),
+        }
     }
 }
 
 impl From<IndexDefinition> for DefinitionJson {
-    fn from(IndexDefinition { name, prefix, fields, partition, .. }: IndexDefinition) -> Self {
-        Self { name, prefix, fields: fields.iter().map(Field::to_string).collect(), partition }
+    fn from(definition: IndexDefinition) -> Self {
+        let IndexDefinition { name, prefix, fields, partition, pattern, .. } = definition;
+        Self {
+            name,
+            prefix: pattern.is_none().then_some(prefix),
+            partition: partition.filter(|_| pattern.is_none()),
+            pattern,
+            fields: fields.iter().map(Field::to_string).collect(),
+        }
     }
 }
 
@@ -288,40 +340,6 @@ fn parse_field(text: &str) -> Result<Field, String> {
         ));
     }
     field.map_err(|error| format!("the field {text:?} is invalid: {error}"))
-}
-
-/// Returns `field` as it is written in the option `--fields`.
-fn short_expression(field: &Field) -> String {
-    let mut text = field_name(field.pointer().as_str()).to_owned();
-    if field.is_each() {
-        text = format!("each({text})");
-    }
-    if field.case() == Case::Insensitive {
-        text = format!("nocase({text})");
-    }
-    if field.is_descending() {
-        text.insert(0, '-');
-    }
-    text
-}
-
-/// Returns the plain name of a simple top-level member, or else the pointer.
-fn field_name(pointer: &str) -> &str {
-    let name = &pointer[1..];
-    let is_simple = name.starts_with(|first: char| first.is_ascii_alphabetic())
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-    if is_simple { name } else { pointer }
-}
-
-fn shell_option(name: &str, value: &str) -> String {
-    let separator = if value.starts_with('-') { '=' } else { ' ' };
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/,._-:".contains(&byte);
-
-    if !value.is_empty() && value.bytes().all(is_plain) {
-        format!("--{name}{separator}{value}")
-    } else {
-        format!("--{name}{separator}'{}'", value.replace('\'', r"'\''"))
-    }
 }
 
 #[cfg(test)]
@@ -387,16 +405,29 @@ mod tests {
 
     #[test]
     fn stored_encodings_are_pinned() {
-        let definition = define("t/", &["/a", ""], 2).expect("valid");
-        let binary = b"\x01i\x02t/\x02\x02/a\x00\x02/";
-        let json = r#"{"name":"i","prefix":"t/","fields":["/a",""],"partition":{"delimiter":"/","segments":2}}"#;
+        let pattern = KeyPattern::new("t:*:o:", ":").expect("valid");
+        let with_pattern = IndexDefinition::with_pattern("i", pattern, &["-time(/a)".to_owned()]);
 
-        let mut encoded = Vec::new();
-        definition.put(&mut encoded);
-        assert_eq!(encoded, binary);
-        assert_eq!(serde_json::to_string(&definition).expect("valid"), json);
+        for (definition, binary, json) in [
+            (
+                define("t/", &["/a", ""], 2),
+                &b"\x01i\x02t/\x02\x02/a\x00\x02/"[..],
+                r#"{"name":"i","prefix":"t/","fields":["/a",""],"partition":{"delimiter":"/","segments":2}}"#,
+            ),
+            (
+                with_pattern,
+                &b"\x01i\x06t:*:o:\x01\x09-time(/a)\xff"[..],
+                r#"{"name":"i","pattern":"t:*:o:","fields":["-time(/a)"]}"#,
+            ),
+        ] {
+            let definition = definition.expect("valid");
+            let mut encoded = Vec::new();
+            definition.put(&mut encoded);
+            assert_eq!(encoded, binary);
+            assert_eq!(serde_json::to_string(&definition).expect("valid"), json);
 
-        assert_eq!(IndexDefinition::read(&mut Cursor::new(binary)).as_ref(), Some(&definition));
-        assert_eq!(serde_json::from_str::<IndexDefinition>(json).expect("valid"), definition);
+            assert_eq!(IndexDefinition::read(&mut Cursor::new(binary)).as_ref(), Some(&definition));
+            assert_eq!(serde_json::from_str::<IndexDefinition>(json).expect("valid"), definition);
+        }
     }
 }

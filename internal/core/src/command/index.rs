@@ -36,7 +36,7 @@ pub struct Backfill {
     /// The cursor at which the leader listed the keys, after the byte `ff` if the index has the format
     /// of cluster version 5. The step is ignored if the cursor or the format has changed.
     pub cursor: Vec<u8>,
-    /// The next keys with the index's prefix, in order.
+    /// The next keys with the index's prefix, in order. Keys that it does not cover may be omitted.
     pub keys: Vec<Key>,
     /// True if no keys follow.
     pub is_last: bool,

@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use kvstore_json::Field;
-
 use super::{ClusterState, TransitionError, refuse};
 use crate::cluster::{
-    Capability, INDEXES_MAX, INDEXES_PER_KEY_MAX, IndexCatalog, IndexDefinition, VersionGate as _,
+    Capability, IndexCatalog, IndexDefinition, IndexLimit, IndexPatternExt as _, VersionGate as _,
 };
 
 #[doc(hidden)]
@@ -22,17 +20,12 @@ impl ClusterState {
     ///
     /// Fails if the cluster version is too old, if another definition has the name, or at a limit.
     pub fn create_index(&mut self, definition: &IndexDefinition) -> Result<bool, TransitionError> {
-        if !self.has_capability(Capability::Indexes) {
+        let needed = definition.capability();
+        if !self.has_capability(needed) {
             return refuse(format!(
-                "indexes need version {} of the cluster; run `kvstore cluster upgrade` to find nodes with an older release",
-                Capability::Indexes.since()
-            ));
-        }
-
-        if let Some(field) = self.unsupported_field(definition) {
-            return refuse(format!(
-                "the field {field} needs version {} of the cluster; run `kvstore cluster upgrade` to find nodes with an older release",
-                Capability::FieldExpressions.since()
+                "{} need version {} of the cluster; run `kvstore cluster upgrade` to find nodes with an older release",
+                needed.name(),
+                needed.since()
             ));
         }
 
@@ -66,43 +59,23 @@ impl ClusterState {
     pub fn adopt_indexes(&mut self, catalog: &IndexCatalog) {
         if catalog.generation > self.indexes.generation
             && self.has_capability(Capability::Indexes)
-            && catalog.indexes.values().all(|it| self.unsupported_field(it).is_none())
+            && catalog.indexes.values().all(|it| self.has_capability(it.capability()))
         {
             self.indexes = catalog.clone();
         }
     }
 
-    /// Returns a field of `definition` that some node may be unable to decode.
-    fn unsupported_field<'a>(&self, definition: &'a IndexDefinition) -> Option<&'a Field> {
-        let field = definition.expressions().iter().find(|field| !field.is_plain());
-        field.filter(|_| !self.has_capability(Capability::FieldExpressions))
-    }
-
     fn check_index_limits(&self, new: &IndexDefinition) -> Result<(), TransitionError> {
-        if self.indexes.indexes.len() >= INDEXES_MAX {
-            return refuse(format!(
-                "the cluster already has the maximum of {INDEXES_MAX} indexes; drop one first"
-            ));
-        }
-
-        // The most covered key is one of the prefixes, because overlapping prefixes are nested.
-        let prefixes = self.indexes.indexes.values().map(|it| it.prefix()).chain([new.prefix()]);
-        for key in prefixes.clone() {
-            let covering = prefixes.clone().filter(|prefix| key.starts_with(prefix)).count();
-            if covering > INDEXES_PER_KEY_MAX {
-                return refuse(format!(
-                    "{covering} indexes would cover the keys with the prefix {key:?}, but at most {INDEXES_PER_KEY_MAX} may; drop one, or use a longer prefix"
-                ));
-            }
-        }
-        Ok(())
+        let existing: Vec<&IndexDefinition> =
+            self.indexes.indexes.values().map(AsRef::as_ref).collect();
+        IndexLimit::exceeded_by(new, &existing).map_or(Ok(()), |limit| refuse(limit.to_string()))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::Settings;
+    use crate::cluster::{INDEXES_MAX, INDEXES_PER_KEY_MAX, KeyPattern, Settings};
 
     fn state(version: u32) -> ClusterState {
         ClusterState { version, ..ClusterState::empty(Vec::new(), 1, Settings::default()) }
@@ -129,17 +102,42 @@ mod tests {
         assert_eq!(ClusterState::from_json(&state.to_json()), Ok(state));
     }
 
-    #[test]
-    fn field_expressions_need_version_5() {
-        let descending = IndexDefinition::new("d", "", &["-/a".to_owned()], None).expect("valid");
-        let mut new = state(5);
-        assert_eq!(new.create_index(&descending), Ok(true));
+    fn pattern_index(name: &str, pattern: &str) -> IndexDefinition {
+        let pattern = KeyPattern::new(pattern, "").expect("valid");
+        IndexDefinition::with_pattern(name, pattern, &["/a".to_owned()]).expect("valid")
+    }
 
-        let mut old = state(4);
-        assert!(old.create_index(&descending).expect_err("rejected").0.contains("version 5"));
-        old.adopt_indexes(new.indexes());
-        assert!(old.indexes().is_unused());
-        assert_eq!(ClusterState::from_json(&new.to_json()), Ok(new));
+    #[test]
+    fn expressions_and_patterns_need_their_cluster_version() {
+        let on = |field: &str| IndexDefinition::new("i", "", &[field.into()], None).expect("valid");
+        for (index, version) in [(on("-/a"), 5), (on("time(/a)"), 6), (pattern_index("i", "*/"), 6)]
+        {
+            let mut new = state(version);
+            assert_eq!(new.create_index(&index), Ok(true));
+
+            let mut old = state(version - 1);
+            let error = old.create_index(&index).expect_err("rejected").0;
+            assert!(error.contains(&format!("version {version}")), "{error}");
+            old.adopt_indexes(new.indexes());
+            assert!(old.indexes().is_unused());
+            assert_eq!(ClusterState::from_json(&new.to_json()), Ok(new));
+        }
+    }
+
+    #[test]
+    fn only_indexes_that_share_a_key_count_towards_its_limit() {
+        let mut state = state(6);
+        for number in 0..35 {
+            let index = pattern_index(&format!("i{number}"), &format!("t/*/{}/", number / 7));
+            assert_eq!(state.create_index(&index), Ok(true));
+        }
+        for tenant in ["a", "b"] {
+            assert_eq!(state.create_index(&index(tenant, &format!("t/{tenant}/"))), Ok(true));
+        }
+
+        let error = state.create_index(&pattern_index("more", "*/b/0/")).expect_err("rejected").0;
+        assert!(error.contains("i0, i1, i2, i3, i4, i5, i6, b)"), "{error}");
+        assert_eq!(state.create_index(&pattern_index("more", "*/c/0/")), Ok(true));
     }
 
     #[test]
