@@ -118,3 +118,26 @@ async fn full_restore_recreates_the_indexes_that_the_cluster_accepts() {
     let dump = run(program().args(["engine", "dump"]).arg(source.data()), b"").done();
     assert_eq!(dump.lines().count(), RANKED.len(), "{dump}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_keeps_a_pattern_or_leaves_its_index_out() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let target = directory.path().display();
+    let source = TestNode::start().await;
+    succeed(&source, r#"put t:a:o:1 {"at":"2027-01-01T09:00:00Z"}"#);
+    succeed(&source, r#"put t:a:o:2 {"at":"2027-01-01T10:00:00+02:00"}"#);
+    succeed(&source, "index create i --pattern t:*:o: --delimiter : --fields time(at)");
+    succeed(&source, &format!("backup create {target}"));
+    let restore = format!("backup restore {target}");
+
+    let split = TestNode::with(&SPLIT).await;
+    succeed(&split, &restore);
+    assert_eq!(list(&split).await[0].pattern, "t:*:o:");
+    assert_eq!(cli(&split, "ls t:a:o: --order-by at --as-time at").done(), "t:a:o:2\nt:a:o:1\n");
+    succeed(&split, "cluster check");
+
+    let previous = TestNode::with(&["kvstore.cluster.version-max=5"]).await;
+    let Ended { code, err, .. } = cli(&previous, &restore);
+    assert!(code == 0 && err.contains("--pattern 't:*:o:'") && err.contains("version 6"), "{err}");
+    assert_eq!(list(&previous).await, []);
+}

@@ -64,6 +64,36 @@ async fn indexes_are_created_listed_and_dropped() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pattern_covers_one_collection_of_every_tenant() {
+    let node = TestNode::start().await;
+    let run = |line: &str| cli(&node, line);
+    for (n, key) in ["t/a/o/2", "t/a/o/1", "t/a/o", "t/a/n/1", "t/b/o/1"].into_iter().enumerate() {
+        run(&format!("put {key} {}", json!({"n": n}))).done();
+    }
+
+    let literal = run("index create literal --prefix t/*/o/ --fields n");
+    assert!(literal.code == 0 && literal.err.contains("--pattern"), "{}", literal.err);
+    let index = run("index create i --pattern t/*/o/ --fields n -o json").json();
+    assert_eq!((&index["pattern"], &index["documentsBackfilled"]), (&json!("t/*/o/"), &json!(3)));
+    assert!(run("index list").done().contains("t/*/o/  /n      pattern    ready"));
+
+    run(r#"put t/a/o/3 {"n":-1}"#).done();
+    let listed = run("ls t/a/o/ --order-by n --explain");
+    assert_eq!(listed.out, b"t/a/o/3\nt/a/o/2\nt/a/o/1\n");
+    assert!(listed.err.contains("; 3 index entries examined"), "{}", listed.err);
+    assert_eq!(run("cluster check").code, 0);
+
+    for range in ["t/", "t/a/", "t/a/o", "t/a/n/", "--start t/a/o/ --end t/b/o/9"] {
+        let error = run(&format!("ls {range} --where n>0 --index i")).failed(1);
+        assert!(error.contains("no index i that covers"), "{range}: {error}");
+    }
+    assert!(run("index create j --pattern t/* --fields n").failed(1).contains("must end with"));
+    for option in ["--prefix t/", "--segments 2"] {
+        run(&format!("index create j --pattern t/*/ --fields n {option}")).failed(2);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn listings_keep_the_order_of_the_field() {
     let node = node_with_orders().await;
     let run = |line: &str| cli(&node, line);
@@ -120,7 +150,8 @@ async fn explain_keeps_standard_output_unchanged() {
 
     let plan = explain("scan");
     assert!(plan.starts_with("kvstore: plan: scan ("), "{plan}");
-    assert!(plan.ends_with("4 documents examined, 2 returned\n"), "{plan}");
+    assert!(plan.contains("4 documents examined, 2 returned\n"), "{plan}");
+    assert!(plan.ends_with("create o-by-status --prefix o/ --fields status\n"), "{plan}");
 
     assert_eq!(cli(&node, "index create by-status --prefix o/ --fields status").code, 0);
     for command in ["scan", "range", "ls", "count"] {

@@ -12,9 +12,11 @@ use super::args::{Connection, OutputArgs};
 use super::error::{Error, Result};
 use super::filter::{Expressions, check_index, expression, expression_list};
 use super::output::{Output, age, count, print_message, size, visible};
+use crate::cluster::KeyPattern;
 use crate::net::{Client, Failure};
 use crate::proto::v1::{
-    CreateIndexRequest, DropIndexRequest, GetRingRequest, Index, ListIndexesRequest,
+    Consistency, CreateIndexRequest, DropIndexRequest, GetRingRequest, Index, ListIndexesRequest,
+    RangeRequest,
 };
 
 /// The time between progress messages on a terminal.
@@ -30,9 +32,10 @@ const CREATE_HELP: &str = "Examples:
   kvstore index create by-email --prefix user/ --fields 'nocase(email)'
   kvstore index create by-status --prefix order/ --fields status,-total,created
   kvstore index create by-tag --prefix post/ --fields 'each(tags)'
+  kvstore index create newest --pattern 'tenants/*/orders/' --fields 'status,-time(placed)'
 
 A filter can use the index if it tests the first field. --order-by needs an index that ends with the
-ordered fields, and whose other fields are tested with `=`, `in`, `contains` or `!exists`.
+ordered fields, and whose other fields are tested with `=`, `in`, `contains`, `contains-any` or `!exists`.
 Reads and writes continue during the build. Ctrl-C stops only the wait; repeat the command to resume it.";
 
 /// `kvstore index`.
@@ -86,14 +89,25 @@ impl Command {
 
 /// `kvstore index create`.
 #[derive(clap::Args)]
+#[command(group = clap::ArgGroup::new("partition").args(["pattern", "segments"]))]
 pub(super) struct Create {
     /// The index's name: letters, digits, - and _
     name: String,
     /// Index only keys with this prefix; all keys by default
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     prefix: Option<String>,
+    /// Index only keys below this pattern, in which * stands for one segment, such as
+    /// 'tenants/*/orders/'; the index serves queries within one matching prefix
+    #[arg(
+        long,
+        value_name = "PATTERN",
+        value_parser = clap::builder::NonEmptyStringValueParser::new(),
+        allow_hyphen_values = true,
+        conflicts_with = "prefix"
+    )]
+    pattern: Option<String>,
     /// One to four fields, named as in --where; -FIELD is descending, nocase(FIELD) serves
-    /// --ignore-case, and each(FIELD) indexes the elements of an array
+    /// --ignore-case, time(FIELD) serves --as-time, and each(FIELD) indexes the elements of an array
     #[arg(
         long,
         value_name = "FIELD,...",
@@ -109,7 +123,7 @@ pub(super) struct Create {
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     segments: Option<u32>,
     /// The character that ends a segment [default: /]
-    #[arg(long, value_name = "CHARACTER", requires = "segments")]
+    #[arg(long, value_name = "CHARACTER", requires = "partition")]
     delimiter: Option<char>,
     /// Do not wait for the build; `kvstore index list` shows its progress
     #[arg(long)]
@@ -126,6 +140,7 @@ impl Create {
         let mut request = CreateIndexRequest::default();
         request.name = self.name;
         request.prefix = self.prefix.unwrap_or_default();
+        request.pattern = self.pattern.unwrap_or_default();
         request.fields = fields.iter().map(Field::to_string).collect();
         request.segments = self.segments.unwrap_or(0);
         request.delimiter = self.delimiter.map(String::from).unwrap_or_default();
@@ -141,8 +156,13 @@ impl Create {
         let Some(mut index) = response.index else {
             return Err(Error::Failed("the node's response has no index".to_owned()));
         };
-        if response.created {
-            check_index(&client, &index.prefix, &fields).await;
+        if !response.warning.is_empty() {
+            print_message(&format!("warning: {}", visible(&response.warning, false)));
+        }
+        if response.created
+            && let Some(prefix) = sample_prefix(&client, &index).await
+        {
+            check_index(&client, &prefix, &fields).await;
         }
         if !self.no_wait {
             index = client.wait_for_index(index, progress_reporter()).await?;
@@ -154,6 +174,26 @@ impl Create {
         object["created"] = response.created.into();
         self.form.done(output, &text, &object)
     }
+}
+
+/// Returns a prefix whose documents are a sample of those in `index`. For a pattern, that is the
+/// first match on one page of keys.
+async fn sample_prefix(client: &Client, index: &Index) -> Option<String> {
+    if index.pattern.is_empty() {
+        return Some(index.prefix.clone());
+    }
+
+    let pattern = KeyPattern::new(&index.pattern, &index.delimiter).ok()?;
+    let request = RangeRequest {
+        prefix: (!index.prefix.is_empty()).then(|| index.prefix.clone()),
+        keys_only: true,
+        consistency: Consistency::Stale.into(),
+        ..RangeRequest::default()
+    };
+
+    let page = client.range(request).await.ok()?;
+    let scope = page.items.iter().find_map(|item| pattern.scope(item.key.as_bytes()))?;
+    String::from_utf8(scope.to_vec()).ok()
 }
 
 /// Explains the error of release 0.4.0, which rejects a field expression as a malformed pointer.
@@ -193,11 +233,13 @@ async fn list(client: &Client, form: &OutputArgs, output: &mut Output) -> Result
     let mut rows =
         vec![row(["NAME", "PREFIX", "FIELDS", "PARTITION", "STATE", "SIZE", "READS", "LAST READ"])];
     for index in &indexes {
-        let prefix = if index.prefix.is_empty() { "(all keys)" } else { &index.prefix };
+        let keys = if index.pattern.is_empty() { &index.prefix } else { &index.pattern };
+        let prefix = if keys.is_empty() { "(all keys)" } else { keys.as_str() };
         let fields: Vec<_> = index.fields.iter().map(|field| shown_field(field)).collect();
         let fields = fields.join(",");
         let partition = match index.segments {
             0 => "-".to_owned(),
+            _ if !index.pattern.is_empty() => "pattern".to_owned(),
             segments => {
                 format!("{} by {}", count(segments.into(), "segment", "segments"), index.delimiter)
             }
@@ -251,6 +293,7 @@ fn to_json(index: &Index) -> Value {
     json!({
         "name": index.name,
         "prefix": index.prefix,
+        "pattern": index.pattern,
         "fields": index.fields,
         "segments": index.segments,
         "delimiter": index.delimiter,

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 
 use super::key_text;
+use crate::cluster::IndexPatternExt as _;
 use crate::command::Backfill;
 use crate::error::{Error, Reason, Result};
 use crate::state_machine::indexes::{BACKFILL_BYTES_MAX, ShardIndex};
@@ -15,7 +16,7 @@ use crate::storage::{Direction, KeyRange, Reader};
 use crate::test_mode::is_unit_test;
 use crate::types::{Key, beyond_prefix};
 
-/// Consecutive keys from the cursor of an index.
+/// Ascending keys from the cursor of an index, which include all keys that the index covers.
 pub(crate) struct BackfillKeys {
     index: ShardIndex,
     /// Each key with an estimate of the bytes that a step processes for it.
@@ -56,9 +57,9 @@ impl BackfillKeys {
         let after_last = self.keys.back().map(|(key, _)| [key.as_bytes(), &[0]].concat());
         let start = document_key(after_last.as_deref().unwrap_or_else(|| cursor_of(&self.index)));
         let end = beyond_prefix(definition.prefix().as_bytes()).map(|end| document_key(&end));
-        let range = KeyRange::new(&start, Some(end.as_deref().unwrap_or(&DOCUMENTS_END)));
+        let end = end.as_deref().unwrap_or(&DOCUMENTS_END);
 
-        let mut rows = engine.scan(range, Direction::Forward)?;
+        let mut rows = engine.scan(KeyRange::new(&start, Some(end)), Direction::Forward)?;
         let mut bytes = self.bytes();
         while let Some(row) = rows.next()? {
             if fills(steps, self.keys.len(), bytes) {
@@ -68,8 +69,15 @@ impl BackfillKeys {
             let invalid = || Error::new(Reason::Corruption, "a stored key is invalid");
             let key = key_text(&row.key[1..]).ok_or_else(invalid)?;
             let cost = row.key.len() + row.value.len() * definition.fields().len();
+            let excluded = definition.pattern().and_then(|it| it.excluded_prefix(key.as_bytes()));
+            let next = excluded.and_then(beyond_prefix).map(|next| document_key(&next));
             self.keys.push_back((key, cost));
             bytes += cost;
+
+            // Skip the rest of another collection. Listing its first key bounds the seeks of a step.
+            if let Some(next) = next {
+                rows = engine.scan(KeyRange::new(&next, Some(end)), Direction::Forward)?;
+            }
         }
 
         self.is_complete = true;
@@ -114,7 +122,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::cluster::IndexDefinition;
+    use crate::cluster::{IndexDefinition, KeyPattern};
     use crate::state_machine::indexes::IndexFormat;
     use crate::storage::memory::MemoryEnvironment;
     use crate::storage::{Durability, Environment as _, WriteBatch};
@@ -164,6 +172,26 @@ mod tests {
         ] {
             assert_eq!(resumed(&index_at(cursor)), (reused, keys.to_owned(), is_last), "{case}");
         }
+    }
+
+    #[test]
+    fn other_collections_are_skipped_after_their_first_key() {
+        let environment = MemoryEnvironment::default();
+        let engine = environment.open("shard").expect("opens");
+        let mut batch = WriteBatch::new();
+        for key in "a/n/1 a/n/2 a/o a/o.1 a/o/1 a/o/2 a/ü/1 a/ü/2 a0/o/1".split(' ') {
+            batch.put(&[&document_key(key.as_bytes())], &[b"{}"], None);
+        }
+        engine.write(&batch, Durability::None).expect("writes");
+
+        let pattern = KeyPattern::new("*/o/", "").expect("valid");
+        let definition = IndexDefinition::with_pattern("n", pattern, &["/n".to_owned()]);
+        let index = ShardIndex { definition: Arc::new(definition.expect("valid")), ..index_at("") };
+        let mut list = BackfillKeys::resume(None, &index);
+        list.extend(&*engine, 9).expect("lists");
+
+        let keys: Vec<_> = list.keys.iter().map(|(key, _)| key.as_str()).collect();
+        assert_eq!(keys.join(" "), "a/n/1 a/o a/o.1 a/o/1 a/o/2 a/ü/1 a0/o/1");
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::prepared::VerifiedBackup;
 use super::{BackupError, Progress};
-use crate::cluster::{IndexCatalog, IndexDefinition};
+use crate::cluster::{IndexCatalog, IndexDefinition, IndexPatternExt as _};
 use crate::error::{Error, Reason, Result};
 use crate::net::Client;
 use crate::proto::v1::CreateIndexRequest;
@@ -96,9 +96,15 @@ pub(super) async fn recreate(
 fn create_request(definition: &IndexDefinition) -> CreateIndexRequest {
     let mut request = CreateIndexRequest::default();
     definition.name().clone_into(&mut request.name);
-    definition.prefix().clone_into(&mut request.prefix);
     request.fields = definition.expressions().iter().map(ToString::to_string).collect();
 
+    if let Some(pattern) = definition.pattern() {
+        request.pattern = pattern.to_string();
+        request.delimiter = pattern.delimiter().to_string();
+        return request;
+    }
+
+    definition.prefix().clone_into(&mut request.prefix);
     if let Some(partition) = definition.partition() {
         request.segments = partition.segments.into();
         request.delimiter = partition.delimiter.to_string();

@@ -18,8 +18,8 @@ use crate::api::kv::query::{may_read_prefix, may_read_some};
 use crate::api::kv::validate;
 use crate::api::middleware::admin_call::{change_committed, describe_change};
 use crate::cluster::{
-    Capability, ClusterState, IndexCatalog, IndexDefinition, KeyGroups, TransitionError,
-    VersionGate as _,
+    Capability, ClusterState, IndexCatalog, IndexDefinition, IndexPatternExt as _, KeyGroups,
+    KeyPattern, TransitionError, VersionGate as _,
 };
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
@@ -28,7 +28,6 @@ use crate::proto::v1::{
     ListIndexesRequest, ListIndexesResponse,
 };
 use crate::router::{IndexProgress, Router};
-use crate::telemetry::Subject;
 
 /// How long a call waits for a shard that it can do without.
 const SHARD_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -40,7 +39,8 @@ impl Api {
         request: CreateIndexRequest,
         call: Call,
     ) -> Result<CreateIndexResponse> {
-        self.observed(Rpc::CreateIndex, Subject::of(&request.prefix), async {
+        let keys = if request.pattern.is_empty() { &request.prefix } else { &request.pattern };
+        self.observed(Rpc::CreateIndex, call.subject(keys), async {
             let description = changes::of_fields(None, &request);
             let granted = self.begin_cluster_change(&call.caller, &request.name, &description);
             let router = self.router(granted.await?);
@@ -61,6 +61,7 @@ impl Api {
             let entry = catalog.indexes.first_key_value();
             response.index = entry.map(|(id, index)| describe(index, progress.get(id), router));
             response.created = created;
+            response.warning = KeyPattern::warning_for_prefix(&request.prefix).unwrap_or_default();
             Ok(response)
         })
         .await
@@ -73,7 +74,7 @@ impl Api {
         _: ListIndexesRequest,
         call: Call,
     ) -> Result<ListIndexesResponse> {
-        self.observed(Rpc::ListIndexes, Subject::of(""), async {
+        self.observed(Rpc::ListIndexes, call.subject(""), async {
             let router = self.router(allow(&call.caller, Permission::Known)?);
             let meta = self.index_member()?.node()?.meta();
             let state = timeout_at(call.deadline, meta.confirmed()).await.map_err(|_| {
@@ -82,7 +83,7 @@ impl Api {
             })??;
 
             let mut catalog = state.indexes().clone();
-            catalog.indexes.retain(|_, index| may_read_some(&call.caller, index.prefix()));
+            catalog.indexes.retain(|_, index| is_visible(index, &call.caller));
 
             let measured = measurable(&state, &call.caller);
             let members: Vec<_> = state.members.keys().cloned().collect();
@@ -117,7 +118,7 @@ impl Api {
         request: DropIndexRequest,
         call: Call,
     ) -> Result<DropIndexResponse> {
-        self.observed(Rpc::DropIndex, Subject::of(""), async {
+        self.observed(Rpc::DropIndex, call.subject(""), async {
             let name = request.name;
             let router = self.router(self.begin_cluster_change(&call.caller, &name, "").await?);
             if name.is_empty() {
@@ -172,10 +173,36 @@ impl Api {
 
     fn index_definition(&self, request: &CreateIndexRequest) -> Result<IndexDefinition> {
         validate::bound(&request.prefix, "prefix", self.limits())?;
-        let partition = partition(request.segments, &request.delimiter)?;
+        validate::bound(&request.pattern, "pattern", self.limits())?;
 
-        IndexDefinition::new(&request.name, &request.prefix, &request.fields, partition)
-            .map_err(|why| Error::new(Reason::InvalidRequest, why))
+        let definition = if request.pattern.is_empty() {
+            let partition = partition(request.segments, &request.delimiter)?;
+            IndexDefinition::new(&request.name, &request.prefix, &request.fields, partition)
+        } else {
+            IndexDefinition::with_pattern(&request.name, pattern(request)?, &request.fields)
+        };
+        definition.map_err(|why| Error::new(Reason::InvalidRequest, why))
+    }
+}
+
+/// Validates the `pattern` and `delimiter` of an index.
+fn pattern(request: &CreateIndexRequest) -> Result<KeyPattern> {
+    let pattern = if request.prefix.is_empty() && request.segments == 0 {
+        KeyPattern::new(&request.pattern, &request.delimiter)
+    } else {
+        Err("pattern cannot be combined with prefix or segments, because it implies both"
+            .to_owned())
+    };
+    pattern.map_err(|why| Error::new(Reason::InvalidRequest, why).with("field", "pattern"))
+}
+
+/// True if `index` covers a key that `caller` may read.
+fn is_visible(index: &IndexDefinition, caller: &Caller) -> bool {
+    match (index.pattern(), caller.rights()) {
+        (Some(pattern), Some(rights)) => {
+            rights.read.prefixes().iter().any(|own| pattern.overlaps_prefix(own.as_bytes()))
+        }
+        _ => may_read_some(caller, index.prefix()),
     }
 }
 
@@ -225,6 +252,7 @@ fn describe(
     let mut index = Index::default();
     definition.name().clone_into(&mut index.name);
     definition.prefix().clone_into(&mut index.prefix);
+    index.pattern = definition.pattern().map(ToString::to_string).unwrap_or_default();
     index.fields = definition.expressions().iter().map(ToString::to_string).collect();
     if let Some(partition) = definition.partition() {
         index.segments = partition.segments.into();
