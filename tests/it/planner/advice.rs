@@ -43,17 +43,17 @@ async fn one_index_serves_a_hundred_tenants() {
     let node = TestNode::start().await;
     let client = RestClient::of(&node);
 
-    // `@` is the tenant. If it is the first segment, only the second tenant reveals that.
+    // `@` is the tenant. If it is the only segment, only the third tenant reveals that.
     for (field, stem, range, commands, definition) in [
-        ("a", "a/@/", "a/@/", 1, json!(["a/", 2])),
-        ("b", "b:@:", "b:@:", 1, json!(["b:", 2])),
-        ("c", "/c/@/orders/", "/c/@/orders/", 1, json!(["/c/", 4])),
-        ("d", "d/@/order-", "d/@/ord", 1, json!(["d/", 2])),
-        ("e", "e/@/10:1", "e/@/10:10..e/@/10:19", 1, json!(["e/", 2])),
-        ("f", "f/@/", "f/@", 1, json!(["f/", 0])),
-        ("g", "g.@.", "g.@.", 1, json!(["g.", 2])),
-        ("h", "h@/orders/", "h@/orders/", 2, json!(["", 2])),
-        ("i", "i@/", "i@/", 2, json!(["", 1])),
+        ("a", "a/@/", "a/@/", 1, "--pattern 'a/*/'"),
+        ("b", "b:@:", "b:@:", 1, "--pattern 'b:*:'"),
+        ("c", "/c/@/it's $x/", "/c/@/it's $x/", 1, r"--pattern '/c/*/it'\''s $x/'"),
+        ("d", "-d/@/order-", "-d/@/ord", 1, "--pattern='-d/*/'"),
+        ("e", "e/@/10:1", "e/@/10:10..e/@/10:19", 1, "--pattern 'e/*/'"),
+        ("f", "f/@/", "f/@", 1, "--prefix f/ "),
+        ("g", "g.@.", "g.@.", 1, "--pattern 'g.*.'"),
+        ("h", "h@/orders/", "h@/orders/", 1, "--pattern '*/orders/'"),
+        ("i", "i@/", "i@/", 3, "--pattern '*/'"),
     ] {
         let tenants = || (100..200).map(|number| format!("ü{number}"));
         let key = |tenant: &str, rank: u8| format!("{}{rank}", stem.replace('@', tenant));
@@ -70,9 +70,82 @@ async fn one_index_serves_a_hundred_tenants() {
             assert_eq!(client.keys(&query).await, [key(&tenant, 2), key(&tenant, 1)].join(" "));
         }
 
-        let newest = client.indexes().await.pop().expect("the names ascend");
         assert_eq!(followed.len(), commands, "{followed:?}");
-        assert_eq!(json!([newest["prefix"], newest["segments"]]), definition, "{range}");
+        assert!(command(&followed[commands - 1]).contains(definition), "{followed:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn five_collections_with_two_orders_each_get_their_own_indexes() {
+    let node = TestNode::start().await;
+    let client = RestClient::of(&node);
+
+    for collection in ["orders", "invoices", "customers", "products", "stock"] {
+        let prefix = format!("shop/{collection}/");
+        for field in [format!("{collection}1"), format!("{collection}2")] {
+            let query = ordered(&prefix, &field);
+            let error = client.query(&query).await.expect_err("no index fits");
+            assert!(command(&error).contains(&format!("--prefix {prefix} ")), "{error}");
+            follow(&node.grpc_url(), command(&error));
+            client.query(&query).await.expect("the index fits");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn plan_of_a_scan_has_advice_and_blames_no_unrelated_index() {
+    let node = TestNode::start().await;
+    let client = RestClient::of(&node);
+    let order = |n: u32| json!({"n": n, "tags": [n], "at": format!("{n}-01-01T00:00:00Z")});
+    client.store(&(2000..2200).map(|n| (format!("t/7/orders/{n}"), order(n))).collect()).await;
+    client.build(&json!({"name": "unrelated", "prefix": "t/", "fields": ["/email"]})).await;
+
+    let plan = async |query: &Value| {
+        let mut query = query.clone();
+        query["prefix"] = "t/7/orders/".into();
+        query["explain"] = true.into();
+        client.query(&query).await.expect("a page")["plan"].take()
+    };
+
+    let late = json!([{"pointer": "/at", "greater": "2198-06-01T00:00:00+02:00"}]);
+    for (query, index) in [
+        (json!({"filter": [{"pointer": "/n", "equal": 2100}]}), "t-orders-by-n"),
+        (json!({"filter": late, "asTime": ["/at"]}), "t-orders-by-time-at"),
+        (
+            json!({"membership": [{"pointer": "/tags", "containsAny": [1, 2100]}]}),
+            "t-orders-by-each-tags",
+        ),
+    ] {
+        let scan = plan(&query).await;
+        assert_eq!(scan["scanReason"], "no index on a tested field covers the key range");
+        follow(&node.grpc_url(), scan["advice"].as_str().expect("advice"));
+
+        let lookup = plan(&query).await;
+        assert_eq!((&lookup["indexes"], &lookup["advice"]), (&json!([index]), &json!("")));
+    }
+
+    let expected = r#"the index t-orders-by-time-at needs a comparison of "/at" as a time"#;
+    assert_eq!(plan(&json!({"filter": late})).await["scanReason"], expected);
+    for test in [json!({"pointer": "/n", "greater": 0}), json!({"pointer": "/m", "notEqual": 0})] {
+        assert_eq!(plan(&json!({"filter": [test]})).await["advice"], "");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn advice_omits_fields_with_too_many_values_to_merge() {
+    let node = TestNode::start().await;
+    let client = RestClient::of(&node);
+
+    for (values, fields) in [(31, "'each(tags),s,n'"), (63, "'each(tags),n'"), (64, " s,n")] {
+        let tags: Vec<u32> = (0..values).collect();
+        let mut query = ordered(&format!("t{values}/"), "n");
+        query["membership"] =
+            json!([{"pointer": "/s", "oneOf": [1, 2]}, {"pointer": "/tags", "containsAny": tags}]);
+
+        let error = client.query(&query).await.expect_err("no index fits");
+        assert!(command(&error).ends_with(fields), "{error}");
+        follow(&node.grpc_url(), command(&error));
+        client.query(&query).await.expect("the index fits");
     }
 }
 
@@ -107,6 +180,7 @@ async fn advice_has_the_tested_fields_that_the_cluster_version_allows() {
         "filter": [{"pointer": "/".repeat(300), "equal": 1}],
         "membership": [{"pointer": "/s", "oneOf": [1, 2]}, {"pointer": "/tags", "contains": "x"}],
         "orderBy": "/n",
+        "prefix": "tenants/acme/orders/",
     });
     let check = async |node: TestNode, query: &Value, fields: Value| {
         let client = RestClient::of(&node);
@@ -143,6 +217,11 @@ async fn advice_stays_within_the_read_permission() {
 
     let error = user.query(&ordered("t/1..t/3", "m")).await.expect_err("no prefix is readable");
     assert_eq!(error["metadata"]["command"], Value::Null, "{error}");
+
+    for (name, pattern, is_visible) in [("own", "*/acme/", true), ("foreign", "*/zeta/", false)] {
+        admin.build(&json!({"name": name, "pattern": pattern, "fields": ["/m"]})).await;
+        assert_eq!(user.indexes().await.iter().any(|index| index["name"] == name), is_visible);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -160,7 +239,7 @@ async fn advice_avoids_or_names_the_limits() {
 
     // An index for all tenants would be the ninth for some keys.
     for (prefix, max, dropped) in
-        [("t/x/", None, None), ("t/0/", Some("8"), Some("i0")), ("u/", Some("64"), Some("i8"))]
+        [("t/99/", None, None), ("t/0/", Some("8"), Some("i0")), ("u/", Some("64"), Some("i8"))]
     {
         let query = ordered(prefix, "n");
         let error = client.query(&query).await.expect_err("no index fits");

@@ -8,12 +8,12 @@ mod constraint;
 mod path;
 mod ranges;
 
-use kvstore_json::{Case, Field};
+use kvstore_json::{Collation, Field, Pointer};
 
 use self::constraint::{Constraint, Section};
 pub(super) use self::path::{AccessPath, Entry};
-pub(super) use self::ranges::EntryRange;
 use self::ranges::PathBuilder;
+pub(super) use self::ranges::{ELEMENT_TESTS_MAX, EntryRange, MERGED_RANGES_MAX};
 use super::advice;
 use super::query::Query;
 use super::selection::{Order, Selection};
@@ -62,7 +62,8 @@ impl<'a> Planner<'a> {
         self.catalog.indexes.iter().map(state).eq(other.catalog.indexes.iter().map(state))
     }
 
-    /// Explains why a shard was scanned. The text names only indexes that cover the key range.
+    /// Explains why a shard was scanned. The text names only indexes that cover the key range and
+    /// have a field of the query.
     pub(super) fn scan_reason(self) -> String {
         if !self.selection.delimiter.is_empty() {
             return "a listing with a delimiter uses no index".to_owned();
@@ -82,12 +83,35 @@ impl<'a> Planner<'a> {
             };
         }
 
-        match self.covering().next() {
-            Some((index, _)) => {
+        let related = self.covering().filter_map(|(index, _)| {
+            let position = index.definition.fields().iter().position(|it| self.is_tested(it))?;
+            Some((position, index))
+        });
+        match related.min_by_key(|(position, _)| *position) {
+            Some((_, index)) => {
                 format!("the index {} {}", index.definition.name(), self.needed_test(index))
             }
-            None => "no index covers the key range".to_owned(),
+            None => "no index on a tested field covers the key range".to_owned(),
         }
+    }
+
+    /// Returns the command that creates an index for a query that was scanned, unless an equally good
+    /// index exists or is building.
+    pub(super) fn advice(self) -> Option<String> {
+        // Below cluster version 6, the requesting node may be unable to decode advice.
+        if !self.selection.has_patterns || !self.selection.may_use_index() {
+            return None;
+        }
+
+        let paths = self.all_paths();
+        let readable = paths.iter().filter(|path| self.may_read(path));
+        let usable: Vec<_> = readable.map(|path| &*path.index.definition).collect();
+        advice::for_scan(self.catalog, self.query, self.selection, &usable)
+    }
+
+    fn is_tested(self, pointer: &Pointer) -> bool {
+        self.selection.tests.iter().any(|test| test.pointer() == pointer)
+            || self.selection.memberships.iter().any(|test| test.pointer() == pointer)
     }
 
     /// Returns the paths of all indexes, including unfinished and unauthorized indexes.
@@ -127,14 +151,15 @@ impl<'a> Planner<'a> {
         let field = each.filter(|_| is_tested(&fields[0])).unwrap_or(&fields[0]);
 
         let pointer = field.pointer().as_str();
-        let ignores_case = self.selection.ignore_case.contains(field.pointer());
         let test = if field.is_each() { "a contains test" } else { "a comparison" };
-        let case = match (field.case() == Case::Sensitive, ignores_case) {
-            (true, true) => " that does not ignore case",
-            (false, false) => " that ignores case",
-            _ => "",
+        let collation = match (field.collation(), self.selection.collation(field.pointer())) {
+            (indexed, tested) if indexed == tested => "",
+            (Collation::Insensitive, _) => " that ignores case",
+            (Collation::Time, _) => " as a time",
+            (_, Collation::Time) => " as text instead of as a time",
+            _ => " that does not ignore case",
         };
-        format!("needs {test} of {pointer:?}{case}")
+        format!("needs {test} of {pointer:?}{collation}")
     }
 
     /// Returns the error for a named index that has no usable path.
@@ -142,7 +167,7 @@ impl<'a> Planner<'a> {
         // One message for both cases hides the indexes on other users' keys.
         let Some((index, _)) = self.covering().find(|(it, _)| it.definition.name() == name) else {
             let message = format!(
-                "there is no index {name} that covers the key range; the range must lie within the index's prefix and within one partition, which `kvstore index list` shows"
+                "there is no index {name} that covers the key range; the range must lie within the index's prefix or pattern, and within one partition, which `kvstore index list` shows"
             );
             return Error::new(Reason::FailedPrecondition, message);
         };
@@ -170,7 +195,7 @@ impl<'a> Planner<'a> {
             }
             Some(path) => {
                 let problem = format!(
-                    "ordering with {}; an index with a longer prefix or with segments needs less",
+                    "ordering with {}; an index with a longer prefix, a pattern or segments needs less",
                     needs_permission(path)
                 );
                 advice::with_advice(Reason::NotAllowed, &problem, catalog, query, selection)

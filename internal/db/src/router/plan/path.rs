@@ -16,7 +16,8 @@ use crate::storage::{Direction, KeyRange};
 /// The most ranges of a path whose sizes are estimated. The others are assumed to be similar.
 const SAMPLED_RANGES_MAX: usize = 4;
 
-/// Ranges of one index, in which each result of a query has exactly one entry that passes.
+/// Ranges of one index, in which each result of a query has exactly one entry that passes, unless
+/// the path [may repeat](Self::may_repeat) results.
 pub(in crate::router) struct AccessPath<'a> {
     pub(in crate::router) index: &'a ShardIndex,
     /// The prefix that the entries omit from their documents' keys.
@@ -117,6 +118,11 @@ impl AccessPath<'_> {
     /// True if the entries answer the filter, with exceptions such as overflow entries.
     pub(in crate::router) fn covers_filter(&self) -> bool {
         self.ranges.is_empty() || self.ranges.iter().any(|range| range.is_exact)
+    }
+
+    /// True if a result can have several entries that pass, one for each matching element.
+    pub(in crate::router) fn may_repeat(&self) -> bool {
+        self.constraints.of(Section::Ordinary).iter().flatten().any(|it| it.may_repeat)
     }
 
     /// Returns the cost of starting a scan of each range.

@@ -13,7 +13,7 @@ use crate::state_machine::record::RowKey;
 use crate::storage::KeyRange;
 
 /// The most ranges that are merged. Each needs an open scan in every shard.
-const MERGED_RANGES_MAX: usize = 64;
+pub(in crate::router) const MERGED_RANGES_MAX: usize = 64;
 
 /// The most ranges from the values of several fields.
 const PRODUCT_MAX: usize = 256;
@@ -22,7 +22,7 @@ const PRODUCT_MAX: usize = 256;
 const RANGES_MAX: usize = 1024;
 
 /// The most `contains` tests for which one index offers a path.
-const ELEMENT_TESTS_MAX: usize = 4;
+pub(in crate::router) const ELEMENT_TESTS_MAX: usize = 4;
 
 /// Adjacent entries of one index and scope. The bounds omit the prefix of the section.
 #[derive(Clone)]

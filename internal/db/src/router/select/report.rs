@@ -17,6 +17,8 @@ pub struct ScanReport {
     pub scanned_shards: u32,
     /// Why one of those shards used no index.
     pub scan_reason: String,
+    /// The command that creates an index for that shard, or empty if no index would help.
+    pub advice: String,
     /// The number of documents, including those of probes.
     pub rows_examined: u64,
     /// The number of index entries, including those of probes.
@@ -47,7 +49,10 @@ impl ScanReport {
                 self.index_ids.push(index.id);
                 self.indexes.extend(explain.then(|| index.definition.name().to_owned()));
             }
-            None if explain && self.scanned_shards == 1 => self.scan_reason = planner.scan_reason(),
+            None if explain && self.scanned_shards == 1 => {
+                self.scan_reason = planner.scan_reason();
+                self.advice = planner.advice().unwrap_or_default();
+            }
             _ => {}
         }
     }
@@ -62,6 +67,7 @@ impl ScanReport {
         self.rows_skipped = self.rows_skipped.saturating_add(other.rows_skipped);
         if self.scan_reason.is_empty() {
             self.scan_reason = other.scan_reason;
+            self.advice = other.advice;
         }
     }
 }

@@ -1,5 +1,5 @@
 //! The `Query` operation: a range read or count that may also be ordered by fields, test
-//! membership, ignore case, name its index and report its plan.
+//! membership, ignore case, compare times, name its index and report its plan.
 
 use kvstore_internal_core::operations::Rpc;
 
@@ -12,11 +12,10 @@ use crate::error::{Error, Reason, Result};
 use crate::proto::v1::{self, QueryPlan, QueryRequest, QueryResponse};
 use crate::router::{Query, ReadPage, Selection};
 use crate::storage::KeyRange;
-use crate::telemetry::Subject;
 use crate::types::beyond_prefix;
 
 /// The `query_version` of responses, from which clients learn that no request field was ignored.
-const QUERY_VERSION: u32 = 2;
+const QUERY_VERSION: u32 = 3;
 
 /// Maximum number of items in a page that is ordered by several fields, so that their sort keys fit
 /// into a message between nodes whatever the configured page limit.
@@ -30,7 +29,7 @@ impl Api {
         call: Call,
     ) -> Result<QueryResponse> {
         let subject = if request.prefix.is_empty() { &request.start_key } else { &request.prefix };
-        self.observed(Rpc::Query, Subject::of(subject), self.query_page(request, call)).await
+        self.observed(Rpc::Query, call.subject(subject), self.query_page(request, call)).await
     }
 
     async fn query_page(&self, mut request: QueryRequest, call: Call) -> Result<QueryResponse> {
@@ -74,20 +73,16 @@ impl Api {
 
         let filter = std::mem::take(&mut request.filter);
         let membership = std::mem::take(&mut request.membership);
-        let basic = Selection { order, ..selection::parse(filter, &request.fields, keys_only)? };
-        selection::check_extended_size(&basic, &membership)?;
-
-        let selection = Selection {
-            memberships: membership
-                .iter()
-                .map(selection::membership_test)
-                .collect::<Result<_>>()?,
-            index: query_options::index(&request.index)?,
+        let basic = Selection {
+            order,
             explain: request.explain,
             is_count: request.count_only,
-            ..basic
+            ..selection::parse(filter, &request.fields, keys_only)?
         };
-        let selection = query_options::ignore_case(selection, &request.ignore_case)?;
+
+        let selection = selection::parse_extended(basic, &membership, &request.index)?;
+        let selection =
+            query_options::collate(selection, &request.ignore_case, &request.as_time, &[])?;
 
         // Authorize the range before a page token narrows it, because the plan depends on its bounds.
         allow(caller, Permission::ReadRange(query.range())).map(drop)?;
@@ -153,7 +148,7 @@ pub(in crate::api) fn may_read_some(caller: &Caller, prefix: &str) -> bool {
 
 /// Moves the report of `page` into `plan`. The pages of one count read the same shards, so their
 /// shard counts are not added up.
-fn add_to_plan(plan: &mut QueryPlan, page: &mut ReadPage) {
+pub(super) fn add_to_plan(plan: &mut QueryPlan, page: &mut ReadPage) {
     let Some(report) = page.report.take() else { return };
 
     plan.indexes.extend(report.indexes);
@@ -167,5 +162,6 @@ fn add_to_plan(plan: &mut QueryPlan, page: &mut ReadPage) {
     plan.rows_skipped += report.rows_skipped;
     if plan.scan_reason.is_empty() {
         plan.scan_reason = report.scan_reason;
+        plan.advice = report.advice;
     }
 }
