@@ -3,8 +3,10 @@
 //! Two scalars are equal exactly if their encodings are. For two numbers or two strings, the byte
 //! order of the encodings is also the order of the values. No encoding is a prefix of another.
 
-use crate::case::{Case, push_folded};
+use crate::Collation;
+use crate::case::push_folded;
 use crate::string::unquote;
+use crate::time::Time;
 
 pub(crate) const NUMBER: u8 = b'0';
 pub(crate) const STRING: u8 = b'"';
@@ -26,29 +28,33 @@ pub(crate) fn kind(value: &[u8]) -> u8 {
 }
 
 /// Encodes a scalar that has no surrounding white space. A container yields only its [`kind`].
-pub(crate) fn encode(value: &[u8], case: Case) -> Vec<u8> {
+pub(crate) fn encode(value: &[u8], collation: Collation) -> Vec<u8> {
     let mut out = Vec::with_capacity(32);
-    push_scalar(value, case, &mut out);
+    push_scalar(value, collation, &mut out);
     out
 }
 
 /// As [`encode`], but appends to `out`.
-pub(crate) fn push_scalar(value: &[u8], case: Case, out: &mut Vec<u8>) {
+pub(crate) fn push_scalar(value: &[u8], collation: Collation, out: &mut Vec<u8>) {
     let kind = kind(value);
     out.push(kind);
     match kind {
         NUMBER => push_number(value, out),
-        STRING => push_string(&unquote(value), case, out),
+        STRING => push_string(&unquote(value), collation, out),
         _ => {}
     }
 }
 
-pub(crate) fn push_string(content: &[u8], case: Case, out: &mut Vec<u8>) {
+pub(crate) fn push_string(content: &[u8], collation: Collation, out: &mut Vec<u8>) {
     let start = out.len();
     out.reserve(content.len() + 1);
-    match case {
-        Case::Sensitive => out.extend_from_slice(content),
-        Case::Insensitive => push_folded(content, out),
+    match collation {
+        Collation::Sensitive => out.extend_from_slice(content),
+        Collation::Insensitive => push_folded(content, out),
+        Collation::Time => match Time::parse(content) {
+            Some(time) => return time.push(out),
+            None => out.extend_from_slice(content),
+        },
     }
 
     // UTF-8 never contains 0xff, so the increment frees 0 for the terminator.

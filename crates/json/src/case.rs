@@ -1,21 +1,9 @@
 //! Unicode case folding, frozen at version 16.0.
 //!
 //! The standard library's tables change with the compiler, so two releases would write different
-//! index rows for one document. A newer folding needs a new variant of [`Case`].
+//! index rows for one document. A newer folding needs a new variant of [`crate::Collation`].
 
 use crate::case_table::{EXPANSIONS, RUNS};
-
-/// How strings compare. It applies to string values at any depth, but never to member names.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum Case {
-    /// By code point.
-    #[default]
-    Sensitive,
-    /// By code point after the full case folding of Unicode 16.0, so `Straße` equals `STRASSE`.
-    /// Accents are significant, and strings are not normalized.
-    Insensitive,
-}
 
 /// Appends the folding of WTF-8 text. Lone surrogates stay unchanged.
 pub(crate) fn push_folded(text: &[u8], out: &mut Vec<u8>) {

@@ -17,7 +17,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::canonical::{self, END};
 use crate::scan::{Cursor, skip_value};
-use crate::{Case, DEPTH_MAX};
+use crate::{Collation, DEPTH_MAX};
 
 pub(crate) const DIGEST_BYTES: usize = 16;
 
@@ -25,9 +25,9 @@ const INLINE_OBJECT_BYTES_MAX: usize = 128;
 const HASHED_OBJECT: u8 = b'#';
 
 /// Returns the digest of a value that has no leading white space.
-pub(crate) fn digest(text: &[u8], case: Case) -> [u8; DIGEST_BYTES] {
+pub(crate) fn digest(text: &[u8], collation: Collation) -> [u8; DIGEST_BYTES] {
     let out = Vec::with_capacity(2 * INLINE_OBJECT_BYTES_MAX);
-    let mut encoder = Encoder { text, case, out, members: Vec::new() };
+    let mut encoder = Encoder { text, collation, out, members: Vec::new() };
     encoder.push_value(0, DEPTH_MAX);
     hash(&encoder.out)
 }
@@ -38,7 +38,7 @@ fn hash(encoding: &[u8]) -> [u8; DIGEST_BYTES] {
 
 struct Encoder<'a> {
     text: &'a [u8],
-    case: Case,
+    collation: Collation,
     out: Vec<u8>,
     /// A stack with the members of all open objects.
     members: Vec<MemberSpan>,
@@ -57,7 +57,7 @@ impl Encoder<'_> {
     fn push_value(&mut self, at: usize, levels: usize) -> usize {
         let Some(mut cursor) = Cursor::enter(self.text, at).filter(|_| levels > 0) else {
             let end = skip_value(self.text, at);
-            canonical::push_scalar(&self.text[at..end], self.case, &mut self.out);
+            canonical::push_scalar(&self.text[at..end], self.collation, &mut self.out);
             return end;
         };
 
@@ -80,7 +80,7 @@ impl Encoder<'_> {
         self.out.push(b'{');
         while let Some(item) = cursor.next_item() {
             let name = self.out.len();
-            canonical::push_scalar(item.name, Case::Sensitive, &mut self.out);
+            canonical::push_scalar(item.name, Collation::Sensitive, &mut self.out);
             let value = self.out.len();
             cursor.at = self.push_value(item.value, levels);
             self.members.push(MemberSpan { name, value, end: self.out.len() });

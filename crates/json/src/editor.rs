@@ -11,7 +11,7 @@ use crate::pointer::Token;
 use crate::scan::Item;
 use crate::string::{label, unquote};
 use crate::tree::{Container, Entry, Guide, Node, RUN_BYTES_MAX};
-use crate::{Case, Cause, DEPTH_MAX, Pointer, equality};
+use crate::{Cause, Collation, DEPTH_MAX, Pointer, equality};
 
 /// The work of cloning one entry.
 const CLONE_WORK: usize = 16;
@@ -141,7 +141,7 @@ impl<'p> Editor<'p> {
         value.write(&mut actual);
         if actual != expected {
             self.charge((actual.len() + expected.len()).saturating_mul(COMPARE_WORK))?;
-            if !equality::equal(&actual, expected, Case::Sensitive) {
+            if !equality::equal(&actual, expected, Collation::Sensitive) {
                 return Err(Cause::TestFailed);
             }
         }

@@ -10,16 +10,16 @@ use std::cell::Cell;
 use crate::canonical::{self, END};
 use crate::scan::{Cursor, skip_value};
 use crate::string::unquote;
-use crate::{Case, DEPTH_MAX};
+use crate::{Collation, DEPTH_MAX};
 
 /// Stands for a container below [`DEPTH_MAX`]. It matches nothing, because UTF-8 lacks this byte.
 const TOO_DEEP: u8 = 0xff;
 
 /// Returns true if two values, which have no leading white space, are equal.
-pub(crate) fn equal(left: &[u8], right: &[u8], case: Case) -> bool {
+pub(crate) fn equal(left: &[u8], right: &[u8], collation: Collation) -> bool {
     let (shorter, longer) = if left.len() <= right.len() { (left, right) } else { (right, left) };
 
-    let mut pattern = Pattern { case, ..Pattern::default() };
+    let mut pattern = Pattern { collation, ..Pattern::default() };
     pattern.push_value(shorter, 0, DEPTH_MAX);
 
     let mut matcher = Matcher { pattern: &pattern, text: longer, scalar: Vec::new() };
@@ -28,10 +28,10 @@ pub(crate) fn equal(left: &[u8], right: &[u8], case: Case) -> bool {
 
 /// Returns true if `array` is an array with an element that equals `value`. Neither has leading white
 /// space.
-pub(crate) fn contains(array: &[u8], value: &[u8], case: Case) -> bool {
+pub(crate) fn contains(array: &[u8], value: &[u8], collation: Collation) -> bool {
     let Some(mut cursor) = Cursor::enter(array, 0).filter(|it| !it.is_object) else { return false };
 
-    let mut pattern = Pattern { case, ..Pattern::default() };
+    let mut pattern = Pattern { collation, ..Pattern::default() };
     pattern.push_value(value, 0, DEPTH_MAX);
 
     let mut matcher = Matcher { pattern: &pattern, text: array, scalar: Vec::new() };
@@ -45,7 +45,7 @@ pub(crate) fn contains(array: &[u8], value: &[u8], case: Case) -> bool {
 
 #[derive(Default)]
 struct Pattern<'a> {
-    case: Case,
+    collation: Collation,
     /// All values in source order. A scalar has its canonical encoding, and a container is its
     /// opening bracket, its values and [`END`].
     tape: Vec<u8>,
@@ -76,7 +76,7 @@ impl<'a> Pattern<'a> {
     fn push_value(&mut self, text: &'a [u8], at: usize, levels: usize) -> usize {
         let Some(mut cursor) = Cursor::enter(text, at) else {
             let end = skip_value(text, at);
-            canonical::push_scalar(&text[at..end], self.case, &mut self.tape);
+            canonical::push_scalar(&text[at..end], self.collation, &mut self.tape);
             return end;
         };
         if levels == 0 {
@@ -139,7 +139,11 @@ impl Matcher<'_> {
         let Some(mut cursor) = Cursor::enter(self.text, start) else {
             *at = skip_value(self.text, start);
             self.scalar.clear();
-            canonical::push_scalar(&self.text[start..*at], self.pattern.case, &mut self.scalar);
+            canonical::push_scalar(
+                &self.text[start..*at],
+                self.pattern.collation,
+                &mut self.scalar,
+            );
             return expected.starts_with(&self.scalar).then_some(position + self.scalar.len());
         };
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::{Case, ParseError, Pointer};
+use crate::{Collation, ParseError, Pointer};
 
 /// A JSON Pointer with optional modifiers.
 ///
@@ -11,13 +11,14 @@ use crate::{Case, ParseError, Pointer};
 /// | `/total` | The part, in ascending order |
 /// | `-/total` | The part, in descending order |
 /// | `nocase(/email)`, `-nocase(/name)` | The part, with its strings case-folded |
-/// | `each(/tags)`, `nocase(each(/tags))` | Each element of an array |
+/// | `time(/placed)`, `-time(/placed)` | The part, with its RFC 3339 strings as instants |
+/// | `each(/tags)`, `nocase(each(/tags))`, `time(each(/visits))` | Each element of an array |
 ///
 /// A field has exactly one spelling, and an expression with a modifier is never a valid pointer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Field {
     pointer: Pointer,
-    case: Case,
+    collation: Collation,
     is_descending: bool,
     is_each: bool,
 }
@@ -27,7 +28,13 @@ impl Field {
     pub fn parse(text: &str) -> Result<Self, ParseError> {
         let is_descending = text.starts_with('-');
         let mut rest = &text[usize::from(is_descending)..];
-        let is_folded = strip_call(&mut rest, "nocase(")?;
+        let collation = if strip_call(&mut rest, "nocase(")? {
+            Collation::Insensitive
+        } else if strip_call(&mut rest, "time(")? {
+            Collation::Time
+        } else {
+            Collation::Sensitive
+        };
         let is_each = strip_call(&mut rest, "each(")?;
 
         if is_descending && is_each {
@@ -36,12 +43,11 @@ impl Field {
         if !rest.is_empty() && !rest.starts_with('/') {
             return Err(ParseError::new(
                 "a JSON Pointer must be empty or start with \"/\"; write a field as /a, -/a, \
-                 nocase(/a), -nocase(/a), each(/a) or nocase(each(/a))",
+                 nocase(/a), -nocase(/a), each(/a) or nocase(each(/a)), or with time in place of nocase",
             ));
         }
 
-        let case = if is_folded { Case::Insensitive } else { Case::Sensitive };
-        Ok(Self { pointer: Pointer::parse(rest)?, case, is_descending, is_each })
+        Ok(Self { pointer: Pointer::parse(rest)?, collation, is_descending, is_each })
     }
 
     /// Returns the field for each element of the array at `pointer`.
@@ -51,8 +57,8 @@ impl Field {
 
     /// Sets how the field's strings compare.
     #[must_use]
-    pub fn with_case(self, case: Case) -> Self {
-        Self { case, ..self }
+    pub fn with_collation(self, collation: Collation) -> Self {
+        Self { collation, ..self }
     }
 
     /// Flips the direction. An `each` field has no direction, and stays unchanged.
@@ -67,8 +73,8 @@ impl Field {
     }
 
     /// Returns how the field's strings compare.
-    pub fn case(&self) -> Case {
-        self.case
+    pub fn collation(&self) -> Collation {
+        self.collation
     }
 
     /// True if greater values sort first.
@@ -83,7 +89,7 @@ impl Field {
 
     /// True if the field is a pointer without modifiers.
     pub fn is_plain(&self) -> bool {
-        self.case == Case::Sensitive && !self.is_descending && !self.is_each
+        self.collation == Collation::Sensitive && !self.is_descending && !self.is_each
     }
 }
 
@@ -97,7 +103,7 @@ fn strip_call(text: &mut &str, opening: &str) -> Result<bool, ParseError> {
 
 impl From<Pointer> for Field {
     fn from(pointer: Pointer) -> Self {
-        Self { pointer, case: Case::Sensitive, is_descending: false, is_each: false }
+        Self { pointer, collation: Collation::Sensitive, is_descending: false, is_each: false }
     }
 }
 
@@ -105,11 +111,11 @@ impl fmt::Display for Field {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let sign = if self.is_descending { "-" } else { "" };
         let pointer = &self.pointer;
-        match (self.case, self.is_each) {
-            (Case::Sensitive, false) => write!(f, "{sign}{pointer}"),
-            (Case::Sensitive, true) => write!(f, "each({pointer})"),
-            (Case::Insensitive, false) => write!(f, "{sign}nocase({pointer})"),
-            (Case::Insensitive, true) => write!(f, "nocase(each({pointer}))"),
+        match (self.collation.function(), self.is_each) {
+            (None, false) => write!(f, "{sign}{pointer}"),
+            (None, true) => write!(f, "each({pointer})"),
+            (Some(function), false) => write!(f, "{sign}{function}({pointer})"),
+            (Some(function), true) => write!(f, "{function}(each({pointer}))"),
         }
     }
 }

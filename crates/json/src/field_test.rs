@@ -3,7 +3,8 @@
 use std::cmp::Ordering;
 
 use crate::canonical::{self, NUMBER, STRING};
-use crate::{Case, DEPTH_MAX, ParseError, Pointer, equality, select, syntax};
+use crate::time::TIME;
+use crate::{Collation, DEPTH_MAX, ParseError, Pointer, equality, select, syntax};
 
 /// The comparison of a [`FieldTest`]. The discriminants are stored, so they never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -55,7 +56,7 @@ pub struct FieldTest {
     pointer: Pointer,
     test: Test,
     operand: Box<str>,
-    case: Case,
+    collation: Collation,
     canonical: Box<[u8]>,
 }
 
@@ -68,21 +69,21 @@ impl FieldTest {
             return Err(ParseError::new("a test for existence takes no operand"));
         }
 
-        let case = Case::Sensitive;
-        let canonical = canonical::encode(operand.as_bytes().trim_ascii(), case).into();
-        Ok(Self { pointer, test, operand: operand.into(), case, canonical })
+        let collation = Collation::Sensitive;
+        let canonical = canonical::encode(operand.as_bytes().trim_ascii(), collation).into();
+        Ok(Self { pointer, test, operand: operand.into(), collation, canonical })
     }
 
     /// Sets how strings compare. A new test is case-sensitive.
     #[must_use]
-    pub fn with_case(self, case: Case) -> Self {
-        let canonical = canonical::encode(self.operand.as_bytes().trim_ascii(), case).into();
-        Self { case, canonical, ..self }
+    pub fn with_collation(self, collation: Collation) -> Self {
+        let canonical = canonical::encode(self.operand.as_bytes().trim_ascii(), collation).into();
+        Self { collation, canonical, ..self }
     }
 
     /// Returns how strings compare.
-    pub fn case(&self) -> Case {
-        self.case
+    pub fn collation(&self) -> Collation {
+        self.collation
     }
 
     /// Returns the pointer to the tested part.
@@ -107,12 +108,11 @@ impl FieldTest {
         };
         let kind = canonical::kind(part);
         let compare = |accept: fn(Ordering) -> bool| {
-            self.canonical.first() == Some(&kind)
-                && accept(canonical::encode(part, self.case).as_slice().cmp(&self.canonical))
+            self.canonical.first() == Some(&kind) && self.compare(part).is_some_and(accept)
         };
         let is_equal = || match kind {
             b'[' | b'{' if self.canonical.first() == Some(&kind) => {
-                equality::equal(part, self.operand.as_bytes().trim_ascii(), self.case)
+                equality::equal(part, self.operand.as_bytes().trim_ascii(), self.collation)
             }
             _ => compare(Ordering::is_eq),
         };
@@ -127,5 +127,12 @@ impl FieldTest {
             Test::Greater => ordered && compare(Ordering::is_gt),
             Test::GreaterOrEqual => ordered && compare(Ordering::is_ge),
         }
+    }
+
+    /// Compares a scalar with an operand of its type. Returns `None` if only the operand is a time.
+    fn compare(&self, part: &[u8]) -> Option<Ordering> {
+        let encoded = canonical::encode(part, self.collation);
+        let is_time = |encoded: &[u8]| matches!(encoded, [STRING, TIME, ..]);
+        (!is_time(&self.canonical) || is_time(&encoded)).then(|| encoded[..].cmp(&self.canonical))
     }
 }

@@ -30,6 +30,7 @@
 mod canonical;
 mod case;
 mod case_table;
+mod collation;
 mod digest;
 mod editor;
 mod equality;
@@ -39,6 +40,7 @@ mod field_test;
 mod membership;
 mod merge;
 mod operation;
+mod parts;
 mod patch;
 mod pointer;
 mod scan;
@@ -47,19 +49,23 @@ mod scan_count;
 mod sort_key;
 mod string;
 mod syntax;
+mod time;
 mod tree;
 
-pub use case::Case;
+pub use collation::{Collation, Collation as Case};
 pub use error::{Cause, ParseError, PatchError};
 pub use field::Field;
 pub use field_test::{FieldTest, Test};
 pub use membership::MembershipTest;
+#[doc(hidden)]
+pub use parts::select_fields;
 pub use patch::{Limits, Patch, add};
 pub use pointer::{Pointer, elements, is_container, project, select};
 pub use sort_key::{
     SORT_KEY_BYTES_MAX, SORT_KEY_END, SORT_KEY_OVERFLOW, is_exact_sort_key, push_sort_key,
     sort_key_len,
 };
+pub use time::is_time;
 
 /// Maximum nesting depth of arrays and objects in a document. It also bounds all recursion.
 pub const DEPTH_MAX: usize = 128;

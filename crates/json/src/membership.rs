@@ -1,52 +1,78 @@
 //! Tests for membership in an array, for query filters.
 
+use crate::digest::digest;
 use crate::{
-    Case, DEPTH_MAX, Field, ParseError, Pointer, canonical, elements, equality, is_container,
+    Collation, DEPTH_MAX, Field, ParseError, Pointer, canonical, elements, equality, is_container,
     select, syntax,
 };
 
-/// A test that the part at a pointer contains a value, or is one of several values. Values compare
-/// as in a [`FieldTest`](crate::FieldTest). The time is linear in the document and the operand.
+/// A test that the part at a pointer contains a value, contains any of several values, or is one of
+/// several values. Values compare as in a [`FieldTest`](crate::FieldTest). The time is linear in the
+/// document and the operand.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembershipTest {
     pointer: Pointer,
     operand: Box<str>,
-    case: Case,
-    /// For [`Self::one_of`], the sorted canonical encodings of the operand's elements.
-    elements: Option<Vec<Vec<u8>>>,
+    collation: Collation,
+    kind: Kind,
+    /// The sorted canonical encodings of the operand's elements. For [`Kind::ContainsAny`], arrays and
+    /// objects appear a second time, followed by their digest. Empty for [`Kind::Contains`].
+    elements: Vec<Vec<u8>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Contains,
+    ContainsAny,
+    OneOf,
 }
 
 impl MembershipTest {
     /// Tests that the part is an array with an element that equals the JSON text `value`.
     pub fn contains(pointer: Pointer, value: &str) -> Result<Self, ParseError> {
         syntax::validate(value, DEPTH_MAX)?;
-        Ok(Self { pointer, operand: value.into(), case: Case::Sensitive, elements: None })
+        Ok(Self {
+            pointer,
+            operand: value.into(),
+            collation: Collation::Sensitive,
+            kind: Kind::Contains,
+            elements: Vec::new(),
+        })
     }
 
     /// Tests that the part equals an element of the JSON text `array`.
     pub fn one_of(pointer: Pointer, array: &str) -> Result<Self, ParseError> {
+        Self::of_array(pointer, array, Kind::OneOf)
+    }
+
+    /// Tests that the part is an array that shares an element with the JSON text `array`.
+    pub fn contains_any(pointer: Pointer, array: &str) -> Result<Self, ParseError> {
+        Self::of_array(pointer, array, Kind::ContainsAny)
+    }
+
+    fn of_array(pointer: Pointer, array: &str, kind: Kind) -> Result<Self, ParseError> {
         syntax::validate(array, DEPTH_MAX)?;
         if !array.trim_ascii_start().starts_with('[') {
             return Err(ParseError::new("the values must be a JSON array"));
         }
 
-        let case = Case::Sensitive;
-        let elements = Some(encode_elements(array, case));
-        Ok(Self { pointer, operand: array.into(), case, elements })
+        let collation = Collation::Sensitive;
+        let elements = encode_elements(array, kind, collation);
+        Ok(Self { pointer, operand: array.into(), collation, kind, elements })
     }
 
     /// Sets how strings compare. A new test is case-sensitive.
     #[must_use]
-    pub fn with_case(mut self, case: Case) -> Self {
-        if self.is_one_of() && case != self.case {
-            self.elements = Some(encode_elements(&self.operand, case));
+    pub fn with_collation(mut self, collation: Collation) -> Self {
+        if self.kind != Kind::Contains && collation != self.collation {
+            self.elements = encode_elements(&self.operand, self.kind, collation);
         }
-        Self { case, ..self }
+        Self { collation, ..self }
     }
 
     /// Returns how strings compare.
-    pub fn case(&self) -> Case {
-        self.case
+    pub fn collation(&self) -> Collation {
+        self.collation
     }
 
     /// Returns the pointer to the tested part.
@@ -59,11 +85,11 @@ impl MembershipTest {
         &self.operand
     }
 
-    /// Returns the value of [`Self::contains`], or each value of [`Self::one_of`].
+    /// Returns the value of [`Self::contains`], or each value of the other tests.
     pub fn operands(&self) -> impl Iterator<Item = &[u8]> {
         let operand = self.operand.as_bytes().trim_ascii();
-        let value = (!self.is_one_of()).then_some(operand);
-        let array = self.is_one_of().then_some(operand);
+        let value = (self.kind == Kind::Contains).then_some(operand);
+        let array = value.is_none().then_some(operand);
         value.into_iter().chain(array.into_iter().flat_map(elements))
     }
 
@@ -80,7 +106,12 @@ impl MembershipTest {
 
     /// True if the test was created by [`Self::one_of`].
     pub fn is_one_of(&self) -> bool {
-        self.elements.is_some()
+        self.kind == Kind::OneOf
+    }
+
+    /// True if the test was created by [`Self::contains_any`].
+    pub fn is_contains_any(&self) -> bool {
+        self.kind == Kind::ContainsAny
     }
 
     /// Tests a document. `None` stands for a value that is not JSON.
@@ -89,18 +120,39 @@ impl MembershipTest {
             return false;
         };
         let operand = self.operand.as_bytes().trim_ascii();
-        let Some(elements) = &self.elements else {
-            return equality::contains(part, operand, self.case);
-        };
 
-        // The canonical encoding of a container is only its type.
-        elements.binary_search(&canonical::encode(part, self.case)).is_ok()
-            && (!is_container(part) || equality::contains(operand, part, self.case))
+        match self.kind {
+            Kind::Contains => equality::contains(part, operand, self.collation),
+            Kind::ContainsAny => self.shares_element(part),
+            // The canonical encoding of a container is only its type.
+            Kind::OneOf => {
+                self.elements.binary_search(&canonical::encode(part, self.collation)).is_ok()
+                    && (!is_container(part) || equality::contains(operand, part, self.collation))
+            }
+        }
+    }
+
+    /// Compares containers by digest, as indexes do, because comparing all pairs would be quadratic.
+    fn shares_element(&self, array: &[u8]) -> bool {
+        let mut key = Vec::new();
+        elements(array).any(|element| {
+            key.clear();
+            canonical::push_scalar(element, self.collation, &mut key);
+            if is_container(element) && self.elements.binary_search(&key).is_ok() {
+                key.extend(digest(element, self.collation));
+            }
+            self.elements.binary_search(&key).is_ok()
+        })
     }
 }
 
-fn encode_elements(array: &str, case: Case) -> Vec<Vec<u8>> {
-    sorted_distinct(elements(array.as_bytes()).map(|element| canonical::encode(element, case)))
+fn encode_elements(array: &str, kind: Kind, collation: Collation) -> Vec<Vec<u8>> {
+    sorted_distinct(elements(array.as_bytes()).flat_map(|element| {
+        let key = canonical::encode(element, collation);
+        let is_hashed = kind == Kind::ContainsAny && is_container(element);
+        let hashed = is_hashed.then(|| [&key[..], &digest(element, collation)].concat());
+        hashed.into_iter().chain([key])
+    }))
 }
 
 fn sorted_distinct(keys: impl Iterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
@@ -144,6 +196,10 @@ mod tests {
 
                 assert_eq!(contains.matches(Some(array.as_bytes())), expected, "{value} {array}");
                 assert_eq!(one_of.matches(Some(value.as_bytes())), expected, "{value} {array}");
+
+                let any = MembershipTest::contains_any(root(), &array).expect("valid");
+                let document = format!("[7, [7], {value} ]");
+                assert_eq!(any.matches(Some(document.as_bytes())), expected, "{value} {array}");
             }
         }
     }
@@ -152,13 +208,16 @@ mod tests {
     fn only_arrays_have_members() {
         let pointer = || Pointer::parse("/a").expect("valid");
         let contains = MembershipTest::contains(pointer(), "1").expect("valid");
+        let any = MembershipTest::contains_any(pointer(), "[1]").expect("valid");
         for document in [r#"{"a":1}"#, r#"{"a":{"x":1}}"#, r#"{"a":[[1]]}"#, r#"{"a":[]}"#, "[1]"] {
             assert!(!contains.matches(Some(document.as_bytes())), "{document}");
+            assert!(!any.matches(Some(document.as_bytes())), "{document}");
         }
         assert!(!contains.matches(None));
 
         for operand in ["1", "{}", "[1", ""] {
             assert!(MembershipTest::one_of(pointer(), operand).is_err(), "{operand}");
+            assert!(MembershipTest::contains_any(pointer(), operand).is_err(), "{operand}");
         }
     }
 }

@@ -12,7 +12,8 @@ use std::ops::Range;
 use crate::canonical::{self, NUMBER, STRING};
 use crate::digest::{DIGEST_BYTES, digest};
 use crate::string::unquote;
-use crate::{Case, Field, FieldTest, Test, is_container};
+use crate::time::TIME;
+use crate::{Collation, Field, FieldTest, Test, is_container};
 
 /// Longer sort keys are truncated, so values that agree this far have the same sort key.
 pub const SORT_KEY_BYTES_MAX: usize = 256;
@@ -35,10 +36,10 @@ const HASHED: u8 = 9;
 
 /// Appends the sort key of a part that [`select`](crate::select) has returned.
 pub fn push_sort_key(part: Option<&[u8]>, out: &mut Vec<u8>) {
-    push_ascending(part, Case::Sensitive, out);
+    push_ascending(part, Collation::Sensitive, out);
 }
 
-fn push_ascending(part: Option<&[u8]>, case: Case, out: &mut Vec<u8>) {
+fn push_ascending(part: Option<&[u8]>, collation: Collation, out: &mut Vec<u8>) {
     let Some(part) = part else { return out.push(MISSING) };
 
     let start = out.len();
@@ -52,11 +53,14 @@ fn push_ascending(part: Option<&[u8]>, case: Case, out: &mut Vec<u8>) {
         }
         STRING => {
             // A character has at most four bytes and folds to at least one, so the rest of the
-            // string cannot reach the key.
+            // string cannot reach the key. A time, however, ends with its offset.
             let content = unquote(part);
-            let relevant = content.len().min(4 * SORT_KEY_BYTES_MAX);
+            let relevant = match collation {
+                Collation::Time => content.len(),
+                _ => content.len().min(4 * SORT_KEY_BYTES_MAX),
+            };
             out.push(STRINGS);
-            canonical::push_string(&content[..relevant], case, out);
+            canonical::push_string(&content[..relevant], collation, out);
         }
         b'[' => out.push(ARRAYS),
         _ => out.push(OBJECTS),
@@ -82,7 +86,7 @@ pub fn sort_key_len(bytes: &[u8]) -> Option<usize> {
     (len <= bytes.len()).then_some(len)
 }
 
-/// True if all values with this key are equal under their field's [`Case`]. That excludes keys that
+/// True if all values with this key are equal under their field's [`Collation`]. That excludes keys that
 /// may be truncated, and arrays and objects unless they are hashed.
 pub fn is_exact_sort_key(key: &[u8]) -> bool {
     let kind = key.first().map(|&kind| kind ^ direction_mask(kind));
@@ -95,11 +99,11 @@ fn direction_mask(kind: u8) -> u8 {
 }
 
 impl Field {
-    /// Appends the sort key of a part, or of one element for an `each` field, in this field's case
-    /// and direction. All arrays have one key, and so have all objects.
+    /// Appends the sort key of a part, or of one element for an `each` field, in this field's
+    /// collation and direction. All arrays have one key, and so have all objects.
     pub fn push_sort_key(&self, part: Option<&[u8]>, out: &mut Vec<u8>) {
         let start = out.len();
-        push_ascending(part.map(<[u8]>::trim_ascii), self.case(), out);
+        push_ascending(part.map(<[u8]>::trim_ascii), self.collation(), out);
         self.apply_direction(&mut out[start..]);
     }
 
@@ -112,7 +116,7 @@ impl Field {
 
         let start = out.len();
         out.push(HASHED);
-        out.extend(digest(container.trim_ascii(), self.case()));
+        out.extend(digest(container.trim_ascii(), self.collation()));
         self.apply_direction(&mut out[start..]);
     }
 
@@ -124,10 +128,10 @@ impl Field {
 }
 
 impl FieldTest {
-    /// Returns the ascending sort key of the operand, in this test's [`Case`].
+    /// Returns the ascending sort key of the operand, in this test's [`Collation`].
     pub fn operand_sort_key(&self) -> Vec<u8> {
         let mut key = Vec::new();
-        push_ascending(Some(self.operand().as_bytes().trim_ascii()), self.case(), &mut key);
+        push_ascending(Some(self.operand().as_bytes().trim_ascii()), self.collation(), &mut key);
         key
     }
 
@@ -166,13 +170,20 @@ fn comparison_range(test: Test, key: Vec<u8>) -> Range<Vec<u8>> {
     // A truncated sort key stands for values on both sides of the operand.
     let is_exact = is_exact_sort_key(&key);
 
+    // Times are a type of their own within the strings.
+    let mask = direction_mask(kind);
+    let marker = TIME ^ mask;
+    let is_time = key.starts_with(&[STRINGS ^ mask, marker]);
+    let type_start = || if is_time { vec![kind, marker] } else { vec![kind] };
+    let type_end = || if is_time { vec![kind, marker + 1] } else { vec![kind + 1] };
+
     match test {
         Test::Equal => key..after,
-        _ if !matches!(kind ^ direction_mask(kind), NUMBERS | STRINGS) => Vec::new()..Vec::new(),
-        Test::Less if is_exact => vec![kind]..key,
-        Test::Less | Test::LessOrEqual => vec![kind]..after,
-        Test::Greater if is_exact => after..vec![kind + 1],
-        _ => key..vec![kind + 1],
+        _ if !matches!(kind ^ mask, NUMBERS | STRINGS) => Vec::new()..Vec::new(),
+        Test::Less if is_exact => type_start()..key,
+        Test::Less | Test::LessOrEqual => type_start()..after,
+        Test::Greater if is_exact => after..type_end(),
+        _ => key..type_end(),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Compares results with the `json-patch` crate. The fuzz target `json_patch` includes this file.
 
 use kvstore_json::{
-    Case, Cause, DEPTH_MAX, Field, FieldTest, Limits, Patch, Pointer, Test, add, elements,
+    Cause, Collation, DEPTH_MAX, Field, FieldTest, Limits, Patch, Pointer, Test, add, elements,
     is_exact_sort_key, select, sort_key_len,
 };
 use serde_json::Value;
@@ -76,8 +76,8 @@ fn check_keys(document: &[u8], parsed: Option<&Value>, test: &FieldTest) {
     let count = elements(document).count();
     assert!(parsed.is_none_or(|value| value.as_array().map_or(0, Vec::len) == count));
 
-    for case in [Case::Sensitive, Case::Insensitive] {
-        let field = Field::from(test.pointer().clone()).with_case(case);
+    for collation in [Collation::Sensitive, Collation::Insensitive, Collation::Time] {
+        let field = Field::from(test.pointer().clone()).with_collation(collation);
         let [key, operand_key] = [document, test.operand().as_bytes()].map(|part| {
             let mut key = Vec::new();
             field.push_hashed_key(Some(part), &mut key);
@@ -85,7 +85,7 @@ fn check_keys(document: &[u8], parsed: Option<&Value>, test: &FieldTest) {
         });
         assert_eq!(sort_key_len(&operand_key), Some(operand_key.len()));
 
-        let is_equal = test.clone().with_case(case).matches(Some(document));
+        let is_equal = test.clone().with_collation(collation).matches(Some(document));
         if parsed.is_some() && (is_equal || is_exact_sort_key(&key)) {
             assert_eq!(key == operand_key, is_equal, "{test:?} {}", document.escape_ascii());
         }

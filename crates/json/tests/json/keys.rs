@@ -7,8 +7,8 @@ use kvstore_json::{
 
 use crate::pointer;
 
-/// Every case and direction of the whole document.
-const FIELDS: [&str; 4] = ["", "-", "nocase()", "-nocase()"];
+/// Every collation and direction of the whole document.
+const FIELDS: [&str; 6] = ["", "-", "nocase()", "-nocase()", "time()", "-time()"];
 
 fn field(text: &str) -> Field {
     Field::parse(text).expect("a field")
@@ -39,6 +39,10 @@ fn values() -> Vec<String> {
         let digits = "1".repeat(length);
         values.extend([format!("-{digits}"), format!("1e-{digits}"), format!("\"{digits}\"")]);
     }
+    for length in [1, 246, 247, 248, 2_000] {
+        values.push(format!(r#""2026-03-01T00:00:00.{}Z""#, "1".repeat(length)));
+    }
+    values.push(r#""2026-03-01T01:00:00.10+01:00""#.to_owned());
     values
 }
 
@@ -49,6 +53,13 @@ fn expressions_have_one_spelling_and_are_not_pointers() {
         assert_eq!(field(text).is_plain(), Pointer::parse(text).is_ok());
     }
     for text in ["a", "--/a", "-each(/a)", "each(nocase(/a))", "nocase(-/a)", "each(/a", "-/~"] {
+        assert!(Field::parse(text).is_err(), "{text}");
+    }
+
+    for text in ["time(/a)", "-time(/a)", "time(each(/a))"] {
+        assert_eq!(field(text).to_string(), text);
+    }
+    for text in ["time(nocase(/a))", "nocase(time(/a))", "each(time(/a))"] {
         assert!(Field::parse(text).is_err(), "{text}");
     }
 

@@ -5,6 +5,7 @@ mod examples;
 mod keys;
 mod limits;
 mod properties;
+mod times;
 
 use kvstore_json::{Cause, FieldTest, Limits, Patch, Pointer, Test};
 

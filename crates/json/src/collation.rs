@@ -1,0 +1,49 @@
+//! The ways in which strings can compare.
+
+use crate::{Field, FieldTest, MembershipTest};
+
+/// How strings compare. It applies to string values at any depth, but never to member names.
+/// `Case` is its name in release 0.5.0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Collation {
+    /// By code point.
+    #[default]
+    Sensitive,
+    /// By code point after the full case folding of Unicode 16.0, so `Straße` equals `STRASSE`.
+    /// Accents are significant, and strings are not normalized.
+    Insensitive,
+    /// [RFC 3339 times](crate::is_time) as instants. Other strings compare by code point and sort
+    /// before all times, but only a time passes a test that is bounded by a time.
+    Time,
+}
+
+impl Collation {
+    /// Returns the name of the function that selects this collation in a [`Field`] expression.
+    pub const fn function(self) -> Option<&'static str> {
+        match self {
+            Self::Sensitive => None,
+            Self::Insensitive => Some("nocase"),
+            Self::Time => Some("time"),
+        }
+    }
+}
+
+macro_rules! released_names {
+    ($($name:ty),*) => {$(
+        impl $name {
+            /// The name of [`Self::collation`] in release 0.5.0.
+            pub fn case(&self) -> Collation {
+                self.collation()
+            }
+
+            /// The name of [`Self::with_collation`] in release 0.5.0.
+            #[must_use]
+            pub fn with_case(self, case: Collation) -> Self {
+                self.with_collation(case)
+            }
+        }
+    )*};
+}
+
+released_names!(Field, FieldTest, MembershipTest);
