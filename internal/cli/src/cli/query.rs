@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::error::Result;
+use super::error::{Result, write_command};
 use super::output::{Output, count, print_message};
 use crate::net::Client;
 use crate::proto::v1::{QueryPlan, QueryRequest, QueryResponse};
@@ -67,7 +67,7 @@ impl<'a> Pages<'a> {
 
 /// The combined plans of several pages.
 #[derive(Default)]
-struct Plan {
+pub(super) struct Plan {
     indexes: BTreeSet<String>,
     /// The most shards that one page read. Later pages skip the shards that are exhausted.
     shards_read: u32,
@@ -76,11 +76,12 @@ struct Plan {
     rows_examined: u64,
     entries_examined: u64,
     rows_skipped: u64,
-    matches: u64,
+    advice: String,
+    pub(super) matches: u64,
 }
 
 impl Plan {
-    fn add(&mut self, page: QueryPlan) {
+    pub(super) fn add(&mut self, page: QueryPlan) {
         self.indexes.extend(page.indexes);
         self.shards_read = self.shards_read.max(page.shards_read);
         self.shards_scanned = self.shards_scanned.max(page.shards_scanned);
@@ -89,6 +90,9 @@ impl Plan {
         self.rows_skipped += page.rows_skipped;
         if self.scan_reason.is_empty() {
             self.scan_reason = page.scan_reason;
+        }
+        if self.advice.is_empty() {
+            self.advice = page.advice;
         }
     }
 }
@@ -121,6 +125,11 @@ impl fmt::Display for Plan {
         }
         if self.rows_skipped > 0 {
             write!(f, "; {} skipped", count(self.rows_skipped, "dead row", "dead rows"))?;
+        }
+
+        if !self.advice.is_empty() {
+            f.write_str("\nto avoid the scan, run: ")?;
+            write_command(f, &self.advice)?;
         }
         Ok(())
     }

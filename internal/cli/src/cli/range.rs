@@ -19,7 +19,7 @@ use crate::proto::v1::{
 
 /// Options that select keys.
 #[derive(clap::Args)]
-struct SelectionArgs {
+pub(super) struct SelectionArgs {
     /// Select only keys with this prefix
     #[arg(value_name = "PREFIX", conflicts_with = "prefix")]
     start_of_keys: Option<String>,
@@ -32,8 +32,8 @@ struct SelectionArgs {
     /// End of the range (exclusive); unbounded by default
     #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
     end: String,
-    /// Select documents that pass this test, such as 'age>=18', 'exists(email)', 'tags contains new'
-    /// or 'size in [1,2]'; may be repeated, and all tests must hold
+    /// Select documents that pass this test, such as 'age>=18', 'exists(email)', 'tags contains new',
+    /// 'tags contains-any gift,rush' or 'size in [1,2]'; may be repeated, and all tests must hold
     #[allow(rustdoc::broken_intra_doc_links, reason = "the brackets are part of the help text")]
     #[arg(long = "where", value_name = "TEST", value_parser = document_test)]
     tests: Vec<DocumentTest>,
@@ -44,6 +44,9 @@ struct SelectionArgs {
     /// Ignore the case of these fields' strings in --where and --order-by
     #[arg(long, value_name = "FIELD,...", value_parser = field_list)]
     ignore_case: Vec<Pointers>,
+    /// Compare these fields' RFC 3339 strings as times, whatever their offset and precision
+    #[arg(long, value_name = "FIELD,...", value_parser = field_list)]
+    as_time: Vec<Pointers>,
     /// Use this index instead of the cheapest plan, and fail if it cannot serve the query
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     index: Option<String>,
@@ -84,6 +87,7 @@ impl SelectionArgs {
     fn needs_query(&self) -> bool {
         !self.order_by.is_empty()
             || !self.ignore_case.is_empty()
+            || !self.as_time.is_empty()
             || self.index.is_some()
             || self.explain
             || self.tests_membership()
@@ -92,7 +96,7 @@ impl SelectionArgs {
     /// Fails if the options cannot be used with a delimiter, which the Query call does not have.
     fn check_for_delimiter(&self) -> Result<()> {
         if self.needs_query() {
-            let message = "--delimiter cannot be combined with --order-by, --ignore-case, --index, --explain, or the tests `contains` and `in`";
+            let message = "--delimiter cannot be combined with --order-by, --ignore-case, --as-time, --index, --explain, or the tests `contains`, `contains-any` and `in`";
             return Err(Error::Usage(message.to_owned()));
         }
         Ok(())
@@ -100,9 +104,15 @@ impl SelectionArgs {
 
     /// Converts `range` to a Query if an option needs that call.
     fn extend(&self, range: &RangeRequest) -> Option<QueryRequest> {
-        if !self.needs_query() {
-            return None;
-        }
+        self.needs_query().then(|| self.to_query(range))
+    }
+
+    /// Returns a Query for the selected documents, with defaults for all other options.
+    pub(super) fn query_request(&self) -> QueryRequest {
+        self.to_query(&self.query())
+    }
+
+    fn to_query(&self, range: &RangeRequest) -> QueryRequest {
         assert!(range.delimiter.is_empty(), "`check_for_delimiter` rejects the combination");
 
         let range = range.clone();
@@ -113,6 +123,7 @@ impl SelectionArgs {
         request.filter = range.filter;
         request.membership = self.split_tests().1;
         request.ignore_case = self.ignore_case.concat();
+        request.as_time = self.as_time.concat();
         request.index = self.index.clone().unwrap_or_default();
         request.reverse = range.reverse;
         request.limit = range.limit;
@@ -130,7 +141,7 @@ impl SelectionArgs {
             }
             fields => request.sort = fields.iter().map(Field::to_string).collect(),
         }
-        Some(request)
+        request
     }
 
     async fn check_ordering(&self, client: &Client) {
@@ -138,9 +149,9 @@ impl SelectionArgs {
     }
 
     /// After an empty result, warns if operands of another type would match. The probe cannot test
-    /// membership, so it is skipped if there are such tests.
-    async fn warn_of_other_types(&self, client: &Client) {
-        if !self.tests_membership() {
+    /// membership or times, so it is skipped if there are such tests.
+    pub(super) async fn warn_of_other_types(&self, client: &Client) {
+        if !self.tests_membership() && self.as_time.is_empty() {
             warn_of_other_types(client, self.query()).await;
         }
     }
@@ -553,6 +564,7 @@ mod tests {
             ("--order-by=age", true),
             ("--explain", true),
             ("--ignore-case=name", true),
+            ("--as-time=placed", true),
             ("--index=by-age", true),
         ] {
             assert_eq!(query(argument).is_some(), uses_query, "{argument}");

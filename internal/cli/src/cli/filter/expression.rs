@@ -1,11 +1,12 @@
 //! Parses the field expressions of `index create` and `--order-by`.
 //!
 //! ```text
-//! expression = ["-"] (field | "nocase(" field ")") | elements | "nocase(" elements ")"
+//! expression = ["-"] (field | collation field ")") | elements | collation elements ")"
+//! collation  = "nocase(" | "time("
 //! elements   = "each(" field ")"
 //! ```
 
-use kvstore_json::{Case, Field, Pointer};
+use kvstore_json::{Collation, Field, Pointer};
 
 use super::mistakes::spelling_hint;
 use super::{leading_field, list, unexpected};
@@ -41,7 +42,11 @@ pub(in crate::cli) fn ordering(text: &str) -> Result<Expressions, String> {
         let message = "each() defines no order, because a document has many elements; order by one element, such as tags.0";
         return Err(message.to_owned());
     }
-    if fields.iter().any(|field| field.case() != Case::Sensitive) {
+    if fields.iter().any(|field| field.collation() == Collation::Time) {
+        let message = "time() works only in `index create`; write --order-by FIELD --as-time FIELD";
+        return Err(message.to_owned());
+    }
+    if fields.iter().any(|field| field.collation() != Collation::Sensitive) {
         let message =
             "nocase() works only in `index create`; write --order-by FIELD --ignore-case FIELD";
         return Err(message.to_owned());
@@ -55,12 +60,19 @@ fn leading_expression(text: &str) -> Result<(Field, &str), String> {
     // `-` and `--x` are names.
     let is_name = text.trim_end() == "-" || text.starts_with("-,") || text.starts_with("--");
     let is_descending = !is_name && skip(&mut text, "-");
-    let is_folded = skip(&mut text, "nocase(");
+    let collation = if skip(&mut text, "nocase(") {
+        Collation::Insensitive
+    } else if skip(&mut text, "time(") {
+        Collation::Time
+    } else {
+        Collation::Sensitive
+    };
     let is_each = skip(&mut text, "each(");
 
-    let calls = usize::from(is_folded) + usize::from(is_each);
-    if calls > 0 && ["-", "nocase(", "each("].iter().any(|inner| text.starts_with(inner)) {
-        return Err("combine modifiers as -nocase(FIELD) or nocase(each(FIELD))".to_owned());
+    let calls = usize::from(collation != Collation::Sensitive) + usize::from(is_each);
+    if calls > 0 && ["-", "nocase(", "time(", "each("].iter().any(|inner| text.starts_with(inner)) {
+        let message = "combine modifiers as -nocase(FIELD), nocase(each(FIELD)), -time(FIELD) or time(each(FIELD))";
+        return Err(message.to_owned());
     }
     if is_descending && is_each {
         return Err("each() cannot be descending; remove the \"-\"".to_owned());
@@ -76,7 +88,7 @@ fn leading_expression(text: &str) -> Result<(Field, &str), String> {
 
     let pointer = Pointer::parse(&pointer).map_err(|error| error.to_string())?;
     let field = if is_each { Field::each(pointer) } else { pointer.into() };
-    let field = if is_folded { field.with_case(Case::Insensitive) } else { field };
+    let field = field.with_collation(collation);
     Ok((if is_descending { field.reversed() } else { field }, rest))
 }
 

@@ -46,7 +46,9 @@ pub fn field_syntax(data: &[u8]) {
         pointers.push(parsed.pointer);
         let is_valid = match parsed.test {
             Some(Membership::Contains(json)) => serde_json::from_str::<IgnoredAny>(&json).is_ok(),
-            Some(Membership::OneOf(json)) => serde_json::from_str::<Vec<IgnoredAny>>(&json).is_ok(),
+            Some(Membership::OneOf(json) | Membership::ContainsAny(json)) => {
+                serde_json::from_str::<Vec<IgnoredAny>>(&json).is_ok()
+            }
             _ => false,
         };
         assert!(is_valid, "{text}");

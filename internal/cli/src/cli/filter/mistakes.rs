@@ -3,7 +3,7 @@
 //! Most of them are syntax errors, which get a hint. Others are valid, because `total.desc` and
 //! `/tags/*` may name real members. They get a warning unless a sample of the documents has them.
 
-use kvstore_json::{Field, Pointer, select};
+use kvstore_json::{Collation, Field, Pointer, is_time, select};
 
 use crate::cli::output::{print_message, quoted};
 use crate::net::Client;
@@ -19,6 +19,8 @@ const WILDCARDS: [&str; 4] = ["[]", "[*]", ".*", "/*"];
 const DIRECTION_HINT: &str = "write FIELD for ascending order, and -FIELD for descending order";
 const CASE_HINT: &str =
     "to ignore case, query the plain FIELD with --ignore-case FIELD, and index nocase(FIELD)";
+const TIME_HINT: &str =
+    "to compare times, query the plain FIELD with --as-time FIELD, and index time(FIELD)";
 const ELEMENTS_HINT: &str =
     "to find array elements, query with --where 'FIELD contains VALUE', and index each(FIELD)";
 
@@ -39,6 +41,8 @@ pub(super) fn test_hint(text: &str) -> Option<&'static str> {
     let field = text.trim_start().split([' ', '"', '=', '<', '>']).next()?.to_ascii_lowercase();
     if contains_any(&field, &CASE_FUNCTIONS) || field.contains("nocase(") {
         Some(CASE_HINT)
+    } else if field.contains("time(") {
+        Some(TIME_HINT)
     } else {
         (contains_any(&field, &WILDCARDS) || field.contains("each(")).then_some(ELEMENTS_HINT)
     }
@@ -127,6 +131,13 @@ impl Sample {
         })
     }
 
+    /// True if documents have values other than `null` at `pointer`, but none of them is a time.
+    fn lacks_times(&self, pointer: &Pointer) -> bool {
+        let parts = self.0.iter().filter_map(|text| select(text.as_bytes(), pointer));
+        let mut values = parts.filter(|part| *part != b"null").peekable();
+        values.peek().is_some() && !values.any(is_time)
+    }
+
     fn misspellings(
         &self,
         fields: &[Field],
@@ -147,6 +158,11 @@ impl Sample {
             return (!field.is_each()).then(|| {
                 format!("each array at {shown} is indexed as one value; {ELEMENTS_HINT}")
             });
+        }
+        if field.collation() == Collation::Time && self.lacks_times(field.pointer()) {
+            return Some(format!(
+                "time() expects strings such as \"2026-03-01T09:30:00Z\", but {shown} holds other values"
+            ));
         }
         if self.has(pointer, "") {
             return (field.is_each() && !self.has(pointer, "null"))

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! test    = field operator operand | ["!"] "exists(" field ")" | member
-//! member  = field "contains" operand | field "in" JSON array
+//! member  = field "contains" operand | field ("contains-any" | "in") list
+//! list    = JSON array | operand {"," operand}
 //! fields  = field {"," field}
 //! field   = "." | ["."] name {"." name} | JSON Pointer
 //! name    = word | JSON string
@@ -86,7 +87,8 @@ pub(super) fn field_test(text: &str) -> Result<FieldTest, String> {
     match document_test(text)? {
         DocumentTest::Field(test) => Ok(test),
         DocumentTest::Membership(_) => {
-            Err("`contains` and `in` work only in range, scan, ls and count".to_owned())
+            let message = "`contains`, `contains-any` and `in` work only in range, scan, ls, count and aggregate";
+            Err(message.to_owned())
         }
     }
 }
@@ -115,7 +117,7 @@ fn comparison_test(text: &str) -> Result<FieldTest, String> {
         ">" => Test::Greater,
         ">=" => Test::GreaterOrEqual,
         _ => {
-            let message = "expected =, !=, <, <=, >, >=, contains or in after the field, or exists(FIELD); quote the test for the shell, as in 'age>=18'";
+            let message = "expected =, !=, <, <=, >, >=, contains, contains-any or in after the field, or exists(FIELD); quote the test for the shell, as in 'age>=18'";
             return Err(message.to_owned());
         }
     };

@@ -36,6 +36,10 @@ fn membership_tests_become_pointers_and_json_operands() {
         (r#""a in b" contains in"#, "/a in b", Membership::Contains(r#""in""#.into())),
         (r#"status in ["a", 1.0]"#, "/status", Membership::OneOf(r#"["a", 1.0]"#.into())),
         (r#"/in in["<",")"]"#, "/in", Membership::OneOf(r#"["<",")"]"#.into())),
+        ("a in x, 1", "/a", Membership::OneOf(r#"["x",1]"#.into())),
+        ("a contains-any x,y", "/a", Membership::ContainsAny(r#"["x","y"]"#.into())),
+        ("a contains-any x", "/a", Membership::ContainsAny(r#"["x"]"#.into())),
+        ("/a contains-any[1,[2]]", "/a", Membership::ContainsAny("[1,[2]]".into())),
         ("contains in []", "/contains", Membership::OneOf("[]".into())),
     ] {
         let Ok(DocumentTest::Membership(parsed)) = document_test(text) else { panic!("{text}") };
@@ -64,6 +68,10 @@ fn malformed_membership_tests_are_rejected() {
         "a contains",
         "a contains x y",
         "a containsx",
+        "a contains-any",
+        "a contains-any x,",
+        "a contains-any x y",
+        "a contains-any [x,y]",
         "a CONTAINS x",
         "a in",
         "a in x",
@@ -141,6 +149,7 @@ fn expressions_get_the_spelling_of_the_api() {
     for (text, expected) in [
         ("a.b, -c ,-.", &["/a/b", "-/c", "-"][..]),
         ("nocase( each( a ) ) , -nocase(/b)", &["nocase(each(/a))", "-nocase(/b)"]),
+        ("time,-time(a), time(each(b))", &["/time", "-time(/a)", "time(each(/b))"]),
         (r#"/-a,"-a",.-a,-"-a",-,--a"#, &["/-a", "/-a", "/-a", "-/-a", "/-", "/--a"]),
         (r#"each,nocase,each("a,)")"#, &["/each", "/nocase", "each(/a,))"]),
     ] {
@@ -159,6 +168,7 @@ fn malformed_expressions_get_a_hint() {
         (&["a[]", "a.*", "a[*].b"], "each(FIELD)"),
         (&["lower(a)", "b,UPPER(a)", "a collate nocase"], "--ignore-case"),
         (&["each(nocase(a))", "nocase(-a)", "each(each(a))"], "combine modifiers"),
+        (&["time(nocase(a))", "nocase(time(a))", "each(time(a))"], "combine modifiers"),
         (&["-each(a)", "-nocase(each(a))"], "cannot be descending"),
         (&["each(a", "nocase(each(a)"], "expected \")\""),
         (&["each(a,b)", "each(a).b", "each()", "a)"], "unexpected"),
@@ -186,7 +196,7 @@ proptest! {
     }
 
     #[test]
-    fn expressions_survive_printing(text in r"-?(nocase\(|each\(){0,2}/?[-aé/.,~0( ]{0,3}\){0,2}") {
+    fn expressions_survive_printing(text in r"-?(nocase\(|time\(|each\(){0,2}/?[-aé/.,~0( ]{0,3}\){0,2}") {
         fuzzing::field_syntax(text.as_bytes());
     }
 

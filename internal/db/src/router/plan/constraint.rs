@@ -3,7 +3,8 @@
 use std::ops::Range;
 
 use kvstore_json::{
-    Case, Field, FieldTest, SORT_KEY_END, SORT_KEY_OVERFLOW, Test, is_container, is_exact_sort_key,
+    Collation, Field, FieldTest, SORT_KEY_END, SORT_KEY_OVERFLOW, Test, is_container,
+    is_exact_sort_key,
 };
 
 use crate::injected_bugs::{self, Bug};
@@ -30,6 +31,8 @@ pub(super) struct Constraint {
     pub(super) proven_tests: u64,
     /// True if the constraint differs between the sections.
     pub(super) has_containers: bool,
+    /// True if one document may have several of the keys, as elements of an array.
+    pub(super) may_repeat: bool,
 }
 
 impl Constraint {
@@ -42,7 +45,7 @@ impl Constraint {
         let sets = selection.memberships.iter().zip(selection.tests.len()..);
         let sets = sets.filter(|(test, _)| test.is_one_of() && test.pointer() == field.pointer());
         let sets = sets.filter_map(|(test, number)| {
-            Self::of_values(field, test.operands().map(Some), test.case(), number, section)
+            Self::of_values(field, test.operands().map(Some), test.collation(), number, section)
         });
 
         tests.chain(sets).reduce(Self::intersect)
@@ -62,9 +65,11 @@ impl Constraint {
 
         let values = test.operands().map(Some);
         let number = selection.tests.len() + position;
-        let mut element = Self::of_values(field, values, test.case(), number, Section::Hashed)?;
+        let mut element =
+            Self::of_values(field, values, test.collation(), number, Section::Hashed)?;
+        let may_repeat = element.intervals.len() > 1;
         element.intervals.push(point(vec![SORT_KEY_OVERFLOW]));
-        Some(Self { has_containers: false, ..element })
+        Some(Self { has_containers: false, may_repeat, ..element })
     }
 
     #[inline]
@@ -75,7 +80,7 @@ impl Constraint {
 
     fn of_test(field: &Field, test: &FieldTest, number: usize, section: Section) -> Option<Self> {
         let operand = Some(test.operand().as_bytes().trim_ascii()).filter(|it| !it.is_empty());
-        let equal = Self::of_values(field, [operand], test.case(), number, section);
+        let equal = Self::of_values(field, [operand], test.collation(), number, section);
         if matches!(test.test(), Test::Equal | Test::Missing) {
             return equal;
         }
@@ -94,20 +99,28 @@ impl Constraint {
                 vec![range.start..excluded.start, excluded.end..range.end]
             }
             (Test::NotEqual, None) => vec![range],
-            // Case folding does not preserve the order of strings.
-            _ if test.case() != field.case() && operand.is_some_and(has_case) => return None,
+            // Each collation has its own order of strings.
+            _ if test.collation() != field.collation() && operand.is_some_and(has_strings) => {
+                return None;
+            }
             _ => vec![range],
         };
         intervals.retain(|interval| !interval.is_empty());
 
-        Some(Self { intervals, is_points: false, proven_tests, has_containers: false })
+        Some(Self {
+            intervals,
+            is_points: false,
+            proven_tests,
+            has_containers: false,
+            may_repeat: false,
+        })
     }
 
     /// Returns the constraint that the field equals one of `values`, where `None` means missing.
     fn of_values<'v>(
         field: &Field,
         values: impl IntoIterator<Item = Option<&'v [u8]>>,
-        case: Case,
+        collation: Collation,
         test_number: usize,
         section: Section,
     ) -> Option<Self> {
@@ -116,9 +129,10 @@ impl Constraint {
         let mut has_containers = false;
 
         for value in values {
-            // A folded key finds a value in any case, but an unfolded key finds only one spelling.
-            let case_differs = case != field.case() && value.is_some_and(has_case);
-            if case_differs && field.case() == Case::Sensitive {
+            // Any collation finds one exact spelling, but not all that another collation equates.
+            let collation_differs =
+                collation != field.collation() && value.is_some_and(has_strings);
+            if collation_differs && collation != Collation::Sensitive {
                 return None;
             }
 
@@ -128,7 +142,7 @@ impl Constraint {
                 Section::Hashed => field.push_hashed_key(value, &mut key),
             }
 
-            is_exact &= !case_differs && is_exact_sort_key(&key);
+            is_exact &= !collation_differs && is_exact_sort_key(&key);
             has_containers |= value.is_some_and(is_container);
             intervals.push(point(key));
         }
@@ -138,7 +152,7 @@ impl Constraint {
 
         is_exact |= injected_bugs::is(Bug::TrustedInexactKey);
         let proven_tests = if is_exact { 1 << test_number } else { 0 };
-        Some(Self { intervals, is_points: true, proven_tests, has_containers })
+        Some(Self { intervals, is_points: true, proven_tests, has_containers, may_repeat: false })
     }
 
     fn intersect(self, other: Self) -> Self {
@@ -157,6 +171,7 @@ impl Constraint {
             is_points: self.is_points || other.is_points,
             proven_tests: self.proven_tests | other.proven_tests,
             has_containers: self.has_containers || other.has_containers,
+            may_repeat: self.may_repeat || other.may_repeat,
         }
     }
 }
@@ -167,6 +182,6 @@ fn point(key: Vec<u8>) -> Interval {
 }
 
 /// True if the JSON text `value` is a string, or may contain strings.
-fn has_case(value: &[u8]) -> bool {
+fn has_strings(value: &[u8]) -> bool {
     is_container(value) || value.trim_ascii_start().starts_with(b"\"")
 }

@@ -2,11 +2,12 @@
 //!
 //! | item | bytes |
 //! |---|---|
-//! | query | flags (1): bit 0 reverse, bit 1 keys only, bit 2 has an end, bit 3 has a selection, bit 4 the selection has extensions, bit 5 it also has options; start (slice), end (slice), the selection, its extensions and its options if any |
+//! | query | flags (1): bit 0 reverse, bit 1 keys only, bit 2 has an end, bit 3 has a selection, bit 4 the selection has extensions, bit 5 it also has options, bit 6 it also has additions, bit 7 all nodes support key patterns; start (slice), end (slice), the selection, its extensions, options and additions if any |
 //! | selection | number of tests (varint), each: pointer (slice), comparison (1), operand (slice); number of fields (varint), each a slice; delimiter (slice), its search offset (varint), is a count (1), maximum rows to examine (varint) |
-//! | extensions | number of membership tests (varint), each: pointer (slice), is "one of" (1), operand (slice); is ordered (1), and if so the last sort field's pointer (slice) and the length of the readable prefix (varint); explain (1); the position to resume after (slice) |
+//! | extensions | number of membership tests (varint), each: pointer (slice), kind (1: `0` contains, `1` one of, `2` contains any), operand (slice); is ordered (1), and if so the last sort field's pointer (slice) and the length of the readable prefix (varint); explain (1); the position to resume after (slice) |
 //! | options | number of sort fields before the last (varint), each: pointer (slice), is descending (1); number of pointers that ignore case (varint), each a slice; index (slice, empty: any), length of the readable prefix (varint), may tally (1), is read by a single node (1) |
-//! | page | form (1): `0` last page, `1` resume after the last item, `2` extended, plus 64 with sort keys, 128 with a report, 32 with the report's counters and 16 with a tally, which follow the page in that order; number of items (varint), each: key (slice), version (varint), ttl (varint), value; if extended: number of common prefixes (varint), each a slice, and the key to resume after (slice, empty: last page) |
+//! | additions | number of pointers that compare as times (varint), each a slice; has an aggregation (1), the aggregation |
+//! | page | form (1): `0` last page, `1` resume after the last item, `2` extended, plus 64 with sort keys, 128 with a report, 32 with the report's counters, 8 with its advice (slice), 16 with a tally and 4 with totals (slice), which follow the page in that order; number of items (varint), each: key (slice), version (varint), ttl (varint), value; if extended: number of common prefixes (varint), each a slice, and the key to resume after (slice, empty: last page) |
 //! | sort keys | their number (varint), each a slice; the sort key to resume after (slice) |
 //! | report | number of indexes (varint), each a name (slice); shards, scanned shards, examined rows (varints), reason for the scan (slice) |
 //! | counters | examined entries, skipped rows (varints) |
@@ -35,6 +36,10 @@ const SELECTED: u8 = 8;
 const EXTENSIONS: u8 = 16;
 /// Needs `Capability::FieldExpressions`. Earlier releases reject a request with this flag.
 const OPTIONS: u8 = 32;
+/// Needs cluster version 6. Earlier releases reject a request with this flag.
+const ADDITIONS: u8 = 64;
+/// Needs `Capability::KeyPatterns`. Earlier releases reject a request with this flag.
+const PATTERNS: u8 = 128;
 
 const LAST_PAGE: u8 = 0;
 const MORE_ITEMS: u8 = 1;
@@ -49,6 +54,12 @@ const WITH_REPORT: u8 = 0x80;
 const WITH_TALLY: u8 = 0x10;
 const WITH_COUNTERS: u8 = 0x20;
 
+/// A flag in the form of a page, which only a query with [`PATTERNS`] can produce.
+const WITH_ADVICE: u8 = 0x08;
+
+/// A flag in the form of a page, which only an aggregation can produce.
+const WITH_TOTALS: u8 = 0x04;
+
 pub(super) fn put_page(buffer: &mut Vec<u8>, page: &ReadPage) {
     let form = match page.resume_after {
         _ if !page.is_plain() => EXTENDED_PAGE,
@@ -57,11 +68,14 @@ pub(super) fn put_page(buffer: &mut Vec<u8>, page: &ReadPage) {
     };
     let counters = page.report.as_ref().map(|it| [it.entries_examined, it.rows_skipped]);
     let counters = counters.filter(|counters| *counters != [0, 0]);
+    let advice = page.report.as_ref().map_or("", |report| &report.advice);
     buffer.push(
         form | flag(page.sort_keys.is_some(), WITH_SORT_KEYS)
             | flag(page.report.is_some(), WITH_REPORT)
             | flag(counters.is_some(), WITH_COUNTERS)
-            | flag(page.counted > 0, WITH_TALLY),
+            | flag(!advice.is_empty(), WITH_ADVICE)
+            | flag(page.counted > 0, WITH_TALLY)
+            | flag(!page.totals.is_empty(), WITH_TOTALS),
     );
 
     put_count(buffer, page.items.len());
@@ -92,8 +106,14 @@ pub(super) fn put_page(buffer: &mut Vec<u8>, page: &ReadPage) {
     for counter in counters.into_iter().flatten() {
         put_varint(buffer, counter);
     }
+    if !advice.is_empty() {
+        put_slice(buffer, advice.as_bytes());
+    }
     if page.counted > 0 {
         put_varint(buffer, page.counted);
+    }
+    if !page.totals.is_empty() {
+        put_slice(buffer, &page.totals);
     }
 }
 
@@ -106,7 +126,9 @@ pub(super) fn read_page(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadPa
         Some(ReadItem { key, value, version, ttl_seconds: ttl(seconds), lease })
     })?;
 
-    let mut page = match form & !(WITH_SORT_KEYS | WITH_REPORT | WITH_COUNTERS | WITH_TALLY) {
+    let flags =
+        WITH_SORT_KEYS | WITH_REPORT | WITH_COUNTERS | WITH_ADVICE | WITH_TALLY | WITH_TOTALS;
+    let mut page = match form & !flags {
         LAST_PAGE => ReadPage::plain(items, false),
         MORE_ITEMS if !items.is_empty() => ReadPage::plain(items, true),
         EXTENDED_PAGE => {
@@ -132,8 +154,14 @@ pub(super) fn read_page(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadPa
         report.entries_examined = cursor.varint()?;
         report.rows_skipped = cursor.varint()?;
     }
+    if form & WITH_ADVICE != 0 {
+        read_text(cursor)?.clone_into(&mut page.report.as_mut()?.advice);
+    }
     if form & WITH_TALLY != 0 {
         page.counted = cursor.varint()?;
+    }
+    if form & WITH_TOTALS != 0 {
+        page.totals = cursor.slice()?.to_vec();
     }
     Some(page)
 }
@@ -165,6 +193,7 @@ fn read_report(cursor: &mut Cursor<'_>) -> Option<ScanReport> {
 pub(super) fn put_query(buffer: &mut Vec<u8>, query: &Query) {
     let range = query.range();
     let with_options = query.selection().filter(|selection| selection.sends_options());
+    let with_additions = with_options.filter(|selection| selection.has_added_terms());
     let extended = with_options.or(query.selection().filter(|selection| selection.is_extended()));
     buffer.push(
         flag(query.direction() == Direction::Reverse, REVERSE)
@@ -172,7 +201,9 @@ pub(super) fn put_query(buffer: &mut Vec<u8>, query: &Query) {
             | flag(range.end.is_some(), BOUNDED)
             | flag(query.selection().is_some(), SELECTED)
             | flag(extended.is_some(), EXTENSIONS)
-            | flag(with_options.is_some(), OPTIONS),
+            | flag(with_options.is_some(), OPTIONS)
+            | flag(with_additions.is_some(), ADDITIONS)
+            | flag(with_options.is_some_and(|selection| selection.has_patterns), PATTERNS),
     );
     put_slice(buffer, range.start);
     put_slice(buffer, range.end.unwrap_or_default());
@@ -186,11 +217,14 @@ pub(super) fn put_query(buffer: &mut Vec<u8>, query: &Query) {
     if let Some(selection) = with_options {
         selection.encode_options(buffer);
     }
+    if let Some(selection) = with_additions {
+        selection.encode_added_terms(buffer);
+    }
 }
 
 pub(super) fn read_query(cursor: &mut Cursor<'_>) -> Option<Query> {
     let flags = cursor.u8()?;
-    if flags > (REVERSE | KEYS_ONLY | BOUNDED | SELECTED | EXTENSIONS | OPTIONS) {
+    if flags & OPTIONS == 0 && flags & (ADDITIONS | PATTERNS) != 0 {
         return None;
     }
 
@@ -210,6 +244,10 @@ pub(super) fn read_query(cursor: &mut Cursor<'_>) -> Option<Query> {
     let position = cursor.slice()?;
     if has(OPTIONS) {
         selection = selection.decode_options(cursor)?;
+        selection.has_patterns = has(PATTERNS);
+    }
+    if has(ADDITIONS) {
+        selection = selection.decode_added_terms(cursor)?;
     }
 
     let query = query.selecting(Some(Arc::new(selection)));

@@ -93,7 +93,7 @@ fn query_with_options() -> Query {
         has_options: true,
         ..ordered_query().selection().expect("a selection").clone()
     };
-    let selection = selection.ignoring_case(vec![field("/a").pointer().clone()]);
+    let selection = selection.collating(vec![field("/a").pointer().clone()], Vec::new());
 
     let query = Query::of_bounds(b"a".into(), None, Direction::Forward, true);
     query.selecting(Some(Arc::new(selection)))
@@ -131,6 +131,36 @@ fn queries_keep_their_encoding_with_and_without_options() {
         assert_eq!(bytes, expected);
         assert_eq!(read_query(&mut Cursor::new(expected)), Some(query));
     }
+}
+
+#[test]
+fn times_and_contains_any_keep_their_encoding() {
+    let pointer = Pointer::parse("/a").expect("a pointer");
+    let memberships = vec![MembershipTest::contains_any(pointer.clone(), "[]").expect("a test")];
+    let selection =
+        Selection { memberships, has_options: true, has_patterns: true, ..Selection::default() };
+    let selection = selection.collating(Vec::new(), vec![pointer]);
+    let query = Query::of_bounds(b"a".into(), None, Direction::Forward, false);
+    let query = query.selecting(Some(Arc::new(selection)));
+
+    let mut bytes = Vec::new();
+    put_query(&mut bytes, &query);
+    assert_eq!(
+        bytes,
+        b"\xf8\x01a\0\0\0\0\0\0\xa0\x8d\x06\x01\x02/a\x02\x02[]\0\0\0\0\0\0\0\0\0\x01\x02/a\0"
+    );
+    assert_eq!(read_query(&mut Cursor::new(&bytes)), Some(query));
+}
+
+#[test]
+fn advice_and_totals_survive_encoding() {
+    let mut page = ReadPage { totals: vec![4], ..tallied_page([1, 2, 3]) };
+    page.report.as_mut().expect("a report").advice.push_str("kvstore index create");
+
+    let mut bytes = Vec::new();
+    put_page(&mut bytes, &page);
+    let bytes = Bytes::from(bytes);
+    assert_eq!(read_page(&bytes, &mut Cursor::new(&bytes)), Some(page));
 }
 
 #[test]

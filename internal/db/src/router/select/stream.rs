@@ -28,6 +28,8 @@ pub(super) struct Stream<'a> {
     scans: Vec<RangeScan<'a>>,
     /// True for a list that has only the first candidates of its path.
     is_partial: bool,
+    /// True if the path can have several entries of one document.
+    may_repeat: bool,
 }
 
 impl<'a> Stream<'a> {
@@ -67,7 +69,16 @@ impl<'a> Stream<'a> {
         is_partial: bool,
     ) -> Self {
         let heads = candidates.into_iter().map(|candidate| Reverse((candidate, 0))).collect();
-        Self { context, path, buffered: VecDeque::new(), heads, scans: Vec::new(), is_partial }
+        let may_repeat = path.is_some_and(AccessPath::may_repeat);
+        Self {
+            context,
+            path,
+            buffered: VecDeque::new(),
+            heads,
+            scans: Vec::new(),
+            is_partial,
+            may_repeat,
+        }
     }
 
     pub(super) fn is_list(&self) -> bool {
@@ -140,8 +151,23 @@ impl<'a> Stream<'a> {
         }
     }
 
+    /// Removes all candidates at the next position, and returns one of them. Removing the repeats at
+    /// once keeps the end of a page, or a change of the path, from separating them.
     #[inline]
     fn pop_head(&mut self) -> Result<Option<Candidate>> {
+        if !self.may_repeat {
+            return self.pop_entry();
+        }
+
+        let Some(first) = self.pop_entry()? else { return Ok(None) };
+        while self.heads.peek().is_some_and(|Reverse((next, _))| next.position == first.position) {
+            self.pop_entry()?;
+        }
+        Ok(Some(first))
+    }
+
+    #[inline]
+    fn pop_entry(&mut self) -> Result<Option<Candidate>> {
         let Some(mut head) = self.heads.peek_mut() else { return Ok(None) };
         let Reverse((candidate, scan)) = &mut *head;
 

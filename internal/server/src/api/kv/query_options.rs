@@ -1,6 +1,6 @@
-//! Validates the `order_by`, `sort`, `ignore_case` and `index` of a query.
+//! Validates the `order_by`, `sort`, `ignore_case`, `as_time` and `index` of a query.
 
-use kvstore_json::{Field, FieldTest, MembershipTest, Pointer};
+use kvstore_json::{Field, FieldTest, MembershipTest, Pointer, Test, is_time};
 
 use super::selection::TERMS_MAX;
 use super::validate;
@@ -9,10 +9,10 @@ use crate::error::{Error, Reason, Result};
 use crate::proto::v1::QueryRequest;
 use crate::router::{Order, Selection};
 
-/// Maximum number of entries in `ignore_case`: one for each test and each sort field.
-const IGNORE_CASE_MAX: usize = TERMS_MAX + INDEX_FIELDS_MAX;
+/// Maximum number of entries in `ignore_case` and in `as_time`: one for each test and sort field.
+const COLLATED_MAX: usize = TERMS_MAX + INDEX_FIELDS_MAX;
 
-/// True if `request` has a field that release 0.4.0 lacks.
+/// True if `request` has a field that needs `Capability::FieldExpressions`.
 pub(super) const fn are_used(request: &QueryRequest) -> bool {
     !request.sort.is_empty() || !request.ignore_case.is_empty() || !request.index.is_empty()
 }
@@ -66,9 +66,9 @@ fn sort_fields(sort: &[String]) -> Result<Vec<Field>> {
 fn sort_field(text: &str) -> Result<Field> {
     let descending = text.strip_prefix('-');
     let pointer = descending.unwrap_or(text);
-    if pointer.starts_with("nocase(") || pointer.starts_with("each(") {
+    if ["nocase(", "time(", "each("].iter().any(|call| pointer.starts_with(call)) {
         let message = format!(
-            "{:?} is an index expression, but sort takes only /POINTER or -/POINTER; to ignore case, add the pointer to ignore_case",
+            "{:?} is an index expression, but sort takes only /POINTER or -/POINTER; to ignore case or to order by time, add the pointer to ignore_case or as_time",
             validate::shown_pointer(text)
         );
         return Err(invalid("sort", message));
@@ -78,23 +78,77 @@ fn sort_field(text: &str) -> Result<Field> {
     Ok(if descending.is_some() { field.reversed() } else { field })
 }
 
-/// Validates `ignore_case`, and applies it to `selection`.
-pub(super) fn ignore_case(selection: Selection, texts: &[String]) -> Result<Selection> {
-    let count = texts.len();
-    if count > IGNORE_CASE_MAX {
-        let what = "ignore_case";
-        return Err(Error::limit("terms of a query", what, IGNORE_CASE_MAX, count, "entries"));
+/// Validates `ignore_case` and `as_time`, and applies them to `selection`. They may name the
+/// pointers of its tests and its ordering, and those in `also_used`.
+pub(super) fn collate(
+    selection: Selection,
+    ignore_case: &[String],
+    as_time: &[String],
+    also_used: &[&Pointer],
+) -> Result<Selection> {
+    let ignore_case = used_pointers("ignore_case", ignore_case, &selection, also_used)?;
+    let as_time = used_pointers("as_time", as_time, &selection, also_used)?;
+
+    for pointer in &as_time {
+        if ignore_case.contains(pointer) {
+            let shown = validate::shown_pointer(pointer.as_str());
+            let message = format!("both as_time and ignore_case have {shown:?}; remove one");
+            return Err(invalid("as_time", message));
+        }
+        check_time_operands(&selection, pointer)?;
+    }
+    Ok(selection.collating(ignore_case, as_time))
+}
+
+/// Parses the pointers in the request field `name`, and rejects those that would have no effect.
+fn used_pointers(
+    name: &'static str,
+    texts: &[String],
+    selection: &Selection,
+    also_used: &[&Pointer],
+) -> Result<Vec<Pointer>> {
+    let count_max = COLLATED_MAX + also_used.len();
+    if texts.len() > count_max {
+        return Err(Error::limit("terms of a query", name, count_max, texts.len(), "entries"));
     }
 
     let pointers: Vec<_> = texts.iter().map(|it| validate::pointer(it)).collect::<Result<_>>()?;
-    if let Some(unused) = pointers.iter().find(|pointer| !compares(&selection, pointer)) {
+    if let Some(unused) =
+        pointers.iter().find(|it| !compares(selection, it) && !also_used.contains(it))
+    {
         let message = format!(
-            "ignore_case has {:?}, but the query neither tests nor orders by that field; remove it or correct the pointer",
+            "{name} has {:?}, but the query neither tests nor orders by that field; remove it or correct the pointer",
             validate::shown_pointer(unused.as_str())
         );
-        return Err(invalid("ignore_case", message));
+        return Err(invalid(name, message));
     }
-    Ok(selection.ignoring_case(pointers))
+    Ok(pointers)
+}
+
+/// Checks that the tests of `pointer` compare with times. A test for equality may also have `null`,
+/// which commonly stands for a time that is not set.
+fn check_time_operands(selection: &Selection, pointer: &Pointer) -> Result<()> {
+    let check = |operand: &[u8], allows_null: bool| {
+        if is_time(operand) || allows_null && operand.trim_ascii() == b"null" {
+            return Ok(());
+        }
+
+        let message = format!(
+            r#"as_time has {:?}, but the operand {:.64} is not an RFC 3339 time; write a string with a date, a time and an offset, such as "2026-03-01T09:30:00Z""#,
+            validate::shown_pointer(pointer.as_str()),
+            String::from_utf8_lossy(operand).replace(char::is_control, " ")
+        );
+        Err(invalid("as_time", message))
+    };
+
+    for test in selection.tests.iter().filter(|test| test.pointer() == pointer) {
+        if !matches!(test.test(), Test::Exists | Test::Missing) {
+            check(test.operand().as_bytes(), matches!(test.test(), Test::Equal | Test::NotEqual))?;
+        }
+    }
+
+    let memberships = selection.memberships.iter().filter(|test| test.pointer() == pointer);
+    memberships.flat_map(MembershipTest::operands).try_for_each(|operand| check(operand, true))
 }
 
 fn compares(selection: &Selection, pointer: &Pointer) -> bool {

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvstore_json::{Field, MembershipTest, Pointer, select};
+use kvstore_json::{MembershipTest, Pointer, select};
 
 use super::query::readable_from;
-use super::validate;
+use super::{query_options, validate};
 use crate::access::Caller;
 use crate::api::Api;
 use crate::api::memory::{CallMemory, ELEMENT_BYTES};
@@ -51,10 +51,17 @@ impl Api {
             return Ok(None);
         }
         self.0.cluster.check_capability(Capability::Documents)?;
+        if !selection.as_time.is_empty() {
+            self.0.cluster.check_capability(Capability::TimeFields)?;
+        }
+        if selection.memberships.iter().any(MembershipTest::is_contains_any) {
+            self.0.cluster.check_capability(Capability::ContainsAny)?;
+        }
 
         selection.readable_from = readable_from(caller, range);
         selection.has_options =
             self.0.cluster.check_capability(Capability::FieldExpressions).is_ok();
+        selection.has_patterns = self.0.cluster.check_capability(Capability::KeyPatterns).is_ok();
         selection.may_tally = selection.is_count && selection.has_options;
         Ok(Some(Arc::new(selection)))
     }
@@ -97,12 +104,21 @@ pub(super) fn parse(
     Ok(selection)
 }
 
+/// Validates a request's `membership` and `index`, and adds them to `basic`.
+pub(super) fn parse_extended(
+    basic: Selection,
+    membership: &[v1::MembershipTest],
+    index: &str,
+) -> Result<Selection> {
+    check_extended_size(&basic, membership)?;
+
+    let memberships = membership.iter().map(membership_test).collect::<Result<_>>()?;
+    Ok(Selection { memberships, index: query_options::index(index)?, ..basic })
+}
+
 /// Checks that `basic`, with its ordering, and `membership` fit into the limits. Call this before
 /// parsing `membership`, because a parsed operand is many times larger than its text.
-pub(super) fn check_extended_size(
-    basic: &Selection,
-    membership: &[v1::MembershipTest],
-) -> Result<()> {
+fn check_extended_size(basic: &Selection, membership: &[v1::MembershipTest]) -> Result<()> {
     let tests = basic.tests.len() + membership.len();
     if tests > TERMS_MAX {
         let what = "filter with membership";
@@ -110,9 +126,11 @@ pub(super) fn check_extended_size(
     }
 
     let operand_bytes = |request: &v1::MembershipTest| match &request.test {
-        Some(membership_test::Test::Contains(text) | membership_test::Test::OneOf(text)) => {
-            text.len()
-        }
+        Some(
+            membership_test::Test::Contains(text)
+            | membership_test::Test::ContainsAny(text)
+            | membership_test::Test::OneOf(text),
+        ) => text.len(),
         _ => 0,
     };
     let added: usize = membership.iter().map(|it| it.pointer.len() + operand_bytes(it)).sum();
@@ -125,7 +143,7 @@ pub(super) fn check_extended_size(
 }
 
 /// Validates one entry of `membership`.
-pub(super) fn membership_test(request: &v1::MembershipTest) -> Result<MembershipTest> {
+fn membership_test(request: &v1::MembershipTest) -> Result<MembershipTest> {
     let invalid = |reason, why: &str| {
         let shown = validate::shown_pointer(&request.pointer);
         Error::new(reason, format!("the membership test of {shown:?} {why}")).with("pointer", shown)
@@ -139,7 +157,14 @@ pub(super) fn membership_test(request: &v1::MembershipTest) -> Result<Membership
         Some(membership_test::Test::OneOf(text)) => {
             (MembershipTest::one_of(pointer, text), r#"a JSON array, such as ["open","paid"]"#)
         }
-        _ => return Err(invalid(Reason::InvalidRequest, "has no operand; set contains or one_of")),
+        Some(membership_test::Test::ContainsAny(text)) => (
+            MembershipTest::contains_any(pointer, text),
+            r#"a JSON array, such as ["gift","rush"]"#,
+        ),
+        _ => {
+            let why = "has no operand; set contains, contains_any or one_of";
+            return Err(invalid(Reason::InvalidRequest, why));
+        }
     };
 
     parsed.map_err(|error| {
@@ -164,11 +189,11 @@ pub(super) fn pointer_bytes(pointer: &Pointer) -> usize {
 pub(super) fn memory_bytes(selection: &Selection) -> usize {
     let tests =
         selection.tests.iter().map(|it| pointer_bytes(it.pointer()) + 8 * it.operand().len());
-    // Each element of a `one_of` operand has its own allocation, for as little as two bytes of text.
+    // Each element of an array operand has its own allocation, for as little as two bytes of text.
     let memberships = selection.memberships.iter();
     let memberships = memberships.map(|it| pointer_bytes(it.pointer()) + 32 * it.operand().len());
-    let sorted = selection.sort_fields().iter().map(Field::pointer);
-    let pointers = selection.fields.iter().chain(sorted).chain(&selection.ignore_case);
+    let collated = selection.ignore_case.iter().chain(&selection.as_time);
+    let pointers = selection.output_pointers().chain(collated);
 
     tests.chain(memberships).chain(pointers.map(pointer_bytes)).sum()
 }

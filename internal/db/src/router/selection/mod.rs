@@ -1,17 +1,18 @@
 //! The parts of a query that look beyond key bounds: tests, an ordering, a projection and a
 //! delimiter.
 
+mod encoding;
+
 use std::fmt;
 
 use kvstore_json::{
-    Case, Field, FieldTest, MembershipTest, Pointer, SORT_KEY_BYTES_MAX, Test, project, select,
+    Collation, Field, FieldTest, MembershipTest, Pointer, SORT_KEY_BYTES_MAX, project, select,
 };
 
+use super::Aggregation;
 use crate::cluster::INDEX_FIELDS_MAX;
-use crate::command::fields::{read_bool, read_count, read_many, read_text};
 use crate::state_machine::indexes::rows::split_sort_keys;
 use crate::types::Value;
-use crate::util::coding::{Cursor, put_slice, put_varint};
 
 /// Maximum number of rows that one node examines for one page.
 const ROWS_MAX: usize = 100_000;
@@ -39,7 +40,7 @@ pub struct Selection {
     pub order: Option<Order>,
     /// True if pages report how they were read.
     pub explain: bool,
-    /// The pointers whose strings compare case-folded; see [`Self::ignoring_case`]. This and the next
+    /// The pointers whose strings compare case-folded; see [`Self::collating`]. This and the next
     /// fields are **options**, which need `Capability::FieldExpressions`.
     pub ignore_case: Vec<Pointer>,
     /// The name of the index that every shard must use. Excludes a delimiter.
@@ -54,6 +55,13 @@ pub struct Selection {
     pub is_single_node: bool,
     /// True if all nodes support the options.
     pub has_options: bool,
+    /// The pointers whose strings compare as times; see [`Self::collating`]. This and the next
+    /// fields are **additions**, which need cluster version 6.
+    pub as_time: Vec<Pointer>,
+    /// What a count totals. Excludes an ordering and a delimiter.
+    pub aggregation: Option<Aggregation>,
+    /// True if all nodes support key patterns, and advice in reports.
+    pub has_patterns: bool,
 }
 
 /// An ordering by fields, and then by key.
@@ -120,35 +128,43 @@ impl Default for Selection {
             may_tally: false,
             is_single_node: false,
             has_options: false,
+            as_time: Vec::new(),
+            aggregation: None,
+            has_patterns: false,
         }
     }
 }
 
 impl Selection {
-    /// Makes the tests and the ordering ignore case at exactly these `pointers`.
+    /// Makes the tests and the ordering ignore case, and compare times, at exactly these pointers.
     #[must_use]
-    pub fn ignoring_case(mut self, mut pointers: Vec<Pointer>) -> Self {
-        if pointers == self.ignore_case {
+    pub fn collating(mut self, mut ignore_case: Vec<Pointer>, mut as_time: Vec<Pointer>) -> Self {
+        if ignore_case == self.ignore_case && as_time == self.as_time {
             return self;
         }
 
-        // The fingerprint must not depend on the order of the list.
-        pointers.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
-        pointers.dedup();
-        let case = |pointer: &Pointer| {
-            if pointers.contains(pointer) { Case::Insensitive } else { Case::Sensitive }
-        };
+        // The fingerprint must not depend on the order of the lists.
+        for pointers in [&mut ignore_case, &mut as_time] {
+            pointers.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
+            pointers.dedup();
+        }
 
+        let collation = |pointer: &Pointer| collation_in(&ignore_case, &as_time, pointer);
         for test in &mut self.tests {
-            *test = test.clone().with_case(case(test.pointer()));
+            *test = test.clone().with_collation(collation(test.pointer()));
         }
         for test in &mut self.memberships {
-            *test = test.clone().with_case(case(test.pointer()));
+            *test = test.clone().with_collation(collation(test.pointer()));
         }
         for field in self.order.iter_mut().flat_map(|order| &mut order.fields) {
-            *field = field.clone().with_case(case(field.pointer()));
+            *field = field.clone().with_collation(collation(field.pointer()));
         }
-        Self { ignore_case: pointers, ..self }
+        Self { ignore_case, as_time, ..self }
+    }
+
+    /// Returns how the strings at `pointer` compare.
+    pub fn collation(&self, pointer: &Pointer) -> Collation {
+        collation_in(&self.ignore_case, &self.as_time, pointer)
     }
 
     /// Returns the fields of the ordering, if any.
@@ -185,7 +201,12 @@ impl Selection {
 
     /// True if the results depend on an option.
     fn has_optional_terms(&self) -> bool {
-        self.sort_fields().len() > 1 || !self.ignore_case.is_empty()
+        self.sort_fields().len() > 1 || !self.ignore_case.is_empty() || self.has_added_terms()
+    }
+
+    /// True if the results depend on an addition.
+    pub(super) const fn has_added_terms(&self) -> bool {
+        !self.as_time.is_empty() || self.aggregation.is_some()
     }
 
     /// False if no index can serve the selection.
@@ -224,7 +245,8 @@ impl Selection {
 
     /// Returns how often a document is parsed at most, but at least 1.
     pub fn passes(&self) -> usize {
-        (self.tests.len() + self.memberships.len() + self.fields.len()).max(1)
+        let tests = self.tests.len() + self.memberships.len();
+        (tests + self.fields.len() + usize::from(self.aggregation.is_some())).max(1)
     }
 
     /// Returns the total size of the pointers and operands.
@@ -232,8 +254,13 @@ impl Selection {
         let tests = self.tests.iter().map(|it| it.pointer().as_str().len() + it.operand().len());
         let memberships =
             self.memberships.iter().map(|it| it.pointer().as_str().len() + it.operand().len());
-        let pointers = self.fields.iter().chain(self.sort_fields().iter().map(Field::pointer));
-        tests.chain(memberships).chain(pointers.map(|it| it.as_str().len())).sum()
+        tests.chain(memberships).chain(self.output_pointers().map(|it| it.as_str().len())).sum()
+    }
+
+    /// Returns the pointers of the projection, the ordering and the aggregation.
+    pub fn output_pointers(&self) -> impl Iterator<Item = &Pointer> {
+        let columns = self.aggregation.iter().flat_map(Aggregation::columns);
+        self.fields.iter().chain(self.sort_fields().iter().chain(columns).map(Field::pointer))
     }
 
     /// Returns `key` up to and including the delimiter, if the key contains the delimiter.
@@ -244,155 +271,14 @@ impl Selection {
         let rest = std::str::from_utf8(key.get(self.delimiter_from..)?).ok()?;
         key.get(..self.delimiter_from + rest.find(&self.delimiter)? + self.delimiter.len())
     }
-
-    /// Encodes everything that affects the results, for the fingerprint in page tokens.
-    pub(super) fn encode_fingerprint(&self, buffer: &mut Vec<u8>) {
-        self.encode_terms(buffer);
-        // Other queries keep the fingerprint that earlier releases gave them.
-        if !self.memberships.is_empty() || self.order.is_some() || self.has_optional_terms() {
-            self.encode_extended_terms(buffer);
-        }
-        if self.has_optional_terms() {
-            self.encode_optional_terms(buffer);
-        }
-    }
-
-    fn encode_terms(&self, buffer: &mut Vec<u8>) {
-        put_varint(buffer, self.tests.len() as u64);
-        for test in &self.tests {
-            put_slice(buffer, test.pointer().as_str().as_bytes());
-            buffer.push(test.test().code());
-            put_slice(buffer, test.operand().as_bytes());
-        }
-        put_varint(buffer, self.fields.len() as u64);
-        for field in &self.fields {
-            put_slice(buffer, field.as_str().as_bytes());
-        }
-        put_slice(buffer, self.delimiter.as_bytes());
-        put_varint(buffer, self.delimiter_from as u64);
-        buffer.push(self.is_count.into());
-    }
-
-    fn encode_extended_terms(&self, buffer: &mut Vec<u8>) {
-        put_varint(buffer, self.memberships.len() as u64);
-        for test in &self.memberships {
-            put_slice(buffer, test.pointer().as_str().as_bytes());
-            buffer.push(test.is_one_of().into());
-            put_slice(buffer, test.operand().as_bytes());
-        }
-
-        buffer.push(self.order.is_some().into());
-        if let Some(last) = self.sort_fields().last() {
-            put_slice(buffer, last.pointer().as_str().as_bytes());
-        }
-    }
-
-    fn encode_optional_terms(&self, buffer: &mut Vec<u8>) {
-        let leading = self.sort_fields().split_last().map_or(&[][..], |(_, leading)| leading);
-        put_varint(buffer, leading.len() as u64);
-        for field in leading {
-            put_slice(buffer, field.pointer().as_str().as_bytes());
-            buffer.push(field.is_descending().into());
-        }
-
-        put_varint(buffer, self.ignore_case.len() as u64);
-        for pointer in &self.ignore_case {
-            put_slice(buffer, pointer.as_str().as_bytes());
-        }
-    }
-
-    /// Encodes the options for a peer.
-    pub(super) fn encode_options(&self, buffer: &mut Vec<u8>) {
-        self.encode_optional_terms(buffer);
-        put_slice(buffer, self.index.as_deref().unwrap_or_default().as_bytes());
-        put_varint(buffer, self.readable_from as u64);
-        buffer.extend([self.may_tally, self.is_single_node].map(u8::from));
-    }
-
-    /// Adds the options that [`Self::encode_options`] wrote. Returns `None` if they are malformed.
-    pub(super) fn decode_options(mut self, cursor: &mut Cursor<'_>) -> Option<Self> {
-        let mut fields = read_many(cursor, |cursor| {
-            let field = Field::from(read_pointer(cursor)?);
-            Some(if read_bool(cursor)? { field.reversed() } else { field })
-        })?;
-        if !fields.is_empty() {
-            fields.extend(self.order.take()?.fields);
-            self.order = Some(Order { fields });
-        }
-
-        let ignore_case = read_many(cursor, read_pointer)?;
-        self.index = Some(read_text(cursor)?).filter(|name| !name.is_empty()).map(str::to_owned);
-        self.readable_from = read_count(cursor)?;
-        self.may_tally = read_bool(cursor)?;
-        self.is_single_node = read_bool(cursor)?;
-        self.has_options = true;
-
-        let is_valid = self.sort_fields().len() <= INDEX_FIELDS_MAX
-            && (self.index.is_none() || self.delimiter.is_empty())
-            && (self.is_count || !self.may_tally);
-        is_valid.then(|| self.ignoring_case(ignore_case))
-    }
-
-    /// Encodes the extensions for a peer.
-    pub(super) fn encode_extensions(&self, buffer: &mut Vec<u8>) {
-        self.encode_extended_terms(buffer);
-        if self.order.is_some() {
-            put_varint(buffer, self.readable_from as u64);
-        }
-        buffer.push(self.explain.into());
-    }
-
-    /// Adds the extensions that [`Self::encode_extensions`] wrote. Returns `None` if they are
-    /// malformed.
-    pub(super) fn decode_extensions(mut self, cursor: &mut Cursor<'_>) -> Option<Self> {
-        self.memberships = read_many(cursor, |cursor| {
-            let pointer = read_pointer(cursor)?;
-            let new =
-                if read_bool(cursor)? { MembershipTest::one_of } else { MembershipTest::contains };
-            new(pointer, read_text(cursor)?).ok()
-        })?;
-
-        if read_bool(cursor)? {
-            self.order = Some(Order { fields: vec![read_pointer(cursor)?.into()] });
-            self.readable_from = read_count(cursor)?;
-        }
-        self.explain = read_bool(cursor)?;
-
-        (self.order.is_none() || self.delimiter.is_empty()).then_some(self)
-    }
-
-    /// Encodes the selection without its extensions and options for a peer (`remote/pages.rs`).
-    pub(super) fn encode(&self, buffer: &mut Vec<u8>) {
-        self.encode_terms(buffer);
-        put_varint(buffer, self.rows_max as u64);
-    }
-
-    /// Decodes a selection. Returns `None` if it is malformed.
-    pub(super) fn decode(cursor: &mut Cursor<'_>) -> Option<Self> {
-        let mut tests = Vec::new();
-        let mut fields = Vec::new();
-        for _ in 0..cursor.varint()? {
-            let pointer = read_pointer(cursor)?;
-            let test = Test::from_code(cursor.u8()?)?;
-            tests.push(FieldTest::new(pointer, test, read_text(cursor)?).ok()?);
-        }
-        for _ in 0..cursor.varint()? {
-            fields.push(read_pointer(cursor)?);
-        }
-
-        Some(Self {
-            tests,
-            fields,
-            delimiter: read_text(cursor)?.to_owned(),
-            delimiter_from: read_count(cursor)?,
-            is_count: read_bool(cursor)?,
-            rows_max: read_count(cursor)?.min(ROWS_MAX),
-            readable_from: usize::MAX,
-            ..Self::default()
-        })
-    }
 }
 
-fn read_pointer(cursor: &mut Cursor<'_>) -> Option<Pointer> {
-    Pointer::parse(read_text(cursor)?).ok()
+fn collation_in(ignore_case: &[Pointer], as_time: &[Pointer], pointer: &Pointer) -> Collation {
+    if as_time.contains(pointer) {
+        Collation::Time
+    } else if ignore_case.contains(pointer) {
+        Collation::Insensitive
+    } else {
+        Collation::Sensitive
+    }
 }
