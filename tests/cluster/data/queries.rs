@@ -43,7 +43,10 @@ async fn start(setup: &Setup) -> Cluster {
     let cluster = Cluster::start(setup).await;
     let entries = (0..DOCUMENTS).map(|number| {
         let name = ["a", "B", "A", "b"][number % 4];
-        (key(number), json!({"group": number % 3, "name": name}).to_string())
+        let at = format!("2026-03-01T00:00:00+0{}:00", number % 5);
+        let document =
+            json!({"group": number % 3, "name": name, "at": at, "tags": [number % 2, 2]});
+        (key(number), document.to_string())
     });
 
     let batch = BatchPutRequest { entries: entries.collect(), ..BatchPutRequest::default() };
@@ -147,6 +150,22 @@ async fn assert_queries_with_options(cluster: &Cluster) {
     }
 }
 
+/// Runs the queries that need cluster version 6 on all nodes.
+async fn assert_queries_of_times_and_elements(cluster: &Cluster) {
+    build(cluster, definition("times", &["each(/tags)", "time(/at)"])).await;
+    let any = json!([{"pointer": "/tags", "containsAny": "[0,2]"}]);
+
+    for consistency in ["CONSISTENCY_LINEARIZABLE", "CONSISTENCY_SNAPSHOT"] {
+        let sorted = json!({"membership": any, "sort": ["/at"], "asTime": ["/at"], "consistency": consistency});
+        assert_eq!(keys(cluster, sorted).await, keys_by(|number| Reverse(number % 5)));
+    }
+
+    let count = json!({"membership": any, "countOnly": true, "index": "times"});
+    for node in 0..NODES {
+        assert_eq!(query(cluster, node, &count).await.count, DOCUMENTS as u64);
+    }
+}
+
 /// Asserts that the first node rejects what needs cluster version 5, and reports no statistics.
 async fn assert_options_rejected(cluster: &Cluster) {
     let client = connect(cluster, 0).await;
@@ -184,6 +203,7 @@ async fn every_node_serves_query_options_and_counts_its_reads() {
     let _turn = TURN.lock().await;
     let mut cluster = start(&Setup::of(NODES)).await;
     assert_queries_with_options(&cluster).await;
+    assert_queries_of_times_and_elements(&cluster).await;
 
     // Stale reads use the local replicas, whether or not they lead.
     let before = await_index(&cluster, 0, "group", |it| it.reads.is_some()).await.reads;

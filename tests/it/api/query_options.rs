@@ -1,4 +1,4 @@
-//! Tests `sort`, `ignore_case` and `index`, their page tokens, and the statistics of indexes.
+//! Tests `sort`, `ignore_case`, `as_time` and `index`, their page tokens, and the statistics of indexes.
 
 use kvstore::proto::v1::QueryRequest;
 use kvstore::proto::v1::query_service_client::QueryServiceClient;
@@ -67,7 +67,7 @@ async fn one_index_serves_an_ordering_and_its_opposite_on_every_transport() {
     let page = QueryServiceClient::new(node.channel().await).query(rest).await;
     let page = page.expect("a page").into_inner();
     assert_eq!(page.items.iter().map(|it| &it.key).collect::<Vec<_>>(), ["p/c", "p/e"]);
-    assert_eq!(page.query_version, 2);
+    assert_eq!(page.query_version, 3);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -87,6 +87,11 @@ async fn invalid_options_are_rejected() {
         (json!({"ignoreCase": ["/a"], "fields": ["/a"]}), "INVALID_REQUEST", "neither tests"),
         (json!({"ignoreCase": ["name"]}), "INVALID_POINTER", "name"),
         (json!({"ignoreCase": vec!["/a"; 37]}), "LIMIT_EXCEEDED", "36"),
+        (json!({"sort": ["time(/a)"]}), "INVALID_REQUEST", "as_time"),
+        (json!({"asTime": ["/a"]}), "INVALID_REQUEST", "neither tests"),
+        (json!({"asTime": vec!["/a"; 37]}), "LIMIT_EXCEEDED", "36"),
+        (json!({"sort": [""], "asTime": [""], "ignoreCase": [""]}), "INVALID_REQUEST", "both"),
+        (json!({"membership": [{"containsAny": "1"}]}), "INVALID_JSON", "a JSON array"),
         (json!({"index": huge}), "INVALID_REQUEST", "an index name"),
         (json!({"index": "absent"}), "FAILED_PRECONDITION", "absent"),
     ] {
@@ -98,7 +103,7 @@ async fn invalid_options_are_rejected() {
         assert!(status.message().contains(message), "{status}");
     }
 
-    for name in ["sort", "ignoreCase"] {
+    for name in ["sort", "ignoreCase", "asTime"] {
         let error = client.send(&format!("GET query?{name}=/a,/b"), &Value::Null).await;
         assert_eq!(error.expect_err("the list is ambiguous")["metadata"]["field"], name);
     }
@@ -242,5 +247,28 @@ async fn responses_to_a_tenant_do_not_depend_on_other_tenants() {
     for index in user.indexes().await {
         let is_hidden = ["sizeBytes", "reads", "lastReadMs"].iter().all(|it| index[it].is_null());
         assert_eq!(is_hidden, index["name"] != "own", "{index}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn operands_of_a_time_field_must_be_times() {
+    let node = TestNode::start().await;
+    let client = RestClient::of(&node);
+    let time = "2026-03-01T00:00:00Z";
+
+    for (list, test, is_valid) in [
+        ("filter", json!({"less": time}), true),
+        ("filter", json!({"notEqual": null}), true),
+        ("filter", json!({"less": null}), false),
+        ("filter", json!({"less": "2026-03-01"}), false),
+        ("filter", json!({"equal": 1_772_323_200}), false),
+        ("membership", json!({"containsAny": [time, null]}), true),
+        ("membership", json!({"containsAny": [time, "soon"]}), false),
+        ("membership", json!({"oneOf": [[time]]}), false),
+        ("membership", json!({"contains": "2026-03-01T00:00:00"}), false),
+    ] {
+        let result = client.query(&json!({list: [test], "asTime": [""]})).await;
+        let field = result.err().map(|error| error["metadata"]["field"].clone());
+        assert_eq!(field, (!is_valid).then(|| json!("as_time")), "{test}");
     }
 }

@@ -2,9 +2,10 @@
 
 use serde_json::json;
 
-use super::model::Operator::{Equal, GreaterOrEqual, NotEqual, OneOf};
+use super::model::Operator::{ContainsAny, Equal, GreaterOrEqual, NotEqual, OneOf};
 use super::model::{Field, Output, Query, Test};
 use super::store::Store;
+use super::totals::Aggregation;
 use super::workloads::{filter, index};
 
 fn one_of(name: &'static str, values: usize) -> Test {
@@ -85,5 +86,46 @@ async fn plan_changes_where_another_index_becomes_selective() {
         let both = filter(&["a", "b"].map(|name| Test::new(name, Equal, "true")));
         let cursor = store.run(&Query { reverse, ..both }).await.expect("a query");
         assert!(cursor.results == 10 && cursor.documents < 100, "{cursor:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn document_with_several_wanted_elements_is_one_result() {
+    let document = |number: usize| {
+        let length = if number == 7 { 200 } else { number % 9 };
+        let tags: Vec<_> = (number % 5..).take(length).collect();
+        (format!("t/{number}"), json!({"tags": tags, "b": number % 4}))
+    };
+    let mut store = Store::start(2).await;
+    store.put_values((0..60).map(document)).await;
+
+    // The entries of an element are merged, collected, and tested one by one.
+    for index in [index(&["tags"]), index(&["tags", "b"]), index(&["b", "tags"])] {
+        store.create_index(&index).await;
+        for values in [0, 3, 63, 64, 1_025] {
+            let any = Test { operator: ContainsAny, ..one_of("tags", values) };
+            let bound = index.name.contains('b').then(|| Test::new("b", GreaterOrEqual, "1"));
+            let tests: Vec<_> = bound.into_iter().chain([any]).collect();
+            let query = Query { index: Some(index.name.clone()), ..filter(&tests) };
+
+            let paged =
+                Query { limit: Some(values.clamp(1, 20)), reverse: values == 63, ..query.clone() };
+            store.run(&paged).await.expect("the index fits");
+            if index.name == "tags-b" {
+                let ordered = store.run(&Query { sort: vec![Field::plain("b")], ..paged }).await;
+                assert_eq!(ordered.is_ok(), values <= 63, "{values} values: {ordered:?}");
+            }
+
+            let count = store
+                .run(&Query { output: Output::Count, ..query.clone() })
+                .await
+                .expect("the index fits");
+            assert!(index.name != "tags" || values > 64 || count.documents == 1, "{count:?}");
+            for fields in [vec![], vec!["b"]] {
+                Aggregation { query: query.clone(), fields, group_by: None }
+                    .check(&store, &index.name)
+                    .await;
+            }
+        }
     }
 }

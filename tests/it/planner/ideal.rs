@@ -2,7 +2,7 @@
 //! also exposes an executor that is equally slow with every index.
 
 use super::model::{
-    Documents, Field, Index, Json, Operator, Part, Query, Row, SORTED_STRING_BYTES, Test,
+    Collation, Documents, Field, Index, Json, Operator, Part, Query, Row, SORTED_STRING_BYTES, Test,
 };
 
 /// An array with more distinct elements has an overflow entry, which every lookup examines.
@@ -43,7 +43,7 @@ impl<'a> Demand<'a> {
     /// Returns the cost with `index`, or `None` if the store need not be able to use the index.
     pub(super) fn index_cost(&self, index: &Index) -> Option<usize> {
         let query = self.query;
-        let scope = scope(index, &query.prefix)?;
+        let scope = index.scope(&query.prefix)?;
 
         let leading = &index.fields[..index.fields.len().checked_sub(query.sort.len())?];
         let mut tests: Vec<_> = leading.iter().map_while(|it| self.lookup(it)).collect();
@@ -79,14 +79,14 @@ impl<'a> Demand<'a> {
     }
 
     fn tests_of(&self, field: &Field) -> impl Iterator<Item = &'a Test> {
-        let has_same_case = self.query.folds(field.name) == field.folds;
-        self.query.tests.iter().filter(move |test| has_same_case && test.name == field.name)
+        let has_same_collation = self.query.collation(field.name) == field.collation;
+        self.query.tests.iter().filter(move |test| has_same_collation && test.name == field.name)
     }
 
     /// Returns a test that limits `field` to a set of values.
     fn lookup(&self, field: &Field) -> Option<&'a Test> {
         self.tests_of(field).find(|test| match test.operator {
-            Operator::Contains => field.is_each,
+            Operator::Contains | Operator::ContainsAny => field.is_each,
             Operator::Equal | Operator::Missing | Operator::OneOf => !field.is_each,
             _ => false,
         })
@@ -98,7 +98,7 @@ impl<'a> Demand<'a> {
         let is_flipped = |at: usize| fields[at].is_descending != sort[at].is_descending;
         let agrees = |at: usize| {
             fields[at].name == sort[at].name
-                && fields[at].folds == self.query.folds(sort[at].name)
+                && fields[at].collation == self.query.collation(sort[at].name)
                 && is_flipped(at) == is_flipped(0)
         };
         fields.len() == sort.len() && (0..sort.len()).all(agrees)
@@ -106,9 +106,9 @@ impl<'a> Demand<'a> {
 
     /// True if the index entries of `document` do not show that it fails `test`.
     fn is_candidate(&self, test: &Test, document: &Json) -> bool {
-        let folds = self.query.folds(test.name);
-        let part = document.member(test.name, folds);
-        let operand = test.operand.value(folds);
+        let collation = self.query.collation(test.name);
+        let part = document.member(test.name, collation);
+        let operand = test.operand.value(collation);
 
         // Hashes distinguish arrays and objects, but only a query without an ordering must use them.
         let is_tie = |left: &Part, right: &Part| {
@@ -116,12 +116,20 @@ impl<'a> Demand<'a> {
                 && left != right
                 && left.sort_order(right).is_eq()
         };
-        test.passes(document, folds)
+        test.passes(document, collation)
             || match test.operator {
                 Operator::Missing => false,
                 Operator::OneOf => operand.elements().iter().any(|it| is_tie(part, it)),
-                Operator::Contains if part.elements().len() > ELEMENTS_MAX => true,
+                Operator::Contains | Operator::ContainsAny
+                    if part.elements().len() > ELEMENTS_MAX =>
+                {
+                    true
+                }
                 Operator::Contains => part.elements().iter().any(|it| is_tie(it, operand)),
+                Operator::ContainsAny => part
+                    .elements()
+                    .iter()
+                    .any(|element| operand.elements().iter().any(|it| is_tie(element, it))),
                 _ => is_tie(part, operand) || (part == operand && is_truncated(part)),
             }
     }
@@ -129,21 +137,13 @@ impl<'a> Demand<'a> {
 
 fn ranges(test: &Test) -> usize {
     match test.operator {
-        Operator::OneOf => test.operand.value(false).elements().len().max(1),
+        Operator::OneOf => test.operand.value(Collation::Exact).elements().len().max(1),
         Operator::Contains => 2,
+        Operator::ContainsAny => test.operand.value(Collation::Exact).elements().len() + 1,
         _ => 1,
     }
 }
 
 const fn is_truncated(part: &Part) -> bool {
     matches!(part, Part::Text(text) if text.len() >= SORTED_STRING_BYTES)
-}
-
-/// Returns the prefix of the index, or of its partition, that contains all keys with `prefix`.
-fn scope<'a>(index: &Index, prefix: &'a str) -> Option<&'a str> {
-    let bytes = match index.segments {
-        0 => index.prefix.len(),
-        segments => prefix.match_indices('/').nth(segments - 1)?.0 + 1,
-    };
-    prefix.starts_with(&index.prefix).then(|| &prefix[..bytes])
 }

@@ -3,10 +3,11 @@
 //! | file | purpose |
 //! |---|---|
 //! | `model` | the results that a query must have |
+//! | `totals` | the totals that an aggregation must have |
 //! | `ideal` | the cost of the best plan, given complete knowledge of the data |
 //! | `generator` | random documents, indexes and queries |
 //! | `store` | a node, and the model's copy of its documents |
-//! | `seeded`, `workloads`, `edges`, `advice` | the tests |
+//! | `seeded`, `workloads`, `edges`, `times`, `advice` | the tests |
 
 mod advice;
 mod edges;
@@ -15,6 +16,8 @@ mod ideal;
 mod model;
 mod seeded;
 mod store;
+mod times;
+mod totals;
 mod workloads;
 
 /// Returns the seeds to run: `KVSTORE_TEST_SEED`, or `KVSTORE_TEST_SEEDS` random seeds, or `pinned`.

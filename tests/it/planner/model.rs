@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use jiff::Timestamp;
 use serde_json::Value;
 
 /// Strings that agree in this many leading bytes sort as ties.
@@ -13,8 +14,17 @@ pub(super) const SORTED_STRING_BYTES: usize = 255;
 /// The name of a top-level member.
 pub(super) type Name = &'static str;
 
+/// How strings compare.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Collation {
+    #[default]
+    Exact,
+    Folded,
+    Time,
+}
+
 /// A JSON value. The variants are in sort order.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Part {
     Missing,
     Null,
@@ -22,12 +32,13 @@ pub(super) enum Part {
     /// In tenths, which represent all numbers of these tests exactly.
     Number(i128),
     Text(String),
+    Time(Timestamp),
     Array(Vec<Part>),
     Object(BTreeMap<String, Part>),
 }
 
 impl Part {
-    fn new(value: &Value, folds: bool) -> Self {
+    fn new(value: &Value, collation: Collation) -> Self {
         match value {
             Value::Null => Self::Null,
             Value::Bool(value) => Self::Bool(*value),
@@ -36,12 +47,19 @@ impl Part {
                 Self::Number(tenths.parse().expect("an integer"))
             }
             Value::Number(number) => Self::Number(number.as_i128().expect("an integer") * 10),
-            // This equals Unicode case folding for the letters that the tests use.
-            Value::String(text) if folds => Self::Text(text.to_lowercase().replace('ß', "ss")),
-            Value::String(text) => Self::Text(text.clone()),
-            Value::Array(all) => Self::Array(all.iter().map(|it| Self::new(it, folds)).collect()),
+            Value::String(text) => match collation {
+                // This equals Unicode case folding for the letters that the tests use.
+                Collation::Folded => Self::Text(text.to_lowercase().replace('ß', "ss")),
+                Collation::Time if text.contains(':') => {
+                    text.parse().map_or_else(|_| Self::Text(text.clone()), Self::Time)
+                }
+                _ => Self::Text(text.clone()),
+            },
+            Value::Array(all) => {
+                Self::Array(all.iter().map(|it| Self::new(it, collation)).collect())
+            }
             Value::Object(all) => Self::Object(
-                all.iter().map(|(name, it)| (name.clone(), Self::new(it, folds))).collect(),
+                all.iter().map(|(name, it)| (name.clone(), Self::new(it, collation))).collect(),
             ),
         }
     }
@@ -61,8 +79,13 @@ impl Part {
     }
 
     fn filter_order(&self, other: &Self) -> Option<Ordering> {
-        matches!((self, other), (Self::Number(_), Self::Number(_)) | (Self::Text(_), Self::Text(_)))
-            .then(|| self.cmp(other))
+        matches!(
+            (self, other),
+            (Self::Number(_), Self::Number(_))
+                | (Self::Text(_), Self::Text(_))
+                | (Self::Time(_), Self::Time(_))
+        )
+        .then(|| self.cmp(other))
     }
 }
 
@@ -75,25 +98,25 @@ fn sorted_bytes(text: &str) -> &[u8] {
 pub(super) struct Json {
     /// Empty for a raw value.
     pub(super) text: String,
-    exact: Part,
-    folded: Part,
+    /// The value under each collation.
+    parts: [Part; 3],
 }
 
 impl Json {
-    pub(super) const RAW: Self =
-        Self { text: String::new(), exact: Part::Missing, folded: Part::Missing };
+    pub(super) const RAW: Self = Self { text: String::new(), parts: [const { Part::Missing }; 3] };
 
     pub(super) fn new(text: &str) -> Self {
         let value = serde_json::from_str(text).expect("valid JSON");
-        Self { text: text.into(), exact: Part::new(&value, false), folded: Part::new(&value, true) }
+        let collations = [Collation::Exact, Collation::Folded, Collation::Time];
+        Self { text: text.into(), parts: collations.map(|it| Part::new(&value, it)) }
     }
 
-    pub(super) const fn value(&self, folds: bool) -> &Part {
-        if folds { &self.folded } else { &self.exact }
+    pub(super) const fn value(&self, collation: Collation) -> &Part {
+        &self.parts[collation as usize]
     }
 
-    pub(super) fn member(&self, name: Name, folds: bool) -> &Part {
-        let Part::Object(members) = self.value(folds) else { return &Part::Missing };
+    pub(super) fn member(&self, name: Name, collation: Collation) -> &Part {
+        let Part::Object(members) = self.value(collation) else { return &Part::Missing };
         members.get(name).unwrap_or(&Part::Missing)
     }
 }
@@ -120,6 +143,7 @@ pub(super) enum Operator {
     Greater,
     GreaterOrEqual,
     Contains,
+    ContainsAny,
     OneOf,
 }
 
@@ -142,9 +166,9 @@ impl Test {
         Self { name, operator, operand: Json::new(operand) }
     }
 
-    pub(super) fn passes(&self, document: &Json, folds: bool) -> bool {
-        let part = document.member(self.name, folds);
-        let operand = self.operand.value(folds);
+    pub(super) fn passes(&self, document: &Json, collation: Collation) -> bool {
+        let part = document.member(self.name, collation);
+        let operand = self.operand.value(collation);
         let is = |accept: fn(Ordering) -> bool| part.filter_order(operand).is_some_and(accept);
 
         match self.operator {
@@ -157,6 +181,9 @@ impl Test {
             Operator::Greater => is(Ordering::is_gt),
             Operator::GreaterOrEqual => is(Ordering::is_ge),
             Operator::Contains => part.elements().contains(operand),
+            Operator::ContainsAny => {
+                part.elements().iter().any(|it| operand.elements().contains(it))
+            }
             Operator::OneOf => operand.elements().contains(part),
         }
     }
@@ -167,7 +194,7 @@ impl Test {
 pub(super) struct Field {
     pub(super) name: Name,
     pub(super) is_descending: bool,
-    pub(super) folds: bool,
+    pub(super) collation: Collation,
     pub(super) is_each: bool,
 }
 
@@ -182,8 +209,10 @@ impl Field {
         if self.is_each {
             text = format!("each({text})");
         }
-        if self.folds {
-            text = format!("nocase({text})");
+        match self.collation {
+            Collation::Exact => {}
+            Collation::Folded => text = format!("nocase({text})"),
+            Collation::Time => text = format!("time({text})"),
         }
         if self.is_descending { format!("-{text}") } else { text }
     }
@@ -198,10 +227,31 @@ impl fmt::Debug for Field {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Index {
     pub(super) name: String,
+    /// A pattern if it contains `*`.
     pub(super) prefix: String,
     pub(super) fields: Vec<Field>,
     /// The number of `/` that end a partition's prefix, or 0.
     pub(super) segments: usize,
+}
+
+impl Index {
+    pub(super) fn has_pattern(&self) -> bool {
+        self.prefix.contains('*')
+    }
+
+    /// Returns the prefix of the index, or of its partition, that contains all keys with `prefix`.
+    pub(super) fn scope<'a>(&self, prefix: &'a str) -> Option<&'a str> {
+        let segments =
+            if self.has_pattern() { self.prefix.matches('/').count() } else { self.segments };
+        let bytes = match segments {
+            0 => self.prefix.len(),
+            _ => prefix.match_indices('/').nth(segments - 1)?.0 + 1,
+        };
+
+        let scope = prefix.get(..bytes)?;
+        let mut pairs = self.prefix.split_inclusive('/').zip(scope.split_inclusive('/'));
+        pairs.all(|(expected, actual)| expected == "*/" || expected == actual).then_some(scope)
+    }
 }
 
 /// What a query returns.
@@ -221,6 +271,7 @@ pub(super) struct Query {
     pub(super) tests: Vec<Test>,
     pub(super) sort: Vec<Field>,
     pub(super) ignore_case: Vec<Name>,
+    pub(super) as_time: Vec<Name>,
     pub(super) reverse: bool,
     pub(super) output: Output,
     /// The size of a page.
@@ -231,8 +282,14 @@ pub(super) struct Query {
 }
 
 impl Query {
-    pub(super) fn folds(&self, name: Name) -> bool {
-        self.ignore_case.contains(&name)
+    pub(super) fn collation(&self, name: Name) -> Collation {
+        if self.as_time.contains(&name) {
+            Collation::Time
+        } else if self.ignore_case.contains(&name) {
+            Collation::Folded
+        } else {
+            Collation::Exact
+        }
     }
 
     pub(super) fn covers(&self, key: &String) -> bool {
@@ -247,9 +304,9 @@ impl Query {
         };
 
         for field in &self.sort {
-            let folds = self.folds(field.name);
-            let part = left.1.member(field.name, folds);
-            let order = part.sort_order(right.1.member(field.name, folds));
+            let collation = self.collation(field.name);
+            let part = left.1.member(field.name, collation);
+            let order = part.sort_order(right.1.member(field.name, collation));
             if order.is_ne() {
                 return directed(order, field.is_descending);
             }
@@ -260,7 +317,8 @@ impl Query {
     /// Returns all results, regardless of `wanted`.
     pub(super) fn results<'a>(&self, documents: &'a Documents) -> Vec<Row<'a>> {
         let matches = |(key, document): &Row<'_>| {
-            self.covers(key) && self.tests.iter().all(|it| it.passes(document, self.folds(it.name)))
+            self.covers(key)
+                && self.tests.iter().all(|it| it.passes(document, self.collation(it.name)))
         };
 
         let mut rows: Vec<_> = documents.iter().filter(matches).collect();

@@ -18,25 +18,32 @@ const PROBE_COST: usize = 160;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_shard_stays_close_to_the_best_plan() {
     for seed in seeds(1) {
-        run(seed, 1, scaled(1_500)).await;
+        run(seed, 1, scaled(1_500), Generator::new).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn several_shards_stay_close_to_the_best_plan() {
     for seed in seeds(2) {
-        run(seed, 3, scaled(2_500)).await;
+        run(seed, 3, scaled(2_500), Generator::new).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn patterns_times_and_totals_match_the_model_across_shards() {
+    for seed in seeds(3) {
+        run(seed, 3, scaled(1_000), Generator::with_collections).await;
     }
 }
 
 /// With this seed, three indexes have ranges of one size, and only one can test a second field.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn index_that_rejects_more_entries_is_collected_first() {
-    run(5_791_664_216_977_835_989, 1, 1_500).await;
+    run(5_791_664_216_977_835_989, 1, 1_500, Generator::new).await;
 }
 
-async fn run(seed: u64, shards: usize, keys: usize) {
-    let mut generator = Generator::new(seed, keys);
+async fn run(seed: u64, shards: usize, keys: usize, generator: fn(u64, usize) -> Generator) {
+    let mut generator = generator(seed, keys);
     let mut store = Store::start(shards).await;
     store.put((0..keys).map(|it| (generator.key(it), generator.document(it))).collect()).await;
 
@@ -52,6 +59,9 @@ async fn run(seed: u64, shards: usize, keys: usize) {
 
     let mut violations = add_indexes(&store, &indexes, &queries(&mut generator)).await;
     churn(&mut store, &mut generator).await;
+    if generator.has_collections {
+        check_totals(&store, &indexes, &mut generator).await;
+    }
     violations.extend(compare_and_drop_indexes(&store, &indexes, &queries(&mut generator)).await);
 
     assert!(violations.is_empty(), "seed {seed}:\n{}", violations.join("\n"));
@@ -91,6 +101,19 @@ async fn churn(store: &mut Store, generator: &mut Generator) {
         }
     }
     store.put(updates).await;
+}
+
+/// Runs random aggregations with the planner's choice, and with each index that must serve them.
+async fn check_totals(store: &Store, indexes: &[Index], generator: &mut Generator) {
+    for _ in 0..QUERIES {
+        let aggregation = generator.aggregation(indexes);
+        aggregation.check(store, "").await;
+
+        let demand = Demand::new(&aggregation.query, &store.documents, &[]);
+        for index in indexes.iter().filter(|index| demand.index_cost(index).is_some()) {
+            aggregation.check(store, &index.name).await;
+        }
+    }
 }
 
 /// Runs all queries with all indexes, and again after each drop. Returns the excessive costs.

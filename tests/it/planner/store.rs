@@ -19,7 +19,7 @@ pub(super) struct Store {
     pub(super) rest: RestClient,
     pub(super) documents: Documents,
     pub(super) shards: usize,
-    channel: Channel,
+    pub(super) channel: Channel,
 }
 
 /// A query in progress, with the totals of its pages.
@@ -86,8 +86,8 @@ impl Store {
     pub(super) async fn create_index(&self, index: &Index) {
         let Index { name, prefix, fields, segments } = index;
         let fields: Vec<_> = fields.iter().map(Field::expression).collect();
-        let request =
-            json!({"name": name, "prefix": prefix, "fields": fields, "segments": segments});
+        let keys = if index.has_pattern() { "pattern" } else { "prefix" };
+        let request = json!({"name": name, keys: prefix, "fields": fields, "segments": segments});
         self.rest.build(&request).await;
     }
 
@@ -158,8 +158,10 @@ impl Store {
     }
 }
 
-fn request(query: &Query, cursor: &Cursor) -> QueryRequest {
-    let is_membership = |it: &&Test| matches!(it.operator, Operator::Contains | Operator::OneOf);
+pub(super) fn request(query: &Query, cursor: &Cursor) -> QueryRequest {
+    let is_membership = |it: &&Test| {
+        matches!(it.operator, Operator::Contains | Operator::ContainsAny | Operator::OneOf)
+    };
     let (membership, filter): (Vec<_>, Vec<_>) = query.tests.iter().partition(is_membership);
     let (start, end) = query.bounds.clone().unwrap_or_default();
     let remaining = query.wanted.map_or(usize::MAX, |wanted| wanted - cursor.results);
@@ -172,6 +174,7 @@ fn request(query: &Query, cursor: &Cursor) -> QueryRequest {
         "membership": membership.into_iter().map(test_message).collect::<Value>(),
         "sort": query.sort.iter().map(Field::expression).collect::<Value>(),
         "ignoreCase": query.ignore_case.iter().map(|name| format!("/{name}")).collect::<Value>(),
+        "asTime": query.as_time.iter().map(|name| format!("/{name}")).collect::<Value>(),
         "index": query.index.as_deref().unwrap_or_default(),
         "reverse": query.reverse,
         "keysOnly": query.output == Output::Keys,
@@ -196,6 +199,7 @@ fn test_message(test: &Test) -> Value {
         Operator::Greater => "greater",
         Operator::GreaterOrEqual => "greaterOrEqual",
         Operator::Contains => "contains",
+        Operator::ContainsAny => "containsAny",
         Operator::OneOf => "oneOf",
     };
     json!({"pointer": pointer, member: test.operand.text})

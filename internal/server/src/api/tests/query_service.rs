@@ -157,7 +157,7 @@ async fn options_need_version_5_but_every_response_has_the_query_version() {
     let filter = [json!({"pointer": "/status", "equal": "\"OPEN\""})];
     let folded = json!({"filter": filter, "ignoreCase": ["/status"]});
 
-    assert_eq!(query(&bench, &json!({})).await.expect("a page").query_version, 2);
+    assert_eq!(query(&bench, &json!({})).await.expect("a page").query_version, 3);
     for request in [&json!({"sort": ["/n"]}), &json!({"index": "i"}), &folded] {
         let status = query(&bench, request).await.expect_err("the cluster version is 4");
         assert_eq!(status.code(), tonic::Code::FailedPrecondition);
@@ -166,6 +166,22 @@ async fn options_need_version_5_but_every_response_has_the_query_version() {
 
     bench.cluster.change(|ring| ring.cluster_version = 5);
     assert_eq!(keys(&query(&bench, &folded).await.expect("a page")), "o/1");
+}
+
+#[tokio::test]
+async fn times_and_contains_any_need_version_6() {
+    let bench = orders().await;
+    let timed = json!({"filter": [{"pointer": "/at", "exists": true}], "asTime": ["/at"]});
+    let any = json!({"membership": [{"pointer": "/tags", "containsAny": "[1]"}]});
+
+    for request in [timed, any] {
+        bench.cluster.change(|ring| ring.cluster_version = 5);
+        let status = query(&bench, &request).await.expect_err("the cluster version is 5");
+        assert!(status.message().contains("version 6"), "{request}: {status}");
+
+        bench.cluster.change(|ring| ring.cluster_version = 6);
+        query(&bench, &request).await.expect("a page");
+    }
 }
 
 #[tokio::test]

@@ -31,6 +31,9 @@ fn filter(search: &Search) -> Vec<FieldTest> {
 fn membership(membership: Membership) -> MembershipTest {
     let (pointer, test) = match membership {
         Membership::Contains(pointer, value) => (pointer, membership_test::Test::Contains(value)),
+        Membership::ContainsAny(pointer, values) => {
+            (pointer, membership_test::Test::ContainsAny(values))
+        }
         Membership::OneOf(pointer, values) => (pointer, membership_test::Test::OneOf(values)),
     };
 
@@ -51,6 +54,7 @@ pub(super) fn query_request(search: &Search, level: Consistency) -> QueryRequest
         _ => request.sort.extend(search.sort_expressions()),
     }
     request.ignore_case.extend(search.ignore_case.iter().map(|field| (*field).to_owned()));
+    request.as_time.extend(search.as_time.iter().map(|field| (*field).to_owned()));
     search.index.unwrap_or_default().clone_into(&mut request.index);
     request.reverse = search.reverse;
     request.consistency = level.into();
@@ -62,6 +66,7 @@ const fn is_plain(search: &Search) -> bool {
     !search.is_ordered()
         && search.memberships.is_empty()
         && search.ignore_case.is_empty()
+        && search.as_time.is_empty()
         && search.index.is_none()
 }
 

@@ -11,6 +11,7 @@ use crate::proto::v1::{CreateIndexRequest, DropIndexRequest, ListIndexesRequest}
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Index {
     pub(super) name: &'static str,
+    /// A pattern if it contains `*`.
     prefix: &'static str,
     pub(super) fields: &'static [&'static str],
     segments: u32,
@@ -25,9 +26,12 @@ pub(super) const PERMANENT: Index =
 /// The number of leading [`INDEXES`] that cluster version 4 supports.
 pub(super) const PLAIN_INDEXES: usize = 4;
 
+/// The number of leading [`INDEXES`] that cluster version 5 supports.
+pub(super) const PREFIX_INDEXES: usize = 7;
+
 /// All indexes: a simple one, a compound one, a partitioned one, one on part of the keys, and then
-/// those with field expressions.
-pub(super) const INDEXES: [Index; 7] = [
+/// those with field expressions, of which the last has a pattern.
+pub(super) const INDEXES: [Index; 8] = [
     PERMANENT,
     Index {
         name: "by-kind-and-n",
@@ -71,15 +75,26 @@ pub(super) const INDEXES: [Index; 7] = [
         segments: 2,
         scopes: &["index/a/", "index/b/"],
     },
+    Index {
+        name: "pattern-by-falling-time",
+        prefix: "index/*/",
+        fields: &["-time(/at)"],
+        segments: 2,
+        scopes: &["index/a/", "index/b/"],
+    },
 ];
 
 impl Index {
     pub(super) fn create_request(&self) -> CreateIndexRequest {
         let mut request = CreateIndexRequest::default();
         self.name.clone_into(&mut request.name);
-        self.prefix.clone_into(&mut request.prefix);
         request.fields = self.fields.iter().map(|field| (*field).to_owned()).collect();
-        request.segments = self.segments;
+        if self.prefix.contains('*') {
+            self.prefix.clone_into(&mut request.pattern);
+        } else {
+            self.prefix.clone_into(&mut request.prefix);
+            request.segments = self.segments;
+        }
         request
     }
 
@@ -105,9 +120,10 @@ pub(super) async fn await_ready(client: &Client<'_>) -> Check<Vec<Index>> {
     };
 
     let known = listed.iter().map(|found| {
+        let keys = if found.pattern.is_empty() { &found.prefix } else { &found.pattern };
         let is_same = |index: &Index| {
             (index.name, index.prefix, index.segments)
-                == (found.name.as_str(), found.prefix.as_str(), found.segments)
+                == (found.name.as_str(), keys.as_str(), found.segments)
                 && found.fields == index.fields
         };
         INDEXES.into_iter().find(is_same).ok_or_else(|| format!("{found:?} was never created"))

@@ -3,7 +3,7 @@
 //! | client | steps |
 //! |---|---|
 //! | 0 | takes a snapshot during a transaction, and compares queries with a scan of that snapshot |
-//! | 1 | writes the keys that it owns, and checks that a query through the API shows the write |
+//! | 1 | writes the keys that it owns, and checks that a query or an aggregation shows the write |
 //! | 2 | writes the shared keys in every way, including TTLs, leases and range deletes |
 //! | 3 | creates and drops indexes, and queries each new index during its build |
 //!
@@ -13,13 +13,14 @@ mod calls;
 mod catalog;
 mod model;
 mod snapshot;
+mod totals;
 mod writes;
 
 use std::cell::Cell;
 
 use futures::future::join;
 
-use self::catalog::{INDEXES, Index, PERMANENT, PLAIN_INDEXES, await_ready};
+use self::catalog::{INDEXES, Index, PERMANENT, PLAIN_INDEXES, PREFIX_INDEXES, await_ready};
 use self::model::{Membership, Search, overflowing_tags};
 use self::snapshot::ScannedSnapshot;
 use self::writes::{OWNED_PREFIX, owned_keys, random_batch, shared_keys};
@@ -29,6 +30,7 @@ use super::super::world::{Moment, Snapshot, World};
 use super::{Profile, Step, Workload};
 use crate::cluster::{Capability, VersionGate as _};
 use crate::error::{Error, Reason};
+use crate::injected_bugs;
 use crate::proto::v1::{Consistency, ListIndexesRequest};
 use crate::router::ScanReport;
 
@@ -59,13 +61,30 @@ fn has_options(client: &Client<'_>) -> bool {
     state.is_some_and(|state| state.has_capability(Capability::FieldExpressions))
 }
 
+/// True if the workload uses patterns, times, `contains_any` and totals. With an injected bug it does
+/// not, because the seeds that find those bugs depend on the sequence of random numbers.
+fn uses_version_6(client: &Client<'_>) -> bool {
+    let state = client.deployment.cluster.state();
+    !injected_bugs::is_any() && state.is_some_and(|it| it.has_capability(Capability::Aggregates))
+}
+
 /// Returns the indexes that the cluster version allows.
 fn allowed_indexes(client: &Client<'_>) -> &'static [Index] {
-    if has_options(client) { &INDEXES } else { &INDEXES[..PLAIN_INDEXES] }
+    if uses_version_6(client) {
+        &INDEXES
+    } else if has_options(client) {
+        &INDEXES[..PREFIX_INDEXES]
+    } else {
+        &INDEXES[..PLAIN_INDEXES]
+    }
 }
 
 fn random_search(client: &Client<'_>, index: &Index, is_ordered: bool) -> Search {
-    Search::random(client.world, index, is_ordered, has_options(client))
+    let mut search = Search::random(client.world, index, is_ordered, has_options(client));
+    if uses_version_6(client) {
+        search.add_alternative_elements(client.world);
+    }
+    search
 }
 
 /// Checks that a field expression or a query option is rejected before the upgrade.
@@ -78,7 +97,7 @@ async fn check_options_are_rejected(client: &Client<'_>) -> Check {
         _ => search.index = Some(PERMANENT.name),
     }
 
-    let index = world.pick(&INDEXES[PLAIN_INDEXES..]);
+    let index = world.pick(&INDEXES[PLAIN_INDEXES..PREFIX_INDEXES]);
     let created = client.send(index.create_request()).await.map(drop);
     let queried = calls::count(client, &search, Consistency::Linearizable).await.map(drop);
 
@@ -268,6 +287,22 @@ impl Indexes {
         let owned = owned_keys();
         let sent = world.now();
 
+        if uses_version_6(client) && world.one_in(5) {
+            let filter = if world.one_in(2) {
+                Search::all(PREFIX)
+            } else {
+                random_search(client, &index, false)
+            };
+            let search = Search { prefix: OWNED_PREFIX, ..filter };
+            let groups = match Box::pin(totals::read(client, &search, level)).await {
+                Ok(groups) => groups,
+                Err(error) => return self.observe_error(world, &search, sent, &error),
+            };
+
+            world.count("index: totals after a write");
+            return totals::check(&search, &groups, &client.read_keys(&owned).await?);
+        }
+
         if world.one_in(4) {
             search.prefix = OWNED_PREFIX;
             let count = match calls::count(client, &search, level).await {
@@ -380,7 +415,8 @@ impl Workload for Indexes {
             batch.entries.extend([(owned_keys().remove(0), document)]);
             client.send_until_ok(batch).await?;
 
-            for index in INDEXES {
+            let count = if uses_version_6(client) { INDEXES.len() } else { PREFIX_INDEXES };
+            for index in &INDEXES[..count] {
                 client.send_until_ok(index.create_request()).await?;
             }
             check_ready(client, &await_ready(client).await?).await?;

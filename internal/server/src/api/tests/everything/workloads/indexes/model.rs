@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::super::super::Check;
 use super::super::super::world::{Entries, Entry, World};
 use super::catalog::Index;
+use crate::injected_bugs;
 use crate::state_machine::indexes::ELEMENTS_MAX;
 
 /// Strings that agree in this many leading bytes sort as ties.
@@ -51,6 +52,15 @@ const VALUES: [&str; 22] = [
     r#"{"a":1}"#,
 ];
 
+/// The values of `/at`, whose order as text differs from their order as times.
+const TIMES: [&str; 5] = [
+    r#""2026-03-01T04:00:00+05:30""#,
+    r#""2026-03-01T00:00:00Z""#,
+    r#""2026-02-28 16:00:00.000-08:00""#,
+    r#""2026-03-01T00:00:00.5Z""#,
+    r#""2026-02-28t23:59:59-01:00""#,
+];
+
 const BOUNDS: [Test; 4] = [Test::Less, Test::LessOrEqual, Test::Greater, Test::GreaterOrEqual];
 
 /// Documents in the order of a query's result.
@@ -59,6 +69,7 @@ pub(super) type Documents = Vec<(String, Entry)>;
 /// Returns the JSON text of a random value for the field at `pointer`.
 pub(super) fn random_value(world: &World, pointer: &str) -> String {
     match pointer {
+        "/at" => world.pick(&TIMES).to_owned(),
         "/kind" => world.pick(&KINDS).to_owned(),
         "/tags" if world.one_in(10) => overflowing_tags(),
         "/tags" => world.pick(&TAGS).to_owned(),
@@ -78,7 +89,9 @@ pub(super) fn overflowing_tags() -> String {
 
 /// Returns a JSON object in which each field may be missing.
 pub(super) fn random_document(world: &World) -> String {
-    let names = ["kind", "n", "tags"].into_iter().filter(|_| !world.one_in(6));
+    // The seeds that find the injected bugs depend on the sequence of random numbers.
+    let time = (!injected_bugs::is_any()).then_some("at");
+    let names = ["kind", "n", "tags"].into_iter().chain(time).filter(|_| !world.one_in(6));
     let members = names.map(|name| {
         let value = random_value(world, &format!("/{name}"));
         format!(r#""{name}":{value}"#)
@@ -90,6 +103,7 @@ pub(super) fn random_document(world: &World) -> String {
 #[derive(Debug, Clone)]
 pub(super) enum Membership {
     Contains(&'static str, String),
+    ContainsAny(&'static str, String),
     OneOf(&'static str, String),
 }
 
@@ -105,6 +119,7 @@ pub(super) struct Search {
     /// The pointer of each sort field, and whether it is descending.
     pub(super) sort: Vec<(&'static str, bool)>,
     pub(super) ignore_case: Vec<&'static str>,
+    pub(super) as_time: Vec<&'static str>,
     pub(super) index: Option<&'static str>,
     pub(super) reverse: bool,
 }
@@ -119,6 +134,7 @@ impl Search {
             memberships: Vec::new(),
             sort: Vec::new(),
             ignore_case: Vec::new(),
+            as_time: Vec::new(),
             index: None,
             reverse: false,
         }
@@ -167,11 +183,26 @@ impl Search {
         search
     }
 
-    /// Returns the pointer of the field `expression`, and adopts the field's case.
+    /// Turns about half of the `contains` tests into `contains_any`.
+    pub(super) fn add_alternative_elements(&mut self, world: &World) {
+        for test in &mut self.memberships {
+            if let Membership::Contains(pointer, first) = test
+                && world.one_in(2)
+            {
+                let others = [(); 2].map(|()| random_value(world, "/tags/0")).join(",");
+                *test = Membership::ContainsAny(pointer, format!("[{first},{others}]"));
+            }
+        }
+    }
+
+    /// Returns the pointer of the field `expression`, and adopts the field's collation.
     fn use_field(&mut self, expression: &'static str) -> &'static str {
         let pointer = expression.trim_start_matches(|it| it != '/').trim_end_matches(')');
         if expression.contains("nocase") && !self.ignore_case.contains(&pointer) {
             self.ignore_case.push(pointer);
+        }
+        if expression.contains("time(") {
+            self.as_time.push(pointer);
         }
         pointer
     }
@@ -216,13 +247,21 @@ impl Search {
     }
 
     /// Folds the case of the JSON text of a part or an operand, if the query ignores it. Member names
-    /// are in lower case already.
-    fn parse_for(&self, pointer: &str, text: &str) -> Option<Value> {
+    /// are in lower case already. Times become numbers if the query compares them as times.
+    pub(super) fn parse_for(&self, pointer: &str, text: &str) -> Option<Value> {
+        if self.as_time.contains(&pointer) {
+            let replace = |text: String, time: &&str| {
+                let instant: jiff::Timestamp = time.trim_matches('"').parse().expect("a time");
+                text.replace(time, &instant.as_millisecond().to_string())
+            };
+            return serde_json::from_str(&TIMES.iter().fold(text.to_owned(), replace)).ok();
+        }
+
         let folds = self.ignore_case.contains(&pointer);
         serde_json::from_str(&if folds { text.to_lowercase() } else { text.to_owned() }).ok()
     }
 
-    fn part(&self, entry: &Entry, pointer: &str) -> Option<Value> {
+    pub(super) fn part(&self, entry: &Entry, pointer: &str) -> Option<Value> {
         // The only raw value is empty, and therefore not valid JSON.
         self.parse_for(pointer, &entry.value)?.pointer_mut(pointer).map(Value::take)
     }
@@ -233,11 +272,15 @@ impl Search {
             passes(self.part(entry, pointer).as_ref(), *test, &operand)
         };
         let is_member = |test: &Membership| {
-            let (Membership::Contains(pointer, operand) | Membership::OneOf(pointer, operand)) =
-                test;
+            let (Membership::Contains(pointer, operand)
+            | Membership::ContainsAny(pointer, operand)
+            | Membership::OneOf(pointer, operand)) = test;
             let operand = self.parse_for(pointer, operand).expect("operands are valid JSON");
             self.part(entry, pointer).is_some_and(|part| match test {
                 Membership::Contains(..) => contains(&part, &operand),
+                Membership::ContainsAny(..) => {
+                    operand.as_array().into_iter().flatten().any(|it| contains(&part, it))
+                }
                 Membership::OneOf(..) => contains(&operand, &part),
             })
         };
@@ -324,7 +367,7 @@ fn compare(left: &Value, right: &Value) -> Option<Ordering> {
     left.as_f64()?.partial_cmp(&right.as_f64()?)
 }
 
-fn is_equal(left: &Value, right: &Value) -> bool {
+pub(super) fn is_equal(left: &Value, right: &Value) -> bool {
     compare(left, right).map_or_else(|| left == right, Ordering::is_eq)
 }
 

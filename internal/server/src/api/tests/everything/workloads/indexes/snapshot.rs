@@ -137,6 +137,9 @@ fn selection(search: &Search) -> Selection {
     let memberships = search.memberships.iter().map(|test| {
         let parsed = match test {
             Membership::Contains(field, value) => MembershipTest::contains(pointer(field), value),
+            Membership::ContainsAny(field, values) => {
+                MembershipTest::contains_any(pointer(field), values)
+            }
             Membership::OneOf(field, values) => MembershipTest::one_of(pointer(field), values),
         };
         parsed.expect("a valid membership test")
@@ -151,5 +154,6 @@ fn selection(search: &Search) -> Selection {
         explain: true,
         ..Selection::default()
     };
-    selection.ignoring_case(search.ignore_case.iter().copied().map(pointer).collect())
+    let pointers = |texts: &[&str]| texts.iter().copied().map(pointer).collect();
+    selection.collating(pointers(&search.ignore_case), pointers(&search.as_time))
 }
