@@ -16,8 +16,11 @@ pub fn read_request(data: &[u8]) {
     assert_eq!(RemoteRead::decode(&encoded), Some(read));
 }
 
-/// Fuzzes the decoder of another node's read response.
+/// Fuzzes the decoder of another node's read response, and that of the partial totals in pages and
+/// page tokens.
 pub fn read_response(data: &[u8]) {
+    super::totals::fuzzing::check(data);
+
     let Some(response) = decode_response(&Bytes::copy_from_slice(data)) else { return };
     let decoded = decode_response(&encode_response(&response)).expect("just encoded");
     let [decoded, response] = [decoded, response].map(|it| it.map_err(|error| error.reason()));

@@ -93,7 +93,10 @@ pub struct ReadPage {
     pub report: Option<ScanReport>,
     /// The tally of a count: the number of the page's matches that are not in `items`.
     pub counted: u64,
-    /// True if `counted` may include matches after the page's end. `tally.rs` rereads such a page.
+    /// The encoded totals of the matches in `counted`, if the query is an aggregation.
+    pub(crate) totals: Vec<u8>,
+    /// True if `counted` may include matches after the page's end, or matches that `totals` lacks.
+    /// `tally.rs` rereads such a page.
     pub(crate) is_overcounted: bool,
 }
 
@@ -247,12 +250,18 @@ pub(super) fn join(mut pages: Vec<ReadPage>, direction: Direction, limits: PageL
     let counted = pages.iter().map(|page| page.counted).fold(0, u64::saturating_add);
     let tally_ends: Vec<_> = pages.iter().filter(|it| it.counted > 0).map(ReadPage::end).collect();
 
+    // Several nodes have totals only if a replica moved during the read, so a reread is good enough.
+    let mut with_totals = pages.iter_mut().filter(|page| !page.totals.is_empty());
+    let totals =
+        with_totals.next().map(|page| std::mem::take(&mut page.totals)).unwrap_or_default();
+    let lacks_totals = with_totals.next().is_some();
+
     let is_ordered = pages.iter().any(|page| page.sort_keys.is_some());
     let join_items = if is_ordered { ordered::join } else { join_in_key_order };
     let joined = join_items(pages, direction, limits);
 
-    let is_overcounted = tally_ends.iter().any(|end| *end != joined.end());
-    ReadPage { report, counted, is_overcounted, ..joined }
+    let is_overcounted = lacks_totals || tally_ends.iter().any(|end| *end != joined.end());
+    ReadPage { report, counted, totals, is_overcounted, ..joined }
 }
 
 fn join_in_key_order(

@@ -134,9 +134,10 @@ impl Query {
         }
     }
 
-    /// True if the query tests or projects documents.
+    /// True if the query tests, projects or totals documents.
     pub(super) fn parses_documents(&self) -> bool {
-        self.selection().is_some_and(|it| it.has_tests() || !it.fields.is_empty())
+        self.selection()
+            .is_some_and(|it| it.has_tests() || !it.fields.is_empty() || it.aggregation.is_some())
     }
 
     /// True if the query is ordered by fields.

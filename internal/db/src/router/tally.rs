@@ -4,6 +4,8 @@
 //! after that position can be dropped, but a tally cannot be divided. Unless one node reads all
 //! shards, a node therefore tallies only if it can finish the count. If another node cannot, the page
 //! is read again as items. So are all later pages, which limits the waste to one tally per node.
+//!
+//! An aggregation (`totals/`) follows the same rules, but tallies only if one node reads all shards.
 
 use tokio::time::Instant;
 

@@ -128,6 +128,10 @@ pub(super) fn validate_response(
         ) if outcomes.len() == served.len() => {}
         (ReadResult::HistoryStatus(all), ReadRequest::HistoryStatus)
             if all.len() == served.len() => {}
+        (ReadResult::Usage(report), ReadRequest::Usage(query))
+            if report.folders.iter().zip(&query.candidates).all(|(a, b)| a.prefix == *b) => {}
+        (ReadResult::Quotas(reading), ReadRequest::Quotas(_))
+            if reading.statuses.len() == served.len() => {}
         (ReadResult::Indexes(all), ReadRequest::Indexes) if all.len() == served.len() => {}
         (ReadResult::IndexStatistics(report), ReadRequest::IndexStatistics(ids))
             if is_complete(report, ids.len(), &served) => {}
@@ -252,6 +256,10 @@ fn check_page(page: &ReadPage, query: &Query, limits: PageLimits) -> Result<(), 
 
     if page.counted > 0 && !query.may_tally() {
         return Err("the page has a tally instead of the requested items");
+    }
+    let is_aggregation = query.selection().is_some_and(|it| it.aggregation.is_some());
+    if page.totals.is_empty() == (is_aggregation && page.counted > 0) {
+        return Err("the page lacks the totals of its tally, or has totals that were not requested");
     }
     if page.items.iter().any(|item| item.value.is_some() == query.keys_only()) {
         return Err("a page item lacks its value, or has a value in a keys-only read");

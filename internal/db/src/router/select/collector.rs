@@ -69,7 +69,9 @@ impl<'a> Collector<'a> {
 
         let collectors = context.shards * context.paths.len();
         let memory = (PAGE_MEMORY_BYTES / collectors).max(MEMORY_BYTES_MIN);
-        let wanted = if context.merge_tallies() { usize::MAX } else { context.limits.items };
+        // Repeated candidates would take the places of results, and shorten the page.
+        let keeps_all = context.merge_tallies() || path.is_some_and(AccessPath::may_repeat);
+        let wanted = if keeps_all { usize::MAX } else { context.limits.items };
         let shortlist = Shortlist::new(wanted, memory, !context.is_count());
 
         Self { context, input, shortlist, spent: 0, rows: 0, row_cost: 0, estimated_rows: 0 }

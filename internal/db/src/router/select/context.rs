@@ -49,7 +49,8 @@ impl Context<'_> {
     /// True if the merge counts matches instead of listing them. A number cannot be cut at the key
     /// where another node's page ends, so that needs all shards on this node.
     pub(super) const fn merge_tallies(&self) -> bool {
-        self.is_count() && self.selection.may_tally && self.selection.is_single_node
+        let can_tally = self.is_count() || self.selection.aggregation.is_some();
+        can_tally && self.selection.may_tally && self.selection.is_single_node
     }
 
     /// Returns the cost after which the page ends.

@@ -81,6 +81,7 @@ impl<'a> Driver<'a> {
         &mut self,
         position: &mut Position,
         work: &mut Work,
+        extract: &mut Vec<u8>,
     ) -> Result<Option<Head>> {
         let context = self.context;
         let meter = context.meter;
@@ -95,9 +96,9 @@ impl<'a> Driver<'a> {
             let entries_before = meter.entries();
             let skipped_before = meter.skipped();
             let head = match &mut self.input {
-                Input::Scan(scan) => next_scanned(context, scan, position)?,
+                Input::Scan(scan) => next_scanned(context, scan, position, extract)?,
                 Input::Stream(stream) => {
-                    next_indexed(context, stream, &mut self.fetcher, position)?
+                    next_indexed(context, stream, &mut self.fetcher, position, extract)?
                 }
             };
             let Some(head) = head else { return Ok(None) };
@@ -108,7 +109,9 @@ impl<'a> Driver<'a> {
             // The ideal path has one entry for each result, and a count needs no documents.
             let skipped = meter.skipped() - skipped_before;
             let waste = match head {
-                Head::Matched(_) => (meter.entries() - entries_before).saturating_sub(1) + skipped,
+                Head::Matched(_) | Head::Extracted => {
+                    (meter.entries() - entries_before).saturating_sub(1) + skipped
+                }
                 Head::Counted => step.cost.saturating_sub(1),
                 _ => step.cost,
             };
@@ -141,6 +144,7 @@ fn next_scanned<'a>(
     context: &'a Context<'a>,
     scan: &mut MeteredScan<'a>,
     position: &mut Position,
+    extract: &mut Vec<u8>,
 ) -> Result<Option<Head>> {
     let mut repeats = 0;
     while let Some(row) = scan.next_document()? {
@@ -151,7 +155,7 @@ fn next_scanned<'a>(
 
         let Some(prefix) = context.selection.common_prefix(key) else {
             position.set(&[], key);
-            return examine(context, &row, false).map(Some);
+            return examine(context, &row, false, extract).map(Some);
         };
 
         // A page cannot end at a dead key here, because its token would skip the whole prefix.
@@ -181,6 +185,7 @@ fn next_indexed(
     stream: &mut Stream<'_>,
     fetcher: &mut DocumentFetcher<'_>,
     position: &mut Position,
+    extract: &mut Vec<u8>,
 ) -> Result<Option<Head>> {
     let Some(candidate) = stream.next()? else { return Ok(None) };
     *position = candidate.position;
@@ -194,7 +199,7 @@ fn next_indexed(
             let lost = || Error::new(Reason::Corruption, "a scanned document cannot be read again");
             let missing = || stream.path.map_or_else(lost, AccessPath::corruption);
             let row = fetcher.fetch(key)?.ok_or_else(missing)?;
-            examine(context, &row, matches!(verdict, Verdict::Certain))?
+            examine(context, &row, matches!(verdict, Verdict::Certain), extract)?
         }
     }))
 }
@@ -205,6 +210,7 @@ fn examine(
     context: &Context<'_>,
     row: &ScannedRow<'_, ScannedDocument<'_>>,
     is_certain: bool,
+    extract: &mut Vec<u8>,
 ) -> Result<Head> {
     let Context { query, selection, .. } = context;
     let ScannedRow::Live(document) = row else { return Ok(Head::Unmatched) };
@@ -222,6 +228,10 @@ fn examine(
 
     if context.is_count() {
         return Ok(Head::Counted);
+    }
+    if let Some(aggregation) = &selection.aggregation {
+        aggregation.extract(document.key, document.json(), extract)?;
+        return Ok(Head::Extracted);
     }
     ReadItem::scanned(document, !query.keys_only()).map(Head::Matched)
 }

@@ -38,12 +38,16 @@ use super::ordered::SortKeys;
 use super::plan::{AccessPath, Planner};
 use super::query::{PageLimits, Query};
 use super::selection::Selection;
+use super::totals::Totals;
 use crate::error::Result;
 use crate::shard::{Meter, ShardReader};
 
 /// The number of examined bytes after which a node ends its page. A document counts once for each
 /// test and field.
 const PAGE_BYTES_MAX: u64 = 32 << 20;
+
+/// The memory of partial totals after which a node ends its page.
+const TOTALS_BYTES_MAX: usize = 1 << 20;
 
 /// The size of the pointers and operands from which planning takes too long for a short page.
 const SHORT_TEXT_BYTES_MAX: usize = 1 << 10;
@@ -191,11 +195,15 @@ fn merge(
     let mut spent = Work::default();
     let mut bytes = 0;
     let mut last = Position::default();
+    let aggregation = context.selection.aggregation.as_ref();
+    let mut totals = aggregation.filter(|_| context.merge_tallies()).map(Totals::new);
 
     while let Some(mut source) = sources.peek_mut() {
         // Several sources may have the same common prefix, and a dead row may repeat a position.
         let is_new = source.position != last;
-        let is_full = spent.reaches(budget) || page.len() >= limits.items;
+        let is_full = spent.reaches(budget)
+            || page.len() >= limits.items
+            || totals.as_ref().is_some_and(|it| it.memory_bytes() >= TOTALS_BYTES_MAX);
         if is_new && is_full && !last.is_start() {
             break;
         }
@@ -207,6 +215,11 @@ fn merge(
 
         if matches!(source.head, Head::Counted) && context.merge_tallies() {
             page.counted += 1;
+        } else if let Some(totals) = &mut totals {
+            if is_new && let Some(extract) = source.take_extract()? {
+                totals.add_extract(extract)?;
+                page.counted += 1;
+            }
         } else if is_new {
             let is_prefix = matches!(source.head, Head::Prefix);
             let item = source.take_item()?;
@@ -235,6 +248,9 @@ fn merge(
         }
     }
 
+    if let Some(totals) = totals.filter(|_| page.counted > 0) {
+        page.totals = totals.encode();
+    }
     if !sources.is_empty() {
         page.resume_after = Some(stored_key(last.key())?);
         if let Some(sort_keys) = &mut page.sort_keys {

@@ -2,6 +2,8 @@
 
 use std::cmp::Ordering;
 
+use bytes::Bytes;
+
 use super::candidate::Position;
 use super::context::{Context, Work};
 use super::driver::Driver;
@@ -21,6 +23,8 @@ pub(super) enum Head {
     Matched(ReadItem),
     /// A document that has passed the filter of a count.
     Counted,
+    /// A document that has passed the filter of an aggregation. The source has its extract.
+    Extracted,
     /// A document that is tested only if the merge reaches it.
     Untested(ReadItem),
 }
@@ -33,6 +37,8 @@ pub(super) struct Source<'a, 'd> {
     pub(super) head: Head,
     /// The cost of the rows since the previous head.
     pub(super) work: Work,
+    /// The buffer for the extracts of an aggregation.
+    extract: Vec<u8>,
 }
 
 enum Rows<'a, 'd> {
@@ -71,7 +77,14 @@ impl<'a, 'd> Source<'a, 'd> {
 
     fn new(context: &'a Context<'a>, rows: Rows<'a, 'd>) -> Self {
         let position = Position::default();
-        Self { context, rows, position, head: Head::Unmatched, work: Work::default() }
+        Self {
+            context,
+            rows,
+            position,
+            head: Head::Unmatched,
+            work: Work::default(),
+            extract: Vec::new(),
+        }
     }
 
     /// True if the page must end after the current head.
@@ -83,7 +96,9 @@ impl<'a, 'd> Source<'a, 'd> {
     pub(super) fn advance(&mut self) -> Result<bool> {
         self.work = Work::default();
         let head = match &mut self.rows {
-            Rows::Stored(driver) => driver.next(&mut self.position, &mut self.work)?,
+            Rows::Stored(driver) => {
+                driver.next(&mut self.position, &mut self.work, &mut self.extract)?
+            }
             Rows::Written(rest) => rest.next().map(|(at, item)| self.move_to_intent(at, item)),
         };
 
@@ -105,21 +120,47 @@ impl<'a, 'd> Source<'a, 'd> {
         Head::Untested(item)
     }
 
+    /// Returns the extract of the head, if it is a document that passes an aggregation's filter.
+    pub(super) fn take_extract(&mut self) -> Result<Option<&[u8]>> {
+        let selection = self.context.selection;
+        let (item, is_certain) = match std::mem::replace(&mut self.head, Head::Unmatched) {
+            Head::Extracted => return Ok(Some(&self.extract)),
+            Head::Matched(item) => (item, true),
+            Head::Untested(item) => (item, false),
+            _ => return Ok(None),
+        };
+
+        let json = if let Some(Value::Json(text)) = &item.value { Some(&text[..]) } else { None };
+        if !is_certain && !selection.matches_text(json) {
+            return Ok(None);
+        }
+
+        let aggregation = selection.aggregation.as_ref().expect("the query is an aggregation");
+        aggregation.extract(item.key.as_bytes(), json, &mut self.extract)?;
+        Ok(Some(&self.extract))
+    }
+
+    /// Returns an item that has only the head's key and `value`.
+    #[inline]
+    fn bare_item(&self, value: Option<Value>) -> Result<ReadItem> {
+        let key = stored_key(self.position.key())?;
+        Ok(ReadItem { key, value, version: Version::ABSENT, ttl_seconds: None, lease: None })
+    }
+
     /// Returns the head as the client receives it, if it is a document that passes the filter.
     pub(super) fn take_item(&mut self) -> Result<Option<ReadItem>> {
         let Context { query, selection, .. } = self.context;
+        if selection.aggregation.is_some() {
+            let extract = self.take_extract()?.map(Bytes::copy_from_slice);
+            return extract.map(|bytes| self.bare_item(Some(Value::Raw(bytes)))).transpose();
+        }
+
         let matches = |item: &ReadItem| item.value.as_ref().is_some_and(|it| selection.matches(it));
 
         let mut item = match std::mem::replace(&mut self.head, Head::Unmatched) {
             Head::Matched(item) => item,
             Head::Untested(item) if matches(&item) => item,
-            Head::Counted => ReadItem {
-                key: stored_key(self.position.key())?,
-                value: None,
-                version: Version::ABSENT,
-                ttl_seconds: None,
-                lease: None,
-            },
+            Head::Counted => self.bare_item(None)?,
             _ => return Ok(None),
         };
 

@@ -48,7 +48,7 @@ pub(super) fn count<'a>(shards: &'a [Context<'a>]) -> Result<Outcome<'a>> {
 
     let mut tallies = Vec::with_capacity(shards.len());
     for context in shards {
-        let Some(path) = context.paths.iter().find(|path| path.covers_filter()) else {
+        let Some(path) = context.paths.iter().find(|path| is_countable(path)) else {
             return Ok(Outcome::Declined);
         };
 
@@ -84,6 +84,11 @@ pub(super) fn count<'a>(shards: &'a [Context<'a>]) -> Result<Outcome<'a>> {
         matches += tally.matches + count_intents(tally.context)?;
     }
     Ok(Outcome::Counted(matches, tallies.iter().map(|it| Some(it.entries.path)).collect()))
+}
+
+/// True if `path` has one passing entry for each match. Only the merge removes duplicates.
+fn is_countable(path: &AccessPath<'_>) -> bool {
+    path.covers_filter() && !path.may_repeat()
 }
 
 /// False if `path` reads at most one entry for each document of the key range, or must be used.
@@ -129,7 +134,7 @@ impl<'a> Tally<'a> {
 
         let scan_wins = scan_may_win(self.context, best)
             && reader.estimate_rows(&document_rows(query.range()))? * DOCUMENT_COST < best_cost;
-        Ok(best.covers_filter() && !scan_wins)
+        Ok(is_countable(best) && !scan_wins)
     }
 
     /// Continues to count for the cost `budget`. Returns true at the end of the path.

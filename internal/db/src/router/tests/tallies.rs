@@ -9,7 +9,7 @@ use crate::node::sim::{PATIENCE, simulate, wait};
 use crate::prelude::*;
 use crate::storage::Direction;
 
-fn is_indexed(router: &Router) -> bool {
+pub(super) fn is_indexed(router: &Router) -> bool {
     let mut handles = router.shards().iter().filter_map(|it| it.read_handle(Freshness::Stale));
     handles.all(|handle| handle.indexes().is_some_and(|catalog| catalog.indexes[0].is_ready()))
 }
