@@ -29,9 +29,11 @@ mod features;
 mod indexes;
 mod key_groups;
 mod key_history;
+mod key_pattern;
 mod layout;
 mod members;
 mod placement;
+mod quotas;
 mod ring;
 mod state;
 
@@ -47,12 +49,15 @@ pub use self::features::{Capability, Release, VersionGate};
 pub use self::indexes::{
     INDEX_FIELDS_MAX, INDEXES_MAX, INDEXES_PER_KEY_MAX, IndexCatalog, IndexDefinition,
 };
+pub use self::indexes::{IndexLimit, IndexPatternExt};
 pub use self::key_groups::{KeyGroups, placement_hash};
 pub use self::key_history::{HISTORY_POLICIES_MAX, HistoryCatalog, HistoryPolicy};
+pub use self::key_pattern::KeyPattern;
 #[doc(hidden)]
 pub use self::layout::{ShardGroups, ShardLayout, describe_key_groups};
 pub use self::members::{Member, Members, Weight, Zone};
 pub use self::placement::{Epoch, Placement, Topology};
+pub use self::quotas::{QUOTAS_MAX, Quota, QuotaCatalog, QuotaScope, TENANTS_PER_KEY_MAX};
 pub use self::ring::{key_hash, slice_of};
 pub use self::state::InitialVersionExt;
 #[doc(hidden)]
@@ -66,7 +71,7 @@ pub use self::state::{
     Shard, TransitionError, UnsplitShard, automatic_factor, check_zone_diversity, needs_renewal,
 };
 pub use self::state::{ChangePosition, ClusterStateSwitchesExt, SwitchRecord};
-pub use self::state::{ClusterStateHistoryExt, HistoryLimits};
+pub use self::state::{ClusterStateHistoryExt, ClusterStateQuotasExt, HistoryLimits};
 pub use crate::compat::features::{Capability as ReleasedCapability, Feature};
 use crate::util::coding::put_slice;
 

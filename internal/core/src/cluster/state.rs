@@ -47,7 +47,9 @@ use serde::{Deserialize, Serialize};
 
 use super::members::{Member, Weight, Zone};
 use super::placement::{Epoch, Placement, Topology};
-use super::{HistoryCatalog, Incarnation, IndexCatalog, KeyGroups, NodeName, Release};
+use super::{
+    HistoryCatalog, Incarnation, IndexCatalog, KeyGroups, NodeName, QuotaCatalog, Release,
+};
 use crate::types::ShardId;
 
 mod backup_jobs;
@@ -62,6 +64,7 @@ mod key_history;
 mod meta_voters;
 mod moves;
 mod node_memory;
+mod quotas;
 mod renewed;
 mod resharding;
 mod split_cancellation;
@@ -86,6 +89,7 @@ pub use self::etcd_members::{EtcdMembers, automatic_factor};
 use self::etcd_mode::EtcdMode;
 pub use self::key_history::{ClusterStateHistoryExt, HistoryLimits};
 pub use self::node_memory::NodeMemory;
+pub use self::quotas::ClusterStateQuotasExt;
 pub use self::resharding::ClusterStateReshardingExt;
 use self::resharding::Resharding;
 use self::split_cancellation::SplitCancellation;
@@ -206,6 +210,9 @@ pub struct ClusterState {
     /// For each policy that is not ready, the ids of the shards that have finished its backfill.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     history_backfills: BTreeMap<u64, BTreeSet<u32>>,
+    /// The quotas. Unused below cluster version 6.
+    #[serde(default, skip_serializing_if = "QuotaCatalog::is_unused")]
+    quotas: QuotaCatalog,
     last_replica: ReplicaNumber,
     /// See [`UnknownFields`].
     #[serde(flatten)]
@@ -403,6 +410,7 @@ impl ClusterState {
             etcd: None,
             indexes: IndexCatalog::default(),
             key_history: HistoryCatalog::default(),
+            quotas: QuotaCatalog::default(),
             history_backfills: BTreeMap::new(),
             last_replica: 0,
             unknown: UnknownFields::new(),
