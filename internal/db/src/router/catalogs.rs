@@ -1,4 +1,4 @@
-//! The background task that applies the cluster's indexes and history policies to the shards.
+//! The background task that applies the cluster's indexes, history policies and quotas to the shards.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,11 +7,13 @@ use std::time::Duration;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::Semaphore;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::key_history::maintenance::{HistoryJob, HistoryMaintenance};
+use super::quotas::maintenance::{QuotaJob, QuotaMaintenance};
 use super::{Router, indexes};
+use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::telemetry::Metrics;
 use crate::types::ShardId;
@@ -19,13 +21,17 @@ use crate::types::ShardId;
 /// Interval at which a leader compares its shard with the cluster's catalogs.
 const TICK: Duration = Duration::from_millis(200);
 
+/// Timeout of one step, so that a shard without a quorum does not block the others.
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum CatalogJob {
     Indexes(ShardId),
     History(HistoryJob),
+    Quotas(QuotaJob),
 }
 
-/// Keeps the indexes and the key history of the shards that this node leads in line with the
+/// Keeps the indexes, key history and quotas of the shards that this node leads in line with the
 /// cluster's catalogs. `node` returns `None` until this node has joined its cluster. The work yields
 /// to the requests that `metrics` counts.
 pub async fn maintain_catalogs(
@@ -36,6 +42,7 @@ pub async fn maintain_catalogs(
 ) {
     let index_steps = Semaphore::new(indexes::STEPS_MAX);
     let history = &HistoryMaintenance::new(&router, &metrics);
+    let quotas = &QuotaMaintenance::new(&router, &metrics);
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
@@ -72,5 +79,19 @@ pub async fn maintain_catalogs(
                 running.push(work.map(move |()| CatalogJob::History(job)).boxed());
             }
         }
+
+        for job in quotas.due_jobs(&node, &state) {
+            if busy.insert(CatalogJob::Quotas(job)) {
+                let node = Arc::clone(&node);
+                let work = async move { quotas.run(job, &node).await };
+                running.push(work.map(move |()| CatalogJob::Quotas(job)).boxed());
+            }
+        }
     }
+}
+
+/// Fails `step` after [`STEP_TIMEOUT`].
+pub(super) async fn bounded<T>(step: impl Future<Output = Result<T>>) -> Result<T> {
+    let late = |_| Error::new(Reason::DeadlineExceeded, "the step timed out");
+    timeout(STEP_TIMEOUT, step).await.map_err(late)?
 }

@@ -55,6 +55,7 @@ pub enum EventKind {
     Split,
     Index,
     History,
+    Quota,
     Membership,
     Alarm,
     Election,
@@ -62,12 +63,13 @@ pub enum EventKind {
 
 impl EventKind {
     /// All kinds, in the order in which a node replicates them.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::RangeDelete,
         Self::Restore,
         Self::Split,
         Self::Index,
         Self::History,
+        Self::Quota,
         Self::Membership,
         Self::Alarm,
         Self::Election,
@@ -81,6 +83,7 @@ impl EventKind {
             Self::Split => "split",
             Self::Index => "index",
             Self::History => "history",
+            Self::Quota => "quota",
             Self::Membership => "membership",
             Self::Alarm => "alarm",
             Self::Election => "election",

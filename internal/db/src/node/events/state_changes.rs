@@ -1,5 +1,5 @@
-//! Derives membership, split, index and history events from a change of the cluster state. The node
-//! that commits the change records them, so no transition has to know about events.
+//! Derives membership, split, index, history and quota events from a change of the cluster state.
+//! The node that commits the change records them, so no transition has to know about events.
 
 use std::time::Duration;
 
@@ -7,8 +7,9 @@ use jiff::SignedDuration;
 
 use super::{Event, EventKind};
 use crate::cluster::{
-    ClusterState, ClusterStateHistoryExt as _, HistoryCatalog, HistoryPolicy, IndexCatalog,
-    IndexDefinition, NodeLifecycle, NodeName,
+    ClusterState, ClusterStateHistoryExt as _, ClusterStateQuotasExt as _, HistoryCatalog,
+    HistoryPolicy, IndexCatalog, IndexDefinition, IndexPatternExt as _, KeyPattern, NodeLifecycle,
+    NodeName, Quota, QuotaCatalog,
 };
 use crate::prelude::*;
 
@@ -22,6 +23,7 @@ pub(in crate::node) fn events_between(before: &ClusterState, after: &ClusterStat
     events.extend(index_events(before.indexes(), after.indexes(), "dropped"));
     events.extend(index_events(after.indexes(), before.indexes(), "created"));
     events.extend(policy_events(before.key_history(), after.key_history()));
+    events.extend(quota_events(before.quotas(), after.quotas()));
     if before.has_version() && after.version > before.version {
         let text = format!("the cluster was upgraded to version {}", after.version);
         events.push(Event::new(EventKind::Membership, &text).with("change", "upgraded"));
@@ -85,7 +87,7 @@ fn index_events(catalog: &IndexCatalog, other: &IndexCatalog, change: &str) -> V
         Event::new(EventKind::Index, &format!("index {} was {change}", index.name()))
             .with("index", index.name())
             .with("change", change)
-            .with_restricted("prefix", index.prefix())
+            .with_restricted("prefix", index.pattern().map_or(index.prefix(), KeyPattern::as_str))
     };
 
     let changed = catalog.indexes.iter().filter(|(id, _)| !other.indexes.contains_key(*id));
@@ -109,6 +111,25 @@ fn policy_events(before: &HistoryCatalog, after: &HistoryCatalog) -> Vec<Event> 
         Some(_) => Some(describe(new, "changed")),
     });
     removed.map(|old| describe(old, "disabled")).chain(changed).collect()
+}
+
+/// Returns an event for each quota that was deleted or created, or has other limits.
+fn quota_events(before: &QuotaCatalog, after: &QuotaCatalog) -> Vec<Event> {
+    let limit = |limit: Option<u64>| limit.map_or_else(|| "none".to_owned(), |it| it.to_string());
+    let describe = |quota: &Quota, change: &str| {
+        Event::new(EventKind::Quota, &format!("a quota was {change}"))
+            .with("change", change)
+            .with("max_bytes", limit(quota.max_bytes))
+            .with("max_keys", limit(quota.max_keys))
+            .with_restricted(quota.scope.kind(), quota.scope.as_str())
+    };
+
+    let removed = before.quotas.iter().filter(|old| after.get(old.id).is_none());
+    let changed = after.quotas.iter().filter_map(|new| match before.get(new.id) {
+        None => Some(describe(new, "created")),
+        Some(old) => (old != new).then(|| describe(new, "changed")),
+    });
+    removed.map(|old| describe(old, "deleted")).chain(changed).collect()
 }
 
 #[cfg(test)]

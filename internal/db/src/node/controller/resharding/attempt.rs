@@ -20,9 +20,12 @@ use super::survey::{self, Survey};
 use super::switch::Switch;
 use super::{FAN_OUT_MAX, Plan, rpc, run_all, superseded, until_state};
 use crate::cluster::{
-    Capability, ClusterState, ClusterStateHistoryExt as _, NodeName, ShardGroups, VersionGate as _,
+    Capability, ClusterState, ClusterStateHistoryExt as _, ClusterStateQuotasExt as _, NodeName,
+    ShardGroups, VersionGate as _,
 };
-use crate::command::{Change, Command, IndexCommand, KeyHistoryCommand, Reshard, Split};
+use crate::command::{
+    Change, Command, IndexCommand, KeyHistoryCommand, QuotaCommand, Reshard, Split,
+};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::Node;
@@ -54,6 +57,8 @@ pub(super) struct Attempt<'a> {
     catalog_generation: AtomicU64,
     /// The same for the catalog of history policies.
     history_generation: AtomicU64,
+    /// The same for the catalog of quotas.
+    quota_generation: AtomicU64,
 }
 
 impl<'a> Attempt<'a> {
@@ -78,6 +83,7 @@ impl<'a> Attempt<'a> {
             fastest_clock: Mutex::default(),
             catalog_generation: AtomicU64::new(0),
             history_generation: AtomicU64::new(0),
+            quota_generation: AtomicU64::new(0),
         })
     }
 
@@ -332,7 +338,7 @@ impl<'a> Attempt<'a> {
 
             let is_lagging = reports.iter().any(|it| it.is_lagging) && Instant::now() < deadline;
             if !is_lagging && !reports.iter().any(|it| it.is_building_index) {
-                return Ok(());
+                return Box::pin(self.send_quota_marks()).await;
             }
             sleep(settings.heartbeat_interval).await;
         }
@@ -342,7 +348,38 @@ impl<'a> Attempt<'a> {
     /// be newer than that of the cluster state.
     pub(super) async fn send_catalog(&self) -> Result<()> {
         self.send_indexes().await?;
-        Box::pin(self.send_history_policies()).await
+        Box::pin(self.send_history_policies()).await?;
+        Box::pin(self.send_quotas()).await
+    }
+
+    async fn send_quotas(&self) -> Result<()> {
+        let source = super::coordinator::first_source(self.node, self.plan);
+        let of_state = self.node.meta().state().map(|state| state.quotas().clone());
+        let of_source = source.and_then(|it| it.state().quotas()).map(|it| (*it.catalog).clone());
+
+        let sent = self.quota_generation.load(Ordering::Relaxed);
+        let newest = of_source.into_iter().chain(of_state).max_by_key(|it| it.generation);
+        let Some(catalog) = newest.filter(|it| it.generation > sent) else { return Ok(()) };
+
+        let generation = catalog.generation;
+        let command = Command::from(QuotaCommand::SetCatalog(catalog));
+        self.commit_to_all(self.plan.targets, command.change).await?;
+        self.quota_generation.store(generation, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Marks the full tenants in the targets. After a failed switch, the targets keep their first marks.
+    async fn send_quota_marks(&self) -> Result<()> {
+        let Some(source) = super::coordinator::first_source(self.node, self.plan) else {
+            return Ok(());
+        };
+        let marks = super::quota_marks::of_source(&source).await?;
+        if marks.is_empty() {
+            return Ok(());
+        }
+
+        let command = Command::from(QuotaCommand::Mark { sequence: 0, marks });
+        self.commit_to_all(self.plan.targets, command.change).await
     }
 
     async fn send_history_policies(&self) -> Result<()> {

@@ -44,6 +44,7 @@ mod job;
 mod log_positions;
 pub(crate) mod messages;
 pub(crate) mod progress;
+mod quota_marks;
 mod resumption;
 mod rpc;
 mod source_checks;

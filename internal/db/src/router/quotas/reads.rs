@@ -1,0 +1,146 @@
+//! Sends the catalog of quotas to the shards, and lists the tenants with their usage.
+
+use futures::future::{BoxFuture, join_all};
+use tokio::time::Instant;
+
+use crate::cluster::{Quota, QuotaCatalog};
+use crate::command::{QuotaCommand, QuotaMark};
+use crate::error::Result;
+use crate::node::quotas::ReachedLimits;
+use crate::router::typed_read::Read;
+use crate::router::{Freshness, Router, wait};
+use crate::shard::ReadHandle;
+use crate::shard::tenant_reads::{PAGE_TENANTS_MAX, QuotaQuery, QuotaReading};
+use crate::state_machine::quotas::rows::{TenantRow, Usage};
+use crate::types::ShardId;
+
+/// A tenant that has a quota and data.
+pub struct ListedTenant<'a> {
+    /// The prefix of its keys.
+    pub prefix: String,
+    /// The quota that applies.
+    pub quota: &'a Quota,
+    /// The sum of all shards' counters.
+    pub usage: Usage,
+    /// True if the usage has reached a limit.
+    pub is_full: bool,
+}
+
+/// Consecutive tenants.
+pub struct TenantPage<'a> {
+    /// The tenants in order. There may be none, even if more pages follow.
+    pub tenants: Vec<ListedTenant<'a>>,
+    /// The start of the next page, or `None` after the last page.
+    pub next: Option<String>,
+    /// True if all shards have counted their keys.
+    pub is_counted: bool,
+}
+
+/// Runs `query` on this node's replicas. Blocks on disk reads.
+pub(in crate::router) fn local_reading(
+    query: &QuotaQuery,
+    handles: &[(ShardId, ReadHandle)],
+) -> Result<QuotaReading> {
+    let mut reading = QuotaReading::default();
+    for (_, handle) in handles {
+        reading.merge(handle.read_quotas(query)?, query);
+    }
+    Ok(reading)
+}
+
+/// Returns the first possible tenant after that of `row`.
+pub(super) fn successor(row: &TenantRow) -> String {
+    format!("{}\0", row.tenant)
+}
+
+impl Router {
+    /// Runs `query` on each shard.
+    fn read_quotas(
+        &self,
+        query: QuotaQuery,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<QuotaReading>> {
+        // Any replica may report the status, because a restore sets quotas in closed shards.
+        let is_page = matches!(query, QuotaQuery::Page { .. });
+        let freshness = if is_page { Freshness::Linearizable } else { Freshness::Stale };
+
+        Box::pin(async move {
+            let read = Read::quotas(query.clone());
+            let parts = self.across_switches(async |slices| {
+                let shards = (slices, slices.shards().collect());
+                self.gather(&read, shards, freshness, deadline).await?.into_complete()
+            });
+
+            let mut reading = QuotaReading::default();
+            for part in parts.await? {
+                reading.merge(part, &query);
+            }
+            Ok(reading)
+        })
+    }
+}
+
+#[easy_ext::ext(RouterQuotasExt)]
+pub impl Router {
+    /// Sends a changed catalog to the shards of both layouts, so that it applies to the next write.
+    /// Errors are ignored, because each shard's leader also follows the cluster's catalog.
+    async fn publish_quotas(&self, catalog: &QuotaCatalog, deadline: Instant) {
+        if catalog.is_unused() {
+            return;
+        }
+
+        let published = self.live_shards().map(async |shard| {
+            let command = QuotaCommand::SetCatalog(catalog.clone());
+            wait(shard.propose_command(command.into())?, deadline).await
+        });
+        join_all(published).await;
+    }
+
+    /// True if every shard confirms in time that it has counted its keys for `catalog`.
+    async fn has_counted(&self, catalog: &QuotaCatalog, deadline: Instant) -> bool {
+        let reading = self.read_quotas(QuotaQuery::Tenants(Vec::new()), deadline).await;
+        reading.is_ok_and(|reading| reading.is_counted(catalog.generation))
+    }
+
+    /// Returns the newest catalog that a shard has applied.
+    ///
+    /// # Errors
+    ///
+    /// The error of a shard that has no available replica.
+    async fn newest_quota_catalog(&self, deadline: Instant) -> Result<QuotaCatalog> {
+        Ok(self.read_quotas(QuotaQuery::Catalog, deadline).await?.catalog)
+    }
+
+    /// Lists at most `limit` of the tenants that start with `prefix`, from the tenant `start`.
+    ///
+    /// # Errors
+    ///
+    /// The error of an unavailable shard.
+    async fn tenant_page<'a>(
+        &self,
+        catalog: &'a QuotaCatalog,
+        prefix: &str,
+        start: &str,
+        limit: usize,
+        deadline: Instant,
+    ) -> Result<TenantPage<'a>> {
+        let query = QuotaQuery::Page {
+            prefix: prefix.to_owned(),
+            start: start.max(prefix).to_owned(),
+            limit: limit.min(PAGE_TENANTS_MAX),
+        };
+        let reading = self.read_quotas(query, deadline).await?;
+
+        let list = |TenantRow { tenant, usage, .. }| {
+            let quota = catalog.quota_of(tenant.as_bytes()).filter(|_| usage.bytes > 0)?;
+            let used = QuotaMark { keys: usage.keys, bytes: usage.bytes };
+            let is_full = ReachedLimits::of(quota, used).any();
+            Some(ListedTenant { prefix: tenant, quota, usage, is_full })
+        };
+        Ok(TenantPage {
+            next: reading.rows.last().filter(|_| reading.is_truncated).map(successor),
+            is_counted: reading.is_counted(catalog.generation),
+            tenants: reading.rows.into_iter().filter_map(list).collect(),
+        })
+    }
+}
