@@ -11,6 +11,7 @@ mod leases;
 mod links;
 mod node_health;
 mod progress;
+mod quotas;
 mod recorder;
 mod resharding;
 mod shards;
@@ -101,6 +102,7 @@ impl Monitor {
         expose_alarms(&observer, health, metrics);
         links::expose(Arc::clone(&storage.cluster), metrics);
         node_health::expose(Arc::clone(&storage.cluster), metrics);
+        quotas::expose(Arc::clone(&storage.cluster), metrics);
         resharding::expose(Arc::clone(&storage.cluster), metrics);
 
         Self {
@@ -253,11 +255,16 @@ impl Monitor {
 
         let Some(node) = self.cluster.node() else { return (signals, 0) };
         signals.damaged = node.damage();
+        signals.disk_rejects_writes = node.settings().room.rejects_writes();
         let Some(state) = node.meta().state().filter(|state| !state.has_gone(node.name())) else {
             return (signals, 0);
         };
 
         signals.resharding_stall = node.resharding_stall().map(|stall| stall.cause);
+
+        let tenants = node.tenant_counts();
+        signals.filling_tenants = tenants.filling;
+        signals.full_tenants = tenants.full;
 
         let is_up = |name: &NodeName| self.cluster.is_up(name);
         let leads = shards::describe(&mut signals, node, &state, &is_up);

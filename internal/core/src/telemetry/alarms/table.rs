@@ -61,6 +61,8 @@ pub struct AlarmSignals {
     pub disk: Option<Space>,
     /// Free space on that disk, in bytes, below which writes are rejected.
     pub disk_reserve: u64,
+    /// True if the node rejects writes for lack of space, which large writes cause above the reserve.
+    pub disk_rejects_writes: bool,
     /// Predicted time until the disk is full, at the last hour's rate.
     pub disk_full_in: Option<Duration>,
     /// The p99 latency of log syncs.
@@ -110,6 +112,11 @@ pub struct AlarmSignals {
     pub security_reload_error: Option<String>,
     /// The reason why the running resharding is stalled.
     pub resharding_stall: Option<String>,
+    /// The number of tenants that use at least 80 % of a quota, including the full tenants. Alarms
+    /// name no tenant, because observers may not read keys.
+    pub filling_tenants: u64,
+    /// The number of tenants that have reached a quota.
+    pub full_tenants: u64,
 }
 
 /// The status of scheduled backups.
@@ -185,14 +192,19 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
     },
     AlarmDefinition {
         name: "disk_full",
-        description: "Free disk space is at or below the reserve, so the node rejects writes.",
+        description: "The node rejects writes, because they would leave less free disk space than the reserve.",
         severity: Page,
         after: Duration::from_secs(5),
         condition: |inputs, is_raised| {
             let (free, reserve) = (inputs.disk?.available, inputs.disk_reserve);
             let distance = if is_raised { reserve / 10 } else { 0 };
-            (free <= reserve.saturating_add(distance)).then(|| {
+            (inputs.disk_rejects_writes || free <= reserve.saturating_add(distance)).then(|| {
                 let (free, reserve) = (free >> 20, reserve >> 20);
+                if inputs.disk_rejects_writes && free >= reserve {
+                    return format!(
+                        "writes were rejected for lack of disk space: {free} MiB is free, of which {reserve} MiB is reserved"
+                    );
+                }
                 format!("{free} MiB of disk space is free, but writes need more than {reserve} MiB")
             })
         },
@@ -503,7 +515,39 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
         },
         remedy: "remove the cause, and the resharding continues; or run kvstore cluster split --cancel to free the space of its copy",
     },
+    AlarmDefinition {
+        name: "quota_filling",
+        description: "A tenant uses at least 80 % of its quota.",
+        severity: Warn,
+        after: Duration::ZERO,
+        condition: |inputs, _| {
+            Some(format!("{} used at least 80 % of a quota", tenants_have(inputs.filling_tenants)?))
+        },
+        remedy: "find the tenant with kvstore doctor or kvstore quota tenants; delete some of its data, or raise its limit with kvstore quota set",
+    },
+    AlarmDefinition {
+        name: "quota_reached",
+        description: "A tenant has reached its quota, so writes that add to its data are rejected.",
+        severity: Warn,
+        after: Duration::ZERO,
+        condition: |inputs, _| {
+            Some(format!(
+                "{} reached a quota, and cannot add data",
+                tenants_have(inputs.full_tenants)?
+            ))
+        },
+        remedy: "find the tenant with kvstore doctor or kvstore quota tenants; its writes resume after a delete, or after kvstore quota set raises its limit",
+    },
 ];
+
+/// Starts a sentence about `count` tenants. Returns `None` if there are none.
+fn tenants_have(count: u64) -> Option<String> {
+    match count {
+        0 => None,
+        1 => Some("1 tenant has".to_owned()),
+        _ => Some(format!("{count} tenants have")),
+    }
+}
 
 /// Lists the first few names and counts the rest. Returns `None` if `names` is empty.
 fn list_names(names: &[String]) -> Option<String> {

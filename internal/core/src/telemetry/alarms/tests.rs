@@ -182,6 +182,8 @@ fn alarm_cases() -> Vec<(&'static str, &'static str, AlarmSignals)> {
             "stalled: no quorum",
             healthy_except(|it| it.resharding_stall = Some("no quorum".into())),
         ),
+        ("quota_filling", "2 tenants have", healthy_except(|it| it.filling_tenants = 2)),
+        ("quota_reached", "1 tenant has", healthy_except(|it| it.full_tenants = 1)),
     ]
 }
 
