@@ -28,6 +28,7 @@
 //! | `has_indexes` | `true`, or omitted; releases without secondary indexes reject a backup that has it, because their writes would leave the index rows stale |
 //! | `index_version` | the cluster version that the index rows need, omitted below 5; release 0.4.0 rejects a backup that has it |
 //! | `has_key_history` | `true` if a shard has a history catalog, or omitted; release 0.5.0 rejects a backup that has it |
+//! | `has_quotas` | the same for a catalog of quotas, whose counters that release would leave stale |
 //! | `etcd` | `true`, or omitted; releases without etcd mode reject a backup that has it |
 //! | `files` | array of `{"path", "bytes", "crc32c"}`, sorted by path; paths are relative and use `/` |
 //!
@@ -51,7 +52,7 @@ use serde::{Deserialize, Serialize};
 use super::manifest::{MAGIC, seal, unseal};
 use super::target::{check_name, free_name};
 use crate::access::Document;
-use crate::cluster::{Capability, KeyGroups, ShardGroups};
+use crate::cluster::{Capability, IndexPatternExt as _, KeyGroups, ShardGroups};
 use crate::config::Engine;
 use crate::error::{Error, Reason, Result};
 use crate::node::RESTORE;
@@ -60,6 +61,7 @@ use crate::prelude::*;
 use crate::shard::Shard;
 use crate::state_machine::indexes::rows::ShardCatalog;
 use crate::state_machine::key_history::rows::read_catalog;
+use crate::state_machine::quotas;
 use crate::state_machine::{ChangeLogBounds, copied_leases};
 use crate::storage::{self, Checkpoint};
 use crate::util::fs::{FileSystem, RealFileSystem, private, read_file, replace_file};
@@ -125,6 +127,9 @@ pub struct Manifest {
     /// True if a shard has ever had a history policy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_key_history: bool,
+    /// True if a shard has ever had a quota.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_quotas: bool,
     /// True if the cluster is in etcd mode.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) etcd: bool,
@@ -300,6 +305,7 @@ fn write(
     let (mut keys, mut has_leases) = (0, false);
     let mut index_version = None;
     let mut has_key_history = false;
+    let mut has_quotas = false;
     let mut etcd = false;
     for (number, shard) in (0..).zip(shards) {
         let engine = shard.engine()?;
@@ -317,6 +323,7 @@ fn write(
         has_leases |= copied_leases::has_leases(&*engine)?;
         index_version = index_version.max(version_of_indexes(&*engine)?);
         has_key_history |= read_catalog(&*engine)?.is_some();
+        has_quotas |= quotas::rows::read_catalog(&*engine)?.is_some();
         etcd |= ChangeLogBounds::read(&*engine)?.is_some_and(|bounds| bounds.is_etcd());
         keys += super::key_count::count_keys(&*engine, shards.len());
     }
@@ -336,6 +343,7 @@ fn write(
         has_indexes: index_version.is_some(),
         index_version: index_version.filter(|version| *version > Capability::Indexes.since()),
         has_key_history,
+        has_quotas,
         etcd,
         files,
     };
@@ -378,7 +386,8 @@ fn version_of_indexes(engine: &dyn storage::Reader) -> Result<Option<u32>> {
     let catalog = ShardCatalog::read(engine)?.unwrap_or_default();
     let needed =
         if catalog.needs_version_5() { Capability::FieldExpressions } else { Capability::Indexes };
-    Ok((!catalog.indexes.is_empty()).then_some(needed.since()))
+    let definitions = catalog.definitions().indexes.into_values();
+    Ok(definitions.map(|it| it.capability().since().max(needed.since())).max())
 }
 
 /// Lists the files under `directory/prefix` with their checksums, and syncs the directories.

@@ -9,7 +9,7 @@
 //! | creating a backup, from any process that can access the target | `create`; `source` abstracts the cluster |
 //! | backups that the nodes run, on schedule or on request | `schedule`, `job`; `node_target` opens their target, `target_check` checks it, and `catalog` lists it |
 //! | deleting old backups, concurrently with new ones | `prune`, `claim`; `ownership` recognizes the files that kvstore wrote |
-//! | verification, and the client side of a restore | `prepared`, `restore`, `parts`, `leases`, `indexes`; `live_restore` for a prefix; `aging` for TTLs |
+//! | verification, and the client side of a restore | `prepared`, `restore`, `parts`, `leases`, `indexes`, `quotas`; `live_restore` for a prefix; `aging` for TTLs |
 //! | continuous backup | `points` |
 //! | the node side of a restore | `load` |
 //! | etcd mode | `etcd_mode` checks a restore across modes, and `load_etcd` is the node side of a restore or migration |
@@ -60,6 +60,7 @@ mod parts;
 pub mod points;
 mod prepared;
 mod prune;
+mod quotas;
 mod restore;
 mod rpc;
 mod schedule;

@@ -13,7 +13,7 @@ use super::etcd_mode::is_in_etcd_mode;
 use super::manifest::{BackupManifest, ManifestFile, ManifestShard, path_of};
 use super::points::Overlay;
 use super::target::{BackupTarget, check_name, scratch};
-use crate::cluster::IndexCatalog;
+use crate::cluster::{IndexCatalog, QuotaCatalog};
 use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::blocking;
 use crate::storage::{self, Checkpoint, check_table, checkpoint_files};
@@ -40,6 +40,8 @@ pub struct VerifiedBackup {
     pub(super) overlay: Option<Overlay>,
     /// The index catalog of a restore point. It has generation 0 for a backup.
     pub(super) point_indexes: IndexCatalog,
+    /// The same for the catalog of quotas.
+    pub(super) point_quotas: QuotaCatalog,
     /// The temporary directory that holds the backup's files while they are read.
     _files: TempDir,
 }
@@ -294,6 +296,7 @@ impl VerifiedBackup {
             shards,
             overlay: None,
             point_indexes: IndexCatalog::default(),
+            point_quotas: QuotaCatalog::default(),
             _files: scratch()?,
         })
     }
@@ -326,6 +329,7 @@ impl VerifiedBackup {
             shards,
             overlay: None,
             point_indexes: IndexCatalog::default(),
+            point_quotas: QuotaCatalog::default(),
             _files: files,
         })
     }

@@ -19,6 +19,7 @@ use super::indexes::{self, RestoredIndexes};
 use super::parts::{PartRows, RestorePart, partition, scheme};
 use super::points::OverlayDocument;
 use super::prepared::VerifiedBackup;
+use super::quotas::{self, RestoredQuotas};
 use super::{BackupError, Progress, etcd_mode, key_group_rule, key_history, leases};
 use crate::cluster::{ShardLayout, describe_key_groups};
 use crate::command::etcd::RecordMeta;
@@ -70,6 +71,8 @@ pub struct RestoreReport {
     pub indexes: RestoredIndexes,
     /// The policies whose history a full restore has loaded.
     pub history_policies: u64,
+    /// Only a full restore recreates quotas.
+    pub quotas: RestoredQuotas,
 }
 
 impl From<RestoreReport> for RestoreSummary {
@@ -193,6 +196,7 @@ pub async fn preview_all(
     let count = move || {
         let mut report = RestoreReport { history_policies, ..RestoreReport::default() };
         report.indexes.created = indexes::definitions(&prepared, &())?.len() as u64;
+        report.quotas.created = quotas::catalog(&prepared, &())?.quotas.len() as u64;
         read(&prepared, KeyRange::ALL, |row| {
             let has_elapsed = aging.has_elapsed(row.lives_ms);
             report.elapsed += u64::from(has_elapsed);
@@ -234,6 +238,7 @@ pub async fn load_all(
     let (begun, target) = begin(client, &prepared, aging.is_counted).await?;
     let indexes = indexes::recreate(client, &prepared, &*progress).await?;
     let history_policies = key_history::recreate(client, begun.run, policies).await?;
+    let quotas = quotas::recreate(client, &prepared, &*progress).await?;
 
     let (run, last_version) = (begun.run, prepared.contents.last_version());
     progress.begin(prepared.contents.keys());
@@ -282,7 +287,7 @@ pub async fn load_all(
     // Report a sender's error first, because a failed sender also makes the reader fail.
     sent?;
     let last_version = target.last_version(last_version);
-    let report = RestoreReport { indexes, history_policies, ..report? };
+    let report = RestoreReport { indexes, history_policies, quotas, ..report? };
     Ok((report, EndRestoreRequest { run, last_version, give_up: false }))
 }
 

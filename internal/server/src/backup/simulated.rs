@@ -11,8 +11,13 @@ use std::sync::Arc;
 
 use super::manifest::{BackupManifest, ManifestShard};
 use super::parts::{PartRows, RestorePart, partition};
-use super::{Agent, ConsistentCut, LoadRow, ShardCheckpoint, VerifiedBackup, indexes, key_history};
-use crate::cluster::{Capability, IndexDefinition, KeyGroups, ShardLayout};
+use super::{
+    Agent, ConsistentCut, LoadRow, ShardCheckpoint, VerifiedBackup, indexes, key_history, quotas,
+};
+use crate::cluster::{
+    Capability, ClusterState, ClusterStateQuotasExt as _, IndexDefinition, KeyGroups, Quota,
+    ShardLayout,
+};
 use crate::command::etcd::{Record, RecordMeta};
 use crate::error::{Reason, Result};
 use crate::proto::admin::loaded_row::Value as LoadedValue;
@@ -26,6 +31,7 @@ pub(crate) struct SimBackup {
     parts: Vec<RestorePart>,
     indexes: Vec<IndexDefinition>,
     policies: Vec<LoadedHistoryPolicy>,
+    quotas: Vec<Quota>,
     slices: usize,
     last_version: Version,
 }
@@ -67,13 +73,14 @@ impl SimBackup {
         let last_version = Version(prepared.contents.last_version());
         let indexes = indexes::definitions(prepared, &())?;
         let policies = key_history::policies(prepared)?;
+        let quotas = quotas::catalog(prepared, &())?.quotas;
 
         let mut parts = Vec::new();
         partition(prepared, target, Capability::Resharding.since(), |part| {
             parts.push(part);
             Ok(())
         })?;
-        Ok(Self { parts, indexes, policies, slices: target.shards as usize, last_version })
+        Ok(Self { parts, indexes, policies, quotas, slices: target.shards as usize, last_version })
     }
 
     /// Returns the indexes that a restore recreates.
@@ -114,6 +121,11 @@ impl SimBackup {
 
         if !self.policies.is_empty() {
             Box::pin(agent.load_history_policies(loading.run, &self.policies)).await?;
+        }
+
+        for Quota { scope, max_bytes, max_keys, .. } in &self.quotas {
+            let set = |state: &mut ClusterState| state.set_quota(scope, *max_bytes, *max_keys);
+            Box::pin(agent.node()?.meta().change(set)).await?;
         }
 
         for RestorePart { slice, number, rows } in self.parts.iter().cloned() {

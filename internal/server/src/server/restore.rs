@@ -96,6 +96,13 @@ pub fn restore_node(path: &Path, settings: &NodeSettings) -> Result<Manifest, Er
         )));
     }
 
+    let needed = Capability::Quotas.since();
+    if manifest.has_quotas && config.cluster.version_max.is_some_and(|it| it < needed) {
+        return Err(Error::Foreign(format!(
+            "the backup has quotas, which need cluster version {needed}; unset kvstore.cluster.version-max"
+        )));
+    }
+
     let groups = restored_groups(&manifest, config)?;
     if populate::classify(&*fs, directory)? != DirectoryState::Free {
         return Err(Error::Foreign(format!(

@@ -166,10 +166,11 @@ impl MetadataPlan {
     }
 
     /// Warns about the parts that were left out, and adds their names to the JSON output.
-    /// `lacks_indexes` is true if the cluster rejected an index, which the restore has already reported.
-    pub(super) fn report_left_out(&self, object: &mut Value, lacks_indexes: bool) {
+    /// `rejected` counts the definitions that the cluster rejected, which the restore has already reported.
+    pub(super) fn report_left_out(&self, object: &mut Value, rejected: &[(&str, u64)]) {
         let names = self.left_out.iter().map(|(name, _)| *name);
-        object["leftOut"] = names.chain(lacks_indexes.then_some("indexes")).collect();
+        let rejected = rejected.iter().filter(|(_, count)| *count > 0).map(|(name, _)| *name);
+        object["leftOut"] = names.chain(rejected).collect();
         for (_, warning) in &self.left_out {
             print_message(&format!("not restored: {warning}"));
         }

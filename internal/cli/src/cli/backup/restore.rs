@@ -34,7 +34,7 @@ the same command again; the cluster rejects client requests until the restore co
 point at or before the time. `kvstore backup list` shows the restorable periods, and `kvstore events`
 the times of range deletes.
 
-Only keys, their history and indexes are restored by default, and the command lists what it left out.
+Only keys, their history, indexes and quotas are restored by default, and the command lists what it left out.
 To replace a lost cluster, add --newest --with users,schedule.
 
 A single-node copy (from `kvstore backup create` without a location) is restored into the empty data
@@ -279,8 +279,14 @@ impl Restore {
                 object["historyPolicies"] = report.history_policies.into();
                 parts.push(count(report.history_policies, "history policy", "history policies"));
             }
+            if report.quotas.created > 0 {
+                object["quotas"] = report.quotas.created.into();
+                parts.push(count(report.quotas.created, "quota", "quotas"));
+            }
             parts.extend(metadata.describe(&mut object));
-            metadata.report_left_out(&mut object, indexes.left_out > 0);
+
+            let rejected = [("indexes", indexes.left_out), ("quotas", report.quotas.left_out)];
+            metadata.report_left_out(&mut object, &rejected);
         }
         let numbers =
             [("deleted", report.deleted), ("kept", report.kept), ("unchanged", report.unchanged)];

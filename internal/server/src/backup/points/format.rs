@@ -20,7 +20,7 @@ use super::clocks::{PointClocks, PointSwitch};
 use super::history::WriterId;
 use crate::backup::manifest::{seal, unseal};
 use crate::backup::target::BackupTarget;
-use crate::cluster::IndexCatalog;
+use crate::cluster::{IndexCatalog, QuotaCatalog};
 use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::blocking;
 use crate::shard::export::ShardSummary;
@@ -88,6 +88,9 @@ pub(super) struct PointManifest {
     /// The cluster's secondary indexes, or `None` if it has never had any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) indexes: Option<IndexCatalog>,
+    /// The cluster's quotas.
+    #[serde(default, skip_serializing_if = "QuotaCatalog::is_unused")]
+    pub(super) quotas: QuotaCatalog,
     /// The node that wrote the point, with its host and data directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) origin: Option<String>,

@@ -195,6 +195,7 @@ impl PointPath {
         }
 
         base.point_indexes = last.indexes.clone().unwrap_or_default();
+        base.point_quotas = last.quotas.clone();
         base.name = format_time(last.name.time_ms);
         base.contents.made_ms = last.name.time_ms;
         base.checksum = crc32c::crc32c_append(base.checksum, &last.name.id.to_le_bytes());

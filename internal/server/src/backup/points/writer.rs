@@ -21,7 +21,10 @@ use super::segments::SegmentWriter;
 use super::snapshot::{PointSnapshot, Reads};
 use crate::backup::manifest::path_of;
 use crate::backup::target::BackupTarget;
-use crate::cluster::{BaseRecords as _, ClusterStateHistoryExt as _, IndexCatalog, SwitchRecord};
+use crate::cluster::{
+    BaseRecords as _, ClusterStateHistoryExt as _, ClusterStateQuotasExt as _, IndexCatalog,
+    QuotaCatalog, SwitchRecord,
+};
 use crate::error::{Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
@@ -78,6 +81,7 @@ pub(super) struct Round {
     /// The base, with the number of points between its anchor and this round.
     base: Option<(Base, u64)>,
     indexes: Option<IndexCatalog>,
+    quotas: QuotaCatalog,
 }
 
 impl Drop for PointWriter {
@@ -160,11 +164,12 @@ impl PointWriter {
 
         let snapshot = self.reads.snapshot().await?;
         let indexes = self.index_catalog()?;
+        let quotas = self.quota_catalog()?;
 
         // Read the clock afterwards, so that a point contains nothing later than its time.
         let earliest_ms = self.head.as_ref().map_or(1, |head| head.name.time_ms + 1);
         let time_ms = self.clock.now().as_millis().max(earliest_ms);
-        Ok(Some(Round { snapshot, time_ms, base, indexes }))
+        Ok(Some(Round { snapshot, time_ms, base, indexes, quotas }))
     }
 
     /// Stores the point of `round`, and returns its name.
@@ -240,6 +245,11 @@ impl PointWriter {
         Ok(state.map(|state| state.indexes().clone()).filter(|catalog| !catalog.is_unused()))
     }
 
+    fn quota_catalog(&self) -> Result<QuotaCatalog> {
+        let state = self.reads.agent.node()?.meta().state();
+        Ok(state.map(|state| state.quotas().clone()).unwrap_or_default())
+    }
+
     /// True if the last point is recent, and neither a change log nor a catalog has changed since.
     async fn is_idle(&self, now_ms: u64) -> Result<bool> {
         let is_recent = |head: &&PointManifest| now_ms < head.name.time_ms + IDLE_INTERVAL_MS;
@@ -247,7 +257,10 @@ impl PointWriter {
 
         // A history is listed only once it has a point.
         let lacks_point = self.detector.has_diverged && head.name.writer() != self.detector.writer;
-        if lacks_point || head.indexes != self.index_catalog()? {
+        if lacks_point
+            || head.indexes != self.index_catalog()?
+            || head.quotas != self.quota_catalog()?
+        {
             return Ok(false);
         }
 
@@ -332,6 +345,7 @@ impl PointWriter {
             switches: Vec::new(),
             segments: Vec::new(),
             indexes: round.indexes.clone(),
+            quotas: round.quotas.clone(),
             origin: Some(self.origin.clone()),
             gap_cause: None,
         };
