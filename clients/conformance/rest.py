@@ -148,7 +148,7 @@ class Rest:
         return {"succeeded": answer["succeeded"], "failed_conditions": answer["failedConditions"], "results": results}
 
     def read(self, name: str, request: dict[str, Any]) -> Any:
-        """Sends a range, scan, count or query: as a POST if the request has lists, and otherwise as a GET."""
+        """Sends a range, scan, count, query or aggregate: as a POST if the request has lists, and otherwise as a GET."""
         if request.keys() & {"filter", "membership", "fields"}:
             level = request["consistency"]
             return self.post(name, request | {"consistency": level and f"CONSISTENCY_{level}"})
@@ -182,6 +182,14 @@ class Rest:
 
     def query_count(self, **query: Any) -> dict[str, Any]:
         return self.count(method="query", countOnly=True, **split_tests(**query))
+
+    def aggregate(self, **query: Any) -> dict[str, Any]:
+        request = bounds(**split_tests(**query))
+        del request["keysOnly"]
+
+        while (page := self.read("aggregate", request))["nextPageToken"]:
+            request["pageToken"] = page["nextPageToken"]
+        return {"groups": [group_result(group) for group in page["groups"]]}
 
     def explain(self, **query: Any) -> dict[str, Any]:
         plan = snake_case(self.read("query", bounds(explain=True, **split_tests(**query)))["plan"])
@@ -243,11 +251,20 @@ def bounds(start=None, end=None, keys_only=None, consistency=None, **others) -> 
     return {"startKey": start, "endKey": end, "keysOnly": keys_only, "consistency": fresh, **others}
 
 
-def split_tests(order_by: str | None = None, ignore_case: list[str] | None = None, **query: Any) -> dict[str, Any]:
+def split_tests(order_by: str | None = None, ignore_case: list[str] | None = None, as_time: list[str] | None = None,
+                **query: Any) -> dict[str, Any]:
     """Returns the fields of a Query, which has separate lists for field tests and membership tests."""
     for test in query.pop("filter", []):
-        query.setdefault("membership" if test.keys() & {"contains", "one_of"} else "filter", []).append(test)
-    return query | {"orderBy": order_by, "ignoreCase": ignore_case}
+        query.setdefault("membership" if test.keys() & {"contains", "contains_any", "one_of"} else "filter", []).append(test)
+    return query | {"ignoreCase": ignore_case, "asTime": as_time} | ({} if order_by is None else {"orderBy": order_by})
+
+
+def group_result(group: dict[str, Any]) -> dict[str, Any]:
+    fields = {}
+    for totals in group["fields"]:
+        counts = {name: int(totals[name]) for name in ("count", "skipped")}
+        fields[totals["pointer"]] = totals | counts | {"minimum": totals.get("min"), "maximum": totals.get("max")}
+    return group | {"count": int(group["count"]), "fields": fields}
 
 
 def renamed(step: dict) -> dict:
