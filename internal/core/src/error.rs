@@ -277,7 +277,9 @@ impl Reason {
             Self::LoginRequired => "The request needs a credential.",
             Self::BadCredential => "The credential is unknown, revoked or expired.",
             Self::NotAllowed => "The user lacks the required permission.",
-            Self::Quota => "The user has reached a rate or concurrency limit.",
+            Self::Quota => {
+                "The user has reached a rate or concurrency limit, or a tenant has reached its quota."
+            }
             Self::Corruption => "Stored data on this node is corrupt.",
             Self::Internal => "An unexpected error occurred, such as a failed disk read or a bug.",
             Self::LeaseNotFound => "The lease has expired, was revoked or never existed.",
@@ -296,6 +298,9 @@ impl Reason {
             (Self::TokenExpired, _) => "Read the current state again, and watch from there.",
             (Self::SnapshotGone, _) => "Start the range again from its first page.",
             (Self::DiskFull, _) => "Not applied. Retry after space has been freed.",
+            (Self::Quota, _) => {
+                "Not applied. If the error names a tenant, delete data or raise the quota. Otherwise retry with backoff."
+            }
             (Self::LeaseNotFound, _) => "Not applied. Grant a new lease.",
             (Self::KeyNotFound, _) => "Do not retry, unless you are waiting for the key.",
             (_, Kind::Invalid | Kind::NotFound | Kind::Unimplemented) => {
@@ -425,6 +430,13 @@ impl Error {
     /// Creates the error for a per-user limit. The request was definitely not applied.
     pub fn quota(message: impl Into<String>, retry_after: Duration) -> Self {
         let mut error = Self::new(Reason::Quota, message);
+        error.0.retry_after = Some(retry_after);
+        error
+    }
+
+    /// Creates the error for a tenant's quota. The request was definitely not applied.
+    pub(crate) fn tenant_full(message: String, retry_after: Duration) -> Self {
+        let mut error = Cause::TenantFull.error(message);
         error.0.retry_after = Some(retry_after);
         error
     }

@@ -276,6 +276,12 @@ pub enum Bug {
     UnattributedIntent,
     /// The key history omits the removal of a key whose TTL or lease has run out.
     UnrecordedExpiry,
+    /// An expired key still counts towards its quota.
+    UncountedExpiry,
+    /// A shard compares only its own usage with a quota.
+    IgnoredQuotaMark,
+    /// A Prepare step accepts writes that add to a full tenant.
+    UncheckedPrepare,
     /// A watcher continues in the next layout before it has finished the retired change logs.
     SkippedRetiredLog,
     /// A watcher enters the next layout at the ends of its change logs instead of their starts.

@@ -13,7 +13,7 @@
 //!
 //! | bytes | what |
 //! |---|---|
-//! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` change log update, `8` two-phase commit step, `9` delete many, `10` consistency check, `11` a command with a subtag, `12` reshard, `13` key history |
+//! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` change log update, `8` two-phase commit step, `9` delete many, `10` consistency check, `11` a command with a subtag, `12` reshard, `13` key history, `14` quotas |
 //! | 1 | flags: bit 0 a request id follows, bit 1 a ttl, bit 2 a condition, bit 3 an attribution |
 //! | slice | attribution, see `attribution.rs` |
 //! | slice | request id |
@@ -26,6 +26,7 @@
 //! | split | step (1), attempt (varint); steps: `1` begin, `2` close, `3` receive, `4` rows, `5` serve, `6` align clock |
 //! | reshard | see `encoding/reshard.rs` |
 //! | key history | see `key_history.rs` |
+//! | quotas | see `quotas.rs` |
 //! | rows | batch number (varint), row count (varint), each: key (slice), flags (1): bit 0 it has a value, bit 1 it expires; value (slice), remaining lifetime in milliseconds (varint) |
 //! | serve | last version (varint) |
 //! | align clock | elapsed milliseconds (varint) |
@@ -43,7 +44,7 @@
 //! |---|---|
 //! | 0 | version, `1` |
 //! | varint | number of outcomes |
-//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` done; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn_encoding.rs`; `10` two-phase commit step, see `txn_step.rs`; `11` locked; `12` delete many: keys processed, keys deleted, highest version to delete (varints); `13` deferred; `14` too large; `15` retry too large; `16` and a subtag (1): `1` to `6` lease outcomes, see `lease.rs`; `7` etcd, see `etcd/encoding.rs`; `17` draining; `18` retry in doubt; `19` reconciled, keys processed (varint); `20` purged, count (varint) |
+//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` done; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn_encoding.rs`; `10` two-phase commit step, see `txn_step.rs`; `11` locked; `12` delete many: keys processed, keys deleted, highest version to delete (varints); `13` deferred; `14` too large; `15` retry too large; `16` and a subtag (1): `1` to `6` lease outcomes, see `lease.rs`; `7` etcd, see `etcd/encoding.rs`; `17` draining; `18` retry in doubt; `19` reconciled, keys processed (varint); `20` purged, count (varint); `21` over quota and `22` prepared over quota, see `quota_violation.rs` |
 //!
 //! Fixed-width numbers are little-endian, varints LEB128. Tags and versions are never reused for
 //! something else. Decoding never panics on invalid input, and never allocates more memory than the
@@ -59,8 +60,8 @@ use super::etcd::{EtcdCommand, EtcdOutcome};
 use super::fields::{put_value, read_bool, read_key, read_many, read_text, read_value};
 use super::{
     Attribution, Change, ChangeLogUpdate, Command, CopiedRow, IndexCommand, KeyHistoryCommand,
-    LeaseCommand, LeaseOutcome, Outcome, Split, TtlSeconds, Txn, TxnOutcome, TxnStep,
-    TxnStepResult,
+    LeaseCommand, LeaseOutcome, Outcome, PreparedOverQuota, QuotaCommand, QuotaViolation, Split,
+    TtlSeconds, Txn, TxnOutcome, TxnStep, TxnStepResult,
 };
 use crate::types::{Key, RequestId, Value, Version};
 use crate::util::coding::{Cursor, put_slice, put_varint};
@@ -86,6 +87,7 @@ const CHECK: u8 = 10;
 const SUBTAGGED: u8 = 11;
 const RESHARD: u8 = 12;
 const KEY_HISTORY: u8 = 13;
+const QUOTA: u8 = 14;
 
 const SUBTAG_ETCD: u8 = 7;
 const SUBTAG_INDEX: u8 = 8;
@@ -125,6 +127,8 @@ const OUTCOME_DRAINING: u8 = 17;
 const OUTCOME_RETRY_IN_DOUBT: u8 = 18;
 const OUTCOME_RECONCILED: u8 = 19;
 const OUTCOME_PURGED: u8 = 20;
+const OUTCOME_OVER_QUOTA: u8 = 21;
+const OUTCOME_PREPARED_OVER_QUOTA: u8 = 22;
 
 /// The input is not a valid proposal or outcome list in a supported version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -234,6 +238,7 @@ impl Proposal {
             KEY_HISTORY if flags == 0 => {
                 Change::KeyHistory(Box::new(KeyHistoryCommand::read(cursor)?))
             }
+            QUOTA if flags == 0 => Change::Quota(Box::new(QuotaCommand::read(cursor)?)),
             TXN if ttl.is_none() && if_version.is_none() => {
                 Change::Txn(Box::new(Txn::read(&self.0, cursor)?))
             }
@@ -367,6 +372,7 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
         Change::Split(_) => (SPLIT, None, None),
         Change::Reshard(_) => (RESHARD, None, None),
         Change::KeyHistory(_) => (KEY_HISTORY, None, None),
+        Change::Quota(_) => (QUOTA, None, None),
         Change::Txn(_) => (TXN, None, None),
         Change::TxnStep(_) => (TXN_STEP, None, None),
         Change::History(_) => (HISTORY, None, None),
@@ -405,6 +411,7 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
         Change::Reshard(step) => reshard::put(buffer, step),
         Change::Lease(command) => command.put(buffer),
         Change::KeyHistory(command) => command.put(buffer),
+        Change::Quota(command) => command.put(buffer),
         Change::Etcd(command) => {
             buffer.push(SUBTAG_ETCD);
             command.put(buffer);
@@ -542,6 +549,14 @@ pub fn encode_outcomes(outcomes: &[Outcome]) -> Bytes {
                 buffer.push(OUTCOME_RECONCILED);
                 put_varint(&mut buffer, (*done).into());
             }
+            Outcome::OverQuota(violation) => {
+                buffer.push(OUTCOME_OVER_QUOTA);
+                violation.put(&mut buffer);
+            }
+            Outcome::PreparedOverQuota(prepared) => {
+                buffer.push(OUTCOME_PREPARED_OVER_QUOTA);
+                prepared.put(&mut buffer);
+            }
             Outcome::Purged { count } => {
                 buffer.push(OUTCOME_PURGED);
                 put_varint(&mut buffer, (*count).into());
@@ -599,6 +614,10 @@ fn outcome(cursor: &mut Cursor<'_>) -> Option<Outcome> {
         OUTCOME_DRAINING => Outcome::Draining,
         OUTCOME_RETRY_IN_DOUBT => Outcome::RetryInDoubt,
         OUTCOME_RECONCILED => Outcome::Reconciled { done: u32::try_from(cursor.varint()?).ok()? },
+        OUTCOME_OVER_QUOTA => Outcome::OverQuota(Box::new(QuotaViolation::read(cursor)?)),
+        OUTCOME_PREPARED_OVER_QUOTA => {
+            Outcome::PreparedOverQuota(Box::new(PreparedOverQuota::read(cursor)?))
+        }
         OUTCOME_PURGED => Outcome::Purged { count: u32::try_from(cursor.varint()?).ok()? },
         _ => return None,
     })

@@ -17,6 +17,8 @@ mod index;
 mod key_history;
 mod lease;
 mod lease_scope;
+mod quota_violation;
+mod quotas;
 mod split;
 mod txn;
 mod txn_encoding;
@@ -43,6 +45,10 @@ pub use self::lease::{
     lease_hash, new_lease_id, put_lease_ids, read_lease_ids,
 };
 pub use self::lease_scope::LeaseScope;
+#[doc(hidden)]
+pub use self::quota_violation::{OVER_QUOTA, PreparedOverQuota, QuotaLimit, QuotaViolation};
+#[doc(hidden)]
+pub use self::quotas::{QuotaCommand, QuotaMark, RecountStep};
 pub use self::split::{CopiedRow, Reshard, Split};
 pub use self::txn::{
     Condition, FoundValue, Operation, OperationError, OperationResult, Predicate, Txn, TxnOutcome,
@@ -101,6 +107,7 @@ impl Command {
             Change::KeyHistory(command) => {
                 !matches!(**command, KeyHistoryCommand::Reconcile { records_values: true, .. })
             }
+            Change::Quota(command) => !matches!(**command, QuotaCommand::Recount(_)),
             // A renewal only replaces a row, and rejecting it would expire the lease.
             Change::Lease(command) => !command.is_grant(),
             Change::TxnStep(step) => match &**step {
@@ -136,7 +143,7 @@ impl Command {
             // transaction coordinator that an earlier attempt may still be in flight.
             Change::TxnStep(step) => !matches!(**step, TxnStep::Prepare(_) | TxnStep::Commit(_)),
             Change::Etcd(_) => false,
-            Change::Index(_) => true,
+            Change::Index(_) | Change::Quota(_) => true,
             // A second purge would report that it has deleted nothing.
             Change::KeyHistory(command) => !matches!(**command, KeyHistoryCommand::Purge { .. }),
             Change::Lease(command) => !command.is_grant() || self.request_id.is_some(),
@@ -225,6 +232,8 @@ pub enum Change {
     Reshard(Reshard),
     /// Maintains the past versions of keys. Needs cluster version 6.
     KeyHistory(Box<KeyHistoryCommand>),
+    /// Maintains the quotas. Needs cluster version 6.
+    Quota(Box<QuotaCommand>),
 }
 
 impl Change {
@@ -251,6 +260,7 @@ impl Change {
             | Self::Lease(_)
             | Self::Etcd(_)
             | Self::KeyHistory(_)
+            | Self::Quota(_)
             | Self::Index(_) => Vec::new(),
         }
     }
@@ -284,6 +294,7 @@ impl Change {
             Self::Etcd(command) => command.size_bytes(),
             Self::Index(command) => command.size_bytes(),
             Self::KeyHistory(command) => command.size_bytes(),
+            Self::Quota(command) => command.size_bytes(),
         }
     }
 }
@@ -369,6 +380,10 @@ pub enum Outcome {
         /// The number of versions that were deleted.
         count: u32,
     },
+    /// The write would add data to a tenant that has reached its quota; nothing changed.
+    OverQuota(Box<QuotaViolation>),
+    /// The transaction is prepared, but a quota rejects at least one of its branches.
+    PreparedOverQuota(Box<PreparedOverQuota>),
 }
 
 impl Outcome {

@@ -15,6 +15,8 @@ pub enum Cause {
     /// A shard's only replica is corrupt. The message is safe to send to clients, because it
     /// reveals no path outside the data directory.
     OnlyReplicaCorrupt,
+    /// A tenant has reached a limit of its quota, as opposed to a user reaching a rate limit.
+    TenantFull,
 }
 
 impl Cause {
@@ -23,6 +25,7 @@ impl Cause {
         match self {
             Self::ValueSyntax => Reason::InvalidJson,
             Self::OnlyReplicaCorrupt => Reason::Corruption,
+            Self::TenantFull => Reason::Quota,
         }
     }
 
@@ -42,10 +45,11 @@ pub impl Error {
         self.0.cause == Some(cause)
     }
 
-    /// Returns an error with another message, and the same reason, cause and metadata.
+    /// Returns an error with another message, and the same reason, cause, delay and metadata.
     fn reworded(&self, message: String) -> Error {
         let mut error = Error::new(self.reason(), message);
         error.0.cause = self.0.cause;
+        error.0.retry_after = self.0.retry_after;
         error.0.metadata.clone_from(&self.0.metadata);
         error
     }

@@ -25,7 +25,7 @@ use crate::command::{Change, Command, Commit, LeaseCommand, Outcome, Prepare, Tx
 use crate::error::{Error, Reason, Result};
 use crate::raft::blocking::blocking;
 use crate::state_machine::{
-    EntryLimit, ShardHeader, disk_cost, indexes, key_history, write_too_large,
+    EntryLimit, ShardHeader, disk_cost, indexes, key_history, quotas, write_too_large,
 };
 use crate::telemetry::traces::{TraceContext, current};
 use crate::telemetry::{EntryTimings, StageTimings};
@@ -361,6 +361,11 @@ impl QueuedCommands {
                         Err(unknown(write_too_large(limit).message()))
                     }
                     Some(Outcome::TooLarge) => Err(write_too_large(limit)),
+                    // The rejection is not recorded, so a delayed earlier attempt may still succeed.
+                    Some(Outcome::OverQuota(violation)) if maybe_applied => {
+                        Err(unknown(violation.error().message()))
+                    }
+                    Some(Outcome::OverQuota(violation)) => Err(violation.error()),
                     Some(Outcome::RetryTooLarge) => {
                         Err(Error::new(Reason::OutcomeUnknown, RETRY_TOO_LARGE))
                     }
@@ -474,7 +479,9 @@ pub(crate) fn disk_bytes(command: &Command, head: &ShardHeader) -> u64 {
 fn unindexed_disk_bytes(command: &Command, head: &ShardHeader) -> u64 {
     let history_bytes =
         head.key_history.as_ref().map_or(0, |it| key_history::cost::estimate(command, it));
-    (size_bytes(command) + disk_cost::estimate(command) + history_bytes) as u64
+    let quota_bytes =
+        head.quotas.as_ref().map_or(0, |it| quotas::cost::estimate(command, &it.catalog));
+    (size_bytes(command) + disk_cost::estimate(command) + history_bytes + quota_bytes) as u64
 }
 
 pub(crate) fn unknown(why: &str) -> Error {

@@ -40,8 +40,8 @@ use crate::util::time::Timestamp;
 /// same millisecond are always processed by the same entry.
 const EXPIRED_MAX: usize = 2_000;
 
-/// As [`EXPIRED_MAX`], for the bytes of key history that the expired keys write.
-const EXPIRED_HISTORY_BYTES_MAX: usize = 4 << 20;
+/// As [`EXPIRED_MAX`], for the bytes of history and quota rows that the expired keys write.
+const EXPIRED_DERIVED_BYTES_MAX: usize = 4 << 20;
 
 /// Maximum total size of the events in one change log record. A larger change is stored as a record
 /// without events, which makes watchers reread the shard's state. In etcd mode it is rejected.
@@ -372,6 +372,9 @@ impl CommandBatch<'_> {
         self.clock = time;
         self.now = self.now.max(time);
         self.batch.advance_clock(time);
+        if self.head.history.is_some_and(|marks| marks.due <= time) {
+            self.restart_recount();
+        }
 
         let Some(marks) = &mut self.head.history else { return };
         let first_kept = expiry_key(after(time), &[]);
@@ -421,23 +424,23 @@ impl CommandBatch<'_> {
         }
 
         self.read_expiries(upto)?;
-        let history_bytes_max = self.history_work.written_bytes + EXPIRED_HISTORY_BYTES_MAX;
+        let derived_bytes_max = self.derived_bytes() + EXPIRED_DERIVED_BYTES_MAX;
         let mut reached = None;
         let mut count = 0;
-        while let Some(row) = self.writing.expiring.first_entry() {
-            let Some(time) = time_of(row.key()) else { return Err(malformed()) };
-            let is_spent =
-                count >= EXPIRED_MAX || self.history_work.written_bytes >= history_bytes_max;
+        while let Some((row, _)) = self.writing.expiring.first_key_value() {
+            let Some(time) = time_of(row) else { return Err(malformed()) };
+            let is_spent = count >= EXPIRED_MAX || self.derived_bytes() >= derived_bytes_max;
             if time > upto || (is_spent && reached != Some(time)) {
                 break;
             }
 
-            let (row, version) = row.remove_entry();
+            let (row, version) = self.writing.expiring.pop_first().expect("the row exists");
             let key = key_of(&row).ok_or_else(malformed)?;
             // The index row may be stale: a later write, with its own index row, may have replaced
             // the value, a touch may have moved its expiry, or a lock may have suspended it.
             if self.version_and_expiry(&key)? == Some((version, Some(time))) {
                 put_gone(&mut self.writing.events, key.as_bytes(), version, true);
+                self.count_expiry(&key)?;
                 self.record_expiry(&key, VersionOperation::Expire, time)?;
             }
 

@@ -84,7 +84,11 @@ impl CommandBatch<'_> {
 
         let key = RowKey::from_slice(&row.key);
         match (name.version, row.value.as_deref()) {
-            (_, None) => self.delete_row(key),
+            (Some(_), None) => self.delete_row(key),
+            (None, None) => {
+                self.delete_row(key);
+                self.count_history(name.id, name.key, &Timeline::default())?;
+            }
             (Some(TRIM_MARKER), Some(value)) => {
                 let oldest = u64::from_be_bytes(value.try_into().map_err(|_| malformed())?);
                 self.delete_copied_versions(
@@ -101,6 +105,7 @@ impl CommandBatch<'_> {
                     entry.clock = Timestamp::from_millis(shifted_ms.saturating_sub(source_ms));
                 }
                 self.put_row(key, timeline.encode(), None);
+                self.count_history(name.id, name.key, &timeline)?;
             }
         }
         Ok(())

@@ -10,7 +10,7 @@ use crate::error::Result;
 use crate::injected_bugs;
 use crate::types::{Key, Version};
 
-/// A command stops after reading this many bytes of values, or writing as many of index and history
+/// A command stops after reading this many bytes of values, or writing as many of derived
 /// rows. All replicas must stop at the same key, so changing this needs a new cluster version.
 const READ_BYTES_MAX: usize = 4 << 20;
 

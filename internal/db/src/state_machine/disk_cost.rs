@@ -5,6 +5,7 @@
 //! | all | [`estimate`], which depends only on the command |
 //! | commands that write indexed keys | also `indexes::cost::estimate`, or `measure` if space is scarce |
 //! | commands that write keys with a history | also `key_history::cost::estimate` |
+//! | commands that write keys with a quota | also `quotas::cost::estimate` |
 //! | commands that rewrite stored documents ([`may_rewrite`]) | also [`rewrite_cost`], from executing the command without writing its batch |
 //!
 //! Work that must not be rejected is paid in advance. A Prepare pays for its Finish, a Commit for
@@ -71,7 +72,7 @@ pub(crate) fn estimate(command: &Command) -> usize {
         }
         // A key is also in the revision index, and in the rows that attach it to a lease.
         Change::Etcd(_) => size + OPERATION_BYTES,
-        Change::Index(_) | Change::KeyHistory(_) => size,
+        Change::Index(_) | Change::KeyHistory(_) | Change::Quota(_) => size,
         Change::Lease(_) => size * LEASE_BYTES_PER_BYTE,
         Change::Delete { .. }
         | Change::Tick
@@ -129,6 +130,7 @@ pub(crate) fn may_rewrite(command: &Command, rules: EntryRules) -> bool {
         | Change::History(_)
         | Change::Check { .. }
         | Change::Lease(_)
+        | Change::Quota(_)
         | Change::Index(_) => false,
     }
 }

@@ -35,7 +35,7 @@ pub(super) enum DocumentWrite<'a> {
 }
 
 impl CommandBatch<'_> {
-    /// Changes the row of the document `key` without reading it, and updates its secondary indexes.
+    /// Changes the row of the document `key` without reading it, and updates its indexes and usage.
     /// Later commands of the entry see the change. The caller records the watch event and the key's
     /// history, and attaches the key to its lease.
     pub(super) fn write_document(&mut self, key: &[u8], write: DocumentWrite<'_>) -> Result<()> {
@@ -51,7 +51,7 @@ impl CommandBatch<'_> {
                 self.batch.put(&[&row_key], &[header, value.bytes()], expires_at);
                 if self.is_blind {
                     debug_assert!(self.head.indexes.is_none(), "there is no index to update");
-                    return Ok(());
+                    return self.count_document(key, Some(value.bytes().len()), 0);
                 }
 
                 let value = Some(PendingValue::Kept(value.clone()));
@@ -90,7 +90,8 @@ impl CommandBatch<'_> {
             DocumentWrite::RevisedDelete => {
                 self.batch.delete(&[&row_key]);
                 self.pending.remove(&row_key);
-                return self.update_indexes(key, None);
+                self.update_indexes(key, None)?;
+                return self.count_document(key, None, 0);
             }
         };
 
@@ -101,10 +102,13 @@ impl CommandBatch<'_> {
             },
             expires_at: row.expires_at,
         });
-        self.update_indexes(key, content)?;
+        let is_live = content.is_some_and(|content| self.is_live(content.expires_at));
+        let index_bytes = self.update_indexes(key, content)?;
 
         let value = row.as_mut().and_then(|row| row.value.as_mut());
         let bytes = value.as_deref().map_or(0, PendingValue::size_bytes);
+        self.count_document(key, is_live.then_some(bytes), index_bytes)?;
+
         if !self.retain(&row_key, bytes)
             && let Some(value) = value
         {

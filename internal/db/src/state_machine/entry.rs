@@ -18,7 +18,7 @@
 //! for indexes is treated like one that writes too much. So is a command of etcd mode whose events
 //! do not fit into one change row.
 //!
-//! The rows of the key history count too, except for those of plain writes and of expired keys.
+//! History and quota rows count too, except for those of plain writes and of expired keys.
 //!
 //! All later commands of the entry are deferred too. The limit is compatible with replicas of
 //! cluster version 2, which stop with an error on a batch above the same size: every entry that
@@ -32,6 +32,7 @@ use super::disk_cost::{RewriteCost, rewrite_cost};
 use super::etcd::replay::is_replay;
 use super::indexes::ENTRY_PARSED_BYTES_MAX;
 use super::memory::{MemoryOverflow, MemoryPlan};
+use super::quotas::ChangedTenants;
 use super::retention::Retention;
 use super::{CommandBatch, EntryLimit, ShardHeader};
 use crate::command::etcd::EtcdCommand;
@@ -64,6 +65,7 @@ pub(crate) struct EntryEffect {
     pub(crate) limit: Option<EntryLimit>,
     /// The commands that need more disk space than their size implies.
     pub(crate) rewrites: Vec<RewriteCost>,
+    pub(crate) tenants: ChangedTenants,
 }
 
 /// An engine read that failed while an entry was applied, or an exceeded [`MemoryPlan`].
@@ -91,6 +93,7 @@ impl EntryEffect {
             outcomes: Vec::new(),
             limit: None,
             rewrites: Vec::new(),
+            tenants: Some(Vec::new()),
         }
     }
 }
@@ -139,7 +142,10 @@ pub(crate) fn apply_entry_with<'c>(
             applying.batch.preallocate(capacity);
         }
         applying.begin(stamp).map_err(|error| applying.failure(None, error))?;
-        applying.is_blind = blind_bytes.is_some() && head.indexes.is_none() && !applying.is_etcd();
+        applying.is_blind = blind_bytes.is_some()
+            && head.indexes.is_none()
+            && !applying.is_etcd()
+            && !head.is_recounting();
 
         let mut outcomes = Vec::with_capacity(commands.size_hint().0);
         let mut rewrites = Vec::new();
@@ -164,7 +170,7 @@ pub(crate) fn apply_entry_with<'c>(
             applying.index_work.is_plain_write =
                 matches!(command.change, Change::Put { .. } | Change::Delete { .. });
             let had_full_budget = applying.work.is_unused();
-            let bytes_before = applying.batch.size_bytes();
+            let bytes_before = applying.written_bytes();
             let reserved_before = applying.history_work.reserved_bytes;
 
             applying.meter_memory_of(command);
@@ -197,18 +203,18 @@ pub(crate) fn apply_entry_with<'c>(
             }
 
             applying.check_memory().map_err(failed)?;
-            let written = applying.batch.size_bytes() - bytes_before;
+            let written = applying.written_bytes() - bytes_before;
             let reserved = applying.history_work.reserved_bytes - reserved_before;
             rewrites.extend(rewrite_cost(command, rules, position, written, reserved));
         }
         debug_assert_eq!(outcomes.len(), commands.count(), "each command has one outcome");
         debug_assert_eq!(limit.is_some(), outcomes.contains(&Outcome::TooLarge));
 
-        let (mut batch, head) = applying.finish(head);
+        let (mut batch, head, tenants) = applying.finish(head);
         if !injected_bugs::is(Bug::UnboundedEntry) {
             batch.lift_size_limit();
         }
-        return Ok(EntryEffect { batch, head, outcomes, limit, rewrites });
+        return Ok(EntryEffect { batch, head, outcomes, limit, rewrites, tenants });
     }
 }
 
@@ -234,10 +240,11 @@ fn is_etcd_txn(command: &Command) -> bool {
 
 /// True if the command must succeed even if it exceeds the limits of an entry.
 fn is_mandatory(command: &Command, head: &ShardHeader) -> bool {
+    let has_derived_rows = head.indexes.is_some() || head.quotas.is_some();
     match &command.change {
         Change::TxnStep(step) => matches!(**step, TxnStep::Finish { .. }),
-        Change::Split(Split::Rows { rows, .. }) => head.indexes.is_some() && !is_replay(rows),
-        Change::Reshard(Reshard::Rows { .. }) => head.indexes.is_some(),
+        Change::Split(Split::Rows { rows, .. }) => has_derived_rows && !is_replay(rows),
+        Change::Reshard(Reshard::Rows { .. }) => has_derived_rows,
         // A backfill step bounds its own work, and must get past any single document.
         Change::Index(_) => head.indexes().is_some_and(|catalog| catalog.needs_version_5()),
         _ => false,
@@ -251,10 +258,17 @@ impl CommandBatch<'_> {
         self.exceeded_limit().is_some()
     }
 
+    /// Returns the size of the batch, including the quota rows that are added at its end.
+    const fn written_bytes(&self) -> usize {
+        self.batch.size_bytes() + self.quota_work.written_bytes
+    }
+
     fn exceeded_limit(&self) -> Option<EntryLimit> {
         let reserved = self.index_work.reserved_bytes + self.history_work.reserved_bytes;
-        let exempt = self.index_work.exempt_bytes + self.history_work.exempt_bytes;
-        let written = self.batch.size_bytes() + reserved - exempt;
+        let exempt = self.index_work.exempt_bytes
+            + self.history_work.exempt_bytes
+            + self.quota_work.exempt_bytes;
+        let written = self.written_bytes() + reserved - exempt;
 
         if self.work.is_exceeded() {
             self.work.exceeded_limit()

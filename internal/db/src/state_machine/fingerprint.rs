@@ -53,9 +53,11 @@ impl Fingerprint {
             // Each attempt of a grant proposes a different id.
             Change::Lease(LeaseCommand::Grant { ttl, .. }) => (LEASE, 0, Some(*ttl), None),
             // The server proposes these commands without a request id.
-            Change::Lease(_) | Change::Etcd(_) | Change::Index(_) | Change::KeyHistory(_) => {
-                (LEASE, 0, None, None)
-            }
+            Change::Lease(_)
+            | Change::Etcd(_)
+            | Change::Index(_)
+            | Change::KeyHistory(_)
+            | Change::Quota(_) => (LEASE, 0, None, None),
             Change::Txn(txn) => return Self::of_txn(txn),
             Change::DeleteMany { keys, upto } => {
                 let hashes = keys.iter().map(|key| xxh3_128(key.as_bytes()));

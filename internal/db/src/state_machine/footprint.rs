@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::indexes::{ShardCatalog, ShardIndex};
 use super::key_history::rows as history_rows;
 use super::leases::rows as lease_rows;
+use super::quotas::rows as quota_rows;
 use super::record::{self, DOCUMENT, DOCUMENTS_END};
 use super::row_router::RowRouter;
 use crate::cluster::ShardLayout;
@@ -33,6 +34,7 @@ pub(crate) struct Footprint {
     pub(crate) documents: u64,
     /// The documents, their history and the leases in a Raft log, which is not compressed.
     pub(crate) logged: u64,
+    /// The rows of indexes and quotas.
     pub(crate) indexes: u64,
     /// The expiry index and all rows of leases.
     pub(crate) lifetimes: u64,
@@ -61,6 +63,9 @@ impl Footprint {
         };
         footprint.measure_requests(engine)?;
         footprint.measure_history(engine)?;
+        if quota_rows::read_catalog(engine)?.is_some() {
+            footprint.indexes += stored(size(engine, &quota_rows::LEDGER, &quota_rows::END)?);
+        }
 
         if !injected_bugs::is(Bug::EstimateWithoutIndexes) {
             for index in ShardCatalog::read(engine)?.unwrap_or_default().indexes {

@@ -7,8 +7,8 @@
 use std::cell::{Cell, LazyCell};
 
 use super::entry_batch::{EntryBatch, PartSink};
-use super::{CommandBatch, ShardHeader, key_history};
-use crate::cluster::INDEXES_PER_KEY_MAX;
+use super::{CommandBatch, ShardHeader, key_history, quotas};
+use crate::cluster::{INDEXES_PER_KEY_MAX, TENANTS_PER_KEY_MAX};
 use crate::command::etcd::{EtcdCommand, EtcdOperation, EtcdTxn};
 use crate::command::{Change, Command, LeaseCommand, Operation, Txn, TxnStep, Update};
 use crate::error::{Error, Reason, Result};
@@ -226,6 +226,12 @@ pub(crate) fn may_exceed<'c>(
             // A lease step counts its timelines towards its size, which bounds them like its keys.
             held = held
                 .saturating_add(key_history::cost::memory_bytes(command, catalog) + lease_keys / 2);
+        }
+        if let Some(own) = &head.quotas {
+            // An etcd transaction does not list its keys, and each may have its own tenants.
+            let unlisted = etcd_txn(command).map_or(0, |_| (1 + TENANTS_PER_KEY_MAX) * 4 * size);
+            let listed = quotas::cost::memory_bytes(command, &own.catalog);
+            held = held.saturating_add(listed + unlisted + lease_keys / 2);
         }
         largest_row = largest_row.max(rewritten.saturating_add(size));
     }

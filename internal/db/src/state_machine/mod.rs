@@ -28,6 +28,7 @@ pub mod leases;
 pub mod locks;
 pub(crate) mod log_copy;
 pub(crate) mod memory;
+pub mod quotas;
 pub mod record;
 pub mod request_rows;
 pub(crate) mod resumption;
@@ -71,6 +72,7 @@ use self::indexes::IndexWork;
 use self::key_history::HistoryWork;
 use self::key_history::rows::VersionOperation;
 use self::memory::MemoryPlan;
+use self::quotas::{ChangedTenants, QuotaWork};
 use self::record::{RowKey, StoredDocument};
 use self::request_rows::RequestRecord;
 use self::retention::{PendingValue, Retention};
@@ -181,6 +183,7 @@ struct CommandBatch<'a> {
     work: WorkBudget,
     index_work: IndexWork,
     history_work: HistoryWork,
+    quota_work: QuotaWork,
     rules: EntryRules,
     /// The large documents that were read from `engine`, which returns even a version only by
     /// reading the whole row.
@@ -215,6 +218,7 @@ impl<'a> CommandBatch<'a> {
             work,
             index_work: IndexWork::default(),
             history_work: HistoryWork::default(),
+            quota_work: QuotaWork::default(),
             rules: EntryRules::Version3,
             large_documents: RefCell::default(),
             forgets: false,
@@ -232,6 +236,7 @@ impl<'a> CommandBatch<'a> {
     fn begin(&mut self, stamp: Timestamp) -> Result<()> {
         self.advance_to(stamp)?;
         self.history_work.exempt_bytes = self.history_work.written_bytes;
+        self.quota_work.exempt_bytes = self.quota_work.written_bytes;
         if self.rules.is_etcd() {
             self.enter_etcd_mode();
         }
@@ -263,6 +268,7 @@ impl<'a> CommandBatch<'a> {
             | Change::Reshard(_)
             | Change::History(_)
             | Change::KeyHistory(_)
+            | Change::Quota(_)
             | Change::Index(_) => self.execute_command(command),
             // Two-phase commit has its own rules for locks and retries.
             Change::TxnStep(_) => self.apply_write(command, Self::execute_command),
@@ -296,18 +302,21 @@ impl<'a> CommandBatch<'a> {
             self.history_work.attribution.clone_from(&command.attribution);
         }
         let history_bytes = self.history_work.written_bytes;
+        let quota_bytes = self.quota_work.written_bytes;
 
         let outcome = execute(self, command)?;
+        debug_assert!(self.quota_work.violation.is_none(), "the outcome reports the violation");
         self.end_change();
         if self.index_work.is_plain_write {
             self.history_work.exempt_bytes += self.history_work.written_bytes - history_bytes;
+            self.quota_work.exempt_bytes += self.quota_work.written_bytes - quota_bytes;
         }
         Ok(outcome)
     }
 
-    /// Returns the engine batch and the updated shard metadata. `before` is the metadata that was
-    /// passed to [`Self::new`].
-    fn finish(mut self, before: &ShardHeader) -> (WriteBatch, ShardHeader) {
+    /// Returns the engine batch, the updated shard metadata and the changed tenants. `before` is the
+    /// metadata that was passed to [`Self::new`].
+    fn finish(mut self, before: &ShardHeader) -> (WriteBatch, ShardHeader, ChangedTenants) {
         debug_assert!(self.clock <= self.now, "the clock does not pass the entry's timestamp");
         debug_assert_eq!(self.batch.clock(), self.clock, "the batch stores the shard's clock");
         debug_assert!(self.head.follows(before), "{before:?} regressed to {:?}", self.head);
@@ -335,7 +344,8 @@ impl<'a> CommandBatch<'a> {
             self.batch.put(&[&key_history::rows::CATALOG], &[&row], None);
         }
 
-        (self.batch.into_last_part(), self.head)
+        let tenants = self.write_quota_rows(before);
+        (self.batch.into_last_part(), self.head, tenants)
     }
 
     fn execute_unless_locked(&mut self, command: &Command) -> Result<Outcome> {
@@ -353,6 +363,9 @@ impl<'a> CommandBatch<'a> {
                 if let Some(mismatch) = self.mismatch(key, *if_version)? {
                     return Ok(mismatch);
                 }
+                if let Some(rejection) = self.over_quota([(key, value)])? {
+                    return Ok(rejection);
+                }
                 Ok(Outcome::Put { version: self.put(key, value, *ttl)? })
             }
             Change::Delete { key, if_version } => {
@@ -362,6 +375,9 @@ impl<'a> CommandBatch<'a> {
                 Ok(Outcome::Delete { deleted: self.delete_if_there(key)? })
             }
             Change::PutMany { entries, ttl } => {
+                if let Some(rejection) = self.over_quota(entries.iter().map(|it| (&it.0, &it.1)))? {
+                    return Ok(rejection);
+                }
                 for (key, value) in entries {
                     self.put(key, value, *ttl)?;
                 }
@@ -369,11 +385,18 @@ impl<'a> CommandBatch<'a> {
             }
             Change::Lease(command) => Ok(Outcome::Lease(Box::new(self.lease_command(command)?))),
             Change::DeleteMany { keys, upto } => self.delete_many(keys, *upto),
-            Change::Txn(txn) => self.txn(txn).map(|outcome| Outcome::Txn(Box::new(outcome))),
+            Change::Txn(txn) => {
+                let outcome = self.txn(txn)?;
+                Ok(self.take_violation().unwrap_or_else(|| Outcome::Txn(Box::new(outcome))))
+            }
             Change::TxnStep(step) => self.txn_step(command, step),
-            Change::Etcd(command) => self.etcd_command(command).map(Outcome::from),
+            Change::Etcd(command) => {
+                let outcome = self.etcd_command(command)?;
+                Ok(self.take_violation().unwrap_or_else(|| outcome.into()))
+            }
             Change::Index(command) => self.index_command(command).map(|()| Outcome::Done),
             Change::KeyHistory(command) => self.key_history_command(command),
+            Change::Quota(command) => self.quota_command(command).map(|()| Outcome::Done),
             Change::Split(step) => Ok(Outcome::Split { done: self.split(step)? }),
             Change::Reshard(step) => Ok(Outcome::Split { done: self.reshard(step)? }),
             Change::History(update) => self.update_change_log(update).map(|()| Outcome::Done),
@@ -459,9 +482,11 @@ impl<'a> CommandBatch<'a> {
         Ok(())
     }
 
-    /// Returns the size of the index and history rows that the batch has written.
+    /// Returns the size of the index, history and quota rows that the batch has written.
     const fn derived_bytes(&self) -> usize {
-        self.index_work.written_bytes + self.history_work.written_bytes
+        self.index_work.written_bytes
+            + self.history_work.written_bytes
+            + self.quota_work.written_bytes
     }
 
     fn mismatch(&self, key: &Key, if_version: Option<Version>) -> Result<Option<Outcome>> {

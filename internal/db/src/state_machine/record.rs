@@ -12,6 +12,7 @@
 //! | cross-shard transactions | `00 64`, `00 6b`, `00 6c` | see `locks.rs` |
 //! | key history | `00 46` to `00 48` | see `key_history/rows.rs` |
 //! | leases | `00 4c` to `00 50` | see `leases/rows.rs` |
+//! | quotas | `00 51` to `00 55` | see `quotas/rows.rs` |
 //! | revision index | `00 70` | see `etcd/index.rs` |
 //! | detached values | `00 71` | see `etcd/detached.rs` |
 //! | secondary indexes | `00 77` to `00 79` | see `indexes/rows.rs` |
@@ -285,6 +286,7 @@ impl RecordedOutcome {
             | Change::Etcd(_)
             | Change::Index(_)
             | Change::KeyHistory(_)
+            | Change::Quota(_)
             | Change::Tick
             | Change::Check { .. }
             | Change::Split(_)
@@ -368,6 +370,8 @@ impl RecordedOutcome {
             | Outcome::Draining
             | Outcome::Reconciled { .. }
             | Outcome::Purged { .. }
+            | Outcome::OverQuota(_)
+            | Outcome::PreparedOverQuota(_)
             | Outcome::Locked => return None,
         }
 

@@ -66,6 +66,9 @@ impl CommandBatch<'_> {
         if self.is_locked(change)? {
             return Ok(Outcome::Locked);
         }
+        if let Some(rejection) = self.over_quota(unwritten.iter().map(|it| (&it.0, &it.1)))? {
+            return Ok(rejection);
+        }
 
         for (key, value) in &unwritten {
             self.put(key, value, *ttl)?;

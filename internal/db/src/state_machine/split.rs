@@ -17,6 +17,7 @@ use super::indexes::ShardCatalog;
 use super::key_history::rows::{TIMELINE, VERSION};
 use super::leases::rows as lease_rows;
 use super::locks::UnresolvedCounts;
+use super::quotas::rows::ShardQuotas;
 use super::record::{DOCUMENT, REQUEST, RowKey, SPLIT};
 use crate::cluster::HistoryCatalog;
 use crate::command::{Reshard, Split};
@@ -48,6 +49,8 @@ pub(crate) struct ShardHeader {
     pub(crate) indexes: Option<Arc<ShardCatalog>>,
     /// The history policies; `None` if the shard never had one.
     pub(crate) key_history: Option<Arc<HistoryCatalog>>,
+    /// The quotas; `None` if the shard never had one.
+    pub(crate) quotas: Option<Arc<ShardQuotas>>,
 }
 
 /// A shard's state after the last split step that it applied.
@@ -82,10 +85,11 @@ impl ShardHeader {
         let unfinished = UnresolvedCounts::read(engine)?;
         let indexes = ShardCatalog::read(engine)?.map(Arc::new);
         let key_history = super::key_history::rows::read_catalog(engine)?.map(Arc::new);
+        let quotas = ShardQuotas::read(engine)?.map(Arc::new);
         let row = engine.get(&SPLIT)?;
         let mark =
             row.map(|row| SplitState::decode(&row.value).ok_or_else(malformed)).transpose()?;
-        Ok(Self { last_version, mark, history, unfinished, indexes, key_history })
+        Ok(Self { last_version, mark, history, unfinished, indexes, key_history, quotas })
     }
 
     /// If a split has closed the shard to writes, returns the sequence number of that split

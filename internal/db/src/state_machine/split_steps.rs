@@ -140,6 +140,7 @@ impl CommandBatch<'_> {
         self.forget_leases();
         self.forget_index_rows();
         self.discard_key_history();
+        self.forget_usage();
         if self.is_etcd() {
             self.forget_history();
         } else {

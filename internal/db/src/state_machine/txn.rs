@@ -89,7 +89,7 @@ impl CommandBatch<'_> {
         let mut ready = Vec::with_capacity(operations.len());
         let mut room = txn.found_bytes_max;
         for (position, operation) in (0..).zip(operations) {
-            match self.validate(operation, &mut room)? {
+            match self.validate_within_quota(operation, &mut room)? {
                 Ok(operation) => ready.push(operation),
                 Err(why) => {
                     return Ok(TxnOutcome::Refused { succeeded, operation: position, why });

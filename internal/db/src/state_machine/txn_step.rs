@@ -28,8 +28,8 @@ use super::retries::merged_commit;
 use super::txn::{LiveDocument, ValidatedOperation};
 use super::{CommandBatch, Lifetime, Removal};
 use crate::command::{
-    Change, Command, Commit, CommitDecision, EntryRules, OperationResult, Outcome, Prepare,
-    PrepareNumbers, TxnId, TxnOutcome, TxnStep, TxnStepResult,
+    Change, Command, Commit, CommitDecision, EntryRules, OVER_QUOTA, OperationResult, Outcome,
+    Prepare, PrepareNumbers, PreparedOverQuota, TxnId, TxnOutcome, TxnStep, TxnStepResult,
 };
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
@@ -98,10 +98,16 @@ impl CommandBatch<'_> {
         // Plan both branches, because the conditions of other shards also choose between them.
         let mut lists = [Vec::new(), Vec::new()];
         let mut writes = [Vec::<Write>::new(), Vec::new()];
+        let mut violations = [None, None];
         for (list, operations) in [&part.operations, &part.otherwise].into_iter().enumerate() {
             let mut room = part.found_bytes_max;
             for operation in operations {
-                lists[list].push(match self.validate(operation, &mut room)? {
+                let validated = if injected_bugs::is(Bug::UncheckedPrepare) {
+                    self.validate(operation, &mut room)?
+                } else {
+                    self.validate_within_quota(operation, &mut room)?
+                };
+                lists[list].push(match validated {
                     Ok(ready) => {
                         let (result, write) = self.plan(ready)?;
                         writes[list].extend(write);
@@ -110,6 +116,7 @@ impl CommandBatch<'_> {
                     Err(why) => Err(why),
                 });
             }
+            violations[list] = self.quota_work.violation.take();
         }
 
         self.reserve_index_work(writes.iter().flatten())?;
@@ -123,6 +130,7 @@ impl CommandBatch<'_> {
                 return Ok(Outcome::TooLarge);
             }
 
+            self.reserve_ledger(key);
             self.check_memory()?;
             let expires_at = self.suspend_expiry(key)?;
             let is_written = written.contains(key);
@@ -155,7 +163,13 @@ impl CommandBatch<'_> {
 
         self.put_row(prepared_key(id), row, None);
         self.head.unfinished.held += 1;
-        Ok(answered(TxnStepResult::Prepared { vote, failed, lists }))
+
+        // Only the primary shard can determine the branch, and whether the request is a retry.
+        let result = TxnStepResult::Prepared { vote, failed, lists };
+        Ok(match violations {
+            [None, None] => answered(result),
+            _ => Outcome::PreparedOverQuota(Box::new(PreparedOverQuota { result, violations })),
+        })
     }
 
     /// Computes an operation's result without applying it. Also returns the write intent to apply
@@ -337,6 +351,12 @@ impl CommandBatch<'_> {
         }
 
         let outcome = self.decide(commit)?;
+        if matches!(&outcome, TxnOutcome::Refused { why, .. } if *why == OVER_QUOTA) {
+            // If a participant has rejected the write, the coordinator has the violation.
+            let result = TxnStepResult::Answered { committed: false, outcome };
+            return Ok(self.take_violation().unwrap_or_else(|| answered(result)));
+        }
+
         let committed = matches!(outcome, TxnOutcome::Done { .. });
         if committed {
             let votes = commit.votes.clone();
@@ -375,7 +395,7 @@ impl CommandBatch<'_> {
             let foreseen = match operation {
                 Some(foreseen) => foreseen.clone().map(Err),
                 None => match own.next() {
-                    Some(operation) => self.validate(operation, &mut room)?.map(Ok),
+                    Some(operation) => self.validate_within_quota(operation, &mut room)?.map(Ok),
                     None => continue,
                 },
             };

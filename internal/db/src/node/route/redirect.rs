@@ -59,6 +59,7 @@ impl Redirect {
             | Change::Lease(_)
             | Change::Etcd(_)
             | Change::KeyHistory(_)
+            | Change::Quota(_)
             | Change::Index(_)
             | Change::Tick
             | Change::Check { .. }

@@ -296,10 +296,10 @@ impl StandaloneWriter {
         self.replica.state.indexes().map(|catalog| catalog.definitions()).unwrap_or_default()
     }
 
-    /// True if the shard has ever had a secondary index or a history policy.
+    /// True if the shard has ever had a secondary index, a history policy or a quota.
     pub(crate) fn may_have_derived_rows(&self) -> bool {
         let head = self.replica.state.head();
-        head.indexes.is_some() || head.key_history.is_some()
+        head.indexes.is_some() || head.key_history.is_some() || head.quotas.is_some()
     }
 
     /// True once the replica was stopped. It then rejects all commands.
@@ -428,6 +428,7 @@ impl StandaloneWriter {
                 _reservation: reservation,
             }),
             Err(error) if is_disk_full(&error) => {
+                self.replica.settings.room.note_shortage(0);
                 refuse(commands, &Error::new(Reason::DiskFull, error.to_string()));
                 None
             }

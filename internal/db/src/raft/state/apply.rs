@@ -36,6 +36,7 @@ use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::disk_cost::RewriteCost;
 use crate::state_machine::memory::MemoryPlan;
+use crate::state_machine::quotas::ChangedTenants;
 use crate::state_machine::speculation::speculate;
 use crate::state_machine::{
     EntryEffect, ReadFailure, ShardHeader, apply_entry_with, write_too_large,
@@ -100,6 +101,7 @@ pub(crate) struct StagedBatch {
     /// Replaces the batch of a large entry, which is executed again when it is written.
     large: Option<LargeEntry>,
     head: ShardHeader,
+    tenants: ChangedTenants,
     commands: u64,
     /// The ids of the consistency checks among the commands.
     checks: Vec<u64>,
@@ -114,9 +116,9 @@ impl StagedBatch {
         checks: Vec<u64>,
         rules: EntryRules,
     ) -> (Self, Outcomes) {
-        let EntryEffect { batch, head, outcomes, limit, rewrites } = effect;
+        let EntryEffect { batch, head, outcomes, limit, rewrites, tenants } = effect;
         let commands = outcomes.len() as u64;
-        let staged = Self { batch, large: None, head, commands, checks, rewrites, rules };
+        let staged = Self { batch, large: None, head, tenants, commands, checks, rewrites, rules };
         (staged, Outcomes(outcomes, limit))
     }
 }
@@ -439,6 +441,7 @@ impl ReplicaState {
         progress.applied_bytes += bytes as u64;
         drop(progress);
 
+        self.changed_tenants.note(staged.tenants.as_deref());
         self.notify_watchers(&staged.head);
         self.writes.fetch_add(staged.commands, Ordering::Relaxed);
         Ok(())

@@ -13,7 +13,7 @@ use crate::command::{Change, Command, DecodeError, EntryRules, Proposal, Txn, de
 use crate::raft::blocking::{blocking, has_threads};
 use crate::state_machine::memory::MemoryPlan;
 use crate::state_machine::{
-    EntryEffect, ReadFailure, ShardHeader, apply_entry_with, indexes, key_history,
+    EntryEffect, ReadFailure, ShardHeader, apply_entry_with, indexes, key_history, quotas,
 };
 use crate::storage::{self, Direction, EntryRef, KeyRange, Reader, Scan};
 use crate::util::time::Timestamp;
@@ -63,6 +63,7 @@ fn looks_short<'c>(
         bytes += command.change.size_bytes();
         bytes += head.indexes().map_or(0, |catalog| indexes::cost::typical(command, catalog));
         bytes += head.key_history.as_ref().map_or(0, |it| key_history::cost::estimate(command, it));
+        bytes += head.quotas.as_ref().map_or(0, |it| quotas::cost::estimate(command, &it.catalog));
         let may_scan = match &command.change {
             Change::Etcd(etcd) => matches!(&**etcd, EtcdCommand::Txn { txn, .. } if txn.may_scan()),
             Change::History(_) => rules.is_etcd(),

@@ -4,12 +4,13 @@
 //! (`committer.rs`). Most entries read nothing that their predecessor writes. Any read that the
 //! pending batch may affect fails, and the entry is then staged again after that batch.
 //!
-//! Timelines are instead read from the pending batch, because every put of a key with a history reads one.
+//! Timelines and quota rows are instead read from the pending batch, because even plain puts read them.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::OnceLock;
 
 use crate::state_machine::key_history::rows::TIMELINE;
+use crate::state_machine::quotas::rows as quota_rows;
 use crate::storage::{
     Direction, EntryRef, Error, KeyRange, Operation, Reader, Result, Scan, WriteBatch,
 };
@@ -23,16 +24,16 @@ pub(super) struct Lookahead<'a> {
     pending: &'a WriteBatch,
     /// The keys that `pending` writes, or `None` if it deletes a range. Plain puts never need them.
     written: OnceLock<Option<HashSet<&'a [u8]>>>,
-    /// The timelines that `pending` writes, or `None` if it deletes a range.
-    timelines: OnceLock<Option<PendingRows<'a>>>,
+    /// The [forwarded](is_forwarded) rows that `pending` writes, or `None` if it deletes a range.
+    forwarded: OnceLock<Option<PendingRows<'a>>>,
 }
 
 impl<'a> Lookahead<'a> {
     pub(super) const fn new(engine: &'a dyn Reader, pending: &'a WriteBatch) -> Self {
-        Self { engine, pending, written: OnceLock::new(), timelines: OnceLock::new() }
+        Self { engine, pending, written: OnceLock::new(), forwarded: OnceLock::new() }
     }
 
-    fn timelines(&self) -> Option<&PendingRows<'a>> {
+    fn forwarded(&self) -> Option<&PendingRows<'a>> {
         let collect = || {
             let mut rows = PendingRows::new();
             for operation in self.pending.operations() {
@@ -41,13 +42,13 @@ impl<'a> Lookahead<'a> {
                     Operation::Delete { key } => (key, None),
                     Operation::DeleteRange { .. } => return None,
                 };
-                if key.starts_with(&TIMELINE) {
+                if is_forwarded(key) {
                     rows.insert(key, value);
                 }
             }
             Some(rows)
         };
-        self.timelines.get_or_init(collect).as_ref()
+        self.forwarded.get_or_init(collect).as_ref()
     }
 
     fn may_write(&self, key: &[u8]) -> bool {
@@ -64,8 +65,8 @@ impl<'a> Lookahead<'a> {
 
 impl Reader for Lookahead<'_> {
     fn get_with(&self, key: &[u8], visit: &mut dyn FnMut(EntryRef<'_>)) -> Result<bool> {
-        if key.starts_with(&TIMELINE) {
-            if let Some(&pending) = self.timelines().ok_or_else(conflict)?.get(key) {
+        if is_forwarded(key) {
+            if let Some(&pending) = self.forwarded().ok_or_else(conflict)?.get(key) {
                 let Some(value) = pending else { return Ok(false) };
                 visit(EntryRef { key, value, expires_at: None });
                 return Ok(true);
@@ -96,6 +97,11 @@ impl Reader for Lookahead<'_> {
     fn clock(&self) -> Timestamp {
         self.engine.clock().max(self.pending.clock())
     }
+}
+
+/// True if the row is read from the pending batch. No such row has an expiry time.
+fn is_forwarded(key: &[u8]) -> bool {
+    key.starts_with(&TIMELINE) || (&quota_rows::LEDGER[..]..&quota_rows::END[..]).contains(&key)
 }
 
 fn conflict() -> Error {

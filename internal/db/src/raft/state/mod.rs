@@ -34,6 +34,7 @@
 //! and the network layer stages received snapshots in it.
 
 mod apply;
+mod changed_tenants;
 pub(crate) mod changes;
 mod closed;
 mod closed_txns;
@@ -69,6 +70,7 @@ use tokio::sync::{Notify, watch};
 
 pub(crate) use self::apply::StagedBatch;
 pub use self::apply::StateMachine;
+use self::changed_tenants::TenantTracker;
 use self::changes::ChangeTracker;
 pub use self::closed::{CatchUpReport, catch_up};
 pub use self::closed_txns::finish_committed;
@@ -92,6 +94,7 @@ use crate::cluster::HistoryCatalog;
 use crate::error::{Error, Reason, Result};
 use crate::state_machine::indexes::ShardCatalog;
 use crate::state_machine::locks::UnresolvedCounts;
+use crate::state_machine::quotas::rows::ShardQuotas;
 use crate::state_machine::{self, ChangeLogBounds, CopyProgress, ShardHeader};
 use crate::storage::{Durability, Environment, StorageEngine, WriteBatch};
 use crate::types::Version;
@@ -146,6 +149,7 @@ pub struct ReplicaState {
     #[cfg(any(test, feature = "simulation"))]
     pub(crate) is_apply_paused: AtomicBool,
     changes: ChangeTracker,
+    changed_tenants: TenantTracker,
     views: Views,
     prefetcher: Prefetcher,
     memory: OnceLock<Arc<EntryMemory>>,
@@ -207,6 +211,7 @@ impl ReplicaState {
             #[cfg(any(test, feature = "simulation"))]
             is_apply_paused: AtomicBool::new(false),
             changes: ChangeTracker::default(),
+            changed_tenants: TenantTracker::default(),
             views: Views::default(),
             prefetcher: Prefetcher::new(),
             memory: OnceLock::new(),
@@ -406,6 +411,17 @@ impl ReplicaState {
     /// Returns the history policies as of the last applied entry, or `None` if the shard never had one.
     pub(crate) fn key_history(&self) -> Option<Arc<HistoryCatalog>> {
         self.head().key_history
+    }
+
+    /// Returns the quotas as of the last applied entry, or `None` if the shard never had one.
+    pub(crate) fn quotas(&self) -> Option<Arc<ShardQuotas>> {
+        self.head().quotas
+    }
+
+    /// Returns the tenants whose counter or mark has changed since the previous call, or `None` if
+    /// any tenant may have changed.
+    pub(crate) fn take_changed_tenants(&self) -> Option<Vec<String>> {
+        self.changed_tenants.take()
     }
 
     /// If a split has closed the shard to writes, returns the sequence number of that split

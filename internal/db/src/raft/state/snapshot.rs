@@ -220,6 +220,7 @@ impl ReplicaState {
         self.closed.store(!is_open, Ordering::Release);
         self.locked.after_write(is_locked);
 
+        self.changed_tenants.note(None);
         self.notify_watchers(&head);
 
         let name = old.name.clone();

@@ -5,8 +5,9 @@ use futures::future::join_all;
 use super::*;
 use crate::command::{
     Commit, Condition, FoundValue, Operation, OperationError, OperationResult, ParticipantResults,
-    Predicate, Prepare, Txn, TxnId, TxnOutcome, TxnStep, TxnStepResult,
+    Predicate, Prepare, QuotaCommand, Txn, TxnId, TxnOutcome, TxnStep, TxnStepResult,
 };
+use crate::state_machine::quotas::tests::catalog;
 
 const SHARDS: u32 = 3;
 
@@ -116,6 +117,39 @@ async fn impossible_transaction_changes_no_shard() {
         matches!(outcome, TxnOutcome::Refused { why: OperationError::TooLarge, .. }),
         "only the total exceeds the limit: {outcome:?}"
     );
+}
+
+#[tokio::test]
+async fn quota_rejects_only_the_branch_that_runs_and_no_retry() {
+    // The primary shard is full, and then a participant.
+    for full in 0..2 {
+        let bench = Bench::new(SHARDS);
+        let [a, b, _] = &bench.keys();
+        let set_limit = async |bytes| {
+            let command = QuotaCommand::SetCatalog(catalog(1, &[("", bytes, 9)]));
+            let ticket = bench.router.shards()[full].propose_command(command.into());
+            ticket.expect("there is room").await.expect("applies");
+        };
+        let adds = || vec![add(a, 5), add(b, 5)];
+        let count = || txn(vec![], adds(), vec![]);
+
+        set_limit(1).await;
+        let first = bench.transact_as("x", count()).await.expect("the tenant is empty");
+        assert_eq!(bench.transact_as("x", count()).await.expect("it is a retry"), first);
+
+        let error = bench.transact_as("y", count()).await.expect_err("10 is longer than 5");
+        assert_eq!(error.reason(), Reason::Quota);
+        assert!(error.metadata().contains(&("limit", "bytes".to_owned())));
+
+        let outcome = bench.transact(txn(vec![exists(a, false)], adds(), vec![get(b)])).await;
+        assert!(matches!(outcome, TxnOutcome::Done { succeeded: false, .. }), "{outcome:?}");
+
+        set_limit(900).await;
+        bench.transact_as("y", count()).await.expect("the rejection was not recorded");
+        for key in [a, b] {
+            assert_eq!(bench.text_of(key).await.as_deref(), Some("10"));
+        }
+    }
 }
 
 #[tokio::test]

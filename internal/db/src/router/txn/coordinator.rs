@@ -41,7 +41,9 @@ use tokio_util::sync::CancellationToken;
 use super::super::layouts::switched_error;
 use super::super::shard_map::ShardMap;
 use super::super::{Router, rejection_error, wait};
-use super::sub_txns::{PreparedSubTxn, SubTxn, participant_results, split_by_shard, with_found};
+use super::sub_txns::{
+    PreparedSubTxn, SubTxn, participant_results, split_by_shard, violation_of, with_found,
+};
 use crate::command::{
     Change, Command, Commit, CommitDecision, Operation, Outcome, Prepare, PrepareNumbers, Txn,
     TxnId, TxnOutcome, TxnStep, TxnStepResult,
@@ -285,6 +287,9 @@ impl Coordinator {
 
         if let TxnStepResult::Answered { outcome, .. } = answer {
             self.abort(this.id, &shards);
+            if let Some(violation) = violation_of(&outcome, &others) {
+                return Err(violation.error());
+            }
             return Ok(Some(with_found(outcome, others)));
         }
         if let TxnStepResult::Late { clock } = answer {
@@ -315,15 +320,14 @@ impl Coordinator {
             let prepare = Prepare { id, age, home, not_after, part: part.txn.clone() };
             let outcome =
                 self.router.take_txn_step(shard, TxnStep::Prepare(prepare), until).await?;
-            Ok::<_, Error>(match outcome {
-                Outcome::TxnStep(answer) => match *answer {
-                    TxnStepResult::Prepared { vote, failed, lists } => {
-                        Some(PreparedSubTxn { shard, part, vote, failed, lists })
-                    }
-                    _ => None,
-                },
-                _ => None,
-            })
+
+            let (result, violations) = match outcome {
+                Outcome::TxnStep(result) => (*result, [None, None]),
+                Outcome::PreparedOverQuota(prepared) => (prepared.result, prepared.violations),
+                _ => return Ok(None),
+            };
+            let TxnStepResult::Prepared { vote, failed, lists } = result else { return Ok(None) };
+            Ok::<_, Error>(Some(PreparedSubTxn { shard, part, vote, failed, lists, violations }))
         });
 
         let mut prepared = Some(Vec::new());

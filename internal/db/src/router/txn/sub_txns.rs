@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::super::shard_map::ShardMap;
 use crate::command::{
-    OperationError, OperationResult, ParticipantResults, PrepareNumber, PreparedResult, Txn,
-    TxnOutcome,
+    OVER_QUOTA, OperationError, OperationResult, ParticipantResults, PrepareNumber, PreparedResult,
+    QuotaViolation, Txn, TxnOutcome,
 };
 use crate::types::{Key, ShardId};
 
@@ -31,6 +31,8 @@ pub(super) struct PreparedSubTxn {
     /// The results that the sub-transaction would produce in each of its two branches, that is, if
     /// the conditions hold and if they do not.
     pub(super) lists: [Vec<PreparedResult>; 2],
+    /// The reason for the first [`OVER_QUOTA`] in each branch.
+    pub(super) violations: [Option<QuotaViolation>; 2],
 }
 
 /// Splits `txn` into one sub-transaction per shard.
@@ -105,6 +107,16 @@ pub(super) fn participant_results(
     rest
 }
 
+/// Returns the participant's violation for which the primary shard has rejected the transaction.
+pub(super) fn violation_of<'a>(
+    outcome: &TxnOutcome,
+    others: &'a [PreparedSubTxn],
+) -> Option<&'a QuotaViolation> {
+    let TxnOutcome::Refused { succeeded, why, .. } = outcome else { return None };
+    let branch = usize::from(!*succeeded);
+    others.iter().find_map(|it| it.violations[branch].as_ref()).filter(|_| *why == OVER_QUOTA)
+}
+
 /// Adds the documents that the participants read to the primary shard's outcome.
 pub(super) fn with_found(mut outcome: TxnOutcome, others: Vec<PreparedSubTxn>) -> TxnOutcome {
     if let TxnOutcome::Done { succeeded, results, .. } = &mut outcome {
@@ -164,7 +176,7 @@ mod tests {
         };
         let prepared = |lists| {
             let (shard, part, failed) = (ShardId(1), part.clone(), vec![1]);
-            vec![PreparedSubTxn { shard, part, vote: 5, failed, lists }]
+            vec![PreparedSubTxn { shard, part, vote: 5, failed, lists, violations: [None, None] }]
         };
         let lists = [vec![Ok(OperationResult::Delete(true))], vec![Ok(found(10)), Ok(found(20))]];
         let others = prepared(lists.clone());

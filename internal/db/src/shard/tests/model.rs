@@ -168,6 +168,7 @@ impl Model {
             | Change::Lease(_)
             | Change::Etcd(_)
             | Change::KeyHistory(_)
+            | Change::Quota(_)
             | Change::Index(_)
             | Change::History(_) => {
                 unreachable!("the model does not generate these commands")

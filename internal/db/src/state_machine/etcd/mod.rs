@@ -184,6 +184,13 @@ impl CommandBatch<'_> {
         };
 
         self.work.memory.set_scratch(size_of_val(writes.as_slice()));
+        for record in writes.iter().filter_map(|(_, record)| record.as_ref()) {
+            if !self.admit(&record.key, &record.value)? {
+                // `execute_command` returns the violation instead of this error.
+                return Ok(Err(EtcdError::TooLarge));
+            }
+        }
+
         for (key, record) in writes {
             let Some(Record { value, meta, .. }) = record else {
                 self.remove_revision(&key, Removal::Deleted)?;

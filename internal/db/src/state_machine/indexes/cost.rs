@@ -55,6 +55,17 @@ pub(super) fn document_bytes(index: &ShardIndex, key: &[u8], terms: &[u8]) -> us
     entry_bytes(index, key, terms) + ROW_BYTES + key.len() + terms.len()
 }
 
+/// Returns the bytes that the rows with these `terms` count towards a quota. Ledger rows store the
+/// result, so changing it needs a new cluster version.
+pub(crate) fn quota_bytes(index: &ShardIndex, key: &[u8], terms: &[u8]) -> usize {
+    if terms.is_empty() { 0 } else { document_bytes(index, key, terms) }
+}
+
+/// As [`quota_bytes`], for the rows that `value` would have.
+pub(crate) fn quota_bytes_of_value(index: &ShardIndex, key: &[u8], value: &Value) -> usize {
+    quota_bytes(index, key, &DocumentEntries::new(index, key, json_text(value)).terms)
+}
+
 /// Bounds the rows that one write of `key` adds to the element indexes of `catalog`.
 pub(super) fn element_bytes(key: &[u8], catalog: &IndexCatalog) -> usize {
     covering(catalog, key).filter(|it| has_elements(it)).map(|it| write_bytes_max(key, it)).sum()

@@ -85,24 +85,35 @@ impl CommandBatch<'_> {
         }
     }
 
-    /// Updates the indexes that cover `key` for its new `content`, or for its deletion.
+    /// Updates the indexes that cover `key` for its new `content`, or for its deletion. Returns the
+    /// bytes that their rows count towards a quota, or 0 if the shard has no quotas.
     pub(super) fn update_indexes(
         &mut self,
         key: &[u8],
         content: Option<IndexedContent<'_>>,
-    ) -> Result<()> {
-        let Some(catalog) = &self.head.indexes else { return Ok(()) };
+    ) -> Result<usize> {
+        let Some(catalog) = &self.head.indexes else { return Ok(0) };
         if catalog.covering(key).next().is_none() {
-            return Ok(());
+            return Ok(0);
         }
 
         // `apply_entry` discards a command that exceeds a limit, so its remaining work is wasted.
         if self.is_full() && !self.index_work.is_mandatory {
-            return Ok(());
+            return Ok(0);
         }
 
         let catalog = Arc::clone(catalog);
-        catalog.covering(key).try_for_each(|index| self.update_index(index, key, content))
+        catalog.covering(key).map(|index| self.update_index(index, key, content)).sum()
+    }
+
+    /// Returns the bytes that the current index rows of `key` count towards a quota.
+    pub(super) fn stored_index_bytes(&self, key: &[u8]) -> Result<usize> {
+        let mut bytes = 0;
+        for index in self.head.indexes.iter().flat_map(|catalog| catalog.covering(key)) {
+            let (terms, _) = self.reverse_row(index, &index.reverse_key(key))?.unwrap_or_default();
+            bytes += cost::quota_bytes(index, key, &terms);
+        }
+        Ok(bytes)
     }
 
     /// Empties all indexes, which completes their builds because the shard has no documents. The
@@ -131,7 +142,7 @@ impl CommandBatch<'_> {
         index: &ShardIndex,
         key: &[u8],
         content: Option<IndexedContent<'_>>,
-    ) -> Result<()> {
+    ) -> Result<usize> {
         let reverse_key = index.reverse_key(key);
         let (old, old_expiry) = self.reverse_row(index, &reverse_key)?.unwrap_or_default();
         let new = content.map(|it| DocumentEntries::new(index, key, it.json)).unwrap_or_default();
@@ -144,9 +155,11 @@ impl CommandBatch<'_> {
             self.index_work.parsed_bytes += new.container_bytes;
         }
 
+        let quota_bytes =
+            if self.head.quotas.is_some() { cost::quota_bytes(index, key, &new.terms) } else { 0 };
         let has_same_expiry = old_expiry == expires_at;
         if new.terms == old && (has_same_expiry || old.is_empty()) {
-            return Ok(());
+            return Ok(quota_bytes);
         }
 
         let bytes_before = self.batch.size_bytes();
@@ -180,7 +193,7 @@ impl CommandBatch<'_> {
         if self.index_work.is_plain_write && index.format != IndexFormat::Version4 {
             self.index_work.exempt_bytes += written;
         }
-        Ok(())
+        Ok(quota_bytes)
     }
 
     fn set_catalog(&mut self, catalog: &IndexCatalog) -> Result<()> {
@@ -201,6 +214,7 @@ impl CommandBatch<'_> {
         let kept: Vec<_> = old.indexes.iter().filter(is_kept).map(|index| index.id).collect();
         if kept.len() < old.indexes.len() {
             self.delete_index_rows_except(&kept);
+            self.restart_recount();
             let dropped = old.indexes.iter().filter(|index| !is_kept(index));
             self.index_work.dropped.extend(dropped.map(|index| index.id));
         }
@@ -266,6 +280,7 @@ impl CommandBatch<'_> {
                     IndexedContent { json: json_of(&document), expires_at: document.expires_at };
                 let work_before = self.index_work.total_bytes();
                 self.update_index(&index, key.as_bytes(), Some(content))?;
+                self.count_indexes(key.as_bytes())?;
 
                 let read = document.value.bytes().len() * index.definition.fields().len();
                 let work = self.index_work.total_bytes() - work_before;

@@ -143,7 +143,10 @@ impl ShardCatalog {
     }
 
     /// Returns the indexes that cover `key`.
-    pub(super) fn covering(&self, key: &[u8]) -> impl Iterator<Item = &ShardIndex> {
+    pub(in crate::state_machine) fn covering(
+        &self,
+        key: &[u8],
+    ) -> impl Iterator<Item = &ShardIndex> {
         self.indexes.iter().filter(move |index| index.definition.scope(key).is_some())
     }
 }
@@ -235,7 +238,7 @@ impl ShardIndex {
         row
     }
 
-    pub(super) fn reverse_key(&self, key: &[u8]) -> RowKey {
+    pub(in crate::state_machine) fn reverse_key(&self, key: &[u8]) -> RowKey {
         let mut row = row_prefix(REVERSE, self.id);
         row.extend_from_slice(&key[self.definition.prefix().len()..]);
         row

@@ -62,6 +62,10 @@ impl CommandBatch<'_> {
         let mut kept: Vec<_> = ids.filter(|id| !dropped.contains(id)).collect();
         kept.sort_unstable();
 
+        if !dropped.is_empty() || catalog.policies.len() != old.policies.len() {
+            self.restart_recount();
+        }
+
         self.delete_history_rows_except(&kept, catalog.generation);
         self.history_work.dropped.extend(dropped);
         self.head.key_history = Some(Arc::new(catalog.clone()));
@@ -139,7 +143,7 @@ impl CommandBatch<'_> {
         let dropped = timeline.trim(policy, self.now, time);
         self.delete_versions(policy.id, key, &dropped);
         if timeline != stored {
-            self.store_timeline(policy.id, key, &timeline);
+            self.store_timeline(policy.id, key, &timeline)?;
             self.note_touched(key, timeline.newest().map_or(newest, |entry| entry.version));
         }
         Ok(read_bytes)
@@ -209,7 +213,7 @@ impl CommandBatch<'_> {
 
         let dropped: Vec<_> = timeline.drop_oldest(timeline.entries.len() - 1).collect();
         self.delete_versions(policy.id, key, &dropped);
-        self.store_timeline(policy.id, key, &timeline);
+        self.store_timeline(policy.id, key, &timeline)?;
         self.note_touched(key, newest);
         Ok(u32::try_from(count).expect("a timeline is short"))
     }

@@ -109,7 +109,7 @@ impl CommandBatch<'_> {
 
             let mut timeline = batch.timeline(policy.id, key.as_bytes())?;
             batch.append_version(policy, key, &mut timeline, change);
-            batch.store_timeline(policy.id, key, &timeline);
+            batch.store_timeline(policy.id, key, &timeline)?;
 
             batch.history_work.written_bytes += batch.batch.size_bytes() - bytes_before;
             // A streamed entry also lists the key for a resharding.
@@ -219,12 +219,13 @@ impl CommandBatch<'_> {
         }
     }
 
-    fn store_timeline(&mut self, id: u64, key: &Key, timeline: &Timeline) {
+    fn store_timeline(&mut self, id: u64, key: &Key, timeline: &Timeline) -> Result<()> {
         let row_key = timeline_key(id, key.as_bytes());
         if timeline.entries.is_empty() {
             self.delete_row(row_key);
         } else {
             self.put_row(row_key, timeline.encode(), None);
         }
+        self.count_history(id, key.as_bytes(), timeline)
     }
 }

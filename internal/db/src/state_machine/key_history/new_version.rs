@@ -92,7 +92,9 @@ impl NewVersion {
         });
 
         let time = attribution.fields().time;
-        let entry = TimelineEntry { version, time, clock, is_removal: value.is_none() };
+        let bytes = attribution.as_bytes().len() + value.as_ref().map_or(0, |it| it.bytes().len());
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let entry = TimelineEntry { version, time, clock, is_removal: value.is_none(), bytes };
         let dropped = timeline.append(entry, policy);
         (VersionRow { operation, attribution, ttl, lease, value }, dropped)
     }

@@ -61,7 +61,8 @@ pub(crate) fn assert_consistent(engine: &dyn Reader) {
 
 fn entry((version, time, clock, is_removal): (u64, u64, u64, bool)) -> TimelineEntry {
     let [time, clock] = [time, clock].map(Timestamp::from_millis);
-    TimelineEntry { version: Version(version), time, clock, is_removal }
+    let bytes = u32::try_from(version).unwrap_or(u32::MAX);
+    TimelineEntry { version: Version(version), time, clock, is_removal, bytes }
 }
 
 fn timeline(entries: &[(u64, u64, u64, bool)]) -> Timeline {
@@ -77,7 +78,7 @@ fn rows_have_fixed_encodings() {
     );
 
     let timeline = timeline(&[(5, 20, 21, false), (7, 19, 22, true)]);
-    assert_eq!(timeline.encode(), [0, 2, 0, 10, 40, 2, 1, 4, 1, 4]);
+    assert_eq!(timeline.encode(), [0, 2, 10, 10, 40, 2, 15, 4, 1, 4]);
 
     let time = Timestamp::from_millis(9);
     let row = VersionRow {

@@ -1,8 +1,9 @@
 //! The list of a key's retained versions, and the rules that trim it.
 //!
 //! The row starts with one byte that is 1 if the timeline is truncated, and with the number of
-//! entries (1). Each entry has a removal flag (1), and its version, its time, and its clock minus
-//! its time. These three are zigzag varints of the wrapping difference from the previous entry.
+//! entries (1). Each entry starts with a varint of twice its size, plus 1 for a removal. Its version,
+//! its time, and its clock minus its time follow, as zigzag varints of the wrapping difference from
+//! the previous entry.
 //!
 //! Changing a rule or a constant here needs a new cluster version.
 
@@ -19,7 +20,7 @@ use crate::util::time::Timestamp;
 const ENTRIES_MAX: usize = *HistoryPolicy::VERSIONS.end() as usize;
 
 /// Maximum size of an encoded entry.
-pub(super) const ENTRY_BYTES_MAX: usize = 31;
+pub(super) const ENTRY_BYTES_MAX: usize = 35;
 
 /// Maximum size of an encoded timeline.
 pub(super) const TIMELINE_BYTES_MAX: usize = 2 + ENTRIES_MAX * ENTRY_BYTES_MAX;
@@ -39,6 +40,8 @@ pub struct TimelineEntry {
     /// The shard's clock at the change.
     pub clock: Timestamp,
     pub is_removal: bool,
+    /// The size of the value and the attribution when they were recorded, which quotas count.
+    pub bytes: u32,
 }
 
 /// The retained versions of a key. An empty timeline has no row.
@@ -126,7 +129,7 @@ impl Timeline {
     ///
     /// If the timeline has more entries than any policy allows.
     pub fn encode(&self) -> Vec<u8> {
-        let mut row = Vec::with_capacity(ENTRY_BYTES_MAX + 8 * self.entries.len());
+        let mut row = Vec::with_capacity(ENTRY_BYTES_MAX + 10 * self.entries.len());
         row.push(self.is_truncated.into());
         row.push(u8::try_from(self.entries.len()).expect("an append enforces the limit"));
 
@@ -135,7 +138,7 @@ impl Timeline {
             let time = entry.time.as_millis();
             let fields = [entry.version.0, time, entry.clock.as_millis().wrapping_sub(time)];
 
-            row.push(entry.is_removal.into());
+            put_varint(&mut row, (u64::from(entry.bytes) << 1) | u64::from(entry.is_removal));
             for (field, previous) in fields.into_iter().zip(previous) {
                 let delta = field.wrapping_sub(previous);
                 put_varint(&mut row, (delta << 1) ^ (delta >> 63).wrapping_neg());
@@ -158,7 +161,7 @@ impl Timeline {
         let mut entries = Vec::with_capacity(count + 1);
         let mut fields = [0_u64; 3];
         for _ in 0..count {
-            let is_removal = read_bool(&mut cursor)?;
+            let header = cursor.varint()?;
             for field in &mut fields {
                 let zigzag = cursor.varint()?;
                 *field = field.wrapping_add((zigzag >> 1) ^ (zigzag & 1).wrapping_neg());
@@ -169,7 +172,8 @@ impl Timeline {
                 version: Version(version),
                 time: Timestamp::from_millis(time),
                 clock: Timestamp::from_millis(time.wrapping_add(offset)),
-                is_removal,
+                is_removal: header & 1 == 1,
+                bytes: (header >> 1).try_into().ok()?,
             });
         }
         cursor.is_empty().then_some(Self { entries, is_truncated })

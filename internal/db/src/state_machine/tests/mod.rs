@@ -1,6 +1,7 @@
-//! Tests resharding on the state machines alone, with a manual clock.
+//! Tests resharding and quotas on the state machines alone, with a manual clock.
 
 mod held_expiry;
+mod quotas;
 mod records;
 mod resumption;
 mod retries;

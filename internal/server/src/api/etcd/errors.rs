@@ -19,6 +19,7 @@ const TOO_LARGE: (Code, &str) = (Code::InvalidArgument, "request is too large");
 const LEASE_NOT_FOUND: (Code, &str) = (Code::NotFound, "requested lease not found");
 const PERMISSION_DENIED: (Code, &str) = (Code::PermissionDenied, "permission denied");
 const TOO_MANY_REQUESTS: (Code, &str) = (Code::ResourceExhausted, "too many requests");
+const NO_SPACE: (Code, &str) = (Code::ResourceExhausted, "mvcc: database space exceeded");
 
 /// The settings that correspond to etcd's limit on the size of a request.
 const SIZE_LIMITS: [&str; 4] = [
@@ -85,8 +86,9 @@ fn equivalent(details: &ErrorDetails) -> Option<(Code, &'static str)> {
             (Code::Unavailable, "request timed out")
         }
         Reason::NotServing | Reason::ReadOnly => (Code::Unavailable, "server stopped"),
+        Reason::Quota if info.metadata.contains_key("tenant") => NO_SPACE,
         Reason::Overloaded | Reason::Quota => TOO_MANY_REQUESTS,
-        Reason::DiskFull => (Code::ResourceExhausted, "mvcc: database space exceeded"),
+        Reason::DiskFull => NO_SPACE,
         // etcd has no text for a missing certificate, because it fails the handshake.
         Reason::LoginRequired if info.metadata.contains_key(REQUIRED_BY) => return None,
         Reason::LoginRequired => (Code::InvalidArgument, "user name is empty"),
@@ -133,6 +135,15 @@ mod tests {
         assert_eq!(cause.detail, "n2 cannot be reached");
         assert_eq!(for_metrics(&status).reason(), Reason::NoQuorum);
         assert_eq!(translate(status).message(), "etcdserver: no leader");
+    }
+
+    #[test]
+    fn only_a_full_tenant_is_reported_as_exceeded_space() {
+        let rate_limit = Error::new(Reason::Quota, "a limit");
+        let full = rate_limit.clone().with("tenant", "a/");
+
+        assert_eq!(to_status(rate_limit).message(), "etcdserver: too many requests");
+        assert_eq!(to_status(full).message(), "etcdserver: mvcc: database space exceeded");
     }
 
     #[test]

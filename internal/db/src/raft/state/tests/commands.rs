@@ -12,19 +12,22 @@ use serde_json::json;
 use super::key_history::by;
 use super::updates;
 use super::*;
-use crate::cluster::{IndexCatalog, IndexDefinition, ShardLayout};
+use crate::cluster::{
+    IndexCatalog, IndexDefinition, IndexPatternExt as _, KeyPattern, ShardLayout,
+};
 use crate::command::etcd::{Record, RecordMeta};
 use crate::command::{
     self, Backfill, Commit, CommitDecision, Condition, CopiedRow, IndexCommand, KeyHistoryCommand,
     LeaseCommand, LeaseRef, LeaseScope, LeaseUser, MIGRATED_OWNER, Operation, ParticipantResults,
-    Postponement, Predicate, Prepare, PrepareNumber, Reshard, Split, Txn, TxnId, TxnStep,
-    TxnStepResult, Update,
+    Postponement, Predicate, Prepare, PrepareNumber, QuotaCommand, QuotaMark, RecountStep, Reshard,
+    Split, Txn, TxnId, TxnStep, TxnStepResult, Update,
 };
 use crate::state_machine::etcd::replay::{ReplayedWrite, replay_rows};
 use crate::state_machine::etcd::tests::EtcdGenerator;
 use crate::state_machine::indexes::{ELEMENTS_MAX, ShardCatalog, ShardIndex};
 use crate::state_machine::key_history::tests::policy;
 use crate::state_machine::leases::rows::scan_timers;
+use crate::state_machine::quotas;
 use crate::state_machine::record::{RecordedOutcome, document_key, document_row};
 use crate::state_machine::request_rows;
 use crate::state_machine::row_router::RowRouter;
@@ -48,6 +51,7 @@ command_kinds! {
     ContinueLog: 1, Checkpoint: 1, Resume: 1, DropLeases: 1,
     Update: 20, Grant: 5, Renew: 2, Revoke: 2, Expire: 3, Release: 2, Postpone: 2,
     SetCatalog: 2, Backfill: 6, SetPolicies: 3, Reconcile: 4, Purge: 2,
+    SetQuotas: 2, Mark: 1, Recount: 1,
 }
 
 impl CommandKind {
@@ -76,6 +80,11 @@ impl CommandKind {
                 KeyHistoryCommand::SetCatalog(_) => Self::SetPolicies,
                 KeyHistoryCommand::Reconcile { .. } => Self::Reconcile,
                 KeyHistoryCommand::Purge { .. } => Self::Purge,
+            },
+            Change::Quota(command) => match **command {
+                QuotaCommand::SetCatalog(_) => Self::SetQuotas,
+                QuotaCommand::Mark { .. } => Self::Mark,
+                QuotaCommand::Recount(_) => Self::Recount,
             },
             Change::Tick => Self::Tick,
             Change::Check { .. } => Self::Check,
@@ -116,6 +125,13 @@ pub(super) struct Workload {
     pub(super) is_etcd: bool,
 }
 
+impl Workload {
+    /// True if reading all documents is cheap.
+    pub(super) fn is_small(self) -> bool {
+        self.large_values == 0.0
+    }
+}
+
 /// A seeded command generator. It observes the outcomes of its commands, so that later commands can
 /// refer to earlier ones.
 pub(super) struct Generator {
@@ -138,6 +154,9 @@ pub(super) struct Generator {
     is_closed: bool,
     indexes: Arc<ShardCatalog>,
     history_generation: u64,
+    quotas: Arc<ShardQuotas>,
+    /// The step that a leader has computed, which may be outdated when it is proposed.
+    recount: Option<RecountStep>,
 }
 
 impl Generator {
@@ -160,6 +179,8 @@ impl Generator {
             is_closed: false,
             indexes: Arc::default(),
             history_generation: 0,
+            quotas: Arc::default(),
+            recount: None,
         }
     }
 
@@ -180,9 +201,14 @@ impl Generator {
         state: &ReplicaState,
     ) {
         for (command, outcome) in commands.iter().zip(&outcomes.0) {
-            if let (Change::TxnStep(step), Outcome::TxnStep(answer)) = (&command.change, outcome)
+            let answer = match outcome {
+                Outcome::TxnStep(answer) => Some(&**answer),
+                Outcome::PreparedOverQuota(prepared) => Some(&prepared.result),
+                _ => None,
+            };
+            if let (Change::TxnStep(step), Some(answer)) = (&command.change, answer)
                 && let (TxnStep::Prepare(prepare), TxnStepResult::Prepared { vote, .. }) =
-                    (&**step, &**answer)
+                    (&**step, answer)
             {
                 self.prepared.push((prepare.id, *vote));
             }
@@ -204,6 +230,12 @@ impl Generator {
         self.history_generation = state.key_history().map_or(0, |catalog| catalog.generation);
         (self.copying, self.is_closed) = (state.copying(), state.is_closed());
         self.now = self.now.max(state.engine().clock());
+
+        self.quotas = state.quotas().unwrap_or_default();
+        if self.recount.is_none() {
+            self.recount =
+                quotas::recount::next_step(&*state.engine(), &state.head(), 10).expect("reads");
+        }
     }
 
     pub(super) fn command(&mut self) -> Command {
@@ -250,6 +282,10 @@ impl Generator {
             ];
             let kinds = if is_receiving { &steps[..] } else { &[Begin] };
             return *kinds.choose(&mut self.random).expect("some");
+        }
+        // Finish a recount soon, because only then must the counters be exact.
+        if self.recount.is_some() && self.workload.is_small() && self.random.random_ratio(1, 3) {
+            return CommandKind::Recount;
         }
         if self.workload.is_etcd && self.random.random() {
             return CommandKind::Etcd;
@@ -298,11 +334,10 @@ impl Generator {
             }
             CommandKind::Tick => Change::Tick,
             CommandKind::Check => Change::Check { id: self.random.random() },
-            CommandKind::History => Change::History(command::ChangeLogUpdate {
-                from: self.random.random_range(0..100),
-                expiring: self.keys(8),
-                is_whole: self.random.random(),
-            }),
+            CommandKind::History => Change::History(self.change_log_update()),
+            CommandKind::SetQuotas | CommandKind::Mark | CommandKind::Recount => {
+                Change::Quota(Box::new(self.quota_command(kind)))
+            }
             CommandKind::Prepare => {
                 let (id, part) = (self.new_txn(), self.txn());
                 step(TxnStep::Prepare(Prepare { id, age: 1, home: ShardId(0), not_after, part }))
@@ -402,7 +437,12 @@ impl Generator {
             };
             let fields: Vec<_> = fields.iter().map(ToString::to_string).collect();
             let prefix = if id == 3 { key(1).into_string() } else { String::new() };
-            let definition = IndexDefinition::new("index", &prefix, &fields, None).expect("valid");
+            let definition = if id == 2 && self.indexes.needs_version_5() {
+                let pattern = KeyPattern::new("*/a/", "").expect("valid");
+                IndexDefinition::with_pattern("index", pattern, &fields).expect("valid")
+            } else {
+                IndexDefinition::new("index", &prefix, &fields, None).expect("valid")
+            };
             if self.random.random_ratio(3, 4) {
                 indexes.insert(id, Arc::new(definition));
             }
@@ -430,6 +470,42 @@ impl Generator {
         keys.truncate(count);
         let cursor = building.and_then(ShardIndex::step_cursor).unwrap_or_default();
         Backfill { id, cursor, keys, is_last }
+    }
+
+    /// In a small workload, the update that completes the expiry index omits no key.
+    fn change_log_update(&mut self) -> command::ChangeLogUpdate {
+        let is_whole = self.random.random_ratio(3, 4);
+        let expiring = if is_whole && self.workload.is_small() {
+            (0..self.workload.keys).map(key).collect()
+        } else {
+            self.keys(8)
+        };
+        command::ChangeLogUpdate { from: self.random.random_range(0..100), expiring, is_whole }
+    }
+
+    /// Returns a command that may be outdated. Few tenants are full, so that most writes succeed.
+    fn quota_command(&mut self, kind: CommandKind) -> QuotaCommand {
+        let mut limits =
+            vec![("", u64::MAX, 99), ("00", u64::MAX, 6), ("001", 300, 9), ("a", 9, 2)];
+        limits.retain(|_| self.random.random_ratio(3, 5));
+        let lag = u64::from(self.random.random_ratio(1, 5));
+
+        match kind {
+            CommandKind::SetQuotas => {
+                let generation = self.quotas.catalog.generation.max(5) + 1 - 2 * lag;
+                QuotaCommand::SetCatalog(quotas::tests::catalog(generation, &limits))
+            }
+            CommandKind::Mark => {
+                let mark =
+                    self.random.random_ratio(1, 2).then_some(QuotaMark { keys: 2, bytes: 300 });
+                let marks = limits.iter().map(|limit| (limit.0.to_owned(), mark)).collect();
+                QuotaCommand::Mark {
+                    sequence: self.quotas.mark_sequence.saturating_sub(lag),
+                    marks,
+                }
+            }
+            _ => QuotaCommand::Recount(self.recount.take().unwrap_or_default()),
+        }
     }
 
     fn history_command(&mut self, kind: CommandKind) -> KeyHistoryCommand {
@@ -637,5 +713,6 @@ impl Generator {
 /// Returns the key with this number. The first key has the maximum allowed length.
 fn key(number: usize) -> Key {
     let width = if number == 0 { RequestLimits::default().key_bytes } else { 3 };
-    Key::new(format!("{number:0width$}")).expect("a key")
+    let collection = ["", "/a/", "/a/1", "/b/1"][number % 4];
+    Key::new(format!("{number:0width$}{collection}")).expect("a key")
 }

@@ -3,7 +3,7 @@
 //! A reference replica applies a random log one entry at a time. Other replicas apply it in other
 //! groupings, on other engines, with restarts, and by the standalone and offline paths. All must
 //! return the same outcomes and reach the same state hash, and none may fail. After each entry, the
-//! secondary indexes and the key history must also match the documents.
+//! secondary indexes, the key history and the quota counters must also match the documents.
 //!
 //! `KVSTORE_SIM_SEED=7` runs one seed, and `KVSTORE_SIM_SEEDS=100` runs that many.
 
@@ -21,6 +21,7 @@ use crate::injected_bugs::{self, Bug};
 use crate::raft::encoding::entry_bytes;
 use crate::state_machine::indexes::audit::IndexAudit;
 use crate::state_machine::key_history::tests::assert_consistent;
+use crate::state_machine::quotas::tests::audit;
 use crate::state_machine::speculation::speculate;
 use crate::storage::{self, EntryRef, Reader, Scan};
 
@@ -95,6 +96,9 @@ impl Log {
             if index >= filled {
                 hashes.insert(index, hash(&state));
                 assert_consistent(&*state.engine());
+                if workload.is_small() {
+                    audit(&*state.engine()).map_err(|why| format!("after entry {index}: {why}"))?;
+                }
                 if let Some(fault) = IndexAudit::of(&*state.engine()).pop() {
                     return Err(format!("after entry {index}: {}", fault.description));
                 }
@@ -381,6 +385,17 @@ fn speculation_tolerates_any_missing_rows() {
         }
         Ok(())
     });
+}
+
+#[test]
+fn quota_counters_equal_a_recomputation() {
+    for workload in [SMALL, ETCD] {
+        for_seeds(2, |seed| Log::generate(seed, workload, 600).map(drop));
+    }
+
+    let run = || (0..20).find_map(|seed| Log::generate(seed, SMALL, 600).err());
+    let why = injected_bugs::with(Bug::UncountedExpiry, run).expect("the bug is found");
+    assert!(why.contains("counters"), "{why}");
 }
 
 #[test]

@@ -62,8 +62,8 @@ impl Ledger {
             Change::Lease(_) if !matches!(kind, CommandKind::Grant | CommandKind::Renew) => {
                 self.balance
             }
-            // A transaction has not paid for a policy that is newer than its Prepare step.
-            _ if kind == CommandKind::SetPolicies => {
+            // A transaction has not paid for a catalog that is newer than its Prepare step.
+            _ if matches!(kind, CommandKind::SetPolicies | CommandKind::SetQuotas) => {
                 self.prepaid.values_mut().for_each(|credit| *credit = u64::MAX);
                 0
             }

@@ -7,14 +7,15 @@ use super::*;
 use crate::cluster::{IndexCatalog, IndexDefinition};
 use crate::command::etcd::{EtcdCommand, EtcdOperation, EtcdTxn, KeySpan};
 use crate::command::{
-    Condition, EntryRules, IndexCommand, LeaseUser, Predicate, Prepare, Txn, TxnId, TxnStep,
-    encode_proposal_with,
+    Condition, EntryRules, IndexCommand, LeaseUser, Predicate, Prepare, QuotaCommand, Txn, TxnId,
+    TxnStep, encode_proposal_with,
 };
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::key_history::rows::{
     Timeline, TimelineEntry, read_timeline, timeline_key,
 };
 use crate::state_machine::memory::may_exceed;
+use crate::state_machine::quotas::tests::catalog;
 use crate::test_allocator::allocations;
 use crate::types::ShardId;
 use crate::util::fs::RealFileSystem;
@@ -94,7 +95,7 @@ fn largest_batch_with_history_and_its_expiry_fit_the_smallest_node() {
 
     let entries = (1..=250).map(|number| {
         let time = Timestamp::from_millis(number * 3_600_000);
-        TimelineEntry { version: Version(number), time, clock: time, is_removal: false }
+        TimelineEntry { version: Version(number), time, clock: time, is_removal: false, bytes: 500 }
     });
     let full = Timeline { entries: entries.collect(), is_truncated: false }.encode();
     let keys: Vec<_> =
@@ -124,6 +125,25 @@ fn largest_batch_with_history_and_its_expiry_fit_the_smallest_node() {
     let timeline = read_timeline(&*state.engine(), 1, last.as_bytes()).expect("reads");
     let removals: Vec<_> = timeline.entries[247..].iter().map(|it| it.is_removal).collect();
     assert_eq!(removals, [false, true, false]);
+}
+
+/// The batch has the most keys and bytes that the default limits allow, and each key is a tenant.
+#[test]
+fn largest_batch_with_a_quota_fits_the_smallest_node() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let state = open_with_memory(&on_disk(&directory), 128 * MIB);
+    let (limit, plan) = state.memory().admission().expect("a small node");
+    assert!(try_apply(&state, QuotaCommand::SetCatalog(catalog(1, &[("*/", 9, 9)])).into()));
+
+    let keys = (0..10_000).map(|it| Key::new(format!("{it:0836}/")).expect("a key"));
+    let entries = keys.map(|key| (key, Value::Json("1".into()))).collect();
+    let costly = Command::from(Change::PutMany { entries, ttl: TtlSeconds::new(1) });
+    let commands = std::iter::once(&costly);
+    assert_eq!(state.find_overflow(Timestamp::from_millis(NOON), plan, commands), None);
+
+    let entry = [entry(next(&state), proposal(NOON, costly))];
+    let (_, allocated) = allocations(|| apply_now(&state, &entry).expect("applies"));
+    assert!(allocated.peak_bytes < limit.bytes(), "{allocated:?}");
 }
 
 #[test]

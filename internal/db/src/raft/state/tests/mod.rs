@@ -14,6 +14,7 @@ mod large_entries;
 mod memory;
 mod model;
 mod prefetch;
+mod quotas;
 mod restart;
 mod snapshots;
 mod update_formats;

@@ -381,6 +381,7 @@ impl Model {
             | Change::Lease(_)
             | Change::Etcd(_)
             | Change::KeyHistory(_)
+            | Change::Quota(_)
             | Change::Index(_) => {
                 unreachable!("not generated")
             }

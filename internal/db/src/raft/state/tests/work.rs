@@ -99,12 +99,20 @@ fn every_kind_of_command_is_charged_for_its_work() {
             let kind = CommandKind::of(&command.change);
             // Commands that the budget cannot defer are limited to a number of documents.
             let documents = match &command.change {
+                // The ledger may lack the documents that a full tenant replaces.
+                Change::Put { .. } | Change::PutMany { .. }
+                    if shard.state.head().is_recounting() =>
+                {
+                    1 + command.change.keys().len()
+                }
                 Change::Put { if_version: Some(_), .. } | Change::Delete { .. } => 1,
                 Change::DeleteMany { .. } => 5,
                 Change::History(update) => update.expiring.len(),
-                Change::Lease(_) | Change::Etcd(_) | Change::Index(_) | Change::KeyHistory(_) => {
-                    workload.keys
-                }
+                Change::Lease(_)
+                | Change::Etcd(_)
+                | Change::Index(_)
+                | Change::KeyHistory(_)
+                | Change::Quota(_) => workload.keys,
                 // The Prepare step has paid for the locked keys and the intents of both branches.
                 _ if kind == CommandKind::Finish => 3 * workload.keys,
                 _ => 0,
