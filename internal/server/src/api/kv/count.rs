@@ -15,7 +15,6 @@ use crate::api::memory::ELEMENT_BYTES;
 use crate::error::Result;
 use crate::proto::v1::{CountRequest, CountResponse};
 use crate::router::{PageLimits, ReadPage, Selection};
-use crate::telemetry::Subject;
 
 /// The keys that each node returns in one step.
 const STEP: PageLimits = PageLimits { items: 10_000, bytes: 512 << 10 };
@@ -31,7 +30,7 @@ impl Api {
         call: Call,
     ) -> Result<CountResponse> {
         let subject = request.prefix.as_deref().unwrap_or(&request.start_key);
-        self.observed(Rpc::Count, Subject::of(subject), async {
+        self.observed(Rpc::Count, call.subject(subject), async {
             let CountRequest { start_key, end_key, prefix, filter, page_token, consistency } =
                 request;
             let query = self.key_query(&start_key, &end_key, prefix.as_deref(), false, true)?;
@@ -51,8 +50,25 @@ impl PagedRead<'_> {
     pub(super) async fn count(
         &mut self,
         call: &Call,
-        mut inspect: impl FnMut(&mut ReadPage),
+        mut inspect: impl FnMut(&mut ReadPage) + Send,
     ) -> Result<u64> {
+        let mut count = 0;
+        let mut add = |page: &mut ReadPage| {
+            count += page.counted + page.items.len() as u64;
+            inspect(page);
+            Ok(())
+        };
+
+        self.read_steps(call, &mut add).await?;
+        Ok(count)
+    }
+
+    /// Reads up to [`STEPS_MAX`] pages of a count or an aggregation, and passes each to `consume`.
+    pub(super) async fn read_steps(
+        &mut self,
+        call: &Call,
+        consume: &mut (dyn FnMut(&mut ReadPage) -> Result<()> + Send),
+    ) -> Result<()> {
         // End the call early on a slow disk, so that the client gets a token and not a timeout.
         let now = Instant::now();
         let until = now + call.deadline.saturating_duration_since(now) / 4;
@@ -62,15 +78,13 @@ impl PagedRead<'_> {
         let most = step.bytes + step.items * ELEMENT_BYTES + self.sort_key_bytes(step);
         call.memory.reserve_response(most, call.deadline).await?;
 
-        let mut count = 0;
         for _ in 0..STEPS_MAX {
             let mut page = self.next_page(step, call).await?;
-            count += page.counted + page.items.len() as u64;
-            inspect(&mut page);
+            consume(&mut page)?;
             if !self.has_more() || Instant::now() >= until {
                 break;
             }
         }
-        Ok(count)
+        Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! The `Range` operation, and the pagination that it shares with `Count` and `Query`.
+//! The `Range` operation, and the pagination that it shares with `Count`, `Query` and `Aggregate`.
 
 use std::time::Duration;
 
@@ -15,7 +15,6 @@ use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::proto::v1::{self, RangeRequest, RangeResponse};
 use crate::router::{Filter, Freshness, PageLimits, Query, ReadPage, Router, Selection, Snapshot};
-use crate::telemetry::Subject;
 use crate::types::Key;
 
 /// How long a snapshot is kept after its last page, so that a client that lost the response can
@@ -61,7 +60,7 @@ impl Api {
         call: Call,
     ) -> Result<RangeReply> {
         let subject = request.prefix.as_deref().unwrap_or(&request.start_key);
-        self.observed(Rpc::Range, Subject::of(subject), async {
+        self.observed(Rpc::Range, call.subject(subject), async {
             let RangeRequest {
                 start_key,
                 end_key,
@@ -179,6 +178,13 @@ impl PagedRead<'_> {
 
     pub(super) const fn has_more(&self) -> bool {
         self.position.is_some()
+    }
+
+    /// Releases the snapshot if this call took it, because the client of a failed call has no token.
+    pub(super) fn release_new_snapshot(&self) {
+        if let Some(snapshot) = &self.new_snapshot {
+            self.api.0.snapshots.end(self.router, snapshot.id, Duration::ZERO);
+        }
     }
 
     /// Extends or releases the snapshot, and returns the token of the next page.

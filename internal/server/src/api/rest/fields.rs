@@ -56,8 +56,23 @@ pub(in crate::api) fn with_version(query: &str, version: u64) -> String {
     format!("{query}{separator}ifVersion={version}")
 }
 
-/// Splits `fields=/a,/b` into two pointers. A comma separates pointers only before a slash, so `/a,b`
-/// is one pointer.
+/// Splits `/a,/b` into two pointers. A comma separates pointers only before a slash, so `/a,b` is one
+/// pointer.
+pub(super) fn split_pointers(value: &str) -> Vec<&str> {
+    let mut parts = Vec::new();
+    let mut start = 0;
+    for (comma, _) in value.match_indices(',') {
+        let rest = value[comma + 1..].trim_start_matches(' ');
+        if rest.starts_with('/') {
+            parts.push(&value[start..comma]);
+            start = value.len() - rest.len();
+        }
+    }
+    parts.push(&value[start..]);
+    parts
+}
+
+/// Returns the pointers of a projection such as `fields=/a,/b`.
 ///
 /// A list is also a valid pointer itself, here into the member `a,`. It is selected too, if it fits
 /// beside a filter of up to `filter_bytes`. Results omit the pointers that a document lacks.
@@ -67,17 +82,7 @@ pub(super) fn split_pointer_lists(values: &[String], filter_bytes: usize) -> Vec
     // Two pointers into the member `a,` both yield `/a`, which must not count as an overlap.
     let mut seen: HashSet<&str> = values.iter().map(String::as_str).collect();
     for value in values {
-        let mut parts = Vec::new();
-        let mut start = 0;
-        for (comma, _) in value.match_indices(',') {
-            let rest = value[comma + 1..].trim_start_matches(' ');
-            if rest.starts_with('/') {
-                parts.push(&value[start..comma]);
-                start = value.len() - rest.len();
-            }
-        }
-        parts.push(&value[start..]);
-
+        let mut parts = split_pointers(value);
         if parts.len() > 1 {
             parts.retain(|part| seen.insert(*part));
             lists.push(value);
@@ -119,9 +124,9 @@ pub(in crate::api) fn into_query<'a>(query: &'a str, content: &[u8]) -> Result<C
             continue;
         }
         if text.starts_with(['{', '[']) {
-            let lists = ["filter", "membership", "fields", "sort", "ignoreCase"];
+            let lists = ["filter", "membership", "fields", "sort", "ignoreCase", "asTime"];
             let advice = if lists.iter().any(|list| is_same_name(&name, list)) {
-                "; to send a list, use POST with /api/v1/range, scan, count, query, watch or poll"
+                "; to send a list, use POST with /api/v1/range, scan, count, query, aggregate, watch or poll"
             } else {
                 ""
             };

@@ -118,8 +118,16 @@ impl Input<'_> {
                 _ if errors::body_example(self.route, field.name).is_some() => {
                     return Err(unknown());
                 }
+                // Unlike a projection, totals would also report the list itself as a field.
+                _ if field.name == "fields" && self.route.rpc == "Aggregate" => {
+                    for pointer in fields::split_pointers(&value) {
+                        wire.parameter(field, field.name, pointer)?;
+                    }
+                }
                 _ if field.name == "fields" => pointers.push(value.into_owned()),
-                _ if matches!(field.name, "sort" | "ignoreCase") && value.contains(',') => {
+                _ if matches!(field.name, "sort" | "ignoreCase" | "asTime")
+                    && value.contains(',') =>
+                {
                     return Err(errors::ambiguous_list(&name));
                 }
                 _ if !field.is_list && has(&set, field.name) => {
