@@ -33,7 +33,8 @@ fn follow_advice(node: &TestNode, query: &[&str]) -> String {
     shell.env_clear().env("KVSTORE_ENDPOINTS", node.grpc_url());
     shell.env("PATH", Path::new(PROGRAM).parent().expect("a directory"));
     let created = run(shell.args(["-c", &error[start..]]), b"");
-    assert!(created.code == 0 && !created.err.contains("warning"), "{error}{}", created.err);
+    assert_eq!(created.code, 0, "{error}{}", created.err);
+    assert_eq!(created.err.contains("warning"), query[1].contains('*'), "{error}{}", created.err);
 
     kvstore(node, query, b"").done()
 }
@@ -89,7 +90,8 @@ async fn pattern_covers_one_collection_of_every_tenant() {
     }
     assert!(run("index create j --pattern t/* --fields n").failed(1).contains("must end with"));
     for option in ["--prefix t/", "--segments 2"] {
-        run(&format!("index create j --pattern t/*/ --fields n {option}")).failed(2);
+        let error = run(&format!("index create j --pattern t/*/ --fields n {option}")).err;
+        assert!(error.contains("cannot be used with"), "{error}");
     }
 }
 
