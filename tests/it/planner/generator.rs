@@ -269,7 +269,9 @@ impl Generator {
             query = Query { prefix: query.prefix, ..Query::default() };
         }
 
-        let group_by = (!self.one_in(3)).then(|| self.pick(self.names()));
+        // The longest arrays in `tags` exceed the limit of a group's value.
+        let names = ["status", "amount", "placed", "paid", "mixed", "mixed"];
+        let group_by = (!self.one_in(3)).then(|| self.pick(&names));
         if let Some(name) = group_by {
             let collation = if TIMES.contains(&name) {
                 Collation::Time
@@ -343,7 +345,7 @@ impl Generator {
             _ if query.collation(field.name) != Collation::Exact => {}
             (Collation::Time, false) => query.as_time.push(field.name),
             (Collation::Folded, false) | (Collation::Exact, true) => {
-                query.ignore_case.push(field.name)
+                query.ignore_case.push(field.name);
             }
             _ => {}
         }
