@@ -247,7 +247,7 @@ test("ignoring case applies to the table, live mode, the commands and the deleti
   await cluster.visit("#/keys?prefix=people/&where=name=ada&live=yes", async (page) => {
     await shows(page, named("0"));
     await button(page, "Options").click();
-    await page.getByRole("checkbox", { name: "name" }).check();
+    await page.getByRole("group", { name: "Ignore case in" }).getByLabel("name").check();
     await page.keyboard.press("Escape");
     await shows(page, named("0", "1"));
 

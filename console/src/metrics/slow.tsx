@@ -145,7 +145,7 @@ function KeyLink({ op, name }: { op: string; name: string }) {
   if (name === "") {
     return null;
   }
-  // A request on the etcd port is logged with its key as text, and any other with the native key.
+  // Keys are native, except that release 0.5.0 logs those of the etcd port as text.
   const logged = name.replace(/…$/, "");
   const isText = /[\u0100-\uffff]/.test(logged) || /\\x[89a-f]/.test(keyText(logged));
   const start = isText ? nativeKey(logged) : logged;
