@@ -302,14 +302,12 @@ impl<'a> CommandBatch<'a> {
             self.history_work.attribution.clone_from(&command.attribution);
         }
         let history_bytes = self.history_work.written_bytes;
-        let quota_bytes = self.quota_work.written_bytes;
 
         let outcome = execute(self, command)?;
         debug_assert!(self.quota_work.violation.is_none(), "the outcome reports the violation");
         self.end_change();
         if self.index_work.is_plain_write {
             self.history_work.exempt_bytes += self.history_work.written_bytes - history_bytes;
-            self.quota_work.exempt_bytes += self.quota_work.written_bytes - quota_bytes;
         }
         Ok(outcome)
     }

@@ -14,7 +14,6 @@ pub mod rows;
 pub(crate) mod tests;
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 use self::rows::{CATALOG, COUNTER, LEDGER, LedgerRow, MARK, PROGRESS, Usage, read_row, row_key};
 use super::key_history::rows::Timeline;
@@ -180,8 +179,7 @@ impl CommandBatch<'_> {
         }
 
         if self.quota_work.ledger.insert(RowKey::from_slice(key), new).is_none() {
-            self.quota_work.written_bytes += cost::row_bytes(key);
-            self.work.memory.hold(cost::held_bytes(key));
+            self.charge_row(key);
         }
         self.check_memory()
     }
@@ -214,12 +212,16 @@ impl CommandBatch<'_> {
     }
 
     fn tenant(&mut self, prefix: &[u8]) -> Result<&mut PendingTenant> {
-        let work = &mut self.quota_work;
-        let vacant = match work.tenants.entry(RowKey::from_slice(prefix)) {
-            Entry::Occupied(tenant) => return Ok(tenant.into_mut()),
-            Entry::Vacant(vacant) => vacant,
-        };
+        if !self.quota_work.tenants.contains_key(prefix) {
+            let tenant = self.stored_tenant(prefix)?;
+            self.quota_work.tenants.insert(RowKey::from_slice(prefix), tenant);
+            self.charge_row(prefix);
+        }
+        Ok(self.quota_work.tenants.get_mut(prefix).expect("the tenant was read"))
+    }
 
+    fn stored_tenant(&self, prefix: &[u8]) -> Result<PendingTenant> {
+        let work = &self.quota_work;
         let mut tenant = PendingTenant::default();
         if !work.forgets_usage {
             let usage = read_row(self.engine, &row_key(COUNTER, prefix), Usage::read)?;
@@ -229,9 +231,16 @@ impl CommandBatch<'_> {
         if was_ever_marked && !work.forgets_marks {
             tenant.mark = read_row(self.engine, &row_key(MARK, prefix), QuotaMark::read)?;
         }
+        Ok(tenant)
+    }
 
-        work.written_bytes += cost::row_bytes(prefix);
-        self.work.memory.hold(cost::held_bytes(prefix));
-        Ok(vacant.insert(tenant))
+    /// Charges the row of a key or a tenant. A plain write is exempted at once, because it would skip
+    /// part of its work if the entry looked full in between.
+    fn charge_row(&mut self, name: &[u8]) {
+        self.quota_work.written_bytes += cost::row_bytes(name);
+        if self.index_work.is_plain_write {
+            self.quota_work.exempt_bytes += cost::row_bytes(name);
+        }
+        self.work.memory.hold(cost::held_bytes(name));
     }
 }

@@ -201,6 +201,19 @@ fn etcd_mode_counts_no_past_revisions_and_rejects_atomically() {
 }
 
 #[test]
+fn quota_rows_of_a_plain_put_never_make_the_entry_look_full() {
+    let shard = Shard::with_quota(ANY, ANY);
+    for is_plain_write in [true, false] {
+        let mut batch = CommandBatch::new(&*shard.engine, shard.head(), MemoryPlan::UNLIMITED);
+        batch.index_work.reserved_bytes = entry::ENTRY_WRITE_BYTES_MAX - batch.batch.size_bytes();
+        batch.index_work.is_plain_write = is_plain_write;
+
+        assert!(batch.admit(&key("a/1"), &value()).expect("reads"));
+        assert_eq!(batch.is_full(), !is_plain_write);
+    }
+}
+
+#[test]
 fn recount_follows_the_tenants_and_ignores_outdated_steps() {
     let shard = Shard::new();
     shard.apply(put_many(&["a/1", "a/2", "a/3", "b/1", "c"].map(key)));
