@@ -169,7 +169,9 @@ func (e *Error) GRPCStatus() *status.Status { return status.New(e.Code, e.Messag
 
 // retryable reports whether another attempt may succeed.
 func (e *Error) retryable() bool {
-	return e.cause == nil && !e.isOverQuota() && (e.unknown || e.Code == codes.Unavailable || e.Code == codes.ResourceExhausted)
+	// A quota has rejected the write, or some parts of a per-shard batch.
+	_, hasTenant := e.Metadata["tenant"]
+	return e.cause == nil && !hasTenant && (e.unknown || e.Code == codes.Unavailable || e.Code == codes.ResourceExhausted)
 }
 
 // isOverQuota tests for the metadata's presence, because the tenant of a quota on all keys is empty.

@@ -37,8 +37,12 @@ func connectToVersion(t *testing.T, version uint32, server *fake) *Client {
 }
 
 func overQuota(tenant string) error {
-	info := &errdetails.ErrorInfo{Domain: errorDomain, Reason: reasonQuota, Metadata: map[string]string{"tenant": tenant}}
-	detailed, err := status.New(codes.ResourceExhausted, "full").WithDetails(info)
+	return withTenant(codes.ResourceExhausted, reasonQuota, tenant)
+}
+
+func withTenant(code codes.Code, reason, tenant string) error {
+	info := &errdetails.ErrorInfo{Domain: errorDomain, Reason: reason, Metadata: map[string]string{"tenant": tenant}}
+	detailed, err := status.New(code, "full").WithDetails(info)
 	if err != nil {
 		panic(err)
 	}
@@ -60,6 +64,13 @@ func TestQuotaErrorIsFinalAndKeepsTheEndpoint(t *testing.T) {
 	if _, err := client.Put(ctx, "a", 1); err != nil {
 		t.Fatalf("a limit without a tenant was not retried: %v", err)
 	}
+}
+
+func TestPartialWriteOverQuotaIsFinal(t *testing.T) {
+	script := &putScript{errors: []error{withTenant(codes.DeadlineExceeded, "OUTCOME_UNKNOWN", ""), nil}}
+	client, _ := connect(t, Config{}, (&fake{onPut: script.next}).start(t))
+
+	mustBe(t, errorOf(client.Put(context.Background(), "a", 1)), ErrOutcomeUnknown)
 }
 
 func TestVersion6QueriesNeverReachAnOldCluster(t *testing.T) {

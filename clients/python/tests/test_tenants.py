@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from fake import Fake, answer, refuse
 
-from kvstore import QuotaExceeded, Unsupported, as_time, descending, field, field_contains_any
+from kvstore import OutcomeUnknown, QuotaExceeded, Unsupported, as_time, descending, field, field_contains_any
 from kvstore.v1 import kv_pb2
 
 Serve = Callable[..., Fake]
@@ -32,6 +32,14 @@ def test_quota_error_is_final_and_keeps_the_endpoint(serve: Serve, open_client: 
         assert raised.value.tenant == tenant
 
     assert kv.put("a", 1) == 7, "a limit without a tenant is retried"
+
+
+def test_partial_write_over_a_quota_is_final(serve: Serve, open_client: Open) -> None:
+    spare = serve(answer(kv_pb2.PutResponse(version=7)))
+    kv = open_client(serve(refuse("DEADLINE_EXCEEDED", "OUTCOME_UNKNOWN", tenant="")), spare)
+
+    with pytest.raises(OutcomeUnknown):
+        kv.put("a", 1)
 
 
 def test_requests_never_reach_an_old_cluster(serve: Serve, open_client: Open, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -392,8 +392,9 @@ function closed(): KvError {
 }
 
 /** True if another attempt may help. */
-export function retryable({ kind }: KvError): boolean {
-  return kind === "unavailable" || kind === "overloaded" || kind === "outcome-unknown";
+export function retryable({ kind, metadata }: KvError): boolean {
+  // An unknown outcome names a tenant if its quota has rejected some parts of a per-shard batch.
+  return kind === "unavailable" || kind === "overloaded" || (kind === "outcome-unknown" && !("tenant" in metadata));
 }
 
 function checkedTimeoutMs(timeoutMs: number): number {

@@ -13,9 +13,9 @@ import { fake, refusal, TestClient, TestClock } from "./fake.js";
 const connect = (...endpoints: string[]): TestClient => new TestClient({ endpoints, timeoutMs: 30_000 }, new TestClock());
 const getRing = () => ({ clusterVersion: 6 });
 
-function overQuota(tenant: string): ConnectError {
-  const value = { reason: "QUOTA", domain: "kvstore", metadata: { tenant } };
-  return new ConnectError("full", Code.ResourceExhausted, {}, [{ desc: ErrorInfoSchema, value }]);
+function overQuota(tenant: string, code: Code = Code.ResourceExhausted, reason = "QUOTA"): ConnectError {
+  const value = { reason, domain: "kvstore", metadata: { tenant } };
+  return new ConnectError("full", code, {}, [{ desc: ErrorInfoSchema, value }]);
 }
 
 test("a quota error is final and keeps the endpoint", async () => {
@@ -29,6 +29,14 @@ test("a quota error is final and keeps the endpoint", async () => {
   }
 
   assert.equal(await kv.put("a", 1), 7n, "a limit without a tenant is retried");
+});
+
+test("a partial write over a quota is final", async () => {
+  await using server = await fake({ put: () => Promise.reject(overQuota("", Code.DeadlineExceeded, "OUTCOME_UNKNOWN")) });
+  await using spare = await fake({ put: () => ({ version: 7n }) });
+  using kv = connect(server.url, spare.url);
+
+  await assert.rejects(kv.put("a", 1), { kind: "outcome-unknown" });
 });
 
 test("requests for version 6 never reach an old cluster", async () => {

@@ -28,7 +28,8 @@ def may_be_retried(error: KvError) -> bool:
 
     Every write carries a request id, so it is applied only once. A range delete is safe to retry without one.
     """
-    return isinstance(error, (Unavailable, Overloaded, OutcomeUnknown))
+    # An unknown outcome names a tenant if its quota has rejected some parts of a per-shard batch.
+    return isinstance(error, (Unavailable, Overloaded, OutcomeUnknown)) and "tenant" not in error.metadata
 
 
 def settles(error: KvError) -> bool:

@@ -153,12 +153,17 @@ impl Failure {
     /// True if the failure is transient, so a retry at this or another endpoint may succeed.
     pub(crate) fn is_transient(&self) -> bool {
         self.code == Code::Unavailable
-            || (self.code == Code::ResourceExhausted && self.tenant_over_quota().is_none())
-            || self.reason == "OUTCOME_UNKNOWN"
+            || (self.code == Code::ResourceExhausted && !self.names_tenant())
+            || (self.reason == "OUTCOME_UNKNOWN" && !self.names_tenant())
+    }
+
+    /// True if a quota has rejected the write, or some parts of a per-shard batch.
+    fn names_tenant(&self) -> bool {
+        self.metadata.contains_key("tenant")
     }
 
     pub(crate) fn is_timeout(&self) -> bool {
-        self.code == Code::DeadlineExceeded
+        self.code == Code::DeadlineExceeded && !self.names_tenant()
     }
 
     /// True if this is a transport failure, after which the connection should be dropped.

@@ -54,6 +54,14 @@ pub impl Error {
         error
     }
 
+    /// As [`Self::reworded`], for a write of which other parts were applied. The reason becomes
+    /// OUTCOME_UNKNOWN, because the original reason promises that nothing was applied.
+    fn after_partial_write(&self, message: String) -> Error {
+        let mut error = self.reworded(message);
+        error.0.reason = Reason::OutcomeUnknown;
+        error
+    }
+
     /// Attributes the error to a `part` of a request, which prefixes the message. The metadata
     /// entry comes first, so that a more specific entry of the same name overrides it.
     fn in_part(&self, part: impl fmt::Display, name: &'static str, value: &str) -> Error {

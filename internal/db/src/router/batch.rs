@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use super::shard_map::ShardMap;
 use super::{Router, rejection_error, wait};
 use crate::command::{Change, Outcome, TtlSeconds};
-use crate::error::{Error, Kind, Reason, Result};
+use crate::error::{Cause, Error, ErrorExt as _, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
 use crate::state_machine::Fingerprint;
@@ -352,9 +352,7 @@ fn outcome(answers: Vec<PartResult>, id: Option<&RequestId>) -> Result<u32> {
         } else {
             not_applied.add(keys);
         }
-        // Report INVALID_REQUEST_ID in preference to any other shard's error, because it means that
-        // no retry can succeed.
-        if failure.as_ref().is_none_or(|earlier| earlier.reason() != Reason::InvalidRequestId) {
+        if failure.as_ref().is_none_or(|earlier| precedence(earlier) <= precedence(&error)) {
             failure = Some(error);
         }
     }
@@ -364,6 +362,11 @@ fn outcome(answers: Vec<PartResult>, id: Option<&RequestId>) -> Result<u32> {
         Some(error) if stored == 0 && unknown.count == 0 => Err(error),
         Some(error) => Err(partial_write_error(parts, stored, &unknown, &not_applied, &error)),
     }
+}
+
+/// Ranks the errors of a batch's parts. Those that no retry can overcome are reported first.
+fn precedence(error: &Error) -> (bool, bool) {
+    (error.reason() == Reason::InvalidRequestId, error.is_caused_by(Cause::TenantFull))
 }
 
 /// Builds the error for a batch of which some keys were, or may have been, stored. `parts` is the
@@ -389,11 +392,14 @@ fn partial_write_error(
         error.message()
     );
 
-    let reason = match error.reason() {
-        Reason::InvalidRequestId => Reason::InvalidRequestId,
-        _ => Reason::OutcomeUnknown,
+    let mut torn = match error.reason() {
+        Reason::InvalidRequestId => Error::new(Reason::InvalidRequestId, message),
+        // The metadata `tenant` ends a client's retries, which could only resolve unknown parts.
+        _ if error.is_caused_by(Cause::TenantFull) && unknown.count == 0 => {
+            error.after_partial_write(message)
+        }
+        _ => Error::new(Reason::OutcomeUnknown, message),
     };
-    let mut torn = Error::new(reason, message);
     if unknown.count > 0 {
         torn = torn.with("unknown", unknown.count).with("unknown_keys", unknown.to_json_list());
     }
@@ -408,6 +414,25 @@ fn partial_write_error(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::{QuotaLimit, QuotaViolation};
+
+    #[test]
+    fn partial_write_names_a_full_tenant_once_no_part_is_unknown() {
+        let [quota, tenant] = ["*/", "a/"].map(str::to_owned);
+        let full = QuotaViolation { quota, tenant, limit: QuotaLimit::Keys, max: 1, used: 1 };
+
+        for (other, is_final) in [(Reason::NoLeader, true), (Reason::OutcomeUnknown, false)] {
+            let answers =
+                [Ok(Outcome::put_many(2)), Err(full.error()), Err(Error::new(other, "failed"))];
+            let answers = answers.map(|it| (Keys { count: 2, first: Vec::new() }, it));
+            let error = outcome(answers.into(), None).expect_err("a part failed");
+
+            assert_eq!(error.reason(), Reason::OutcomeUnknown);
+            assert_eq!(error.metadata().contains(&("tenant", "a/".to_owned())), is_final);
+            assert_eq!(error.retry_after().is_some(), is_final);
+            assert_eq!(error.is_caused_by(Cause::TenantFull), is_final);
+        }
+    }
 
     #[test]
     fn error_claims_a_partial_write_only_if_there_was_one() {

@@ -34,6 +34,8 @@ pub(super) enum Step {
     RetryAfter(Duration),
     /// Fails because this tenant has reached its quota.
     OverQuota(&'static str),
+    /// Fails because a quota has rejected some parts of a batch.
+    PartlyOverQuota,
     /// Drops all connections after receiving the request.
     Disconnect,
     Freeze,
@@ -171,6 +173,11 @@ impl FakeNode {
                 let mut details = info("OVERLOADED");
                 details.set_retry_info(Some(delay));
                 Status::with_error_details(Code::ResourceExhausted, "scripted", details)
+            }
+            Step::PartlyOverQuota => {
+                let metadata = [("tenant".to_owned(), String::new())];
+                let details = ErrorDetails::with_error_info("OUTCOME_UNKNOWN", "kvstore", metadata);
+                Status::with_error_details(Code::DeadlineExceeded, "scripted", details)
             }
             Step::OverQuota(tenant) => {
                 let metadata = [("tenant".to_owned(), tenant.to_owned())];

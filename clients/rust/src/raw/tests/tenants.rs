@@ -36,6 +36,10 @@ async fn quota_error_is_final_and_keeps_the_endpoint() {
         let error = Error::from(client.put(put("k")).await.expect_err("the tenant is full"));
         assert_eq!((error.kind(), error.tenant()), (ErrorKind::QuotaExceeded, Some(tenant)));
     }
+
+    node.script(&[Step::PartlyOverQuota]);
+    let error = Error::from(client.put(put("k")).await.expect_err("a partial write is final"));
+    assert_eq!(error.kind(), ErrorKind::OutcomeUnknown);
     assert!(spare.take("Put").is_empty());
 
     node.script(&[Step::Reject(Code::ResourceExhausted, "QUOTA")]);

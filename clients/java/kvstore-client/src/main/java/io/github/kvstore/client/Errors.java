@@ -192,7 +192,8 @@ final class Errors {
   static boolean isRetryable(KvException error) {
     return error instanceof UnavailableException
         || error instanceof OverloadedException
-        || error instanceof OutcomeUnknownException;
+        // The error names a tenant if its quota has rejected some parts of a per-shard batch.
+        || (error instanceof OutcomeUnknownException && !error.metadata().containsKey("tenant"));
   }
 
   /**

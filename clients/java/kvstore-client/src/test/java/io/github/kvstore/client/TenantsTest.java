@@ -22,6 +22,7 @@ import io.grpc.stub.StreamObserver;
 import java.math.BigDecimal;
 import java.time.Instant;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
@@ -107,6 +108,15 @@ class TenantsTest extends FakeNodeFixture {
     node.puts.take().fail(Code.RESOURCE_EXHAUSTED, "QUOTA");
     spare.puts.take().respond(PutResponse.newBuilder().setVersion(7).build());
     assertThat(retried.get()).as("a limit without a tenant is retried").isEqualTo(7);
+  }
+
+  @Test
+  void partialWriteOverQuotaIsFinal() {
+    var metadata = Map.of("tenant", "");
+    var error =
+        new OutcomeUnknownException(Code.DEADLINE_EXCEEDED, "OUTCOME_UNKNOWN", "full", metadata);
+
+    assertThat(Errors.isRetryable(error)).isFalse();
   }
 
   @Test
