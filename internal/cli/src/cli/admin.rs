@@ -57,8 +57,12 @@ impl InspectArgs {
     }
 
     pub(super) async fn slow(self, output: &mut Output) -> Result<()> {
-        self.each(output, async |client| client.list_slow(ListSlowRequest {}).await, show_slow)
-            .await
+        self.each(
+            output,
+            async |client| client.list_slow_message::<ListSlowResponse>(ListSlowRequest {}).await,
+            show_slow,
+        )
+        .await
     }
 
     /// Succeeds if every node is ready.
@@ -217,7 +221,7 @@ pub(super) fn mark_estimate(value: impl Display, is_exact: bool) -> String {
     format!("{}{value}", if is_exact { "" } else { "~" })
 }
 
-fn show_slow(output: &mut Output, slow: ListSlowResponse, json: bool) -> Result<()> {
+pub(super) fn show_slow(output: &mut Output, slow: ListSlowResponse, json: bool) -> Result<()> {
     if json {
         return output.json(&json!({
             "node": slow.node,
@@ -249,10 +253,19 @@ fn show_slow(output: &mut Output, slow: ListSlowResponse, json: bool) -> Result<
             format!("{}{more}", visible(&call.key, false)),
         ]
     }));
+
+    // The column is last, because scripts select the other columns by position.
+    if slow.calls.iter().any(|call| !call.user.is_empty()) {
+        let users =
+            slow.calls.iter().map(|it| if it.user.is_empty() { "-" } else { it.user.as_str() });
+        for (row, user) in rows.iter_mut().zip(std::iter::once("USER").chain(users)) {
+            row.push(visible(user, false).into_owned());
+        }
+    }
     output.table(&rows)
 }
 
-fn slow_call(call: &SlowCall) -> Value {
+pub(super) fn slow_call(call: &SlowCall) -> Value {
     let stages = call.stages.as_ref().map(|stages| {
         json!({
             "queueSeconds": stages.queue_seconds,
@@ -269,6 +282,7 @@ fn slow_call(call: &SlowCall) -> Value {
         "seconds": call.seconds,
         "stages": stages,
         "reason": call.reason,
+        "user": call.user,
     })
 }
 

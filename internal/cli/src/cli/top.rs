@@ -2,13 +2,21 @@
 
 use std::time::Duration;
 
+use serde_json::Value;
 use tokio::time::sleep;
 
-use super::admin::{InspectArgs, row};
+use super::activity;
+use super::admin::{InspectArgs, row, show_slow, slow_call};
 use super::error::{Error, Result};
 use super::findings::Finding;
 use super::output::{Output, count};
-use crate::proto::admin::{NodeFigures, ObserveRequest, ObserveResponse};
+use crate::proto::admin::{
+    ListSlowRequest, ListSlowResponse, NodeFigures, ObserveRequest, ObserveResponse,
+};
+use crate::proto::v1::{GetActivityRequest, GetActivityResponse};
+
+/// The rows in each table of `--requests`.
+const REQUEST_ROWS: u8 = 5;
 
 /// The refresh interval.
 const EVERY: Duration = Duration::from_secs(2);
@@ -22,33 +30,55 @@ P99 is the 99th percentile of request latency, and SYNC is that of log fsync lat
 /// `kvstore top`.
 #[derive(clap::Args)]
 pub(super) struct Top {
+    /// Also show the busiest keys and users, and the contacted node's slowest requests (needs the admin role)
+    #[arg(long)]
+    requests: bool,
     #[command(flatten)]
     look: InspectArgs,
+}
+
+/// The data of one refresh.
+struct Screen {
+    overview: ObserveResponse,
+    requests: Option<(GetActivityResponse, ListSlowResponse)>,
 }
 
 impl Top {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let client = self.look.connection.client();
-        let mut answer = client.observe(ObserveRequest {}).await?;
+        let fetch = async || -> Result<Screen> {
+            let overview = client.observe(ObserveRequest {}).await?;
+            if !self.requests {
+                return Ok(Screen { overview, requests: None });
+            }
+
+            let mut request = GetActivityRequest::default();
+            request.limit = Some(REQUEST_ROWS.into());
+            let busiest = client.get_activity(request).await?;
+            let mut slow: ListSlowResponse = client.list_slow_message(ListSlowRequest {}).await?;
+            slow.calls.truncate(REQUEST_ROWS.into());
+            Ok(Screen { overview, requests: Some((busiest, slow)) })
+        };
+
+        let mut screen = fetch().await?;
         if self.look.form.is_json() {
-            let object = serde_json::to_value(&answer);
-            return output.json(&object.map_err(|error| Error::Failed(error.to_string()))?);
+            return output.json(&screen.to_json()?);
         }
         if !Output::is_terminal() {
-            return show(output, answer);
+            return screen.show(output);
         }
 
         loop {
             output.bytes(CLEAR)?;
-            show(output, answer)?;
+            screen.show(output)?;
             output.finish()?;
 
-            answer = loop {
+            screen = loop {
                 sleep(EVERY).await;
-                match client.observe(ObserveRequest {}).await {
-                    Ok(answer) => break answer,
-                    Err(failure) => {
-                        output.line(&Error::Call(failure).to_string())?;
+                match fetch().await {
+                    Ok(screen) => break screen,
+                    Err(error) => {
+                        output.line(&error.to_string())?;
                         output.finish()?;
                     }
                 }
@@ -57,9 +87,27 @@ impl Top {
     }
 }
 
-fn show(output: &mut Output, answer: ObserveResponse) -> Result<()> {
-    output.table(&table(&answer.nodes))?;
-    notes(answer).iter().try_for_each(|line| output.line(line))
+impl Screen {
+    fn show(self, output: &mut Output) -> Result<()> {
+        output.table(&table(&self.overview.nodes))?;
+        notes(self.overview).iter().try_for_each(|line| output.line(line))?;
+
+        let Some((busiest, slow)) = self.requests else { return Ok(()) };
+        output.line("")?;
+        activity::show(output, &busiest)?;
+        output.line("")?;
+        show_slow(output, slow, false)
+    }
+
+    fn to_json(&self) -> Result<Value> {
+        let object = serde_json::to_value(&self.overview);
+        let mut object = object.map_err(|error| Error::Failed(error.to_string()))?;
+        if let Some((busiest, slow)) = &self.requests {
+            object["activity"] = activity::to_json(busiest);
+            object["slowCalls"] = slow.calls.iter().map(slow_call).collect();
+        }
+        Ok(object)
+    }
 }
 
 /// Returns a row for each node, below the heading.

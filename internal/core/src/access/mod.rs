@@ -157,9 +157,15 @@ impl Caller {
     }
 }
 
-/// The connection of a caller.
+/// The unreleased methods of [`Caller`].
 #[easy_ext::ext(CallerExt)]
 pub impl Caller {
+    /// Returns the user's name, or `None` if the caller presented no credential.
+    #[inline]
+    fn user_name(&self) -> Option<&str> {
+        self.known.as_ref().filter(|known| known.is_user()).map(|known| &*known.name)
+    }
+
     /// Returns the connection on which the caller was authenticated.
     fn origin(&self) -> Option<&Origin> {
         self.origin.as_deref()
@@ -168,6 +174,24 @@ pub impl Caller {
     /// Returns the id of that connection's certificate, even if the credential is a token.
     fn certificate_id(&self) -> Option<CertificateId> {
         self.origin.as_ref()?.certificate
+    }
+}
+
+/// A caller's user name, which can outlive the caller without an allocation.
+#[derive(Clone)]
+pub struct SharedUserName(Option<Arc<AuthenticatedCaller>>);
+
+impl SharedUserName {
+    /// Shares the name of `caller`.
+    #[inline]
+    pub fn of(caller: &Caller) -> Self {
+        Self(caller.known.clone())
+    }
+
+    /// Returns the name, or `None` if the caller presented no credential.
+    #[inline]
+    pub fn get(&self) -> Option<&str> {
+        self.0.as_ref().filter(|known| known.is_user()).map(|known| &*known.name)
     }
 }
 

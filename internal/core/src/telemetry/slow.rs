@@ -49,7 +49,32 @@ impl Subject {
     pub fn first_of(key: Option<&str>, count: usize) -> Self {
         Self { more: count.saturating_sub(1), ..Self::of(key.unwrap_or_default()) }
     }
+}
 
+/// The unreleased methods of [`Subject`].
+#[easy_ext::ext(SubjectExt)]
+pub impl Subject {
+    /// Like [`Subject::of`], for the native form of an etcd key, which is what permissions refer to.
+    fn of_etcd_key(key: &[u8]) -> Self {
+        let head = &key[..key.len().min(KEY_BYTES_MAX + 1)];
+        if let (true, Ok(text)) = (head.is_ascii(), str::from_utf8(head)) {
+            return Self::of(text);
+        }
+
+        let mut native = [0; 2 * (KEY_BYTES_MAX + 1)];
+        let mut length = 0;
+        for byte in head {
+            length += char::from(*byte).encode_utf8(&mut native[length..]).len();
+        }
+        Self::of(str::from_utf8(&native[..length]).expect("whole characters"))
+    }
+
+    /// Returns the part of the first key that was kept.
+    fn key_bytes(&self) -> &[u8] {
+        &self.bytes[..self.length]
+    }
+
+    /// Returns the first key. A truncated key ends with `…`.
     fn text(&self) -> String {
         let text = String::from_utf8_lossy(&self.bytes[..self.length]);
         if self.is_cut { format!("{text}…") } else { text.into_owned() }
@@ -107,6 +132,7 @@ pub struct SlowList<O = Op> {
 
 struct RetainedCall<O> {
     call: SlowCall<O>,
+    user: String,
     ended: Instant,
 }
 
@@ -156,25 +182,16 @@ impl<O: Copy + Into<Rpc>> SlowList<O> {
     /// keys, which the `subject` callback supplies.
     #[inline]
     pub fn note(&self, call: &FinishedCall<O>, subject: impl FnOnce() -> Subject) {
-        if self.line_from.is_some_and(|least| call.took >= least) {
-            self.log_call(call);
-        }
-        if nanos(call.took) > self.shortest.load(Ordering::Relaxed)
-            || self.seconds(call.started) >= self.outdated_at.load(Ordering::Relaxed)
-        {
-            self.keep(call, &subject());
-        }
+        self.note_by(None, call, subject);
     }
 
     /// Returns the slowest calls of the last hour, the slowest first.
     pub fn calls(&self) -> Vec<SlowCall<O>> {
-        let mut kept = self.kept.lock();
-        self.evict_expired(&mut kept, Instant::now());
-        kept.iter().map(|kept| kept.call.clone()).collect()
+        self.calls_with_users().into_iter().map(|(call, _)| call).collect()
     }
 
     #[cold]
-    fn keep(&self, call: &FinishedCall<O>, subject: &Subject) {
+    fn keep(&self, user: Option<&str>, call: &FinishedCall<O>, subject: &Subject) {
         let ended = call.started + call.took;
         let mut kept = self.kept.lock();
         self.evict_expired(&mut kept, ended);
@@ -193,8 +210,9 @@ impl<O: Copy + Into<Rpc>> SlowList<O> {
             stages: call.stages,
             reason: call.reason,
         };
+        let user = user.unwrap_or_default().to_owned();
         kept.truncate(KEPT_MAX - 1);
-        kept.insert(position, RetainedCall { call, ended });
+        kept.insert(position, RetainedCall { call, user, ended });
         self.evict_expired(&mut kept, ended);
     }
 
@@ -211,7 +229,7 @@ impl<O: Copy + Into<Rpc>> SlowList<O> {
 
     /// Logs the call, unless a line was logged within the last second.
     #[cold]
-    fn log_call(&self, call: &FinishedCall<O>) {
+    fn log_call(&self, user: Option<&str>, call: &FinishedCall<O>) {
         let Some(passed_over) = self.lines.lock().next(call.started + call.took) else { return };
         let stage = |time: fn(&Stages) -> Duration| {
             call.stages.as_ref().map(|stages| tracing::field::debug(time(stages)))
@@ -225,12 +243,42 @@ impl<O: Copy + Into<Rpc>> SlowList<O> {
             apply = stage(|stages| stages.apply),
             reason = call.reason,
             others = passed_over,
+            user = user,
             "a call was slow; run kvstore slow to list the slowest calls and their keys"
         );
     }
 
     fn seconds(&self, at: Instant) -> u64 {
         at.saturating_duration_since(self.origin).as_secs()
+    }
+}
+
+/// The unreleased methods of [`SlowList`].
+#[easy_ext::ext(SlowListExt)]
+pub impl<O: Copy + Into<Rpc>> SlowList<O> {
+    /// Like [`SlowList::note`], for a call that may have a user.
+    #[inline]
+    fn note_by(
+        &self,
+        user: Option<&str>,
+        call: &FinishedCall<O>,
+        subject: impl FnOnce() -> Subject,
+    ) {
+        if self.line_from.is_some_and(|least| call.took >= least) {
+            self.log_call(user, call);
+        }
+        if nanos(call.took) > self.shortest.load(Ordering::Relaxed)
+            || self.seconds(call.started) >= self.outdated_at.load(Ordering::Relaxed)
+        {
+            self.keep(user, call, &subject());
+        }
+    }
+
+    /// Like [`SlowList::calls`], with each call's user, which is empty if the call had none.
+    fn calls_with_users(&self) -> Vec<(SlowCall<O>, String)> {
+        let mut kept = self.kept.lock();
+        self.evict_expired(&mut kept, Instant::now());
+        kept.iter().map(|kept| (kept.call.clone(), kept.user.clone())).collect()
     }
 }
 
@@ -305,6 +353,13 @@ mod tests {
         let several = Subject::first_of(Some("a"), 3);
         assert_eq!((several.text(), several.more), ("a".to_owned(), 2));
         assert_eq!(Subject::first_of(None, 0).more, 0);
+    }
+
+    #[test]
+    fn etcd_keys_appear_in_their_native_form() {
+        assert_eq!(Subject::of_etcd_key(b"a/1").text(), "a/1");
+        assert_eq!(Subject::of_etcd_key("ä".as_bytes()).text(), "Ã¤");
+        assert_eq!(Subject::of_etcd_key(&[0xff; 500]).text(), "ÿ".repeat(60) + "…");
     }
 
     #[test]

@@ -4,17 +4,18 @@ use kvstore_internal_core::operations::Rpc;
 
 use crate::api::Api;
 use crate::proto::admin::{self, ListSlowResponse};
+use crate::telemetry::slow::SlowListExt as _;
 use crate::telemetry::{SlowCall, Stages};
 
 impl Api {
     /// Lists the slowest calls of the last hour, the slowest first.
     pub(in crate::api) fn slow_calls(&self) -> ListSlowResponse {
-        let calls = self.0.slow.calls().into_iter().map(encode_call);
+        let calls = self.0.slow.calls_with_users().into_iter().map(encode_call);
         ListSlowResponse { node: self.0.node.id.clone(), calls: calls.collect() }
     }
 }
 
-fn encode_call(call: SlowCall<Rpc>) -> admin::SlowCall {
+fn encode_call((call, user): (SlowCall<Rpc>, String)) -> admin::SlowCall {
     admin::SlowCall {
         op: call.op.label().to_owned(),
         key: call.key,
@@ -23,6 +24,7 @@ fn encode_call(call: SlowCall<Rpc>) -> admin::SlowCall {
         seconds: call.took.as_secs_f64(),
         stages: call.stages.map(encode_stages),
         reason: call.reason.unwrap_or_default().to_owned(),
+        user,
     }
 }
 

@@ -1,14 +1,16 @@
 //! The RPCs with which any node reports on any other: `GetMetricsHistory`, `InspectNode`,
-//! `GetNodeConfig`, `ListClusterSlow` and `GetEncryption`.
+//! `GetNodeConfig`, `ListClusterSlow`, `GetActivity` and `GetEncryption`.
 //!
 //! The receiving node authorizes the client and queries its peers directly (scatter-gather), so no
 //! quorum is needed.
 //!
+//! * `activity`: adds up the busiest keys and users.
 //! * `encryption`: adds up the use of each encryption key.
 //! * `history`: this node's samples of the last hour.
 //! * `series`: merges the histories of many nodes into aligned time series.
 //! * `peer`: serves a query about this node.
 
+mod activity;
 mod encryption;
 pub(in crate::api) mod history;
 pub(super) mod peer;

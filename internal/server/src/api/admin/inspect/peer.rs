@@ -55,6 +55,7 @@ impl Default for Inspector {
 impl Inspector {
     /// Starts serving peer requests with `admin`.
     pub(in crate::api::admin) fn attach(&self, admin: &AdminApi) {
+        admin.api.0.operations.get_or_init(|| Arc::downgrade(&admin.operations));
         self.service
             .get_or_init(|| (Arc::downgrade(&admin.api.0), Arc::downgrade(&admin.operations)));
     }
@@ -109,6 +110,7 @@ impl AdminApi {
                     GetNodeConfigResponse { values: config.clone() }.encode_to_vec()
                 }
                 Query::SlowCalls(_) => self.api.slow_calls().encode_to_vec(),
+                Query::Activity(_) => self.api.0.activity.report().encode_to_vec(),
                 Query::Encryption(_) => observer.inspector().encryption()?.encode_to_vec(),
             }))
         })
