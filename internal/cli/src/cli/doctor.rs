@@ -1,8 +1,8 @@
 //! `doctor`: diagnoses a cluster. Collects the nodes' alarms and adds problems that only a client
 //! can detect: nodes that are unreachable from this machine, host names that resolve to the wrong
 //! node, clock skew, and problems with a local data directory (`local`, `modes`). Also reports
-//! quorums that depend on a single zone (`zones`), bad links between nodes (`network`), and gaps in
-//! encryption at rest (`encryption`, `key_files`).
+//! quorums that depend on a single zone (`zones`), bad links between nodes (`network`), gaps in
+//! encryption at rest (`encryption`, `key_files`), and whose data uses the space (`space`).
 
 mod encryption;
 mod issuers;
@@ -10,16 +10,18 @@ mod key_files;
 mod local;
 mod modes;
 mod network;
+mod space;
 mod zones;
 
 use std::sync::mpsc;
 use std::time::Duration;
 
-use futures::future::{join_all, join3};
+use futures::future::{join_all, join4};
 use serde_json::{Value, json};
 use tonic::Code;
 
 use self::network::Network;
+use self::space::LargestFolders;
 use super::admin::{InspectArgs, cluster_health, request_health};
 use super::args::{ConfigArgs, Connection};
 use super::error::{Error, Result};
@@ -36,6 +38,7 @@ use crate::util::time::{Clock as _, SystemClock};
 pub(super) const HELP: &str =
     "Collects alarms from all nodes, and checks their links to each other and to this machine. On a node's
 machine, also checks the data directory that `kvstore serve` would use with the same options.
+Names the tenants near their quotas and, if disk space is short, the largest folders.
 Recommends a shard count if the observed requests would gain from it; that advice is not a problem.
 Exit codes: 0 no problems, 1 problems found.";
 
@@ -91,12 +94,14 @@ impl Doctor {
         let Diagnosis { mut findings, answered, health } = check_cluster(&look.connection).await?;
         findings.extend(issuers::check(&look.connection));
         findings.extend(check_machine(config));
+        let largest = LargestFolders::explain(&look.connection, &findings).await;
 
         if look.form.is_json() {
             output.json(&json!({
                 "nodes": answered,
                 "lagChecked": health.lag_checked,
                 "findings": findings.iter().map(Finding::to_json).collect::<Vec<Value>>(),
+                "largestFolders": largest.to_json(),
                 "resharding": shard_count::resharding_to_json(&health),
                 "recommendation": shard_count::recommendation_to_json(&health),
             }))?;
@@ -106,6 +111,7 @@ impl Doctor {
                 let nodes = count(answered as u64, "node answers", "nodes answer");
                 lines.push(format!("nothing is wrong: {nodes}"));
             }
+            lines.extend(largest.lines);
             if answered > 1 && !health.lag_checked {
                 lines.push(LAG_UNCHECKED.to_owned());
             }
@@ -167,7 +173,10 @@ async fn check_cluster(connection: &Connection) -> Result<Diagnosis> {
 
     let probes = join_all(nodes.iter().map(|node| probe_node(connection, node)));
     let keys = super::encryption::request(&client);
-    let (health, probes, keys) = join3(request_health(&client, request), probes, keys).await;
+    let members: Vec<_> = nodes.iter().map(|node| node.id.as_str()).collect();
+    let tenants = space::check_tenants(connection, &members);
+    let (health, probes, keys, tenants) =
+        join4(request_health(&client, request), probes, keys, tenants).await;
     let health = health?;
     let exposures = keys?.map(|keys| encryption::check(&keys, &observed.silent));
 
@@ -179,8 +188,8 @@ async fn check_cluster(connection: &Connection) -> Result<Diagnosis> {
     let mut findings = check_nodes(observed, &health.nodes, nodes.iter().zip(probes));
     findings.extend(lagging);
     findings.extend(exposures.unwrap_or_default());
+    findings.extend(tenants);
     if let Some(split) = &health.pending_split {
-        let members: Vec<_> = nodes.iter().map(|node| node.id.as_str()).collect();
         findings.push(pending_split::finding(split, &members));
     }
     for node in health.nodes.iter().filter(|node| node.cordoned) {
@@ -229,6 +238,8 @@ fn check_nodes<'a>(
     let mut unreachable = Vec::new();
     for (node, probe) in probes {
         let is_silent = silent.iter().any(|silent| silent.id == node.id);
+        let shows_full_disk = |it: &NodeHealth| it.id == node.id && it.disk_full;
+        let mut is_disk_full = health.iter().any(shows_full_disk);
         match probe {
             Ok(probe) => {
                 clocks.extend(probe.clock);
@@ -237,9 +248,14 @@ fn check_nodes<'a>(
                 if is_silent {
                     alarms.extend(probe.alarms);
                 }
+                is_disk_full |= probe.view.iter().any(shows_full_disk);
             }
             Err(_) if is_silent => {}
             Err(finding) => unreachable.push(finding),
+        }
+
+        if is_disk_full {
+            add_full_disk(&mut alarms, &node.id);
         }
     }
 
@@ -248,6 +264,22 @@ fn check_nodes<'a>(
     findings.extend(unreachable);
     findings.extend(compare(&clocks));
     findings
+}
+
+/// Reports a node that rejects writes, unless its alarm, which takes a few seconds, already does.
+fn add_full_disk(alarms: &mut Vec<Alarm>, node: &str) {
+    let name = "disk_full";
+    if alarms.iter().any(|alarm| alarm.name == name && alarm.nodes.iter().any(|id| id == node)) {
+        return;
+    }
+
+    alarms.push(Alarm {
+        name: name.to_owned(),
+        severity: "page".to_owned(),
+        text: "rejects writes for lack of disk space".to_owned(),
+        remedy: "free up disk space, or delete keys".to_owned(),
+        nodes: vec![node.to_owned()],
+    });
 }
 
 /// Contacts a node at its advertised address.

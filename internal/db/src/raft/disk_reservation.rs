@@ -95,6 +95,7 @@ impl Reservation {
             return Ok(());
         }
         reservations.measured.fetch_sub(bytes, Ordering::AcqRel);
+        self.disk.note_shortage(bytes);
 
         let advice = if is_delete {
             "a cross-shard transaction rewrites the values of its keys that have a ttl, and etcd mode logs the deleted values, so delete the keys one at a time or, outside etcd mode, with a range delete"

@@ -31,6 +31,12 @@ pub(super) const AMPLE_BYTES: u64 = 2 << 30;
 /// How long a peer's disk counts as full after the peer's last notice.
 const NOTICE_TTL: Duration = Duration::from_secs(2);
 
+/// How long a shortage is reported at least, which suffices to raise the `disk_full` alarm.
+const SHORTAGE_REPORT_MIN: Duration = Duration::from_secs(10);
+
+/// How long a shortage is reported while the rejected write still would not fit.
+const SHORTAGE_REPORT_MAX: Duration = Duration::from_hours(1);
+
 /// How scarce free disk space is, in increasing order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskPressure {
@@ -67,6 +73,8 @@ pub struct DiskSpace {
     rejected_at: Mutex<Option<Instant>>,
     /// When a local voter last had no space for its leader's data.
     voter_blocked_at: Mutex<Option<Instant>>,
+    /// When a lack of space last stopped writes on any path, and the free bytes that they needed.
+    shortage: Mutex<Option<(Instant, u64)>>,
     full: Episode,
 }
 
@@ -85,6 +93,7 @@ impl DiskSpace {
             last_pressure: Mutex::new(DiskPressure::None),
             rejected_at: Mutex::new(None),
             voter_blocked_at: Mutex::new(None),
+            shortage: Mutex::new(None),
             full: Episode::new(RECOVERY_LOG_DELAY),
         }
     }
@@ -119,8 +128,18 @@ impl DiskSpace {
             Some(_) => DiskPressure::None,
         };
 
+        // Other nodes reject writes while this node reports a full disk.
+        if pressure == DiskPressure::Full && !is_rejecting {
+            self.note_shortage(0);
+        }
+
         *self.last_pressure.lock() = pressure;
         pressure
+    }
+
+    /// Records for the `disk_full` alarm that a write of `bytes` did not fit above the reserve.
+    pub(super) fn note_shortage(&self, bytes: u64) {
+        *self.shortage.lock() = Some((Instant::now(), self.free_min.saturating_add(bytes)));
     }
 
     /// Records that `node` has reported a full disk.
@@ -212,6 +231,7 @@ impl DiskSpace {
             self.free_min
         );
         *self.rejected_at.lock() = Some(Instant::now());
+        self.note_shortage(bytes);
         if self.full.met() {
             logging::error!("rejecting writes: {message}");
         }
@@ -234,6 +254,14 @@ pub impl DiskSpace {
         self.take_space(bytes, self.free_min.saturating_add(self.free_min.min(AMPLE_BYTES)))
     }
 
+    /// True if a lack of space has just stopped a write, or would stop that write again. The free
+    /// space alone does not show this, because rejections keep it above the reserve.
+    fn rejects_writes(&self) -> bool {
+        let Some((at, needed)) = *self.shortage.lock() else { return false };
+        let age = at.elapsed();
+        age < SHORTAGE_REPORT_MIN || age < SHORTAGE_REPORT_MAX && !self.take_space(0, needed)
+    }
+
     /// Queries the free space above the reserve.
     fn spare_bytes(&self) -> u64 {
         self.free_bytes().saturating_sub(self.free_min)
@@ -242,5 +270,47 @@ pub impl DiskSpace {
     /// Returns the latest result of [`DiskSpace::pressure`], without a system call.
     fn last_pressure(&self) -> DiskPressure {
         *self.last_pressure.lock()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+    use crate::telemetry::Alarms;
+    use crate::telemetry::alarms::{AlarmSignals, AlarmsExt as _};
+    use crate::util::fs::sim::SimFileSystem;
+
+    const MIB: u64 = 1 << 20;
+
+    #[tokio::test(start_paused = true)]
+    async fn one_rejection_above_the_reserve_raises_the_alarm_until_the_write_fits() {
+        let fs = SimFileSystem::new(1);
+        fs.set_capacity(10 * MIB);
+        let disk = DiskSpace::new(Arc::new(fs.clone()), "/".into(), 8 * MIB);
+        let mut alarms = Alarms::default();
+        let mut raised_after_a_minute = async || {
+            let mut raised = Vec::new();
+            for _ in 0..30 {
+                advance(Duration::from_secs(2)).await;
+                let signals = AlarmSignals {
+                    disk: fs.space(&disk.directory).ok(),
+                    disk_reserve: disk.free_min,
+                    disk_rejects_writes: disk.rejects_writes(),
+                    ..AlarmSignals::default()
+                };
+                raised = alarms.update(&signals, Instant::now().into());
+            }
+            raised.first().map(|alarm| alarm.name)
+        };
+        assert_eq!(raised_after_a_minute().await, None);
+
+        disk.check(3 * MIB).expect_err("it would use the reserve");
+        disk.check(100).expect("a small write fits");
+        assert_eq!(raised_after_a_minute().await, Some("disk_full"));
+
+        fs.set_capacity(12 * MIB);
+        assert_eq!(raised_after_a_minute().await, None);
     }
 }

@@ -1,0 +1,155 @@
+//! Reports whose data uses the space: the largest folders, and the tenants near their quotas.
+
+use serde_json::Value;
+
+use crate::cli::admin::mark_estimate;
+use crate::cli::args::Connection;
+use crate::cli::findings::Finding;
+use crate::cli::folder_usage;
+use crate::cli::output::{count, quoted, size};
+use crate::proto::v1::{
+    FolderUsage, GetUsageRequest, ListQuotasRequest, ListTenantsRequest, TenantUsage,
+};
+
+/// The levels of folders to list, and the folders on each level.
+const LEVELS_MAX: usize = 3;
+const FOLDERS_SHOWN: u32 = 3;
+
+const TENANTS_SHOWN: usize = 5;
+
+/// A tenant is near its quota at this percentage of a limit.
+const NEAR_PERCENT: u64 = 80;
+
+/// The pages of tenants to check, and their size.
+const PAGES_MAX: u32 = 20;
+const PAGE_TENANTS: u32 = 10_000;
+
+/// The largest folders at the top, and within each folder that dominates its level.
+#[derive(Default)]
+pub(super) struct LargestFolders {
+    folders: Vec<FolderUsage>,
+    pub(super) lines: Vec<String>,
+}
+
+impl LargestFolders {
+    /// Measures the folders if one of the `findings` is about disk space.
+    pub(super) async fn explain(connection: &Connection, findings: &[Finding]) -> Self {
+        let mut largest = Self::default();
+        if !findings.iter().any(|it| matches!(it.name.as_str(), "disk_full" | "disk_filling")) {
+            return largest;
+        }
+
+        let client = connection.client();
+        let mut request = GetUsageRequest::default();
+        request.limit = Some(FOLDERS_SHOWN);
+        for _ in 0..LEVELS_MAX {
+            let usage = match client.get_usage(request.clone()).await {
+                Ok(usage) => usage,
+                Err(failure) => {
+                    largest.lines.push(format!("note: cannot list the largest folders: {failure}"));
+                    break;
+                }
+            };
+            let Some(first) = usage.folders.first() else { break };
+
+            largest.add_level(&request.prefix, &usage.folders);
+            if usage.total.is_some_and(|total| first.bytes < total.bytes / 2) {
+                break;
+            }
+            request.prefix.clone_from(&first.prefix);
+        }
+        largest
+    }
+
+    fn add_level(&mut self, prefix: &str, folders: &[FolderUsage]) {
+        let describe = |it: &FolderUsage| {
+            format!("{} {}", quoted(&it.prefix), mark_estimate(size(it.bytes), !it.estimated))
+        };
+        let listed: Vec<_> = folders.iter().map(describe).collect();
+        let within =
+            if prefix.is_empty() { String::new() } else { format!(" in {}", quoted(prefix)) };
+
+        self.lines.push(format!("largest folders{within}: {}", listed.join(", ")));
+        self.folders.extend_from_slice(folders);
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        self.folders.iter().map(folder_usage::to_json).collect()
+    }
+}
+
+/// Returns findings for the tenants near or at their quotas, among those that the user may read.
+pub(super) async fn check_tenants(connection: &Connection, nodes: &[&str]) -> Vec<Finding> {
+    // The call fails in a cluster whose version has no quotas.
+    let client = connection.client();
+    if client.list_quotas(ListQuotasRequest::default()).await.unwrap_or_default().quotas.is_empty()
+    {
+        return Vec::new();
+    }
+
+    let mut full = FullestTenants::default();
+    let mut near = FullestTenants::default();
+    let mut request = ListTenantsRequest::default();
+    request.limit = Some(PAGE_TENANTS);
+    let mut unchecked = None;
+    for _ in 0..PAGES_MAX {
+        let page = match client.list_tenants(request.clone()).await {
+            Ok(page) => page,
+            Err(failure) => {
+                let text = format!("cannot check the quotas of the tenants: {failure}");
+                let remedy = "run doctor again when all shards have a leader";
+                unchecked = Some(Finding::warn("tenants_unchecked", nodes, text, remedy));
+                break;
+            }
+        };
+
+        for tenant in &page.tenants {
+            let group = if tenant.full { &mut full } else { &mut near };
+            group.add(tenant);
+        }
+        request.page_token = page.next_page_token;
+        if request.page_token.is_empty() {
+            break;
+        }
+    }
+
+    let full = full.finding("tenant_full", "at the quota, and cannot add data", nodes);
+    let near = near.finding("tenant_filling", "near the quota", nodes);
+    [full, near, unchecked].into_iter().flatten().collect()
+}
+
+/// Counts tenants that use much of their quotas, and describes the fullest.
+#[derive(Default)]
+struct FullestTenants {
+    count: u64,
+    /// Descriptions, by descending percentage.
+    shown: Vec<(u64, String)>,
+}
+
+impl FullestTenants {
+    fn add(&mut self, tenant: &TenantUsage) {
+        let Some(quota) = &tenant.quota else { return };
+        let percent =
+            |used: u64, max: u64| used.saturating_mul(100).checked_div(max).unwrap_or(100);
+        let bytes = quota.max_bytes.map(|max| (percent(tenant.bytes, max), size(max)));
+        let keys = quota.max_keys.map(|max| (percent(tenant.keys, max), count(max, "key", "keys")));
+        let Some((percent, limit)) = bytes.max(keys) else { return };
+        if percent < NEAR_PERCENT && !tenant.full {
+            return;
+        }
+
+        let text = format!("{} ({percent} % of {limit})", quoted(&tenant.prefix));
+        let position = self.shown.partition_point(|(other, _)| *other >= percent);
+        self.shown.insert(position, (percent, text));
+        self.shown.truncate(TENANTS_SHOWN);
+        self.count += 1;
+    }
+
+    fn finding(self, name: &str, state: &str, nodes: &[&str]) -> Option<Finding> {
+        let shown: Vec<_> = self.shown.into_iter().map(|(_, text)| text).collect();
+        let tenants = count(self.count, "tenant is", "tenants are");
+        let text = format!("{tenants} {state}: {}", shown.join(", "));
+        let remedy = "delete keys, or raise the limit with kvstore quota set; kvstore quota tenants lists all tenants";
+        (self.count > 0).then(|| Finding::warn(name, nodes, text, remedy))
+    }
+}
