@@ -16,23 +16,24 @@ pub(crate) enum Fullness {
     Full,
 }
 
-/// The limits that a tenant has reached. Each rejects other writes.
+/// A tenant's usage of each limit that it has reached. A mark is replaced only if this changes, so
+/// overwrites at the key limit cause no commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ReachedLimits {
-    bytes: bool,
-    keys: bool,
+    bytes: Option<u64>,
+    keys: Option<u64>,
 }
 
 impl ReachedLimits {
     pub(crate) fn of(quota: &Quota, used: QuotaMark) -> Self {
         Self {
-            bytes: quota.max_bytes.is_some_and(|limit| used.bytes >= limit),
-            keys: quota.max_keys.is_some_and(|limit| used.keys >= limit),
+            bytes: quota.max_bytes.is_some_and(|limit| used.bytes >= limit).then_some(used.bytes),
+            keys: quota.max_keys.is_some_and(|limit| used.keys >= limit).then_some(used.keys),
         }
     }
 
     pub(crate) const fn any(self) -> bool {
-        self.bytes || self.keys
+        self.bytes.is_some() || self.keys.is_some()
     }
 }
 

@@ -3,7 +3,7 @@
 //! A change of a tenant that is not on the list is ignored, because that tenant is far from its limits.
 //! After an overflow the list is incomplete, so every changed tenant is summed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -50,8 +50,10 @@ struct WatchedTenant {
     has_been_full: bool,
 }
 
+/// A FIFO queue without duplicates, so that repeated scans cannot starve a tenant.
 #[derive(Default)]
 struct TenantQueue {
+    order: VecDeque<String>,
     tenants: BTreeSet<String>,
     bytes: usize,
 }
@@ -76,9 +78,9 @@ const fn entry_bytes(tenant: &str) -> usize {
 
 impl TenantQueue {
     fn push(&mut self, tenant: String) {
-        let bytes = entry_bytes(&tenant);
-        if self.tenants.insert(tenant) {
-            self.bytes += bytes;
+        if self.tenants.insert(tenant.clone()) {
+            self.bytes += entry_bytes(&tenant);
+            self.order.push_back(tenant);
         }
     }
 
@@ -86,10 +88,13 @@ impl TenantQueue {
         let remaining = self.bytes.saturating_sub(BATCH_BYTES_MAX);
         let mut batch = Vec::new();
         while self.bytes > remaining {
-            let tenant = self.tenants.pop_first().expect("only tenants have bytes");
+            let tenant = self.order.pop_front().expect("only tenants have bytes");
+            self.tenants.remove(&tenant);
             self.bytes -= entry_bytes(&tenant);
             batch.push(tenant);
         }
+
+        batch.sort_unstable();
         (!batch.is_empty()).then_some(batch)
     }
 }
@@ -236,6 +241,17 @@ mod tests {
 
         list.enter_term(1);
         assert!(!list.receive(notable("a")).accepted_changes);
+    }
+
+    #[test]
+    fn earlier_report_is_in_an_earlier_batch() {
+        let mut list = Watchlist::default();
+        for number in (0..1_000).rev() {
+            list.receive(notable(&format!("{number:03}")));
+        }
+
+        let first = list.take_changed().remove(0);
+        assert!(first.is_sorted() && first.len() < 1_000 && first.ends_with(&["999".to_owned()]));
     }
 
     #[test]

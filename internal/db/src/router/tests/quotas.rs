@@ -13,6 +13,7 @@ use crate::prelude::*;
 use crate::raft::types::{GroupId, spawn};
 use crate::router::maintenance::{maintain_catalogs, maintain_change_logs};
 use crate::shard::ChangeLogLimits;
+use crate::state_machine::quotas::rows::read_tenant;
 
 /// The bounds that `docs/quotas.md` states.
 const LAG_MAX: Duration = Duration::from_secs(1);
@@ -115,6 +116,12 @@ fn writes_stop_and_resume_within_a_second() {
         set_limit(&nodes.cluster, 4).await;
         sleep(LAG_MAX).await;
         assert_eq!(spread(nodes, router, "t/b/2", 6).await, 0);
+
+        // The marks follow a tenant that stays full, so a limit above its usage applies at once.
+        remove(router, nodes.key_in(ShardId(0), "t/c/1")).await;
+        sleep(LAG_MAX).await;
+        let engine = nodes.router(nodes.leader(ShardId(1))).shards()[1].engine().expect("local");
+        assert_eq!(read_tenant(&*engine, "t/c/").expect("read").mark.map(|it| it.keys), Some(5));
     });
 }
 
