@@ -3,6 +3,7 @@
 mod histories;
 mod key_history;
 mod newest_data;
+mod quotas;
 
 use std::fs;
 use std::path::{Path, PathBuf};

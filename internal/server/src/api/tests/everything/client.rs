@@ -13,8 +13,8 @@ use super::Check;
 use super::deployment::{Deployment, Services};
 use super::world::{Entries, Entry, Snapshot, World};
 use crate::access::{
-    Access, Caller, ChangeRecord, Connection, Document, LastToken, Token, TokenHash, UserChange,
-    make_token,
+    Access, Caller, ChangeRecord, Connection, Document, LastToken, Role, Token, TokenHash,
+    UserChange, make_token,
 };
 use crate::api::Api;
 use crate::api::call::Call;
@@ -65,6 +65,7 @@ requests! {
     get_lease: GetLeaseRequest -> GetLeaseResponse;
     list_leases: ListLeasesRequest -> ListLeasesResponse;
     query: QueryRequest -> QueryResponse;
+    aggregate: AggregateRequest -> AggregateResponse;
     create_index: CreateIndexRequest -> CreateIndexResponse;
     list_indexes: ListIndexesRequest -> ListIndexesResponse;
     drop_index: DropIndexRequest -> DropIndexResponse;
@@ -75,6 +76,10 @@ requests! {
     get_version: GetVersionRequest -> GetVersionResponse;
     rollback: RollbackRequest -> RollbackResponse;
     purge_history: PurgeHistoryRequest -> PurgeHistoryResponse;
+    get_usage: GetUsageRequest -> GetUsageResponse;
+    set_quota: SetQuotaRequest -> SetQuotaResponse;
+    list_quotas: ListQuotasRequest -> ListQuotasResponse;
+    list_tenants: ListTenantsRequest -> ListTenantsResponse;
 }
 
 /// True if a write that failed with `error` may have been applied.
@@ -100,12 +105,21 @@ impl<'a> Client<'a> {
 
     /// Returns a client that has authenticated as the administrator `name`.
     pub(super) fn as_user(&self, name: &str) -> Self {
+        self.with_role(name, None)
+    }
+
+    /// Like [`Self::as_user`], but `role` replaces the administrator's rights.
+    pub(super) fn with_role(&self, name: &str, role: Option<Role>) -> Self {
         let secret = make_token([1; 32]);
-        let admin =
-            UserChange { roles: Some(["admin".to_owned()].into()), ..UserChange::default() };
+        let role_name = if role.is_some() { "own" } else { "admin" };
+        let user =
+            UserChange { roles: Some([role_name.to_owned()].into()), ..UserChange::default() };
         let token = Token { user: name.to_owned(), ..Token::default() };
         let mut users = Document::default();
-        users.set_user(name, admin, ChangeRecord::default(), false).expect("a valid user");
+        if let Some(role) = role {
+            users.set_role(role_name, role).expect("a valid role");
+        }
+        users.set_user(name, user, ChangeRecord::default(), false).expect("a valid user");
         users.add_token(TokenHash::of(&secret), token).expect("the user exists");
 
         let connection = Connection {

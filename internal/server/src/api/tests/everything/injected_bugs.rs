@@ -376,3 +376,10 @@ fn history_without_cross_shard_authors_is_found() {
 fn history_without_expiry_is_found() {
     assert_history_differs(Bug::UnrecordedExpiry);
 }
+
+#[test]
+#[ignore = "long"]
+fn shard_that_ignores_quota_marks_is_found() {
+    let run = |seed| run_with(seed, Extent::Full, workloads::of_quotas);
+    assert_found_by(Bug::IgnoredQuotaMark, run, 1, &["is not stopped"]);
+}

@@ -40,6 +40,7 @@ mod rolling_restart;
 mod run;
 mod slow_disks;
 mod split;
+mod tenant_lists;
 mod versions;
 mod workloads;
 mod world;
@@ -112,6 +113,7 @@ const RARE_INDEX_EVENTS: &[&str] = &[
     "index: named",
     "index: count in a snapshot",
     "index: count after a write",
+    "index: totals after a write",
     "index: building at the split",
     "index: ready at the split",
     "index: query during a build",
@@ -259,6 +261,16 @@ fn key_history_equals_the_acknowledged_writes() {
         run_with(seed, extents[(seed / 2 % 3) as usize], workloads::of_key_history)
     };
     run_seeds("everything::key_history_equals", 1, run, RARE_HISTORY_EVENTS);
+}
+
+#[test]
+#[ignore = "long"]
+fn quotas_stop_and_resume_tenants() {
+    let run = |seed: u64| {
+        let extents = [Extent::Continuity(None), Extent::Full, Extent::WithoutHistory(None)];
+        run_with(seed, extents[(seed / 2 % 3) as usize], workloads::of_quotas)
+    };
+    run_seeds("everything::quotas_stop", 1, run, &["quota: resumed", "quota: restored"]);
 }
 
 #[test]

@@ -31,6 +31,7 @@ mod pages;
 mod patches;
 mod per_shard_batches;
 mod queries;
+mod quotas;
 mod registers;
 pub(super) mod requests;
 mod restore_points;
@@ -106,6 +107,7 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
     workloads.push(Box::new(revocations::Revocations::new(clients)));
     if !crate::injected_bugs::is_any() {
         workloads.push(Box::new(key_history::KeyHistory::new(2, 1_500)));
+        workloads.push(Box::new(quotas::Quotas::default()));
     }
     workloads
 }
@@ -234,6 +236,15 @@ pub(super) fn of_key_history() -> Vec<Box<dyn Workload>> {
         Box::new(key_history::KeyHistory::new(4, 400)),
         Box::new(consistency::ConsistencyChecks),
         Box::new(restore_points::RestorePoints::new(1, 1_500)),
+        Box::new(backups::Backups::default()),
+    ]
+}
+
+/// Like [`of_key_history`], for quotas.
+pub(super) fn of_quotas() -> Vec<Box<dyn Workload>> {
+    vec![
+        Box::new(quotas::Quotas::default()),
+        Box::new(consistency::ConsistencyChecks),
         Box::new(backups::Backups::default()),
     ]
 }
