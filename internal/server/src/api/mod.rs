@@ -9,6 +9,7 @@
 //! * `etcd`: the etcd v3 API of a cluster in etcd mode.
 //! * `admin`: the admin service.
 //! * `actuator`: health, build information and metrics.
+//! * `subject` and `activity`: each call's keys and user, and the busiest of them.
 //! * `readiness`: the rule behind every readiness probe.
 //! * `memory`, `elements` and `decompress`: the memory that a call may use.
 //! * `traffic_gate`: rejects key/value calls while the node is degraded.
@@ -21,6 +22,7 @@
 //! `kvstore.limits.deadline-max`. hyper drops a handler when its client disconnects. This is safe,
 //! because a proposed write is owned by its shard.
 
+mod activity;
 pub mod actuator;
 mod admin;
 mod call;
@@ -42,12 +44,13 @@ mod operations;
 pub(crate) mod readiness;
 mod rest;
 mod status;
+mod subject;
 #[cfg(test)]
 mod tests;
 mod traffic_gate;
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
@@ -130,6 +133,9 @@ struct Inner {
     etcd_mode: OnceLock<etcd_mode::EtcdMode>,
     metrics: Arc<Metrics>,
     slow: SlowList<Rpc>,
+    activity: activity::ActivitySampler,
+    /// The admin service's dependencies, through which `GetActivity` reaches the other nodes.
+    operations: OnceLock<Weak<Operations>>,
     node: NodeContext,
     audit: Arc<Audit>,
     cluster: Arc<dyn ClusterAdmin>,
@@ -163,6 +169,8 @@ impl Api {
             etcd_mode: OnceLock::new(),
             metrics,
             slow: SlowList::with_threshold(node.slow),
+            activity: activity::ActivitySampler::new(),
+            operations: OnceLock::new(),
             node,
             audit,
             cluster,

@@ -144,12 +144,13 @@ fn describe_health(member: &Member, node: &Node, state: &ClusterState) -> GetClu
         health.cordoned = state.is_cordoned(name);
         health.no_replica_reason = node.why_no_replica(name).unwrap_or_default();
         state.etcd_url(name).unwrap_or_default().clone_into(&mut health.etcd_url);
+        health.disk_full = name == node.name() && node.settings().room.rejects_writes();
 
         let Some(report) = node.health_of(name) else { return health };
         health.sync_seconds = Some(report.sample.sync_latency.as_secs_f64());
         health.apply_delay_seconds = Some(report.sample.apply_delay.as_secs_f64());
         health.scheduling_delay_seconds = Some(report.sample.scheduling_delay.as_secs_f64());
-        health.disk_full = report.sample.is_disk_full;
+        health.disk_full |= report.sample.is_disk_full;
         if let Some(reason) = report.degradation {
             reason.name().clone_into(&mut health.degradation);
             health.degradation_text = reason.to_string();

@@ -24,7 +24,6 @@ use crate::proto::etcd::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
-use crate::telemetry::Subject;
 
 const NOT_LEADER: &str = "election: not leader";
 const NO_LEADER: &str = "election: no leader";
@@ -75,7 +74,9 @@ impl Election for EtcdService {
 
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> Reply<ProclaimResponse> {
         let (request, call) = self.call(request)?;
-        self.observed(Rpc::Txn, Subject::of(""), async {
+        let key = request.leader.as_ref().map(|leader| &leader.key[..]).unwrap_or_default();
+        let subject = call.etcd_subject(key).writing(key.len() + request.value.len());
+        self.observed(Rpc::Txn, subject, async {
             let leader = request.leader.ok_or_else(|| Status::unknown(MISSING_LEADER))?;
             let span = single_key(&leader.key)?;
             let key = stored_key(&leader.key, self.api.limits())?;
@@ -104,7 +105,7 @@ impl Election for EtcdService {
 
     async fn leader(&self, request: Request<LeaderRequest>) -> Reply<LeaderResponse> {
         let (request, call) = self.call(request)?;
-        let read = self.observed(Rpc::Txn, Subject::of(""), async {
+        let read = self.observed(Rpc::Txn, call.etcd_subject(&request.name).writing(0), async {
             let queue = queue_span(&request.name);
             let router = self.authorize(&call.caller, readable(&call.caller, &queue))?;
             run(self, router, read_leader(queue), &call).await
@@ -137,7 +138,9 @@ impl Election for EtcdService {
 
     async fn resign(&self, request: Request<ResignRequest>) -> Reply<ResignResponse> {
         let (request, call) = self.call(request)?;
-        self.observed(Rpc::Txn, Subject::of(""), async {
+        let key = request.leader.as_ref().map(|leader| &leader.key[..]).unwrap_or_default();
+        let subject = call.etcd_subject(key);
+        self.observed(Rpc::Txn, subject, async {
             let leader = request.leader.ok_or_else(|| Status::unknown(MISSING_LEADER))?;
             let span = single_key(&leader.key)?;
             let router = self.authorize(&call.caller, writable(&call.caller, &span))?;

@@ -9,7 +9,7 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 use crate::api::client_certificate::REQUIRED_BY;
 use crate::api::status;
 use crate::command::etcd::EtcdError;
-use crate::error::{Error, Reason};
+use crate::error::{Cause, Error, Reason};
 use crate::router::EtcdFailure;
 
 /// The beginning of each of etcd's messages.
@@ -119,6 +119,10 @@ pub(super) fn for_metrics(status: &Status) -> Error {
         Code::Internal => Reason::Internal,
         _ => Reason::InvalidRequest,
     });
+
+    if status.get_details_error_info().is_some_and(|info| info.metadata.contains_key("tenant")) {
+        return Cause::TenantFull.error(status.message());
+    }
     Error::new(reason, status.message())
 }
 

@@ -28,7 +28,6 @@ use crate::proto::etcd::etcdserverpb::{
 };
 use crate::router::Freshness;
 use crate::storage::KeyRange;
-use crate::telemetry::Subject;
 
 /// The compacted revision that etcd reports for a store that was never compacted.
 const NEVER_COMPACTED: i64 = -1;
@@ -48,14 +47,14 @@ impl Kv for EtcdService {
             validate::range(&request)?;
             self.read_range(&request, &call).await
         };
-        self.observed(op, subject(&request.key), read).await.map(Response::new)
+        self.observed(op, call.etcd_subject(&request.key), read).await.map(Response::new)
     }
 
     type RangeStreamStream = ResponseStream<RangeStreamResponse>;
 
     async fn range_stream(&self, request: Request<RangeRequest>) -> Reply<Self::RangeStreamStream> {
         let (request, call) = self.call(request)?;
-        let subject = subject(&request.key);
+        let subject = call.etcd_subject(&request.key);
 
         let start = async {
             validate::range_stream(&request)?;
@@ -73,7 +72,8 @@ impl Kv for EtcdService {
 
     async fn put(&self, request: Request<PutRequest>) -> Reply<PutResponse> {
         let (mut request, call) = self.call(request)?;
-        let subject = subject(&request.key);
+        let subject =
+            call.etcd_subject(&request.key).writing(request.key.len() + request.value.len());
 
         let write = async {
             validate::put(&request)?;
@@ -100,7 +100,7 @@ impl Kv for EtcdService {
             let (revision, result) = self.run_txn(txn, Freshness::Linearizable, &call).await?;
             Ok(call.memory.hold(response::delete(self.header(revision), response::only(result)?)?))
         };
-        self.observed(op, subject(&request.key), write).await.map(Response::new)
+        self.observed(op, call.etcd_subject(&request.key), write).await.map(Response::new)
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Reply<TxnResponse> {
@@ -111,7 +111,7 @@ impl Kv for EtcdService {
         let origin = deletes_range.then(|| Arc::new(self.origin(&request, paths::TXN)));
         let (mut request, call) = self.call(request)?;
         let call = Call { origin, ..call };
-        let subject = subject(first_key(&request));
+        let subject = call.etcd_subject(first_key(&request)).writing(written_bytes(&request));
 
         let run = async {
             validate::txn(&request)?;
@@ -250,7 +250,14 @@ fn first_key(request: &TxnRequest) -> &[u8] {
     }
 }
 
-/// Returns the part of a key that the slow call log can show as text.
-fn subject(key: &[u8]) -> Subject {
-    Subject::of(key.utf8_chunks().next().map_or("", |chunk| chunk.valid()))
+/// Returns the bytes of the keys and values in the writes of both branches.
+fn written_bytes(request: &TxnRequest) -> usize {
+    let operations = request.success.iter().chain(&request.failure);
+    let sizes = operations.map(|operation| match &operation.request {
+        Some(Operation::RequestPut(put)) => put.key.len() + put.value.len(),
+        Some(Operation::RequestDeleteRange(delete)) => delete.key.len(),
+        Some(Operation::RequestTxn(nested)) => written_bytes(nested),
+        Some(Operation::RequestRange(_)) | None => 0,
+    });
+    sizes.sum()
 }

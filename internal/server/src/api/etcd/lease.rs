@@ -21,6 +21,7 @@ use crate::api::etcd::paths::KEPT_BUFFER_BYTES;
 use crate::api::grpc::buffers::{ResponseStream, streaming};
 use crate::api::kv::leases::{WRITER, lease_user};
 use crate::api::memory::{CallMemory, ELEMENT_BYTES};
+use crate::api::subject::CallSubject;
 use crate::budget::Share;
 use crate::cluster::key_hash;
 use crate::command::etcd::{EtcdError, EtcdOperation, EtcdTxn, PutLease, Revision};
@@ -85,7 +86,7 @@ impl Lease for EtcdService {
         request: Request<LeaseRevokeRequest>,
     ) -> Reply<LeaseRevokeResponse> {
         let (request, call) = self.call(request)?;
-        self.observed(Rpc::RevokeLease, Subject::of(""), async {
+        self.observed(Rpc::RevokeLease, call.subject(""), async {
             let router = self.authorize(&call.caller, WRITER)?;
             let id = lease_id(request.id).ok_or_else(|| to_status(EtcdError::LeaseNotFound))?;
             let revision = router
@@ -123,7 +124,7 @@ impl Lease for EtcdService {
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Reply<LeaseTimeToLiveResponse> {
         let (request, call) = self.call(request)?;
-        self.observed(Rpc::GetLease, Subject::of(""), async {
+        self.observed(Rpc::GetLease, call.subject(""), async {
             let router = self.authorize(&call.caller, Permission::Known)?;
             let ids = Vec::from_iter(lease_id(request.id));
             let (revision, mut leases) = find(router, ids.clone(), call.deadline).await?;
@@ -163,7 +164,7 @@ impl Lease for EtcdService {
         request: Request<LeaseLeasesRequest>,
     ) -> Reply<LeaseLeasesResponse> {
         let (_, call) = self.call(request)?;
-        self.observed(Rpc::ListLeases, Subject::of(""), async {
+        self.observed(Rpc::ListLeases, call.subject(""), async {
             let router = self.authorize(&call.caller, Permission::Known)?;
             let leases = leases_by_deadline(router, &call).await?;
             let bounds = router
@@ -196,7 +197,7 @@ impl EtcdService {
         ttl: i64,
         call: &Call,
     ) -> Result<(LeaseId, Revision), Status> {
-        self.observed(Rpc::GrantLease, Subject::of(""), async {
+        self.observed(Rpc::GrantLease, call.subject(""), async {
             let router = self.authorize(&call.caller, WRITER)?;
             let ttl = u32::try_from(ttl).ok().and_then(TtlSeconds::new);
             let ttl = ttl.ok_or_else(|| etcd_status(Code::OutOfRange, "too large lease TTL"))?;
@@ -264,9 +265,8 @@ impl KeepAlive {
                 memory.charge_batch(requests.len() * RENEWAL_BYTES).map_err(to_status)?;
 
                 service.api.renew(caller).map_err(to_status)?;
-                service
-                    .observed(Rpc::RenewLeases, Subject::of(""), renew(service, caller, requests))
-                    .await
+                let subject = CallSubject::new(caller, Subject::of(""));
+                service.observed(Rpc::RenewLeases, subject, renew(service, caller, requests)).await
             };
             *ready = tokio::select! {
                 biased;

@@ -28,7 +28,6 @@ use crate::proto::etcd::v3lockpb::lock_server::Lock;
 use crate::proto::etcd::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use crate::router::{EtcdFailure, Freshness, Router};
 use crate::tasks::spawn;
-use crate::telemetry::Subject;
 use crate::types::{Key, LeaseId, Value};
 
 /// The TTL in seconds of the lease that is granted for a request without one.
@@ -70,7 +69,7 @@ impl Lock for EtcdService {
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> Reply<UnlockResponse> {
         let (request, call) = self.call(request)?;
-        self.observed(Rpc::Delete, Subject::of(""), async {
+        self.observed(Rpc::Delete, call.etcd_subject(&request.key), async {
             let span = single_key(&request.key)?;
             let router = self.authorize(&call.caller, writable(&call.caller, &span))?;
 
@@ -197,7 +196,7 @@ async fn join_queue(
     };
 
     let (revision, result) = service
-        .observed(Rpc::Txn, Subject::of(key.as_str()), run(&service, &router, txn, &call))
+        .observed(Rpc::Txn, call.subject(key.as_str()), run(&service, &router, txn, &call))
         .await?;
     let is_new = result.succeeded;
     let has_updated = matches!(

@@ -64,6 +64,7 @@ use super::kv::RunningCall;
 use super::memory::CallMemory;
 use super::middleware::audit::AuditedCall;
 use super::middleware::client::ClientConnection;
+use super::subject::CallSubject;
 use super::{Api, CertificateExpiry};
 use crate::access::{Caller, Connection, Permission, allow};
 use crate::command::etcd::Revision;
@@ -72,7 +73,7 @@ use crate::node::ShardRoute;
 use crate::prelude::*;
 use crate::proto::etcd::etcdserverpb::ResponseHeader;
 use crate::router::Router;
-use crate::telemetry::{Health, Subject, stages};
+use crate::telemetry::{Health, stages};
 
 /// A stream that requires a leader fails after this many election timeouts without one. An ordinary
 /// election is shorter, and so does not make every client reconnect.
@@ -239,7 +240,7 @@ impl EtcdService {
     async fn observed<T>(
         &self,
         op: Rpc,
-        subject: Subject,
+        subject: CallSubject,
         work: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
         let started = RunningCall::now(op, subject);

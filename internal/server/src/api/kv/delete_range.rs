@@ -11,7 +11,6 @@ use crate::prelude::*;
 use crate::proto::v1::{DeleteRangeRequest, DeleteRangeResponse};
 use crate::router::DeleteCommands;
 use crate::storage::KeyRange;
-use crate::telemetry::Subject;
 
 impl Api {
     /// Deletes the keys that currently exist in a range.
@@ -23,7 +22,7 @@ impl Api {
         let DeleteRangeRequest { start_key, end_key, prefix, all, comment } = request;
         let prefix = prefix.unwrap_or_default();
         let first = if prefix.is_empty() { &start_key } else { &prefix };
-        self.observed(Rpc::DeleteRange, Subject::of(first), async {
+        self.observed(Rpc::DeleteRange, call.subject(first), async {
             if !all && [&start_key, &end_key, &prefix].into_iter().all(String::is_empty) {
                 let message = "no bound is set, which would delete every key; set prefix, start_key or end_key, or set all to confirm";
                 return Err(Error::new(Reason::InvalidRequest, message).with("field", "all"));

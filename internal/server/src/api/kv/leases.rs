@@ -18,7 +18,6 @@ use crate::proto::v1::{
 use crate::router::{LeaseLimit, Router};
 use crate::shard::leases::{KEYS_MAX, LISTED_BYTES, LiveLease};
 use crate::storage::KeyRange;
-use crate::telemetry::Subject;
 use crate::types::{Key, LeaseId};
 
 /// Requires write permission for any key.
@@ -31,7 +30,7 @@ impl Api {
         request: GrantLeaseRequest,
         call: Call,
     ) -> Result<GrantLeaseResponse> {
-        self.observed(Rpc::GrantLease, Subject::of(""), async {
+        self.observed(Rpc::GrantLease, call.subject(""), async {
             let router = self.lease_router(allow(&call.caller, WRITER)?)?;
             let ttl = TtlSeconds::new(request.ttl).ok_or_else(|| {
                 Error::new(
@@ -54,7 +53,7 @@ impl Api {
         request: RenewLeasesRequest,
         call: Call,
     ) -> Result<RenewLeasesResponse> {
-        self.observed(Rpc::RenewLeases, Subject::of(""), async {
+        self.observed(Rpc::RenewLeases, call.subject(""), async {
             let router = self.lease_router(allow(&call.caller, WRITER)?)?;
             validate::batch_entries(request.ids.len(), self.0.limits.batch_entries)?;
             let ids: Vec<_> =
@@ -72,7 +71,7 @@ impl Api {
         request: RevokeLeaseRequest,
         call: Call,
     ) -> Result<RevokeLeaseResponse> {
-        self.observed(Rpc::RevokeLease, Subject::of(""), async {
+        self.observed(Rpc::RevokeLease, call.subject(""), async {
             let router = self.lease_router(allow(&call.caller, WRITER)?)?;
             let id = validate::lease_id(request.id)?;
             let user = self.lease_writer(&call.caller);
@@ -90,7 +89,7 @@ impl Api {
         request: GetLeaseRequest,
         call: Call,
     ) -> Result<GetLeaseResponse> {
-        self.observed(Rpc::GetLease, Subject::of(""), async {
+        self.observed(Rpc::GetLease, call.subject(""), async {
             let router = self.lease_router(allow(&call.caller, Permission::Known)?)?;
             let (id, user) = (validate::lease_id(request.id)?, lease_user(&call.caller));
             let Lease { granted_ttl, ttl, owner, .. } =
@@ -116,7 +115,7 @@ impl Api {
         request: ListLeasesRequest,
         call: Call,
     ) -> Result<ListLeasesResponse> {
-        self.observed(Rpc::ListLeases, Subject::of(""), async {
+        self.observed(Rpc::ListLeases, call.subject(""), async {
             let router = self.lease_router(allow(&call.caller, Permission::Known)?)?;
             let limit = validate::page_limits(request.limit, &self.0.limits)?.items;
             let from = validate::lease_page_token(&request.page_token)?;

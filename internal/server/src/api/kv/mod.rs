@@ -8,6 +8,7 @@
 //! Writes are proposed before the first `await`, so that writes started in sequence keep their
 //! order. A write with a comment may first have to wait for the history policies (`attribution`).
 
+mod aggregate;
 mod attribution;
 mod count;
 pub(super) mod delete_range;
@@ -18,6 +19,7 @@ mod operation_errors;
 pub(super) mod pipelined;
 pub(super) mod query;
 mod query_options;
+mod quotas;
 pub(super) mod range;
 pub(super) mod range_reply;
 pub(super) mod scan;
@@ -25,6 +27,7 @@ pub(super) mod selection;
 pub(super) mod snapshots;
 pub(super) mod txn;
 mod update;
+pub(super) mod usage;
 pub(super) mod validate;
 pub(super) mod watch;
 
@@ -35,15 +38,16 @@ use std::task::Poll;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryFutureExt as _};
-use kvstore_internal_core::operations::Rpc;
+use kvstore_internal_core::operations::{OperationClass, Rpc};
 use kvstore_json::Pointer;
 
 use self::attribution::AttributionResult;
 use super::memory::CallMemory;
+use super::subject::CallSubject;
 use super::{Api, call::Call};
-use crate::access::{Caller, Permission, allow};
+use crate::access::{Caller, CallerExt as _, Permission, allow};
 use crate::cluster::Capability;
-use crate::error::{Error, Kind, Reason, Result};
+use crate::error::{Cause, Error, ErrorExt as _, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
 use crate::proto::v1::{
@@ -57,22 +61,21 @@ use crate::router::{
 use crate::shard::ReadDocument;
 use crate::storage::Direction;
 use crate::tasks::spawn_blocking;
-use crate::telemetry::slow::FinishedCall;
+use crate::telemetry::slow::{FinishedCall, SlowListExt as _};
 use crate::telemetry::{Outcome, Stages, Subject, stages};
 use crate::types::{Key, LeaseId, RequestId, Value, Version};
 
 /// A call in progress, for metrics and the slow request log.
-#[derive(Debug, Clone, Copy)]
 pub(super) struct RunningCall {
     op: Rpc,
-    subject: Subject,
+    subject: CallSubject,
     at: std::time::Instant,
 }
 
 impl RunningCall {
     /// Starts timing a call. `subject` identifies its keys.
     #[inline]
-    pub(super) fn now(op: Rpc, subject: Subject) -> Self {
+    pub(super) fn now(op: Rpc, subject: CallSubject) -> Self {
         Self { op, subject, at: std::time::Instant::now() }
     }
 }
@@ -82,7 +85,7 @@ impl Api {
     pub(super) fn observed<'a, T: Send + 'a>(
         &'a self,
         op: Rpc,
-        subject: Subject,
+        subject: CallSubject,
         work: impl Future<Output = Result<T>> + Send + 'a,
     ) -> impl Future<Output = Result<T>> + 'a {
         // Boxed, because each enclosing future would otherwise hold another copy of the state of
@@ -114,10 +117,38 @@ impl Api {
         stages: Option<Stages>,
         error: Option<&Error>,
     ) {
-        self.record_of(started.op, started.at, stages, error, || started.subject);
+        let RunningCall { op, subject, at } = started;
+        let user = subject.user.get();
+        self.record_of(*op, *at, stages, error, user, || subject.keys);
+
+        if let Some(sample) = self.0.activity.sample(subject.written_bytes) {
+            let is_write = match op.class() {
+                OperationClass::Write => *op != Rpc::Txn || subject.written_bytes > 0,
+                OperationClass::Read | OperationClass::Waiting => false,
+                OperationClass::Monitoring | OperationClass::Unmetered => return,
+            };
+            self.0.activity.record(sample, is_write, &subject.keys, user);
+        }
     }
 
-    /// Like [`Self::record`], but computes `subject` only if the call is among the slowest.
+    /// Like [`Self::record`], for a get. Copies the key only if the get is slow or sampled.
+    #[inline]
+    fn record_get(
+        &self,
+        key: &str,
+        caller: &Caller,
+        started: std::time::Instant,
+        error: Option<&Error>,
+    ) {
+        let user = caller.user_name();
+        self.record_of(Rpc::Get, started, None, error, user, || Subject::of(key));
+
+        if let Some(sample) = self.0.activity.sample(0) {
+            self.0.activity.record(sample, false, &Subject::of(key), user);
+        }
+    }
+
+    /// Updates the metrics and the slow request log, which calls `subject` only for a slow call.
     #[inline]
     fn record_of(
         &self,
@@ -125,12 +156,15 @@ impl Api {
         started: std::time::Instant,
         stages: Option<Stages>,
         error: Option<&Error>,
+        user: Option<&str>,
         subject: impl FnOnce() -> Subject,
     ) {
         let outcome = match error.map(Error::kind) {
             // A missing key or a version mismatch is a normal result, not a service failure.
             None | Some(Kind::NotFound | Kind::Mismatch) => Outcome::Ok,
             Some(Kind::Invalid) => Outcome::Invalid,
+            // A full tenant is the client's problem, and must not raise the error rate.
+            _ if error.is_some_and(|it| it.is_caused_by(Cause::TenantFull)) => Outcome::Invalid,
             Some(_) => Outcome::Error,
         };
 
@@ -143,7 +177,7 @@ impl Api {
         // Poll blocks by design, so it does not count as slow.
         if op != Rpc::Poll {
             let reason = error.map(|error| error.reason().as_str());
-            self.0.slow.note(&FinishedCall { op, started, took, stages, reason }, subject);
+            self.0.slow.note_by(user, &FinishedCall { op, started, took, stages, reason }, subject);
         }
     }
 
@@ -153,7 +187,7 @@ impl Api {
         request: PutRequest,
         call: Call,
     ) -> impl Future<Output = Result<PutResponse>> + use<> {
-        let started = RunningCall::now(Rpc::Put, Subject::of(&request.key));
+        let started = RunningCall::now(Rpc::Put, put_subject(&request, &call));
         let proposed = self.propose_attributed(request, &call, Self::propose_put);
         let api = self.clone();
         async move {
@@ -218,7 +252,7 @@ impl Api {
         request: DeleteRequest,
         call: Call,
     ) -> impl Future<Output = Result<DeleteResponse>> + use<> {
-        let started = RunningCall::now(Rpc::Delete, Subject::of(&request.key));
+        let started = RunningCall::now(Rpc::Delete, call.subject(&request.key));
         let proposed = self.propose_attributed(request, &call, Self::propose_delete);
         let api = self.clone();
         async move {
@@ -257,7 +291,9 @@ impl Api {
         call: Call,
     ) -> impl Future<Output = Result<BatchPutResponse>> + use<> {
         let entries = &request.entries;
-        let subject = Subject::first_of(entries.keys().next().map(String::as_str), entries.len());
+        let first = entries.keys().next().map(String::as_str);
+        let bytes = entries.iter().map(|(key, value)| key.len() + value.len()).sum();
+        let subject = call.subject_of_many(first, entries.len()).writing(bytes);
         let started = RunningCall::now(Rpc::BatchPut, subject);
 
         let proposed = self.propose_attributed(request, &call, Self::propose_batch);
@@ -354,9 +390,7 @@ impl Api {
         let started = std::time::Instant::now();
         let GetRequest { key, consistency, pointer } = request;
         let key = self.check_serving().and_then(|()| validate::key(key, self.limits()));
-        let key = key.inspect_err(|error| {
-            self.record_of(Rpc::Get, started, None, Some(error), || Subject::of(""));
-        })?;
+        let key = key.inspect_err(|error| self.record_get("", caller, started, Some(error)))?;
 
         let read = || {
             let freshness = validate::freshness(consistency, self.limits())?;
@@ -377,7 +411,7 @@ impl Api {
             Ok(Ok(response)) => Ok(response),
             Err(error) => Err(error),
         };
-        self.end_get(key, started, response).map(GetAttempt::Done)
+        self.end_get(key, caller, started, response).map(GetAttempt::Done)
     }
 
     /// Reads one key, after waiting until the read can be served at the requested consistency
@@ -398,7 +432,7 @@ impl Api {
             found(document, pointer.as_deref())
         };
         let response = response.await;
-        self.end_get(key, started, response)
+        self.end_get(key, &call.caller, started, response)
     }
 
     /// Records a completed read, and moves the key into the response.
@@ -406,11 +440,12 @@ impl Api {
     fn end_get(
         &self,
         key: Key,
+        caller: &Caller,
         started: std::time::Instant,
         response: Result<GetResponse>,
     ) -> Result<GetResponse> {
         let error = response.as_ref().err();
-        self.record_of(Rpc::Get, started, None, error, || Subject::of(key.as_str()));
+        self.record_get(key.as_str(), caller, started, error);
         let mut response = response?;
         response.key = key.into_string();
         Ok(response)
@@ -419,7 +454,7 @@ impl Api {
     /// Returns a key's current version for a conditional write, or [`Version::ABSENT`] if the key
     /// does not exist. Requires write permission, not read permission.
     pub(super) async fn version(&self, key: String, call: Call) -> Result<Version> {
-        self.observed(Rpc::Get, Subject::of(&key), async {
+        self.observed(Rpc::Get, call.subject(&key), async {
             let key = validate::key(key, self.limits())?;
             let router = || allow(&call.caller, Permission::Write(&key)).map(|it| self.router(it));
             let fresh = Freshness::Linearizable;
@@ -441,7 +476,7 @@ impl Api {
         call: Call,
     ) -> Result<BatchGetResponse> {
         let first = request.keys.first().map(String::as_str);
-        let subject = Subject::first_of(first, request.keys.len());
+        let subject = call.subject_of_many(first, request.keys.len());
         self.observed(Rpc::BatchGet, subject, async {
             let limits = self.limits();
             let bytes = request.keys.iter().map(String::len).sum();
@@ -560,6 +595,16 @@ impl WaitingGet {
     pub(super) fn key(&self) -> &str {
         self.key.as_str()
     }
+}
+
+#[inline]
+fn put_subject(request: &PutRequest, call: &Call) -> CallSubject {
+    let value_bytes = match &request.content {
+        Some(put_request::Content::Value(text)) => text.len(),
+        Some(put_request::Content::Raw(bytes)) => bytes.len(),
+        None => 0,
+    };
+    call.subject(&request.key).writing(request.key.len() + value_bytes)
 }
 
 fn value_bytes(document: Option<&ReadDocument>) -> usize {

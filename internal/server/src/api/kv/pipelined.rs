@@ -3,7 +3,7 @@
 
 use kvstore_internal_core::operations::Rpc;
 
-use super::RunningCall;
+use super::{RunningCall, put_subject};
 use crate::access::{Permission, allow};
 use crate::api::Api;
 use crate::api::call::Call;
@@ -13,7 +13,6 @@ use crate::prelude::*;
 use crate::proto::v1::{DeleteRequest, DeleteResponse, PutRequest, PutResponse, session_response};
 use crate::raft::write_order::Turn;
 use crate::router::rejection_error;
-use crate::telemetry::Subject;
 use crate::ticket::{Answer, Ticket};
 use crate::types::{RequestId, Version};
 
@@ -39,16 +38,18 @@ impl Api {
     ) -> Result<(Ticket, QueuedWrite)> {
         debug_assert!(is_plain(&request), "other puts need their own future");
         debug_assert!(request.comment.is_none(), "a comment may have to wait for the policies");
-        let started = RunningCall::now(Rpc::Put, Subject::of(&request.key));
+        let started = RunningCall::now(Rpc::Put, put_subject(&request, call));
 
         let queued = self.checked_put(request, call).and_then(|put| {
             let router = self.router(allow(&call.caller, Permission::Write(&put.key))?);
             let request_id = put.request_id.clone();
             let attribution = self.attribution(&call.caller)?;
             let ticket = router.propose_put(put, attribution, call.deadline, Some(turn))?;
-            Ok((ticket, QueuedWrite { started, request_id }))
+            Ok((ticket, request_id))
         });
-        queued.inspect_err(|error| self.record(&started, None, Some(error)))
+        let (ticket, request_id) =
+            queued.inspect_err(|error| self.record(&started, None, Some(error)))?;
+        Ok((ticket, QueuedWrite { started, request_id }))
     }
 
     /// Queues a delete.
@@ -59,7 +60,7 @@ impl Api {
         turn: Turn,
     ) -> Result<(Ticket, QueuedWrite)> {
         debug_assert!(request.comment.is_none(), "a comment may have to wait for the policies");
-        let started = RunningCall::now(Rpc::Delete, Subject::of(&request.key));
+        let started = RunningCall::now(Rpc::Delete, call.subject(&request.key));
 
         let queued =
             self.checked_delete(request, call).and_then(|(key, if_version, request_id)| {
@@ -67,9 +68,11 @@ impl Api {
                 let attribution = self.attribution(&call.caller)?;
                 let id = request_id.clone();
                 let ticket = router.propose_delete(key, if_version, id, attribution, Some(turn))?;
-                Ok((ticket, QueuedWrite { started, request_id }))
+                Ok((ticket, request_id))
             });
-        queued.inspect_err(|error| self.record(&started, None, Some(error)))
+        let (ticket, request_id) =
+            queued.inspect_err(|error| self.record(&started, None, Some(error)))?;
+        Ok((ticket, QueuedWrite { started, request_id }))
     }
 
     /// Records a write whose ticket has completed, and builds its response.

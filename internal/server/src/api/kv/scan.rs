@@ -23,7 +23,6 @@ use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::proto::v1::{ScanRequest, ScanResponse};
 use crate::router::{Freshness, PageLimits, Query, ReadItem, Selection};
-use crate::telemetry::Subject;
 
 /// Page limits: large enough to amortize the cost of a page, and small enough to buffer a page for
 /// each of thousands of slow readers.
@@ -62,7 +61,7 @@ impl Api {
         call: Call,
     ) -> Result<impl Stream<Item = Result<ScanResponse>> + Send + use<>> {
         let subject = request.prefix.as_deref().unwrap_or(&request.start_key);
-        let started = RunningCall::now(Rpc::Scan, Subject::of(subject));
+        let started = RunningCall::now(Rpc::Scan, call.subject(subject));
         let state = self.begin_scan(request, call);
         self.record(&started, None, state.as_ref().err());
         Ok(stream::unfold(Some(state?), |state| async {

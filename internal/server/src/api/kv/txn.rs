@@ -25,7 +25,6 @@ use crate::proto::v1::{
     TxnRequest, TxnResponse, condition, operation, operation_result, put_operation,
 };
 use crate::router::{ReadItem, Router};
-use crate::telemetry::Subject;
 use crate::types::{Key, RequestLimits, Version};
 
 /// The request field names of a transaction's two branches, each of which is a list of operations.
@@ -39,7 +38,14 @@ impl Api {
         request: TxnRequest,
         call: Call,
     ) -> impl Future<Output = Result<TxnResponse>> + use<> {
-        let subject = Subject::first_of(written(&request).next(), written(&request).count());
+        let subject = match written(&request).count() {
+            0 => call
+                .subject(request.operations.iter().find_map(v1::Operation::key).unwrap_or(""))
+                .writing(0),
+            count => call
+                .subject_of_many(written(&request).next(), count)
+                .writing(prost::Message::encoded_len(&request)),
+        };
         let started = RunningCall::now(Rpc::Txn, subject);
         let proposed = self.propose_attributed(request, &call, Self::checked_txn);
         let api = self.clone();

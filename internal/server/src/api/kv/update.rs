@@ -18,7 +18,6 @@ use crate::proto::v1::{
     PatchOperation, PatchRequest, PatchResponse, PutOperation, PutRequest, TouchOperation,
     TouchRequest, TouchResponse, patch_operation, patch_request, put_operation, put_request,
 };
-use crate::telemetry::Subject;
 use crate::types::Version;
 
 /// A proposed write, which resolves to the key's version.
@@ -31,7 +30,7 @@ impl Api {
         request: TouchRequest,
         call: Call,
     ) -> impl Future<Output = Result<TouchResponse>> + use<> {
-        let started = RunningCall::now(Rpc::Touch, Subject::of(&request.key));
+        let started = RunningCall::now(Rpc::Touch, call.subject(&request.key));
         let TouchRequest { key, ttl, if_version, request_id } = request;
         let touch = Kind::Touch(TouchOperation { key, ttl });
         // A touch creates no version, and so needs no attribution.
@@ -50,7 +49,8 @@ impl Api {
         request: PatchRequest,
         call: Call,
     ) -> impl Future<Output = Result<PatchResponse>> + use<> {
-        let started = RunningCall::now(Rpc::Patch, Subject::of(&request.key));
+        let subject = call.subject(&request.key).writing(prost::Message::encoded_len(&request));
+        let started = RunningCall::now(Rpc::Patch, subject);
         let proposed = self.propose_attributed(request, &call, Self::propose_patch);
         let api = self.clone();
         async move {

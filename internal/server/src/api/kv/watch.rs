@@ -41,7 +41,7 @@ use crate::prelude::*;
 use crate::proto::v1::{PollRequest, PollResponse, WatchRequest, WatchResponse};
 use crate::router::{ChangeBatch, Filter, Start, WatchMessage, WatchUpdate, Watcher};
 use crate::storage::KeyRange;
-use crate::telemetry::{OpenResourceGuard, Subject};
+use crate::telemetry::OpenResourceGuard;
 
 /// Bytes of keys and values after which a response is split.
 const MESSAGE_BYTES: usize = 1 << 20;
@@ -157,7 +157,7 @@ impl Api {
     ) -> Result<impl Stream<Item = Result<T>> + Send + use<T>> {
         let names = request.keys.iter().chain(&request.prefixes).chain([&request.start_key]);
         let first = names.clone().next().map(String::as_str);
-        let started = RunningCall::now(Rpc::Watch, Subject::first_of(first, names.count() - 1));
+        let started = RunningCall::now(Rpc::Watch, call.subject_of_many(first, names.count() - 1));
         let heartbeats = request.heartbeats;
         let state = self.begin_watch(request, call).await;
         self.record(&started, None, state.as_ref().err());
@@ -218,7 +218,7 @@ impl Api {
         request: PollRequest,
         call: Call,
     ) -> Result<PollResponse> {
-        self.observed(Rpc::Poll, Subject::of(&request.start_key), async {
+        self.observed(Rpc::Poll, call.subject(&request.start_key), async {
             let PollRequest { keys, prefixes, start_key, end_key, token, keys_only, wait, filter, fields } =
                 request;
             let wait = wait.map_or(POLL_WAIT, |seconds| Duration::from_secs(seconds.into()));

@@ -31,6 +31,7 @@ use crate::api::grpc::buffers::{ResponseStream, streaming};
 use crate::api::kv::watch::{PERMISSION_RECHECK_INTERVAL, WatchPermit};
 use crate::api::memory::CallMemory;
 use crate::api::middleware::audit::AuditedCall;
+use crate::api::subject::CallSubject;
 use crate::command::etcd::{KeySpan, Revision};
 use crate::config::EtcdSettings;
 use crate::error::Error;
@@ -40,7 +41,6 @@ use crate::proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcd::etcdserverpb::watch_server::Watch;
 use crate::proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::router::{RevisionBounds, Router, WatchId, WatchOptions, WatchSet, WatchSetUpdate};
-use crate::telemetry::Subject;
 
 /// The id in a response that concerns no single watch.
 const NO_WATCH: WatchId = -1;
@@ -237,7 +237,13 @@ impl WatchStream {
                 let bytes = requests.iter().map(|it| REQUEST_BYTES + it.encoded_len()).sum();
                 self.batch_memory.charge_batch(bytes).map_err(to_status)?;
                 none.insert(
-                    with_bounds(self.service.clone(), self.router.clone(), requests).boxed(),
+                    with_bounds(
+                        self.service.clone(),
+                        self.router.clone(),
+                        self.call.subject(""),
+                        requests,
+                    )
+                    .boxed(),
                 )
             }
         };
@@ -443,15 +449,13 @@ impl WatchStream {
 async fn with_bounds(
     service: EtcdService,
     router: Router,
+    subject: CallSubject,
     requests: Vec<RequestUnion>,
 ) -> Result<RequestBatch, Status> {
     let read = router.etcd_watch_bounds(service.deadline()).map_err(to_status);
     let creates = requests.iter().any(|request| matches!(request, RequestUnion::CreateRequest(_)));
-    let bounds = if creates {
-        service.observed(Rpc::Watch, Subject::of(""), read).await
-    } else {
-        read.await
-    };
+    let bounds =
+        if creates { service.observed(Rpc::Watch, subject, read).await } else { read.await };
     Ok((requests, bounds?))
 }
 

@@ -28,7 +28,6 @@ use crate::proto::v1::{
     PurgeHistoryRequest, PurgeHistoryResponse,
 };
 use crate::router::Router;
-use crate::telemetry::Subject;
 
 /// How long a call waits for shards that it can do without.
 const SHARD_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -41,7 +40,7 @@ impl Api {
         call: Call,
     ) -> Result<EnableHistoryResponse> {
         let prefix = request.prefix.as_deref().unwrap_or_default();
-        self.observed(Rpc::EnableHistory, Subject::of(prefix), async {
+        self.observed(Rpc::EnableHistory, call.subject(prefix), async {
             let limits =
                 HistoryLimits { versions: request.versions, keep_seconds: request.keep_seconds };
             let requested = describe_request(limits);
@@ -79,7 +78,7 @@ impl Api {
         call: Call,
     ) -> Result<DisableHistoryResponse> {
         let prefix = request.prefix.as_deref().unwrap_or_default();
-        self.observed(Rpc::DisableHistory, Subject::of(prefix), async {
+        self.observed(Rpc::DisableHistory, call.subject(prefix), async {
             let router = self.router(self.begin_cluster_change(&call.caller, prefix, "").await?);
             check_prefix(request.prefix.as_deref())?;
 
@@ -102,7 +101,7 @@ impl Api {
         _: ListHistoryPoliciesRequest,
         call: Call,
     ) -> Result<ListHistoryPoliciesResponse> {
-        self.observed(Rpc::ListHistoryPolicies, Subject::of(""), async {
+        self.observed(Rpc::ListHistoryPolicies, call.subject(""), async {
             let caller = &call.caller;
             let router = self.router(allow(caller, Permission::Known)?);
             let node = self.history_member()?.node()?;
@@ -129,7 +128,7 @@ impl Api {
         request: PurgeHistoryRequest,
         call: Call,
     ) -> Result<PurgeHistoryResponse> {
-        self.observed(Rpc::PurgeHistory, Subject::of(&request.key), async {
+        self.observed(Rpc::PurgeHistory, call.subject(&request.key), async {
             let granted = self.begin_cluster_change(&call.caller, &request.key, "").await?;
             let router = self.router(granted);
             let key = validate::key(request.key.clone(), self.limits())?;

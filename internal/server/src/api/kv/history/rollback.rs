@@ -21,7 +21,6 @@ use crate::router::{
     Freshness, Restoration, RollbackOutcome, RollbackStep, Router, rejection_error,
 };
 use crate::shard::key_history::query::VersionItem;
-use crate::telemetry::Subject;
 use crate::types::{LeaseId, RequestId, RequestLimits, Version};
 
 impl Api {
@@ -32,7 +31,7 @@ impl Api {
         call: Call,
     ) -> Result<RollbackResponse> {
         let RollbackRequest { steps, comment, request_id, .. } = request;
-        let subject = Subject::first_of(steps.first().map(|step| &*step.key), steps.len());
+        let subject = call.subject_of_many(steps.first().map(|step| &*step.key), steps.len());
         self.observed(Rpc::Rollback, subject, async {
             let steps = checked_steps(steps, self.limits())?;
             let request_id = call.request_id(request_id.as_deref())?;

@@ -21,7 +21,6 @@ use crate::shard::key_history::query::{
     VersionScope, VersionTask, VersionedKey,
 };
 use crate::state_machine::key_history::rows::VersionOperation;
-use crate::telemetry::Subject;
 use crate::types::{Key, LeaseId, Value, Version};
 use crate::util::time::Timestamp;
 
@@ -42,7 +41,7 @@ impl Api {
         call: Call,
     ) -> Result<ListVersionsResponse> {
         let keys = request.key.as_deref().or(request.prefix.as_deref()).unwrap_or_default();
-        self.observed(Rpc::ListVersions, Subject::of(keys), async {
+        self.observed(Rpc::ListVersions, call.subject(keys), async {
             if request.key.is_some() == request.prefix.is_some() {
                 let message = "set either key or prefix; the empty prefix lists all keys";
                 return Err(Error::new(Reason::InvalidRequest, message).with("field", "key"));
@@ -90,7 +89,7 @@ impl Api {
         request: GetVersionRequest,
         call: Call,
     ) -> Result<GetVersionResponse> {
-        self.observed(Rpc::GetVersion, Subject::of(&request.key), async {
+        self.observed(Rpc::GetVersion, call.subject(&request.key), async {
             let key = validate::key(request.key, self.limits())?;
             let router = self.router(allow(&call.caller, Permission::Read(&key))?);
             call.memory.reserve_response(self.read_bytes(1, false), call.deadline).await?;
@@ -114,7 +113,7 @@ impl Api {
         call: Call,
     ) -> Result<PlanRollbackResponse> {
         let prefix = request.prefix.as_deref().unwrap_or_default();
-        self.observed(Rpc::PlanRollback, Subject::of(prefix), async {
+        self.observed(Rpc::PlanRollback, call.subject(prefix), async {
             if request.prefix.is_none() {
                 let message = "prefix is missing; the empty prefix stands for all keys";
                 return Err(Error::new(Reason::InvalidRequest, message).with("field", "prefix"));
