@@ -57,7 +57,7 @@ const WRITTEN: &str = include_str!("openapi.json");
 const CONDITIONS: [&str; 2] = ["IfMatch", "IfNoneMatch"];
 
 /// The methods whose messages contain JSON text, and which therefore accept the `values` parameter.
-pub(crate) const WITH_DOCUMENTS: [&str; 14] = [
+pub(crate) const WITH_DOCUMENTS: [&str; 15] = [
     "Put",
     "Get",
     "Patch",
@@ -70,6 +70,7 @@ pub(crate) const WITH_DOCUMENTS: [&str; 14] = [
     "Watch",
     "Poll",
     "Query",
+    "Aggregate",
     "ListVersions",
     "GetVersion",
 ];

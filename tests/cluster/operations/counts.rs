@@ -42,6 +42,13 @@ async fn assert_counts(cluster: &Cluster, keys: u64, bytes: u64) {
             Some(json!([stats["keys"], stats["bytes"], stats["exact"]]))
         })
         .await;
+
+        eventually(&json!([keys.to_string(), bytes.to_string()]), async || {
+            let response = reqwest::get(format!("http://{}/api/v1/usage", node.http)).await;
+            let usage: Value = serde_json::from_str(&response.ok()?.text().await.ok()?).ok()?;
+            Some(json!([usage["total"]["keys"], usage["folders"][0]["bytes"]]))
+        })
+        .await;
     }
     eventually(&expected, async || {
         let listed = cluster.kvstore(&["shard", "list", "-o", "json"]).await.ok()?;
@@ -57,6 +64,11 @@ async fn check_counts(setup: Setup) {
     let _turn = TURN.lock().await;
     let mut cluster = Cluster::start(&setup).await;
     store(&cluster, 'a', 1, "").await;
+    let last = cluster.nodes.last().expect("a node");
+    let activity = reqwest::get(format!("http://{}/api/v1/activity", last.http)).await;
+    let activity = activity.expect("a response").text().await.expect("text");
+    assert!(activity.contains("\"a/"), "the first node's write is missing: {activity}");
+
     cluster.kvstore_until_ok(&["flush"]).await;
     store(&cluster, 'b', 1, "").await;
     cluster.kvstore_until_ok(&["delete", "--prefix", "b/", "--yes"]).await;

@@ -121,11 +121,11 @@ async fn bounds_and_membership_narrow_an_ordered_query() {
     let page = client.query(&count).await.expect("a count");
     let plan = json!({
         "indexes": ["by-status"], "shardsRead": 4, "shardsScanned": 0, "scanReason": "",
-        "rowsExamined": "0", "entriesExamined": "3", "rowsSkipped": "0",
+        "rowsExamined": "0", "entriesExamined": "3", "rowsSkipped": "0", "advice": "",
     });
     assert_eq!(
         page,
-        json!({"items": [], "nextPageToken": "", "count": "3", "plan": plan, "queryVersion": 2})
+        json!({"items": [], "nextPageToken": "", "count": "3", "plan": plan, "queryVersion": 3})
     );
 }
 

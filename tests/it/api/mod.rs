@@ -14,6 +14,7 @@ mod rest_documents;
 mod session;
 mod snapshot;
 mod streams;
+mod totals;
 mod transport;
 mod txn;
 mod versions;

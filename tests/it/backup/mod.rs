@@ -4,6 +4,7 @@ mod commands;
 pub(crate) mod indexes;
 mod jobs;
 mod points;
+mod quotas;
 mod restore;
 mod runbooks;
 mod target_faults;

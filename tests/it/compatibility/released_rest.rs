@@ -70,7 +70,7 @@ const DIFFERENCES: &[(&str, u16, &str)] = &[
     (r#"{"value":"\ud800"}"#, 400, "not valid Unicode"),
     ("&keys=129", 400, "128 parameters"),
     // The paths that accept a list include `query`.
-    (r#"GET kv/range {"fields":["/n"]}"#, 400, "count, query, watch or poll"),
+    (r#"GET kv/range {"fields":["/n"]}"#, 400, "query, aggregate, watch or poll"),
 ];
 
 #[derive(Deserialize)]

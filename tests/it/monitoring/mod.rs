@@ -7,3 +7,4 @@ mod encryption;
 mod events;
 mod health;
 mod metrics;
+mod usage;

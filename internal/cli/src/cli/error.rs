@@ -129,6 +129,11 @@ fn write_failure(f: &mut fmt::Formatter<'_>, failure: &Failure) -> fmt::Result {
     };
 
     f.write_str(start)?;
+    write_command(f, command)
+}
+
+/// Writes a shell command, and escapes the control characters in its single-quoted arguments.
+pub(super) fn write_command(f: &mut fmt::Formatter<'_>, command: &str) -> fmt::Result {
     for character in command.chars() {
         if character.is_control() {
             f.write_str("'$'")?;

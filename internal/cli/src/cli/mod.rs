@@ -8,7 +8,9 @@
 //! single-threaded runtime, while `serve` builds its own runtime (`server::run_node`).
 
 mod access;
+mod activity;
 mod admin;
+mod aggregate;
 mod args;
 mod backup;
 mod batch;
@@ -28,6 +30,7 @@ mod etcd;
 mod events;
 mod filter;
 mod findings;
+mod folder_usage;
 mod help;
 mod history;
 mod index;
@@ -41,6 +44,7 @@ mod notation;
 mod output;
 mod pending_split;
 mod query;
+mod quota;
 mod range;
 mod recover;
 mod reference;
@@ -142,6 +146,8 @@ enum Command {
     Ls(range::Ls),
     /// Count the keys in a range
     Count(range::Count),
+    /// Compute the sum, minimum, maximum and average of fields
+    Aggregate(aggregate::Aggregate),
     /// Stream changes to keys
     Watch(watch::Watch),
     /// Create, list and drop secondary indexes
@@ -152,6 +158,9 @@ enum Command {
     History(key_history::Command),
     /// Return a key to a past version, or a prefix to a past time
     Rollback(key_history::Rollback),
+    /// Limit the bytes and keys of each tenant
+    #[command(subcommand)]
+    Quota(quota::Command),
     /// Grant, renew, revoke and inspect leases
     #[command(subcommand)]
     Lease(lease::Command),
@@ -174,6 +183,12 @@ enum Command {
     Events(events::Events),
     /// List the slowest requests of the last hour
     Slow(admin::InspectArgs),
+    /// List the largest folders of keys, like du
+    #[command(after_help = folder_usage::HELP)]
+    Usage(folder_usage::Usage),
+    /// List the busiest keys and users
+    #[command(after_help = activity::HELP)]
+    Activity(activity::ActivityArgs),
     /// Check readiness; exit with 0 if the node is ready, else 1
     Health(admin::InspectArgs),
     /// List, add and remove nodes
@@ -324,9 +339,11 @@ fn execute(command: Command, output: &mut Output) -> Result<()> {
         Command::Ls(ls) => block_on(ls.run(output)),
         Command::Watch(watch) => block_on(watch.run(output)),
         Command::Count(count) => block_on(count.run(output)),
+        Command::Aggregate(aggregate) => block_on(aggregate.run(output)),
         Command::Index(index) => block_on(index.run(output)),
         Command::History(history) => block_on(history.run(output)),
         Command::Rollback(rollback) => block_on(rollback.run(output)),
+        Command::Quota(quota) => block_on(quota.run(output)),
         Command::Lease(lease) => block_on(lease.run(output)),
         Command::Lock(lock) => block_on(lock.run()),
         Command::Supervise(supervisor) => block_on(supervisor.run()),
@@ -335,6 +352,8 @@ fn execute(command: Command, output: &mut Output) -> Result<()> {
         Command::Top(top) => block_on(top.run(output)),
         Command::Doctor(doctor) => block_on(doctor.run(output)),
         Command::Events(events) => block_on(events.run(output)),
+        Command::Usage(usage) => block_on(usage.run(output)),
+        Command::Activity(activity) => block_on(activity.run(output)),
         Command::Slow(look) => block_on(look.slow(output)),
         Command::Health(look) => block_on(look.health(output)),
         Command::Node(node) => block_on(node.run(output)),

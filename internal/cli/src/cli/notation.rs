@@ -20,8 +20,19 @@ use crate::proto::admin::GetKeyspaceRequest;
 const KEY_ARGUMENTS: [&str; 6] = ["key", "keys", "prefix", "start_of_keys", "start", "end"];
 
 /// The commands with key arguments that `kvstore etcd` also has.
-const KEY_COMMANDS: [&str; 9] =
-    ["get", "put", "patch", "delete", "ls", "range", "scan", "count", "watch"];
+const KEY_COMMANDS: [&str; 11] = [
+    "get",
+    "put",
+    "patch",
+    "delete",
+    "ls",
+    "range",
+    "scan",
+    "count",
+    "aggregate",
+    "watch",
+    "usage",
+];
 
 /// The notation of a command's text output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,6 +106,9 @@ pub(super) fn etcd_argument(argument: Arg) -> Arg {
         id if KEY_ARGUMENTS.contains(&id) => argument.value_parser(etcd_key()),
         "delimiter" if is_text => argument.value_parser(etcd_key().try_map(|delimiter| {
             if delimiter.is_empty() { Err("the delimiter is empty") } else { Ok(delimiter) }
+        })),
+        "pattern" => argument.value_parser(etcd_key().try_map(|pattern| {
+            if pattern.is_empty() { Err("the pattern is empty") } else { Ok(pattern) }
         })),
         "id" | "ids" | "lease" => argument.value_parser(etcd_lease_id),
         "ttl" if !argument.is_positional() => argument.hide(true),

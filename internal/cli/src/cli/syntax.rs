@@ -84,9 +84,11 @@ pub(super) fn with_tip(mut error: clap::Error, command: &str) -> clap::Error {
         (ErrorKind::UnknownArgument, "watch", "--order-by" | "--explain") => {
             "a watch streams changes as they happen; this option works in range, scan, ls and count"
         }
-        (ErrorKind::UnknownArgument, "watch" | "txn", "--ignore-case" | "--index") => {
-            "this option works only in range, scan, ls and count"
-        }
+        (
+            ErrorKind::UnknownArgument,
+            "watch" | "txn",
+            "--ignore-case" | "--as-time" | "--index",
+        ) => "this option works only in range, scan, ls, count and aggregate",
         (ErrorKind::InvalidValue, _, "--prefix") => {
             "write the prefix after the option, as in `--prefix user/`"
         }

@@ -192,6 +192,9 @@ impl Inbound {
             Some(AskKind::RetiredLogInventory) => {
                 reply(or_malformed(node.respond_with_log_inventory(&payload)))
             }
+            Some(AskKind::TenantReport) => {
+                reply(or_malformed(node.respond_to_tenant_report(&payload)))
+            }
             Some(AskKind::ReplicaSize) if payload == SIZE_REQUEST => {
                 respond(node.respond_with_size(envelope.group))
             }

@@ -64,6 +64,7 @@ mod memory;
 pub(crate) mod meta;
 mod pause_budget;
 mod peer_rpc;
+pub(crate) mod quotas;
 pub(crate) mod recovery;
 mod replica_table;
 mod replicas;
@@ -117,6 +118,8 @@ pub use self::inbound::Inbound;
 pub use self::inbound::PeerHandlers;
 pub use self::meta::{KeyHistoryUse, Meta};
 pub(crate) use self::pause_budget::PauseBudget;
+pub use self::quotas::TenantCounts;
+use self::quotas::Watchlist;
 pub use self::recovery::{Recovery, SurvivingNode};
 use self::replica_table::ReplicaTable;
 pub use self::replica_table::{FILE as TABLE, held};
@@ -237,6 +240,8 @@ pub struct Node {
     workload: Workload,
     /// The countdown of the automatic split, while this node leads the meta group.
     split_countdown: Mutex<Option<PublishedCountdown>>,
+    /// The tenants that may be near a quota, while this node leads the meta group.
+    watchlist: Mutex<Watchlist>,
     /// Allows one prediction of the shard sizes at a time.
     split_predictions: Arc<Semaphore>,
     /// The shard clocks as they were last written to disk.
@@ -486,6 +491,7 @@ pub impl Node {
             split_policy: OnceLock::new(),
             workload: Workload::default(),
             split_countdown: Mutex::default(),
+            watchlist: Mutex::default(),
             split_predictions: Arc::new(Semaphore::new(1)),
             directory,
             is_standalone: AtomicBool::new(options.is_alone),

@@ -26,6 +26,7 @@ pub enum AskKind {
     Workload = 40,
     RetiredLog = 44,
     RetiredLogInventory = 45,
+    TenantReport = 51,
 }
 
 impl AskKind {
@@ -55,6 +56,7 @@ impl AskKind {
             Self::Workload,
             Self::RetiredLog,
             Self::RetiredLogInventory,
+            Self::TenantReport,
         ];
         all.into_iter().find(|kind| *kind as u8 == first)
     }
@@ -89,6 +91,7 @@ mod tests {
             (40, AskKind::Workload),
             (44, AskKind::RetiredLog),
             (45, AskKind::RetiredLogInventory),
+            (51, AskKind::TenantReport),
         ] {
             assert_eq!(AskKind::of(&[byte, 0]), Some(kind));
         }

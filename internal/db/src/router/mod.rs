@@ -42,6 +42,7 @@ mod ordered;
 mod plan;
 mod point_in_time;
 pub(crate) mod query;
+pub(crate) mod quotas;
 pub(crate) mod reads;
 mod remote;
 pub(crate) mod remote_server;
@@ -57,8 +58,10 @@ pub(crate) mod statistics;
 mod tally;
 #[cfg(test)]
 mod tests;
+mod totals;
 mod txn;
 mod typed_read;
+pub(crate) mod usage;
 mod validate_response;
 pub(crate) mod watch;
 
@@ -84,6 +87,7 @@ use self::leases::shares::CensusCache;
 pub use self::leases::shares::LeaseLimit;
 pub use self::merge::{ReadItem, ReadPage};
 pub use self::query::{PageLimits, Query};
+pub use self::quotas::reads::{ListedTenant, TenantPage};
 pub use self::remote::ShardStatistics;
 pub use self::remote_server::RemoteReadServer;
 use self::request_ids::RequestIds;
@@ -93,6 +97,7 @@ pub use self::snapshot::Snapshot;
 use self::snapshot::Snapshots;
 pub use self::snapshot::etcd::{EtcdExport, EtcdExportItem};
 pub use self::statistics::ClusterCounts;
+pub use self::totals::{Aggregation, Group, Totals, TotalsToken};
 use self::txn::Transactions;
 use self::watch::Hub;
 pub use self::watch::{

@@ -13,6 +13,7 @@ use super::key_history::reads::local_versions;
 use super::merge::{self, ReadItem, ReadPage};
 use super::offload::{blocking, from_disk};
 use super::query::{PageLimits, Query};
+use super::quotas::reads::local_reading;
 use super::remote::{
     EncounteredLock, KeyBatch, ReadRequest, ReadResponse, ReadResult, ShardChanges, Step,
     UnservedShard,
@@ -25,6 +26,8 @@ use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::shard::key_history::query::VersionPage;
 use crate::shard::leases::{LeaseQuery, LeaseReport};
+use crate::shard::tenant_reads::QuotaReading;
+use crate::shard::usage::UsageReport;
 use crate::shard::{Freshness, ReadDocument, ReadHandle, Shard, ShardReader};
 use crate::storage::KeyRange;
 use crate::telemetry::IndexMetricsExt as _;
@@ -322,11 +325,12 @@ impl Router {
 
         let parses =
             matches!(&**request, ReadRequest::Page { query, .. } if query.parses_documents());
+        let is_cpu_bound = parses || matches!(**request, ReadRequest::Usage(_));
         let router = self.clone();
         let request = Arc::clone(request);
         let handles = handles.to_vec();
         let read = move || router.read_now(&request, &handles);
-        if only_needs_disk { from_disk(read).await } else { blocking(parses, read).await }
+        if only_needs_disk { from_disk(read).await } else { blocking(is_cpu_bound, read).await }
     }
 
     /// Reads from the local storage engines, blocking the calling thread. Also returns the locks of
@@ -396,10 +400,12 @@ impl Router {
                 let outcomes = handles.iter().map(|(_, it)| it.detached_values(*revision, keys));
                 outcomes.collect::<Result<_>>().map(ReadResult::Etcd)
             }
+            ReadRequest::Quotas(query) => local_reading(query, handles).map(ReadResult::Quotas),
             ReadRequest::HistoryStatus => {
                 let statuses = handles.iter().map(|(_, handle)| handle.history_status());
                 statuses.collect::<Result<_>>().map(ReadResult::HistoryStatus)
             }
+            ReadRequest::Usage(query) => query.run(handles).map(ReadResult::Usage),
             ReadRequest::Indexes => {
                 let catalogs = handles.iter().map(|(_, it)| it.indexes().unwrap_or_default());
                 Ok(ReadResult::Indexes(catalogs.map(Arc::unwrap_or_clone).collect()))
@@ -484,6 +490,8 @@ impl Router {
             | ReadRequest::DetachedValues { .. }
             | ReadRequest::KeyHistory(_) => ReadResult::Etcd(Vec::new()),
             ReadRequest::HistoryStatus => ReadResult::HistoryStatus(Vec::new()),
+            ReadRequest::Quotas(_) => ReadResult::Quotas(QuotaReading::default()),
+            ReadRequest::Usage(_) => ReadResult::Usage(UsageReport::default()),
             ReadRequest::Indexes => ReadResult::Indexes(Vec::new()),
             ReadRequest::IndexStatistics(ids) => ReadResult::IndexStatistics(self.index_uses(ids)),
             ReadRequest::Decisions(_) => ReadResult::Decisions(Vec::new()),
@@ -574,6 +582,8 @@ impl ReadRequest {
             | Self::IndexStatistics(_)
             | Self::HistoryStatus
             | Self::Leases(_)
+            | Self::Usage(_)
+            | Self::Quotas(_)
             | Self::Versions(_)
             | Self::KeyHistory(_)
             | Self::DetachedValues { .. } => false,

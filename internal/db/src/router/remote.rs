@@ -20,6 +20,7 @@
 //! | detached values (kind `21`) | revision, number of keys (varints), each a slice |
 //! | index statistics (kind `22`) | see `index_statistics.rs` |
 //! | versions of keys (kind `24`) | see `versions.rs` |
+//! | folder usage (kind `27`) | see `usage.rs` |
 //! | snapshot step | see `snapshots.rs` |
 //!
 //! # Response
@@ -34,6 +35,7 @@
 //! | page | see `pages.rs` |
 //! | index catalog (kind `11`) | its row (slice), see `state_machine/indexes/rows.rs` |
 //! | index statistics (kind `22`) | see `index_statistics.rs` |
+//! | folder usage (kind `27`) | see `usage.rs` |
 //! | history status (kind `23`) | see `history_status.rs` |
 //! | statistics | shard, last version, writes, reads, keys, bytes (varints), leader (slice, empty: none), number of replicas (varint), each a node (slice) |
 //! | counts | as statistics, then whether keys and bytes are exact (1) |
@@ -54,7 +56,9 @@ mod leases;
 mod locks;
 mod messages;
 mod pages;
+mod quotas;
 mod snapshots;
+mod usage;
 pub(super) mod versions;
 
 use std::time::Duration;
@@ -103,6 +107,8 @@ const KEY_HISTORY: u8 = 20;
 const INDEX_STATISTICS: u8 = 22;
 const VERSIONS: u8 = 24;
 const HISTORY_STATUS: u8 = 23;
+const QUOTAS: u8 = 28;
+const USAGE: u8 = 27;
 
 /// Flag in the kind byte of a response that lists locks.
 const WITH_LOCKS: u8 = 0x80;
@@ -134,7 +140,9 @@ impl RemoteRead<&ReadRequest> {
             ReadRequest::DetachedValues { .. } => DETACHED_VALUES,
             ReadRequest::KeyHistory(_) => KEY_HISTORY,
             ReadRequest::HistoryStatus => HISTORY_STATUS,
+            ReadRequest::Quotas(_) => QUOTAS,
             ReadRequest::Indexes => INDEXES,
+            ReadRequest::Usage(_) => USAGE,
             ReadRequest::IndexStatistics(_) => INDEX_STATISTICS,
             ReadRequest::Snapshot { .. } => SNAPSHOT,
         };
@@ -146,6 +154,10 @@ impl RemoteRead<&ReadRequest> {
         buffer.extend_from_slice(&[VERSION, kind, freshness]);
         put_varint(&mut buffer, u64::try_from(self.left.as_millis()).unwrap_or(u64::MAX));
 
+        // A read of documents lists each shard with its keys.
+        if kind != DOCUMENTS {
+            put_shards(&mut buffer, &self.shards);
+        }
         match self.request {
             ReadRequest::Documents(KeyBatch { keys, positions, bytes_max }) => {
                 let asked = || positions.iter().filter(|(shard, _)| self.shards.contains(shard));
@@ -160,7 +172,6 @@ impl RemoteRead<&ReadRequest> {
                 put_count(&mut buffer, *bytes_max);
             }
             ReadRequest::Page { query, limits } => {
-                put_shards(&mut buffer, &self.shards);
                 put_query(&mut buffer, query);
                 put_count(&mut buffer, limits.items);
                 put_count(&mut buffer, limits.bytes);
@@ -168,50 +179,27 @@ impl RemoteRead<&ReadRequest> {
             ReadRequest::Figures
             | ReadRequest::Counts
             | ReadRequest::Indexes
-            | ReadRequest::HistoryStatus => {
-                put_shards(&mut buffer, &self.shards);
-            }
+            | ReadRequest::HistoryStatus => {}
             ReadRequest::Changes { from, bytes_max } => {
-                put_shards(&mut buffer, &self.shards);
                 put_varint(&mut buffer, from.unwrap_or(0));
                 put_count(&mut buffer, *bytes_max);
             }
-            ReadRequest::IndexStatistics(ids) => {
-                put_shards(&mut buffer, &self.shards);
-                index_statistics::put_numbers(&mut buffer, ids);
-            }
-            ReadRequest::Leases(query) => {
-                put_shards(&mut buffer, &self.shards);
-                leases::put_query(&mut buffer, query);
-            }
-            ReadRequest::Versions(query) => {
-                put_shards(&mut buffer, &self.shards);
-                versions::put_query(&mut buffer, query);
-            }
-            ReadRequest::Etcd(read) => {
-                put_shards(&mut buffer, &self.shards);
-                read.put(&mut buffer);
-            }
-            ReadRequest::KeyHistory(query) => {
-                put_shards(&mut buffer, &self.shards);
-                query.put(&mut buffer);
-            }
+            ReadRequest::Usage(query) => usage::put_query(&mut buffer, query),
+            ReadRequest::IndexStatistics(ids) => index_statistics::put_numbers(&mut buffer, ids),
+            ReadRequest::Leases(query) => leases::put_query(&mut buffer, query),
+            ReadRequest::Quotas(query) => quotas::put_query(&mut buffer, query),
+            ReadRequest::Versions(query) => versions::put_query(&mut buffer, query),
+            ReadRequest::Etcd(read) => read.put(&mut buffer),
+            ReadRequest::KeyHistory(query) => query.put(&mut buffer),
             ReadRequest::DetachedValues { revision, keys } => {
-                put_shards(&mut buffer, &self.shards);
                 put_varint(&mut buffer, *revision);
                 put_count(&mut buffer, keys.len());
                 for key in keys {
                     put_slice(&mut buffer, key.as_bytes());
                 }
             }
-            ReadRequest::Decisions(ids) => {
-                put_shards(&mut buffer, &self.shards);
-                put_ids(&mut buffer, ids);
-            }
-            ReadRequest::Snapshot { id, step } => {
-                put_shards(&mut buffer, &self.shards);
-                put_step(&mut buffer, *id, step);
-            }
+            ReadRequest::Decisions(ids) => put_ids(&mut buffer, ids),
+            ReadRequest::Snapshot { id, step } => put_step(&mut buffer, *id, step),
         }
 
         buffer.into()
@@ -252,6 +240,10 @@ impl RemoteRead<ReadRequest> {
             COUNTS => (ReadRequest::Counts, read_shards(&mut cursor)?),
             HISTORY_STATUS => (ReadRequest::HistoryStatus, read_shards(&mut cursor)?),
             INDEXES => (ReadRequest::Indexes, read_shards(&mut cursor)?),
+            USAGE => {
+                let shards = read_shards(&mut cursor)?;
+                (ReadRequest::Usage(usage::read_query(&mut cursor)?), shards)
+            }
             INDEX_STATISTICS => {
                 let shards = read_shards(&mut cursor)?;
                 (ReadRequest::IndexStatistics(index_statistics::read_numbers(&mut cursor)?), shards)
@@ -273,6 +265,10 @@ impl RemoteRead<ReadRequest> {
             VERSIONS => {
                 let shards = read_shards(&mut cursor)?;
                 (ReadRequest::Versions(versions::read_query(&mut cursor)?), shards)
+            }
+            QUOTAS => {
+                let shards = read_shards(&mut cursor)?;
+                (ReadRequest::Quotas(quotas::read_query(&mut cursor)?), shards)
             }
             KEY_HISTORY => {
                 let shards = read_shards(&mut cursor)?;
@@ -321,7 +317,9 @@ pub(super) fn encode_response(answer: &Result<ReadResponse>) -> Bytes {
                 ReadResult::Versions(_) => VERSIONS,
                 ReadResult::Etcd(_) => ETCD,
                 ReadResult::HistoryStatus(_) => HISTORY_STATUS,
+                ReadResult::Quotas(_) => QUOTAS,
                 ReadResult::Indexes(_) => INDEXES,
+                ReadResult::Usage(_) => USAGE,
                 ReadResult::IndexStatistics(_) => INDEX_STATISTICS,
                 ReadResult::Taken(_) => SNAPSHOT,
                 ReadResult::Exported(_) => EXPORTED,
@@ -426,12 +424,14 @@ fn put_result(buffer: &mut Vec<u8>, result: &ReadResult) {
             }
         }
         ReadResult::HistoryStatus(statuses) => history_status::put_all(buffer, statuses),
+        ReadResult::Quotas(reading) => quotas::put_reading(buffer, reading),
         ReadResult::Indexes(catalogs) => {
             put_count(buffer, catalogs.len());
             for catalog in catalogs {
                 put_slice(buffer, &catalog.encode());
             }
         }
+        ReadResult::Usage(report) => usage::put_report(buffer, report),
         ReadResult::IndexStatistics(report) => index_statistics::put_report(buffer, report),
         ReadResult::Decisions(decisions) => put_decisions(buffer, decisions),
         ReadResult::Taken(taken) => put_taken(buffer, taken),
@@ -476,7 +476,9 @@ fn read_result(kind: u8, bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<ReadR
             ReadResult::Etcd(read_many(cursor, |cursor| EtcdOutcome::read(Some(bytes), cursor))?)
         }
         HISTORY_STATUS => ReadResult::HistoryStatus(read_many(cursor, history_status::read)?),
+        QUOTAS => ReadResult::Quotas(quotas::read_reading(cursor)?),
         INDEXES => ReadResult::Indexes(read_many(cursor, |it| ShardCatalog::decode(it.slice()?))?),
+        USAGE => ReadResult::Usage(usage::read_report(cursor)?),
         INDEX_STATISTICS => ReadResult::IndexStatistics(index_statistics::read_report(cursor)?),
         DECISIONS => ReadResult::Decisions(read_decisions(cursor)?),
         SNAPSHOT => ReadResult::Taken(read_taken(cursor)?),

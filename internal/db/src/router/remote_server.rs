@@ -26,6 +26,7 @@ use crate::prelude::*;
 use crate::shard::export;
 use crate::shard::lease_census::OWNERS_MAX;
 use crate::shard::leases::{LISTED_BYTES, LeaseQuery};
+use crate::shard::usage::REPORT_BYTES_MAX;
 use crate::state_machine::etcd;
 
 /// Memory budget for all responses in progress, before scaling to the node's memory.
@@ -150,6 +151,8 @@ fn size_bytes(request: &ReadRequest, shards: usize) -> usize {
             LeaseQuery::Keys(_) | LeaseQuery::KeyPage { .. } => DOCUMENT_BYTES,
             LeaseQuery::Census => OWNERS_MAX * LISTED_BYTES,
         },
+        ReadRequest::Usage(_) => REPORT_BYTES_MAX,
+        ReadRequest::Quotas(_) => 2 * crate::shard::tenant_reads::PAGE_PREFIX_BYTES,
         ReadRequest::Versions(query) => query.bytes_max,
         ReadRequest::Etcd(read) if read.may_scan() => etcd::PAGE_BYTES,
         ReadRequest::Etcd(_) => DOCUMENT_BYTES,

@@ -19,6 +19,8 @@ use crate::shard::export::{ExportPage, ExportRequest};
 use crate::shard::key_history::maintenance::HistoryStatus;
 use crate::shard::key_history::query::{VersionPage, VersionQuery};
 use crate::shard::leases::{LeaseQuery, LeaseReport};
+use crate::shard::tenant_reads::{QuotaQuery, QuotaReading};
+use crate::shard::usage::{UsageQuery, UsageReport};
 use crate::shard::{ReadDocument, ViewInfo};
 use crate::state_machine::etcd::KeyHistoryQuery;
 use crate::state_machine::indexes::ShardCatalog;
@@ -108,6 +110,12 @@ impl Read<VersionPage> {
     }
 }
 
+impl Read<UsageReport> {
+    pub(super) fn usage(query: UsageQuery) -> Self {
+        read!(ReadRequest::Usage(query) => Usage)
+    }
+}
+
 impl Read<LeaseReport> {
     pub(super) fn leases(query: LeaseQuery) -> Self {
         read!(ReadRequest::Leases(query) => Leases)
@@ -137,6 +145,12 @@ impl Read<Vec<ShardCatalog>> {
 impl Read<Vec<HistoryStatus>> {
     pub(super) fn history_statuses() -> Self {
         read!(ReadRequest::HistoryStatus => HistoryStatus)
+    }
+}
+
+impl Read<QuotaReading> {
+    pub(super) fn quotas(query: QuotaQuery) -> Self {
+        read!(ReadRequest::Quotas(query) => Quotas)
     }
 }
 

@@ -25,9 +25,12 @@ pub(crate) mod lease_census;
 pub mod leases;
 mod locks;
 mod meter;
+mod quotas;
 mod read_view;
+pub(crate) mod tenant_reads;
 #[cfg(test)]
 mod tests;
+pub mod usage;
 pub(crate) mod views;
 
 use std::collections::BTreeMap;

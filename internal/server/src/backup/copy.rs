@@ -27,6 +27,7 @@
 //! | `has_leases` | `true`, or omitted; releases without leases reject a backup that has it |
 //! | `has_indexes` | `true`, or omitted; releases without secondary indexes reject a backup that has it, because their writes would leave the index rows stale |
 //! | `index_version` | the cluster version that the index rows need, omitted below 5; release 0.4.0 rejects a backup that has it |
+//! | `index_catalog_version` | the cluster version that the index definitions need, omitted below 6; release 0.5.0 rejects a backup that has it |
 //! | `has_key_history` | `true` if a shard has a history catalog, or omitted; release 0.5.0 rejects a backup that has it |
 //! | `has_quotas` | the same for a catalog of quotas, whose counters that release would leave stale |
 //! | `etcd` | `true`, or omitted; releases without etcd mode reject a backup that has it |
@@ -124,6 +125,9 @@ pub struct Manifest {
     /// The cluster version that the index rows need, if it is above 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) index_version: Option<u32>,
+    /// Repeats an `index_version` above 5, because release 0.5.0 accepts any value in that field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    index_catalog_version: Option<u32>,
     /// True if a shard has ever had a history policy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_key_history: bool,
@@ -342,6 +346,7 @@ fn write(
         has_leases,
         has_indexes: index_version.is_some(),
         index_version: index_version.filter(|version| *version > Capability::Indexes.since()),
+        index_catalog_version: index_version.filter(|it| *it >= Capability::KeyPatterns.since()),
         has_key_history,
         has_quotas,
         etcd,

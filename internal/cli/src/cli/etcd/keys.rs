@@ -4,9 +4,11 @@
 use serde_json::json;
 use tonic::Code;
 
+use crate::cli::activity::ActivityArgs;
 use crate::cli::admin::InspectArgs;
 use crate::cli::args::Connection;
 use crate::cli::error::{Error, Result};
+use crate::cli::folder_usage::Usage;
 use crate::cli::notation::{Notation, etcd_argument};
 use crate::cli::output::Output;
 use crate::cli::{delete, history, index, kv, lease, range, update, watch};
@@ -41,6 +43,9 @@ pub(in crate::cli) enum Command {
     /// Count the keys in a range
     #[command(mut_args = etcd_argument, after_help = HELP)]
     Count(range::Count),
+    /// Compute the sum, minimum, maximum and average of fields
+    #[command(mut_args(etcd_argument))]
+    Aggregate(crate::cli::aggregate::Aggregate),
     /// Stream changes to keys
     #[command(mut_args = etcd_argument, after_help = HELP)]
     Watch(watch::Watch),
@@ -48,6 +53,11 @@ pub(in crate::cli) enum Command {
     History(history::History),
     /// Print the store's current revision
     Revision(InspectArgs),
+    /// List the largest folders of keys, like du
+    #[command(mut_args = etcd_argument, after_help = HELP)]
+    Usage(Usage),
+    /// List the busiest keys and users
+    Activity(ActivityArgs),
     /// Create, list and drop secondary indexes
     #[command(subcommand, mut_subcommands = |command| command.mut_args(etcd_argument))]
     Index(index::Command),
@@ -70,8 +80,11 @@ impl Command {
             Self::Range(range) => Box::pin(range.run(output)).await,
             Self::Scan(scan) => Box::pin(scan.run(output)).await,
             Self::Count(count) => Box::pin(count.run(output)).await,
+            Self::Aggregate(aggregate) => Box::pin(aggregate.run(output)).await,
             Self::Watch(watch) => Box::pin(watch.run(output)).await,
             Self::History(history) => Box::pin(history.run(output)).await,
+            Self::Usage(usage) => Box::pin(usage.run(output)).await,
+            Self::Activity(activity) => Box::pin(activity.run(output)).await,
             Self::Index(index) => Box::pin(index.run(output)).await,
             Self::Lease(lease) => Box::pin(lease.run(output)).await,
             Self::Revision(arguments) => {
@@ -112,8 +125,11 @@ impl Command {
             Self::Range(range) => &range.connection,
             Self::Scan(scan) => &scan.connection,
             Self::Count(count) => &count.connection,
+            Self::Aggregate(aggregate) => &aggregate.connection,
             Self::Watch(watch) => &watch.connection,
             Self::History(history) => &history.connection,
+            Self::Usage(usage) => &usage.look.connection,
+            Self::Activity(activity) => &activity.look.connection,
             Self::Revision(arguments) => &arguments.connection,
             Self::Index(index) => index.connection(),
             Self::Lease(lease) => lease.connection(),

@@ -38,6 +38,7 @@ const EXPIRES_WITHIN: Duration = Duration::from_hours(14 * 24);
 /// The observations of a node and its cluster from which alarms are evaluated. Unknown values keep
 /// their default, which raises no alarm.
 #[derive(Debug, Clone, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the observations are independent")]
 pub struct AlarmSignals {
     /// The time of the observations.
     pub now: Timestamp,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prometheus::IntGauge;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::backfills::Backfills;
 use super::sweeps::{SweepStep, Sweeps};
@@ -15,13 +15,11 @@ use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::raft::blocking::offload;
 use crate::router::Router;
+use crate::router::catalogs::{STEP_TIMEOUT, bounded};
 use crate::shard::Shard;
 use crate::shard::key_history::maintenance::HistoryStatus;
 use crate::telemetry::Metrics;
 use crate::types::ShardId;
-
-/// Timeout of one step, so that a shard without a quorum does not block the others.
-const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of backfill steps, and of sweep steps, that one node runs at a time.
 const BACKFILL_STEPS_MAX: usize = 4;
@@ -215,9 +213,4 @@ fn leads_with_other_catalog(shard: &Shard, catalog: &HistoryCatalog) -> bool {
         let agrees = own.map_or(catalog.is_unused(), |own| *own == *catalog);
         !agrees && replica.is_leader()
     })
-}
-
-async fn bounded<T>(step: impl Future<Output = Result<T>>) -> Result<T> {
-    let late = |_| Error::new(Reason::DeadlineExceeded, "the step timed out");
-    timeout(STEP_TIMEOUT, step).await.map_err(late)?
 }

@@ -15,6 +15,8 @@ use crate::shard::export::ExportPage;
 use crate::shard::key_history::maintenance::HistoryStatus;
 use crate::shard::key_history::query::{VersionPage, VersionQuery};
 use crate::shard::leases::{LeaseQuery, LeaseReport};
+use crate::shard::tenant_reads::{QuotaQuery, QuotaReading};
+use crate::shard::usage::{UsageQuery, UsageReport};
 use crate::shard::{Freshness, ReadDocument, ViewInfo};
 use crate::state_machine::Changes;
 use crate::state_machine::etcd::KeyHistoryQuery;
@@ -67,8 +69,12 @@ pub(in crate::router) enum ReadRequest {
     Indexes,
     /// The size and use of the indexes with these ids. Needs `Capability::FieldExpressions`.
     IndexStatistics(Vec<u64>),
+    /// The sizes of folders. Needs `Capability::Usage`.
+    Usage(UsageQuery),
     /// The history policies and their sizes. Needs `Capability::KeyHistory`.
     HistoryStatus,
+    /// The quotas, or the counters of tenants. Needs `Capability::Quotas`.
+    Quotas(QuotaQuery),
     /// One step of the protocol that takes, reads and releases a snapshot.
     Snapshot {
         /// The snapshot id.
@@ -150,8 +156,12 @@ pub(in crate::router) enum ReadResult {
     Indexes(Vec<ShardCatalog>),
     /// The node's use of the requested indexes, and their sizes per shard.
     IndexStatistics(IndexReport),
+    /// The sizes of folders in all served shards together.
+    Usage(UsageReport),
     /// One history status per shard.
     HistoryStatus(Vec<HistoryStatus>),
+    /// The merged quota state of the node's shards.
+    Quotas(QuotaReading),
     /// Metadata of each shard's new point-in-time view. Empty if the snapshot step creates no
     /// views.
     Taken(Vec<(ShardId, ViewInfo)>),

@@ -12,6 +12,7 @@
 //! * filters, projections and delimiters against a model (`selections`)
 //! * an index build that loses its leader (`index_builds`)
 //! * the backfill, sweep and adoption of history policies (`history_policies`)
+//! * the lag of quotas, also through outages and reshardings (`quotas`)
 //! * operations within one key group (`key_groups`)
 //! * point-in-time reads of one shard under cross-shard transactions (`causality`)
 //! * leases through outages and the split (`leases`)
@@ -49,6 +50,7 @@ mod lists;
 mod nodes;
 mod pages;
 mod quiescence;
+mod quotas;
 mod remote_server;
 mod remote_shards;
 mod resharding_races;
@@ -65,6 +67,7 @@ mod stages;
 mod statistics;
 mod tallies;
 mod torn;
+mod totals;
 mod txn;
 mod txn_clusters;
 mod txn_scenarios;

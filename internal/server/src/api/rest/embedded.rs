@@ -17,7 +17,7 @@ const PARAMETER: &str = "values";
 
 /// The fields that hold JSON text, in lowerCamelCase and snake_case. No message that has documents
 /// uses these names for anything else.
-pub(super) const FIELDS: [&str; 16] = [
+pub(super) const FIELDS: [&str; 18] = [
     "value",
     "merge",
     "jsonPatch",
@@ -32,6 +32,8 @@ pub(super) const FIELDS: [&str; 16] = [
     "greaterOrEqual",
     "greater_or_equal",
     "contains",
+    "containsAny",
+    "contains_any",
     "oneOf",
     "one_of",
 ];

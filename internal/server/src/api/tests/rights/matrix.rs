@@ -22,7 +22,7 @@ const KNOWN: &str = "PROWA";
 const WRITERS: &str = "PWA";
 
 /// The callers allowed to use each gRPC method. Key operations use a key in the prefix.
-pub(super) const METHODS: [(&str, &str); 115] = [
+pub(super) const METHODS: [(&str, &str); 122] = [
     ("/kvstore.v1.KvService/Get", "RA"),
     ("/kvstore.v1.KvService/BatchGet", "RA"),
     ("/kvstore.v1.KvService/Range", "RA"),
@@ -45,10 +45,17 @@ pub(super) const METHODS: [(&str, &str); 115] = [
     ("/kvstore.v1.KvService/Session", KNOWN),
     ("/kvstore.v1.KvService/GetRing", KNOWN),
     ("/kvstore.v1.KvService/Stats", "OA"),
+    ("/kvstore.v1.AggregationService/Aggregate", "RA"),
     ("/kvstore.v1.QueryService/Query", "RA"),
     ("/kvstore.v1.QueryService/CreateIndex", "A"),
     ("/kvstore.v1.QueryService/ListIndexes", KNOWN),
     ("/kvstore.v1.QueryService/DropIndex", "A"),
+    ("/kvstore.v1.UsageService/GetUsage", "RA"),
+    ("/kvstore.v1.UsageService/GetActivity", "OA"),
+    ("/kvstore.v1.UsageService/SetQuota", "A"),
+    ("/kvstore.v1.UsageService/DeleteQuota", "A"),
+    ("/kvstore.v1.UsageService/ListQuotas", KNOWN),
+    ("/kvstore.v1.UsageService/ListTenants", KNOWN),
     ("/kvstore.v1.HistoryService/EnableHistory", "A"),
     ("/kvstore.v1.HistoryService/DisableHistory", "A"),
     ("/kvstore.v1.HistoryService/ListHistoryPolicies", KNOWN),
@@ -147,7 +154,7 @@ const TXN: &str = r#"{"conditions": [{"key": "a/1", "version": "0"}], "operation
 const ROLLBACK: &str = r#"{"steps": [{"key": "a/1", "toVersion": "1", "ifVersion": "2"}]}"#;
 
 /// The callers allowed to use each HTTP path, with a sample request for a key in the prefix.
-pub(super) const PATHS: [(&str, &str, &str, &str, &str); 83] = [
+pub(super) const PATHS: [(&str, &str, &str, &str, &str); 91] = [
     ("GET", "/api/v1/kv/{key}", "/api/v1/kv/a/1", "", "RA"),
     ("PUT", "/api/v1/kv/{key}", "/api/v1/kv/a/1", r#"{"value": "1"}"#, "WA"),
     ("DELETE", "/api/v1/kv/{key}", "/api/v1/kv/a/2", "", "WA"),
@@ -173,11 +180,19 @@ pub(super) const PATHS: [(&str, &str, &str, &str, &str); 83] = [
     ("POST", "/api/v1/scan", "/api/v1/scan", r#"{"prefix": "a/"}"#, "RA"),
     ("POST", "/api/v1/count", "/api/v1/count", r#"{"prefix": "a/"}"#, "RA"),
     ("GET", "/api/v1/count", "/api/v1/count?prefix=a/", "", "RA"),
+    ("GET", "/api/v1/aggregate", "/api/v1/aggregate?prefix=a/", "", "RA"),
+    ("POST", "/api/v1/aggregate", "/api/v1/aggregate", r#"{"prefix": "a/"}"#, "RA"),
     ("GET", "/api/v1/query", "/api/v1/query?prefix=a/", "", "RA"),
     ("POST", "/api/v1/query", "/api/v1/query", r#"{"prefix": "a/"}"#, "RA"),
     ("POST", "/api/v1/indexes", "/api/v1/indexes", r#"{"name": "x", "fields": ["/n"]}"#, "A"),
     ("GET", "/api/v1/indexes", "/api/v1/indexes", "", KNOWN),
     ("DELETE", "/api/v1/indexes/{name}", "/api/v1/indexes/x", "", "A"),
+    ("GET", "/api/v1/usage", "/api/v1/usage?prefix=a/", "", "RA"),
+    ("GET", "/api/v1/activity", "/api/v1/activity", "", "OA"),
+    ("POST", "/api/v1/quotas/set", "/api/v1/quotas/set", r#"{"prefix": "z/", "maxKeys": 9}"#, "A"),
+    ("POST", "/api/v1/quotas/delete", "/api/v1/quotas/delete", r#"{"prefix": "z/"}"#, "A"),
+    ("GET", "/api/v1/quotas", "/api/v1/quotas", "", KNOWN),
+    ("GET", "/api/v1/quotas/tenants", "/api/v1/quotas/tenants", "", KNOWN),
     ("POST", "/api/v1/history/enable", "/api/v1/history/enable", r#"{"prefix": "a/"}"#, "A"),
     ("POST", "/api/v1/history/disable", "/api/v1/history/disable", r#"{"prefix": "a/"}"#, "A"),
     ("GET", "/api/v1/history/policies", "/api/v1/history/policies", "", KNOWN),
@@ -321,6 +336,9 @@ fn message(method: &str) -> Vec<u8> {
         // An encoded Scan request is also a valid DeleteRange request, because the fields set here
         // have the same protobuf field numbers in both.
         "Scan" | "DeleteRange" => scan.encode_to_vec(),
+        "Aggregate" => {
+            parse::<crate::proto::v1::AggregateRequest>(r#"{"prefix": "a/"}"#).encode_to_vec()
+        }
         "Query" => parse::<crate::proto::v1::QueryRequest>(r#"{"prefix": "a/"}"#).encode_to_vec(),
         "ListVersions" => parse::<ListVersionsRequest>(r#"{"key": "a/1"}"#).encode_to_vec(),
         "GetVersion" => {
@@ -330,7 +348,7 @@ fn message(method: &str) -> Vec<u8> {
             parse::<PlanRollbackRequest>(r#"{"prefix": "a/", "timeMs": 1}"#).encode_to_vec()
         }
         "Rollback" => parse::<RollbackRequest>(ROLLBACK).encode_to_vec(),
-        "GetKeyHistory" => get("a/1").encode_to_vec(),
+        "GetKeyHistory" | "GetUsage" => get("a/1").encode_to_vec(),
         "Watch" | "Poll" => watch.encode_to_vec(),
         _ => Vec::new(),
     })
