@@ -217,12 +217,13 @@ async fn a_metric_is_summed_over_the_tags_that_match() {
         "baseUnit": "operations",
         "measurements": [{"statistic": "COUNT", "value": 3.0}],
         "availableTags": [{"tag": "op", "values": [
-            "batch_get", "batch_put", "count", "create_index", "delete", "delete_range",
-            "disable_history", "drop_index", "enable_history", "get", "get_lease", "get_version",
-            "grant_lease", "list_history_policies", "list_indexes", "list_leases", "list_versions",
-            "patch", "plan_rollback", "poll", "purge_history", "put", "query", "range",
-            "renew_leases", "revoke_lease", "rollback", "scan",
-            "stats", "touch", "txn", "watch",
+            "aggregate", "batch_get", "batch_put", "count", "create_index", "delete",
+            "delete_quota", "delete_range", "disable_history", "drop_index", "enable_history",
+            "get", "get_activity", "get_lease", "get_usage", "get_version", "grant_lease",
+            "list_history_policies", "list_indexes", "list_leases", "list_quotas", "list_tenants",
+            "list_versions", "patch", "plan_rollback", "poll", "purge_history", "put", "query",
+            "range", "renew_leases", "revoke_lease", "rollback", "scan", "set_quota", "stats",
+            "touch", "txn", "watch",
         ]}],
     });
     assert_eq!((got.status, got.header("content-type"), got.json()), (200, V3, expected));
