@@ -434,13 +434,6 @@ impl Error {
         error
     }
 
-    /// Creates the error for a tenant's quota. The request was definitely not applied.
-    pub(crate) fn tenant_full(message: String, retry_after: Duration) -> Self {
-        let mut error = Cause::TenantFull.error(message);
-        error.0.retry_after = Some(retry_after);
-        error
-    }
-
     /// Adds a metadata entry.
     #[must_use]
     pub fn with(mut self, name: &'static str, value: impl fmt::Display) -> Self {

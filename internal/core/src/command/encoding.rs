@@ -13,7 +13,7 @@
 //!
 //! | bytes | what |
 //! |---|---|
-//! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` change log update, `8` two-phase commit step, `9` delete many, `10` consistency check, `11` a command with a subtag, `12` reshard, `13` key history, `14` quotas |
+//! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` change log update, `8` two-phase commit step, `9` delete many, `10` consistency check, `11` a command with a subtag, `12` reshard, `13` key history, `14` quotas, `15` commit with violations |
 //! | 1 | flags: bit 0 a request id follows, bit 1 a ttl, bit 2 a condition, bit 3 an attribution |
 //! | slice | attribution, see `attribution.rs` |
 //! | slice | request id |
@@ -32,6 +32,7 @@
 //! | align clock | elapsed milliseconds (varint) |
 //! | transaction | see `txn_encoding.rs` |
 //! | two-phase commit step | see `txn_step.rs` |
+//! | commit with violations | the step, then the participants' violations, see `quota_violation.rs` |
 //! | consistency check | id (varint) |
 //! | with a subtag | subtag (1): `1` to `6` lease commands, see `lease.rs`; `7` etcd, see `etcd/encoding.rs`; `8` index, see `index.rs` |
 //! | change log update | oldest change to keep (varint), key list is complete (1), number of keys (varint), each a slice |
@@ -59,9 +60,9 @@ use bytes::Bytes;
 use super::etcd::{EtcdCommand, EtcdOutcome};
 use super::fields::{put_value, read_bool, read_key, read_many, read_text, read_value};
 use super::{
-    Attribution, Change, ChangeLogUpdate, Command, CopiedRow, IndexCommand, KeyHistoryCommand,
-    LeaseCommand, LeaseOutcome, Outcome, PreparedOverQuota, QuotaCommand, QuotaViolation, Split,
-    TtlSeconds, Txn, TxnOutcome, TxnStep, TxnStepResult,
+    Attribution, BranchViolations, Change, ChangeLogUpdate, Command, CopiedRow, IndexCommand,
+    KeyHistoryCommand, LeaseCommand, LeaseOutcome, Outcome, PreparedOverQuota, QuotaCommand,
+    QuotaViolation, Split, TtlSeconds, Txn, TxnOutcome, TxnStep, TxnStepResult,
 };
 use crate::types::{Key, RequestId, Value, Version};
 use crate::util::coding::{Cursor, put_slice, put_varint};
@@ -88,6 +89,7 @@ const SUBTAGGED: u8 = 11;
 const RESHARD: u8 = 12;
 const KEY_HISTORY: u8 = 13;
 const QUOTA: u8 = 14;
+const COMMIT_WITH_VIOLATIONS: u8 = 15;
 
 const SUBTAG_ETCD: u8 = 7;
 const SUBTAG_INDEX: u8 = 8;
@@ -252,7 +254,12 @@ impl Proposal {
                 Change::DeleteMany { keys: read_many(cursor, read_key)?, upto: if_version }
             }
             TXN_STEP if ttl.is_none() && if_version.is_none() => {
-                Change::TxnStep(Box::new(TxnStep::read(&self.0, cursor)?))
+                Change::txn_step(TxnStep::read(&self.0, cursor)?)
+            }
+            COMMIT_WITH_VIOLATIONS if flags <= WITH_REQUEST_ID => {
+                let step =
+                    TxnStep::read(&self.0, cursor).filter(|it| matches!(it, TxnStep::Commit(_)))?;
+                Change::TxnStep(Box::new(step), Some(Box::new(BranchViolations::read(cursor)?)))
             }
             _ => return None,
         };
@@ -323,7 +330,7 @@ pub fn encode_proposal_with<'a>(
 ) -> Proposal {
     let is_marked = rules >= EntryRules::Version4
         && commands.clone().any(|command| {
-            matches!(command.change, Change::Txn(_) | Change::TxnStep(_) | Change::History(_))
+            matches!(command.change, Change::Txn(_) | Change::TxnStep(..) | Change::History(_))
         });
 
     let size: usize =
@@ -374,7 +381,8 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
         Change::KeyHistory(_) => (KEY_HISTORY, None, None),
         Change::Quota(_) => (QUOTA, None, None),
         Change::Txn(_) => (TXN, None, None),
-        Change::TxnStep(_) => (TXN_STEP, None, None),
+        Change::TxnStep(_, None) => (TXN_STEP, None, None),
+        Change::TxnStep(_, Some(_)) => (COMMIT_WITH_VIOLATIONS, None, None),
         Change::History(_) => (HISTORY, None, None),
         Change::DeleteMany { upto, .. } => (DELETE_MANY, None, *upto),
     };
@@ -421,7 +429,13 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
             command.put(buffer);
         }
         Change::Txn(txn) => txn.put(buffer),
-        Change::TxnStep(step) => step.put(buffer),
+        Change::TxnStep(step, violations) => {
+            step.put(buffer);
+            if let Some(violations) = violations {
+                debug_assert!(matches!(**step, TxnStep::Commit(_)), "only a Commit has violations");
+                violations.put(buffer);
+            }
+        }
         Change::History(ChangeLogUpdate { from, expiring, is_whole }) => {
             put_varint(buffer, *from);
             buffer.push((*is_whole).into());
@@ -631,6 +645,7 @@ mod tests {
     use crate::command::Reshard;
     use crate::command::txn::tests::{outcomes as txn_outcomes, transactions};
     use crate::command::txn_step::tests::{answers, steps};
+    use crate::command::{OperationViolation, QuotaLimit};
     use crate::types::SHARDS_MAX;
 
     fn keys() -> impl Strategy<Value = Key> {
@@ -641,6 +656,18 @@ mod tests {
         (any::<bool>(), any::<Vec<u8>>()).prop_map(|(json, bytes)| {
             if json { Value::Json("{}".into()) } else { Value::Raw(bytes.into()) }
         })
+    }
+
+    fn violations() -> impl Strategy<Value = BranchViolations> {
+        let branch = || {
+            let limit = prop::sample::select(vec![QuotaLimit::Bytes, QuotaLimit::Keys]);
+            let fields = (any::<(u32, String, String, u64, u64)>(), limit);
+            prop::option::of(fields.prop_map(|((position, quota, tenant, max, used), limit)| {
+                let violation = QuotaViolation { quota, tenant, limit, max, used };
+                OperationViolation { position, violation }
+            }))
+        };
+        [branch(), branch()].prop_map(BranchViolations).boxed()
     }
 
     fn commands() -> impl Strategy<Value = Command> {
@@ -656,7 +683,10 @@ mod tests {
             (proptest::collection::vec(keys(), 0..4), version())
                 .prop_map(|(keys, upto)| Change::DeleteMany { keys, upto }),
             transactions().prop_map(|txn| Change::Txn(Box::new(txn))),
-            steps().prop_map(|step| Change::TxnStep(Box::new(step))),
+            (steps(), proptest::option::of(violations())).prop_map(|(step, violations)| {
+                let violations = violations.filter(|_| matches!(step, TxnStep::Commit(_)));
+                Change::TxnStep(Box::new(step), violations.map(Box::new))
+            }),
         ];
         let id = proptest::option::of("[a-z]{1,64}");
         let part = || any::<Vec<u8>>().prop_map(Bytes::from);
@@ -711,8 +741,15 @@ mod tests {
         }
 
         #[test]
-        fn transaction_outcomes_round_trip(outcome in txn_outcomes(), answer in answers()) {
-            let outcomes = [Outcome::Txn(Box::new(outcome)), Outcome::TxnStep(Box::new(answer))];
+        fn transaction_outcomes_round_trip(
+            outcome in txn_outcomes(), answer in answers(), violations in violations(),
+        ) {
+            let prepared = PreparedOverQuota { result: answer.clone(), violations };
+            let outcomes = [
+                Outcome::Txn(Box::new(outcome)),
+                Outcome::TxnStep(Box::new(answer)),
+                Outcome::PreparedOverQuota(Box::new(prepared)),
+            ];
             let bytes = encode_outcomes(&outcomes);
             prop_assert_eq!(decode_outcomes(&bytes), Ok(outcomes.to_vec()));
         }

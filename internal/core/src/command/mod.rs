@@ -46,7 +46,9 @@ pub use self::lease::{
 };
 pub use self::lease_scope::LeaseScope;
 #[doc(hidden)]
-pub use self::quota_violation::{OVER_QUOTA, PreparedOverQuota, QuotaLimit, QuotaViolation};
+pub use self::quota_violation::{
+    BranchViolations, OperationViolation, PreparedOverQuota, QuotaLimit, QuotaViolation,
+};
 #[doc(hidden)]
 pub use self::quotas::{QuotaCommand, QuotaMark, RecountStep};
 pub use self::split::{CopiedRow, Reshard, Split};
@@ -110,7 +112,7 @@ impl Command {
             Change::Quota(command) => !matches!(**command, QuotaCommand::Recount(_)),
             // A renewal only replaces a row, and rejecting it would expire the lease.
             Change::Lease(command) => !command.is_grant(),
-            Change::TxnStep(step) => match &**step {
+            Change::TxnStep(step, _) => match &**step {
                 TxnStep::Prepare(prepare) => prepare.part.is_delete(),
                 TxnStep::Commit(commit) => commit.part.is_delete(),
                 // The steps after the decision release locks and transaction records.
@@ -127,7 +129,7 @@ impl Command {
     pub fn txn(&self) -> Option<&Txn> {
         match &self.change {
             Change::Txn(txn) => Some(txn),
-            Change::TxnStep(step) => match &**step {
+            Change::TxnStep(step, _) => match &**step {
                 TxnStep::Prepare(prepare) => Some(&prepare.part),
                 TxnStep::Commit(commit) => Some(&commit.part),
                 TxnStep::Finish { .. } | TxnStep::Settle { .. } | TxnStep::Forget { .. } => None,
@@ -141,7 +143,7 @@ impl Command {
         match &self.change {
             // Prepare and Commit are not resent automatically, because that would hide from the
             // transaction coordinator that an earlier attempt may still be in flight.
-            Change::TxnStep(step) => !matches!(**step, TxnStep::Prepare(_) | TxnStep::Commit(_)),
+            Change::TxnStep(step, _) => !matches!(**step, TxnStep::Prepare(_) | TxnStep::Commit(_)),
             Change::Etcd(_) => false,
             Change::Index(_) | Change::Quota(_) => true,
             // A second purge would report that it has deleted nothing.
@@ -207,8 +209,9 @@ pub enum Change {
     },
     /// Executes a single-shard transaction.
     Txn(Box<Txn>),
-    /// Executes a two-phase commit step of a cross-shard transaction.
-    TxnStep(Box<TxnStep>),
+    /// Executes a two-phase commit step of a cross-shard transaction. Only a Commit can have
+    /// violations, which are those of the participants, and need cluster version 6.
+    TxnStep(Box<TxnStep>, Option<Box<BranchViolations>>),
     /// Only advances the shard's clock, so that keys expire even when there are no writes.
     Tick,
     /// Executes a step of a resharding or a restore.
@@ -237,6 +240,11 @@ pub enum Change {
 }
 
 impl Change {
+    /// Returns a two-phase commit step without quota violations.
+    pub fn txn_step(step: TxnStep) -> Self {
+        Self::TxnStep(Box::new(step), None)
+    }
+
     /// Returns the keys that the change reads or writes, possibly with duplicates.
     pub fn keys(&self) -> Vec<&Key> {
         match self {
@@ -244,7 +252,7 @@ impl Change {
             Self::PutMany { entries, .. } => entries.iter().map(|(key, _)| key).collect(),
             Self::DeleteMany { keys, .. } => keys.iter().collect(),
             Self::Txn(txn) => txn.keys().collect(),
-            Self::TxnStep(step) => match &**step {
+            Self::TxnStep(step, _) => match &**step {
                 TxnStep::Prepare(Prepare { part, .. }) | TxnStep::Commit(Commit { part, .. }) => {
                     part.keys().collect()
                 }
@@ -285,7 +293,9 @@ impl Change {
             }
             Self::DeleteMany { keys, .. } => keys.iter().map(|key| key.as_bytes().len()).sum(),
             Self::Txn(txn) => txn.size_bytes(),
-            Self::TxnStep(step) => step.size_bytes(),
+            Self::TxnStep(step, violations) => {
+                step.size_bytes() + violations.as_deref().map_or(0, BranchViolations::size_bytes)
+            }
             Self::Tick | Self::Check { .. } => 0,
             Self::Reshard(step) => step.size_bytes(),
             Self::Split(step) => step.size_bytes(),

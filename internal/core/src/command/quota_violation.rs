@@ -1,24 +1,12 @@
-//! The outcomes of writes that a quota rejects, and the error that clients receive.
+//! The outcomes of writes that a quota rejects.
 //!
 //! A violation is encoded as its quota and tenant (slices), a flag for the key limit (1), and the
-//! limit and the usage (varints).
-
-use std::time::Duration;
+//! limit and the usage (varints). Each branch of a transaction has a flag (1) and, if that is set,
+//! the operation's position (varint) and its violation.
 
 use super::fields::{read_bool, read_text};
-use super::{OperationError, TxnStepResult};
-use crate::error::Error;
-use crate::types::Version;
+use super::{Outcome, TxnStepResult};
 use crate::util::coding::{Cursor, put_slice, put_varint};
-
-/// Exceeds the usual deadlines, so that released clients do not retry either.
-const RETRY_AFTER: Duration = Duration::from_mins(1);
-
-/// The result of a transaction's operation that a quota rejects. The released [`OperationError`]
-/// cannot gain a variant, and a real mismatch has two different versions. This value is never
-/// recorded under a request id, and never reaches a client.
-pub const OVER_QUOTA: OperationError =
-    OperationError::Mismatch { expected: Version::ABSENT, actual: Version::ABSENT };
 
 /// One of the limits of a quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,35 +32,30 @@ pub struct QuotaViolation {
     pub used: u64,
 }
 
-/// The result of a Prepare step in which some operations have the result [`OVER_QUOTA`].
+/// An operation of a cross-shard transaction that a participant's quota rejects.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OperationViolation {
+    /// The operation's position in its branch: of the sub-transaction in the result of a Prepare,
+    /// and of the entire transaction in a Commit.
+    pub position: u32,
+    /// The reason for the rejection.
+    pub violation: QuotaViolation,
+}
+
+/// The first violation in a transaction's success branch, and in its failure branch.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct BranchViolations(pub [Option<OperationViolation>; 2]);
+
+/// The result of a Prepare step in which a quota rejects some operations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PreparedOverQuota {
     /// The result of the step, which has locked its keys as usual.
     pub result: TxnStepResult,
-    /// The first violation in each branch.
-    pub violations: [Option<QuotaViolation>; 2],
+    /// A branch with a violation lacks write intents, so the Commit must carry these.
+    pub violations: BranchViolations,
 }
 
 impl QuotaViolation {
-    /// Returns the error for the client.
-    pub fn error(&self) -> Error {
-        let Self { quota, tenant, limit, max, used } = self;
-        let unit = match limit {
-            QuotaLimit::Bytes => "bytes",
-            QuotaLimit::Keys => "keys",
-        };
-
-        let message = format!(
-            "the tenant {tenant:?} uses {used} {unit}, and the quota {quota:?} allows {max}; delete some of its data, or raise the limit with `kvstore quota set`"
-        );
-        Error::tenant_full(message, RETRY_AFTER)
-            .with("quota", quota)
-            .with("tenant", tenant)
-            .with("limit", unit)
-            .with("max", max)
-            .with("used", used)
-    }
-
     pub(super) fn put(&self, buffer: &mut Vec<u8>) {
         put_slice(buffer, self.quota.as_bytes());
         put_slice(buffer, self.tenant.as_bytes());
@@ -92,26 +75,62 @@ impl QuotaViolation {
     }
 }
 
-impl PreparedOverQuota {
+impl From<QuotaViolation> for Outcome {
+    fn from(violation: QuotaViolation) -> Self {
+        Self::OverQuota(Box::new(violation))
+    }
+}
+
+impl BranchViolations {
+    /// True if neither branch has a violation.
+    pub fn is_empty(&self) -> bool {
+        self.0.iter().all(Option::is_none)
+    }
+
+    /// Records the violation of an operation, unless an earlier operation of `branch` has one.
+    pub fn add(&mut self, branch: usize, position: u32, violation: QuotaViolation) {
+        if self.0[branch].as_ref().is_none_or(|first| position < first.position) {
+            self.0[branch] = Some(OperationViolation { position, violation });
+        }
+    }
+
+    /// Returns the total size of the quotas' and tenants' names, in bytes.
+    pub(super) fn size_bytes(&self) -> usize {
+        self.0.iter().flatten().map(|it| it.violation.quota.len() + it.violation.tenant.len()).sum()
+    }
+
     pub(super) fn put(&self, buffer: &mut Vec<u8>) {
-        self.result.put(buffer);
-        for violation in &self.violations {
-            buffer.push(violation.is_some().into());
-            if let Some(violation) = violation {
+        for branch in &self.0 {
+            buffer.push(branch.is_some().into());
+            if let Some(OperationViolation { position, violation }) = branch {
+                put_varint(buffer, (*position).into());
                 violation.put(buffer);
             }
         }
     }
 
     pub(super) fn read(cursor: &mut Cursor<'_>) -> Option<Self> {
-        let result = TxnStepResult::read(cursor)?;
-
-        let mut violations = [None, None];
-        for violation in &mut violations {
+        let mut violations = Self::default();
+        for branch in 0..2 {
             if read_bool(cursor)? {
-                *violation = Some(QuotaViolation::read(cursor)?);
+                let position = u32::try_from(cursor.varint()?).ok()?;
+                violations.add(branch, position, QuotaViolation::read(cursor)?);
             }
         }
-        Some(Self { result, violations })
+        Some(violations)
+    }
+}
+
+impl PreparedOverQuota {
+    pub(super) fn put(&self, buffer: &mut Vec<u8>) {
+        self.result.put(buffer);
+        self.violations.put(buffer);
+    }
+
+    pub(super) fn read(cursor: &mut Cursor<'_>) -> Option<Self> {
+        Some(Self {
+            result: TxnStepResult::read(cursor)?,
+            violations: BranchViolations::read(cursor)?,
+        })
     }
 }

@@ -4,6 +4,7 @@
 //! another node has no cause.
 
 use std::fmt;
+use std::time::Duration;
 
 use super::{Error, Reason};
 
@@ -33,6 +34,13 @@ impl Cause {
     pub fn error(self, message: impl Into<String>) -> Error {
         let mut error = Error::new(self.reason(), message);
         error.0.cause = Some(self);
+        error
+    }
+
+    /// As [`Self::error`], with the time that a client should wait before a retry.
+    pub fn error_with_retry(self, message: String, retry_after: Duration) -> Error {
+        let mut error = self.error(message);
+        error.0.retry_after = Some(retry_after);
         error
     }
 }

@@ -208,7 +208,7 @@ impl QueuedCommands {
     pub(crate) fn is_urgent(&self) -> bool {
         self.commands().iter().all(|command| match &command.change {
             Change::Tick | Change::Lease(LeaseCommand::Renew { .. }) => true,
-            Change::TxnStep(step) => match **step {
+            Change::TxnStep(step, _) => match **step {
                 TxnStep::Prepare(_) => false,
                 TxnStep::Commit(_) => size_bytes(command) <= URGENT_COMMIT_BYTES_MAX,
                 TxnStep::Finish { .. } | TxnStep::Settle { .. } | TxnStep::Forget { .. } => true,
@@ -253,7 +253,7 @@ impl QueuedCommands {
 
     /// Returns true if the command is a two-phase commit step of a cross-shard transaction.
     pub(crate) fn is_step(&self) -> bool {
-        matches!(self.commands(), [Command { change: Change::TxnStep(_), .. }])
+        matches!(self.commands(), [Command { change: Change::TxnStep(..), .. }])
     }
 
     /// Returns true if all commands are steps of a resharding or restore.
@@ -283,7 +283,9 @@ impl QueuedCommands {
     /// Returns the transaction's start timestamp, which is its wait-die priority, if the command is
     /// a transaction step that needs locks. Returns `None` otherwise.
     pub(crate) fn age(&self) -> Option<u64> {
-        let [Command { change: Change::TxnStep(step), .. }] = self.commands() else { return None };
+        let [Command { change: Change::TxnStep(step, _), .. }] = self.commands() else {
+            return None;
+        };
         match &**step {
             TxnStep::Prepare(Prepare { age, .. }) | TxnStep::Commit(Commit { age, .. }) => {
                 Some(*age)
@@ -363,9 +365,9 @@ impl QueuedCommands {
                     Some(Outcome::TooLarge) => Err(write_too_large(limit)),
                     // The rejection is not recorded, so a delayed earlier attempt may still succeed.
                     Some(Outcome::OverQuota(violation)) if maybe_applied => {
-                        Err(unknown(violation.error().message()))
+                        Err(unknown(quotas::quota_error(&violation).message()))
                     }
-                    Some(Outcome::OverQuota(violation)) => Err(violation.error()),
+                    Some(Outcome::OverQuota(violation)) => Err(quotas::quota_error(&violation)),
                     Some(Outcome::RetryTooLarge) => {
                         Err(Error::new(Reason::OutcomeUnknown, RETRY_TOO_LARGE))
                     }

@@ -415,6 +415,7 @@ fn partial_write_error(
 mod tests {
     use super::*;
     use crate::command::{QuotaLimit, QuotaViolation};
+    use crate::state_machine::quotas::quota_error;
 
     #[test]
     fn partial_write_names_a_full_tenant_once_no_part_is_unknown() {
@@ -422,8 +423,11 @@ mod tests {
         let full = QuotaViolation { quota, tenant, limit: QuotaLimit::Keys, max: 1, used: 1 };
 
         for (other, is_final) in [(Reason::NoLeader, true), (Reason::OutcomeUnknown, false)] {
-            let answers =
-                [Ok(Outcome::put_many(2)), Err(full.error()), Err(Error::new(other, "failed"))];
+            let answers = [
+                Ok(Outcome::put_many(2)),
+                Err(quota_error(&full)),
+                Err(Error::new(other, "failed")),
+            ];
             let answers = answers.map(|it| (Keys { count: 2, first: Vec::new() }, it));
             let error = outcome(answers.into(), None).expect_err("a part failed");
 

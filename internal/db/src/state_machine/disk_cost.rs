@@ -58,7 +58,7 @@ pub(crate) fn estimate(command: &Command) -> usize {
         Change::DeleteMany { keys, .. } => keys.len() * ROW_BYTES,
         Change::History(update) => update.expiring.len() * ROW_BYTES,
         Change::Txn(txn) => txn_overhead(txn),
-        Change::TxnStep(step) => match &**step {
+        Change::TxnStep(step, _) => match &**step {
             TxnStep::Prepare(prepare) => txn_overhead(&prepare.part),
             TxnStep::Commit(commit) => {
                 let results: usize = commit.rest.lists.iter().map(Vec::len).sum();
@@ -115,7 +115,7 @@ pub(crate) fn may_rewrite(command: &Command, rules: EntryRules) -> bool {
         // A backfill copies documents. Trimming and purging must not be rejected.
         Change::KeyHistory(_) => !command.is_delete(),
         Change::Txn(txn) => rules.is_etcd() || has_rewrite(txn),
-        Change::TxnStep(step) => match &**step {
+        Change::TxnStep(step, _) => match &**step {
             // Locking a key that has a TTL rewrites its value.
             TxnStep::Prepare(_) => true,
             TxnStep::Commit(commit) => has_rewrite(&commit.part),
@@ -150,8 +150,7 @@ pub(super) fn rewrite_cost(
 
     // Compaction needs space for a second copy before it frees the replaced documents. A Finish
     // writes each intent twice more, as a document and as an event.
-    let is_prepare =
-        matches!(&command.change, Change::TxnStep(step) if matches!(**step, TxnStep::Prepare(_)));
+    let is_prepare = matches!(&command.change, Change::TxnStep(step, _) if matches!(**step, TxnStep::Prepare(_)));
     let copies = if is_prepare { 4 } else { 2 };
     let bytes = (copies * written + reserved).checked_sub(estimate(command))?;
     Some(RewriteCost { position, bytes: bytes as u64 })

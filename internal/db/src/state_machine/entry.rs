@@ -242,7 +242,7 @@ fn is_etcd_txn(command: &Command) -> bool {
 fn is_mandatory(command: &Command, head: &ShardHeader) -> bool {
     let has_derived_rows = head.indexes.is_some() || head.quotas.is_some();
     match &command.change {
-        Change::TxnStep(step) => matches!(**step, TxnStep::Finish { .. }),
+        Change::TxnStep(step, _) => matches!(**step, TxnStep::Finish { .. }),
         Change::Split(Split::Rows { rows, .. }) => has_derived_rows && !is_replay(rows),
         Change::Reshard(Reshard::Rows { .. }) => has_derived_rows,
         // A backfill step bounds its own work, and must get past any single document.

@@ -65,7 +65,7 @@ impl Fingerprint {
             }
             // A Commit step uses the fingerprint of the entire transaction, so that it also matches
             // an earlier attempt that ran as a single-shard transaction.
-            Change::TxnStep(step) => match &**step {
+            Change::TxnStep(step, _) => match &**step {
                 TxnStep::Commit(commit) => return Self(commit.fingerprint),
                 _ => (TXN_STEP, 0, None, None),
             },

@@ -247,7 +247,7 @@ fn returned_bytes_max(txn: &Txn) -> usize {
 /// Bounds the stored documents that `txn` copies into a single row. One document always fits.
 fn rewritten_bytes_max(change: &Change, txn: &Txn) -> usize {
     let is_prepare =
-        matches!(change, Change::TxnStep(step) if matches!(**step, TxnStep::Prepare(_)));
+        matches!(change, Change::TxnStep(step, _) if matches!(**step, TxnStep::Prepare(_)));
     let operations = txn.operations.iter().chain(&txn.otherwise);
     let sizes = operations.filter_map(|operation| match operation {
         Operation::Update { update, .. } => match **update {

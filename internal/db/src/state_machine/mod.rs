@@ -271,7 +271,7 @@ impl<'a> CommandBatch<'a> {
             | Change::Quota(_)
             | Change::Index(_) => self.execute_command(command),
             // Two-phase commit has its own rules for locks and retries.
-            Change::TxnStep(_) => self.apply_write(command, Self::execute_command),
+            Change::TxnStep(..) => self.apply_write(command, Self::execute_command),
             Change::Put { .. }
             | Change::Delete { .. }
             | Change::PutMany { .. }
@@ -304,7 +304,6 @@ impl<'a> CommandBatch<'a> {
         let history_bytes = self.history_work.written_bytes;
 
         let outcome = execute(self, command)?;
-        debug_assert!(self.quota_work.violation.is_none(), "the outcome reports the violation");
         self.end_change();
         if self.index_work.is_plain_write {
             self.history_work.exempt_bytes += self.history_work.written_bytes - history_bytes;
@@ -383,15 +382,11 @@ impl<'a> CommandBatch<'a> {
             }
             Change::Lease(command) => Ok(Outcome::Lease(Box::new(self.lease_command(command)?))),
             Change::DeleteMany { keys, upto } => self.delete_many(keys, *upto),
-            Change::Txn(txn) => {
-                let outcome = self.txn(txn)?;
-                Ok(self.take_violation().unwrap_or_else(|| Outcome::Txn(Box::new(outcome))))
+            Change::Txn(txn) => self.txn(txn),
+            Change::TxnStep(step, violations) => {
+                self.txn_step(command, step, violations.as_deref())
             }
-            Change::TxnStep(step) => self.txn_step(command, step),
-            Change::Etcd(command) => {
-                let outcome = self.etcd_command(command)?;
-                Ok(self.take_violation().unwrap_or_else(|| outcome.into()))
-            }
+            Change::Etcd(command) => self.etcd_command(command),
             Change::Index(command) => self.index_command(command).map(|()| Outcome::Done),
             Change::KeyHistory(command) => self.key_history_command(command),
             Change::Quota(command) => self.quota_command(command).map(|()| Outcome::Done),

@@ -281,7 +281,7 @@ impl RecordedOutcome {
             Change::PutMany { .. }
             | Change::DeleteMany { .. }
             | Change::Txn(_)
-            | Change::TxnStep(_)
+            | Change::TxnStep(..)
             | Change::Lease(_)
             | Change::Etcd(_)
             | Change::Index(_)

@@ -8,7 +8,8 @@ use super::key_history::rows::VersionOperation;
 use super::update::json_of;
 use super::{CommandBatch, Lifetime, PendingRow, record};
 use crate::command::{
-    Condition, FoundValue, Operation, OperationError, OperationResult, Predicate, Txn, TxnOutcome,
+    Condition, FoundValue, Operation, OperationError, OperationResult, Outcome, Predicate, Txn,
+    TxnOutcome,
 };
 use crate::error::Result;
 use crate::types::{Key, LeaseId, Value, Version};
@@ -81,7 +82,7 @@ impl StoreKind {
 
 impl CommandBatch<'_> {
     /// Applies `txn`.
-    pub(super) fn txn(&mut self, txn: &Txn) -> Result<TxnOutcome> {
+    pub(super) fn txn(&mut self, txn: &Txn) -> Result<Outcome> {
         let failed = self.failed(txn)?;
         let succeeded = failed.is_empty();
         let operations = if succeeded { &txn.operations } else { &txn.otherwise };
@@ -89,19 +90,24 @@ impl CommandBatch<'_> {
         let mut ready = Vec::with_capacity(operations.len());
         let mut room = txn.found_bytes_max;
         for (position, operation) in (0..).zip(operations) {
-            match self.validate_within_quota(operation, &mut room)? {
-                Ok(operation) => ready.push(operation),
+            let operation = match self.validate(operation, &mut room)? {
+                Ok(operation) => operation,
                 Err(why) => {
-                    return Ok(TxnOutcome::Refused { succeeded, operation: position, why });
+                    let refused = TxnOutcome::Refused { succeeded, operation: position, why };
+                    return Ok(Outcome::Txn(Box::new(refused)));
                 }
+            };
+            if let Err(violation) = self.admit_operation(&operation)? {
+                return Ok(violation.into());
             }
+            ready.push(operation);
         }
 
         let mut results = Vec::with_capacity(ready.len());
         for operation in ready {
             results.push(self.execute(operation)?);
         }
-        Ok(TxnOutcome::Done { succeeded, failed, results })
+        Ok(Outcome::Txn(Box::new(TxnOutcome::Done { succeeded, failed, results })))
     }
 
     /// Returns the result of an idempotent retry of `txn`. `outcome` is the recorded result of the

@@ -28,8 +28,9 @@ use super::retries::merged_commit;
 use super::txn::{LiveDocument, ValidatedOperation};
 use super::{CommandBatch, Lifetime, Removal};
 use crate::command::{
-    Change, Command, Commit, CommitDecision, EntryRules, OVER_QUOTA, OperationResult, Outcome,
-    Prepare, PrepareNumbers, PreparedOverQuota, TxnId, TxnOutcome, TxnStep, TxnStepResult,
+    BranchViolations, Change, Command, Commit, CommitDecision, EntryRules, OperationResult,
+    Outcome, Prepare, PrepareNumbers, PreparedOverQuota, QuotaViolation, TxnId, TxnOutcome,
+    TxnStep, TxnStepResult,
 };
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
@@ -44,14 +45,19 @@ const AHEAD_MAX: Duration = Duration::from_mins(1);
 
 impl CommandBatch<'_> {
     /// Applies one two-phase commit step. `command` is the command that contains the step.
-    pub(super) fn txn_step(&mut self, command: &Command, step: &TxnStep) -> Result<Outcome> {
+    pub(super) fn txn_step(
+        &mut self,
+        command: &Command,
+        step: &TxnStep,
+        violations: Option<&BranchViolations>,
+    ) -> Result<Outcome> {
         let answer = match step {
             TxnStep::Prepare(_) if self.head.drained_by().is_some() => {
                 return Ok(Outcome::Draining);
             }
             TxnStep::Prepare(_) if self.is_locked(&command.change)? => return Ok(Outcome::Locked),
             TxnStep::Prepare(prepare) => return self.prepare_txn(command, prepare),
-            TxnStep::Commit(commit) => return self.commit_txn(command, commit),
+            TxnStep::Commit(commit) => return self.commit_txn(command, commit, violations),
             TxnStep::Finish { id, decided } => self.finish_txn(*id, *decided)?,
             TxnStep::Settle { id, not_after } => self.settle_txn(*id, *not_after)?,
             TxnStep::Forget { ids } => self.forget_txns(ids)?,
@@ -98,15 +104,21 @@ impl CommandBatch<'_> {
         // Plan both branches, because the conditions of other shards also choose between them.
         let mut lists = [Vec::new(), Vec::new()];
         let mut writes = [Vec::<Write>::new(), Vec::new()];
-        let mut violations = [None, None];
+        let mut violations = BranchViolations::default();
         for (list, operations) in [&part.operations, &part.otherwise].into_iter().enumerate() {
             let mut room = part.found_bytes_max;
-            for operation in operations {
-                let validated = if injected_bugs::is(Bug::UncheckedPrepare) {
-                    self.validate(operation, &mut room)?
-                } else {
-                    self.validate_within_quota(operation, &mut room)?
-                };
+            for (position, operation) in (0..).zip(operations) {
+                let validated = self.validate(operation, &mut room)?;
+                if let Ok(ValidatedOperation::Store { key, value, kind, .. }) = &validated
+                    && !injected_bugs::is(Bug::UncheckedPrepare)
+                    && let Err(violation) = self.admit(key, value)?
+                {
+                    // This branch cannot commit, so the operation needs no write intent.
+                    violations.add(list, position, violation);
+                    lists[list].push(Ok(kind.result(self.next_version())));
+                    continue;
+                }
+
                 lists[list].push(match validated {
                     Ok(ready) => {
                         let (result, write) = self.plan(ready)?;
@@ -116,7 +128,6 @@ impl CommandBatch<'_> {
                     Err(why) => Err(why),
                 });
             }
-            violations[list] = self.quota_work.violation.take();
         }
 
         self.reserve_index_work(writes.iter().flatten())?;
@@ -166,10 +177,10 @@ impl CommandBatch<'_> {
 
         // Only the primary shard can determine the branch, and whether the request is a retry.
         let result = TxnStepResult::Prepared { vote, failed, lists };
-        Ok(match violations {
-            [None, None] => answered(result),
-            _ => Outcome::PreparedOverQuota(Box::new(PreparedOverQuota { result, violations })),
-        })
+        if violations.is_empty() {
+            return Ok(answered(result));
+        }
+        Ok(Outcome::PreparedOverQuota(Box::new(PreparedOverQuota { result, violations })))
     }
 
     /// Computes an operation's result without applying it. Also returns the write intent to apply
@@ -303,7 +314,12 @@ impl CommandBatch<'_> {
         Ok(())
     }
 
-    fn commit_txn(&mut self, command: &Command, commit: &Commit) -> Result<Outcome> {
+    fn commit_txn(
+        &mut self,
+        command: &Command,
+        commit: &Commit,
+        violations: Option<&BranchViolations>,
+    ) -> Result<Outcome> {
         if let Some(row) = self.row(&decision_key(commit.id))? {
             return Ok(match Decision::read(&row)? {
                 // A retry: the coordinator did not receive the first response.
@@ -350,12 +366,10 @@ impl CommandBatch<'_> {
             return Ok(Outcome::Locked);
         }
 
-        let outcome = self.decide(commit)?;
-        if matches!(&outcome, TxnOutcome::Refused { why, .. } if *why == OVER_QUOTA) {
-            // If a participant has rejected the write, the coordinator has the violation.
-            let result = TxnStepResult::Answered { committed: false, outcome };
-            return Ok(self.take_violation().unwrap_or_else(|| answered(result)));
-        }
+        let outcome = match self.decide(commit, violations)? {
+            Ok(outcome) => outcome,
+            Err(violation) => return Ok(violation.into()),
+        };
 
         let committed = matches!(outcome, TxnOutcome::Done { .. });
         if committed {
@@ -376,7 +390,11 @@ impl CommandBatch<'_> {
 
     /// Evaluates the conditions to choose a branch (`operations` or `otherwise`). Executes the
     /// primary shard's operations of that branch, but only if the branch can succeed in all shards.
-    fn decide(&mut self, commit: &Commit) -> Result<TxnOutcome> {
+    fn decide(
+        &mut self,
+        commit: &Commit,
+        violations: Option<&BranchViolations>,
+    ) -> Result<Result<TxnOutcome, QuotaViolation>> {
         let Commit { part, rest, .. } = commit;
         let mut failed = rest.failed.clone();
         for position in self.failed(part)? {
@@ -387,22 +405,33 @@ impl CommandBatch<'_> {
         let succeeded = failed.is_empty();
         let list = usize::from(!succeeded);
         let mut own = if succeeded { &part.operations } else { &part.otherwise }.iter();
+        let rejected = violations.and_then(|it| it.0[list].as_ref());
 
         // `ready` holds `Ok` for an operation to execute, and `Err` for another shard's result.
         let mut room = rest.room[list];
         let mut ready = Vec::with_capacity(rest.lists[list].len());
         for (position, operation) in (0..).zip(&rest.lists[list]) {
+            if let Some(rejected) = rejected.filter(|it| it.position == position) {
+                return Ok(Err(rejected.violation.clone()));
+            }
+
             let foreseen = match operation {
                 Some(foreseen) => foreseen.clone().map(Err),
                 None => match own.next() {
-                    Some(operation) => self.validate_within_quota(operation, &mut room)?.map(Ok),
+                    Some(operation) => self.validate(operation, &mut room)?.map(Ok),
                     None => continue,
                 },
             };
+            if let Ok(Ok(validated)) = &foreseen
+                && let Err(violation) = self.admit_operation(validated)?
+            {
+                return Ok(Err(violation));
+            }
+
             match foreseen {
                 Ok(operation) => ready.push(operation),
                 Err(why) => {
-                    return Ok(TxnOutcome::Refused { succeeded, operation: position, why });
+                    return Ok(Ok(TxnOutcome::Refused { succeeded, operation: position, why }));
                 }
             }
         }
@@ -414,7 +443,7 @@ impl CommandBatch<'_> {
                 Err(result) => result,
             });
         }
-        Ok(TxnOutcome::Done { succeeded, failed, results })
+        Ok(Ok(TxnOutcome::Done { succeeded, failed, results }))
     }
 
     /// Responds to a retried commit, given the `outcome` of the first attempt. The primary shard's

@@ -66,7 +66,7 @@ impl Redirect {
             | Change::Split(_)
             | Change::Reshard(_)
             | Change::History(_)
-            | Change::TxnStep(_) => false,
+            | Change::TxnStep(..) => false,
         };
         if !is_redirected || self.targets.is_empty() {
             return None;

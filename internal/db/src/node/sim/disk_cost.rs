@@ -76,7 +76,7 @@ fn prepare_deletes(count: usize) -> Change {
     let part = Txn { operations, ..Txn::default() };
     let prepare =
         Prepare { id: TxnId(1), age: 1, home: ShardId(1), not_after: Timestamp::NEVER, part };
-    Change::TxnStep(Box::new(TxnStep::Prepare(prepare)))
+    Change::txn_step(TxnStep::Prepare(prepare))
 }
 
 /// Leaves [`SPACE_BYTES`] on each disk, which is less than the reserve.
@@ -187,7 +187,7 @@ fn node_starts_with_an_entry_that_does_not_fit_and_deletes_free_the_disk() {
             cluster.start(node).await.expect("the node starts");
         }
         let abort = TxnStep::Finish { id: TxnId(1), decided: None };
-        propose(&cluster, Change::TxnStep(Box::new(abort))).await.expect("aborted");
+        propose(&cluster, Change::txn_step(abort)).await.expect("aborted");
         assert!(!flushes(cluster.leader(GROUP).expect("a leader")));
 
         for key in (1..DOCUMENTS).map(key) {

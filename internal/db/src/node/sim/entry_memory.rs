@@ -52,7 +52,7 @@ fn prepare_touches(count: usize) -> Change {
     let part = Txn { operations: (0..count).map(key).map(touch).collect(), ..Txn::default() };
     let prepare =
         Prepare { id: TxnId(1), age: 1, home: ShardId(1), not_after: Timestamp::NEVER, part };
-    Change::TxnStep(Box::new(TxnStep::Prepare(prepare)))
+    Change::txn_step(TxnStep::Prepare(prepare))
 }
 
 #[test]

@@ -226,7 +226,7 @@ async fn change_rows_while_down(it: &Scenario) -> Result<ReshardingProgress, BTr
     let not_after = it.leader(source).await.1.now().saturating_add(Duration::from_secs(5));
     let prepare = Prepare { id, age: 1, home: ShardId(0), not_after, part };
     it.apply(access::put_for("held", 1, 600)).await;
-    it.apply(Change::TxnStep(Box::new(TxnStep::Prepare(prepare)))).await;
+    it.apply(Change::txn_step(TxnStep::Prepare(prepare))).await;
 
     begin(&it.cluster).await;
     let copier = it.copy(3).await;
@@ -243,7 +243,7 @@ async fn change_rows_while_down(it: &Scenario) -> Result<ReshardingProgress, BTr
     }
     it.apply(grant(granted)).await;
     it.apply(Change::Lease(LeaseCommand::Revoke { id: revoked, user: LeaseUser::Any })).await;
-    it.apply(Change::TxnStep(Box::new(TxnStep::Finish { id, decided: None }))).await;
+    it.apply(Change::txn_step(TxnStep::Finish { id, decided: None })).await;
     it.finish().await
 }
 

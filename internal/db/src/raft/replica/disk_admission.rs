@@ -138,7 +138,7 @@ impl Replica {
         costs: &[RewriteCost],
     ) {
         for (position, command) in flatten(commands).enumerate() {
-            let Change::TxnStep(step) = &command.change else { continue };
+            let Change::TxnStep(step, _) = &command.change else { continue };
             match &**step {
                 TxnStep::Prepare(prepare) => {
                     if let Ok(index) = costs.binary_search_by_key(&position, |cost| cost.position) {

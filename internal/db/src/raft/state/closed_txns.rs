@@ -34,7 +34,7 @@ pub fn finish_committed(
         let own = decision.votes.iter().find(|(it, _)| is_engine_of(GroupId(it.0), engine.name()));
         let decided =
             own.map(|&(_, vote)| CommitDecision { succeeded: decision.succeeded(), vote });
-        let finish = [Command::from(Change::TxnStep(Box::new(TxnStep::Finish { id, decided })))];
+        let finish = [Command::from(Change::txn_step(TxnStep::Finish { id, decided }))];
 
         let head = ShardHeader::read(engine)?;
         let effect =
@@ -73,7 +73,7 @@ mod tests {
     }
 
     fn step(engine: &mut ClosedEngine, step: TxnStep) -> TxnStepResult {
-        let commands = [Command::from(Change::TxnStep(Box::new(step)))];
+        let commands = [Command::from(Change::txn_step(step))];
         let head = ShardHeader::read(engine).expect("readable");
         let applied = apply_entry(engine, &head, NOW, EntryRules::Version4, commands.iter());
         let Ok(mut effect) = applied else { panic!("the engine is readable") };

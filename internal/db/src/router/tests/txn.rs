@@ -57,7 +57,7 @@ impl Bench {
 
     /// Applies a two-phase commit step to a shard.
     pub(super) async fn step(&self, shard: usize, step: TxnStep) -> TxnStepResult {
-        let command = Command::from(Change::TxnStep(Box::new(step)));
+        let command = Command::from(Change::txn_step(step));
         let ticket = self.router.shards()[shard].propose_command(command).expect("there is room");
         match wait(ticket, deadline()).await {
             Ok(Outcome::TxnStep(answer)) => *answer,

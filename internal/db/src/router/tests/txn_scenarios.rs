@@ -509,7 +509,7 @@ fn cancelled_snapshot_lifts_its_write_barrier() {
 
 /// Applies a two-phase commit step to a shard through `router`.
 pub(super) async fn step(router: &Router, shard: ShardId, step: TxnStep) -> TxnStepResult {
-    let command = Command::from(Change::TxnStep(Box::new(step)));
+    let command = Command::from(Change::txn_step(step));
     let ticket = router.shards()[shard.0 as usize].propose_command(command).expect("there is room");
     match wait(ticket, within(PATIENCE)).await {
         Ok(Outcome::TxnStep(answer)) => *answer,

@@ -42,11 +42,11 @@ use super::super::layouts::switched_error;
 use super::super::shard_map::ShardMap;
 use super::super::{Router, rejection_error, wait};
 use super::sub_txns::{
-    PreparedSubTxn, SubTxn, participant_results, split_by_shard, violation_of, with_found,
+    PreparedSubTxn, SubTxn, participant_results, participant_violations, split_by_shard, with_found,
 };
 use crate::command::{
-    Change, Command, Commit, CommitDecision, Operation, Outcome, Prepare, PrepareNumbers, Txn,
-    TxnId, TxnOutcome, TxnStep, TxnStepResult,
+    BranchViolations, Change, Command, Commit, CommitDecision, Operation, Outcome, Prepare,
+    PrepareNumbers, Txn, TxnId, TxnOutcome, TxnStep, TxnStepResult,
 };
 use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
@@ -262,10 +262,11 @@ impl Coordinator {
             rest: participant_results(&self.request.txn, &part, &others),
             part: part.txn,
         };
+        let violations = participant_violations(&others).map(Box::new);
 
         // If the outcome of Commit is unknown, leave the participants' locks in place. The
         // participants will query the primary shard for the decision.
-        let response = self.commit(this, commit).await;
+        let response = self.commit(this, commit, violations).await;
         if response
             .as_ref()
             .map_or_else(|_| injected_bugs::is(Bug::BlindAbort), |it| it.answer.is_err())
@@ -287,9 +288,6 @@ impl Coordinator {
 
         if let TxnStepResult::Answered { outcome, .. } = answer {
             self.abort(this.id, &shards);
-            if let Some(violation) = violation_of(&outcome, &others) {
-                return Err(violation.error());
-            }
             return Ok(Some(with_found(outcome, others)));
         }
         if let TxnStepResult::Late { clock } = answer {
@@ -322,7 +320,7 @@ impl Coordinator {
                 self.router.take_txn_step(shard, TxnStep::Prepare(prepare), until).await?;
 
             let (result, violations) = match outcome {
-                Outcome::TxnStep(result) => (*result, [None, None]),
+                Outcome::TxnStep(result) => (*result, BranchViolations::default()),
                 Outcome::PreparedOverQuota(prepared) => (prepared.result, prepared.violations),
                 _ => return Ok(None),
             };
@@ -349,12 +347,17 @@ impl Coordinator {
 
     /// Sends Commit to the primary shard, which records the decision. Any result other than
     /// "committed" is final: the primary will never commit this attempt. Fails if the decision is unknown.
-    async fn commit(&self, this: Attempt, commit: Commit) -> Result<CommitResponse> {
+    async fn commit(
+        &self,
+        this: Attempt,
+        commit: Commit,
+        violations: Option<Box<BranchViolations>>,
+    ) -> Result<CommitResponse> {
         let Attempt { id, home, not_after, .. } = this;
         let step = TxnStep::Commit(commit);
         let mut doubt: Option<Error> = None;
         loop {
-            let change = Change::TxnStep(Box::new(step.clone()));
+            let change = Change::TxnStep(Box::new(step.clone()), violations.clone());
             let command = self.router.command(change, self.request.request_id.clone());
             let answer = match self.router.shard_of_id(home)?.propose_command(command) {
                 Ok(ticket) => wait(ticket, self.deadline).await,
@@ -428,7 +431,7 @@ impl Coordinator {
     /// so it is ordered before later commands.
     fn abort(&self, id: TxnId, shards: &[ShardId]) -> JoinHandle<()> {
         let finish = |shard: &ShardId| {
-            let change = Change::TxnStep(Box::new(TxnStep::Finish { id, decided: None }));
+            let change = Change::txn_step(TxnStep::Finish { id, decided: None });
             let command = Command::from(change);
             self.router.shard_of_id(*shard).and_then(|shard| shard.propose_command(command)).ok()
         };
@@ -489,7 +492,7 @@ impl Router {
     ) -> Result<Outcome> {
         // A participant stores the attribution with its write intents, so later steps need none.
         let is_prepare = matches!(step, TxnStep::Prepare(_));
-        let change = Change::TxnStep(Box::new(step));
+        let change = Change::txn_step(step);
         let command = if is_prepare { self.command(change, None) } else { change.into() };
 
         let ticket = self.shard_of_id(shard)?.route().propose_until(command, Some(deadline))?;

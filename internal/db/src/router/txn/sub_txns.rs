@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::super::shard_map::ShardMap;
 use crate::command::{
-    OVER_QUOTA, OperationError, OperationResult, ParticipantResults, PrepareNumber, PreparedResult,
-    QuotaViolation, Txn, TxnOutcome,
+    BranchViolations, OperationError, OperationResult, OperationViolation, ParticipantResults,
+    PrepareNumber, PreparedResult, Txn, TxnOutcome,
 };
 use crate::types::{Key, ShardId};
 
@@ -31,8 +31,8 @@ pub(super) struct PreparedSubTxn {
     /// The results that the sub-transaction would produce in each of its two branches, that is, if
     /// the conditions hold and if they do not.
     pub(super) lists: [Vec<PreparedResult>; 2],
-    /// The reason for the first [`OVER_QUOTA`] in each branch.
-    pub(super) violations: [Option<QuotaViolation>; 2],
+    /// The first operation of each branch that a quota rejects.
+    pub(super) violations: BranchViolations,
 }
 
 /// Splits `txn` into one sub-transaction per shard.
@@ -107,14 +107,17 @@ pub(super) fn participant_results(
     rest
 }
 
-/// Returns the participant's violation for which the primary shard has rejected the transaction.
-pub(super) fn violation_of<'a>(
-    outcome: &TxnOutcome,
-    others: &'a [PreparedSubTxn],
-) -> Option<&'a QuotaViolation> {
-    let TxnOutcome::Refused { succeeded, why, .. } = outcome else { return None };
-    let branch = usize::from(!*succeeded);
-    others.iter().find_map(|it| it.violations[branch].as_ref()).filter(|_| *why == OVER_QUOTA)
+/// Returns the participants' first quota violation in each branch, or `None` if they have none.
+pub(super) fn participant_violations(others: &[PreparedSubTxn]) -> Option<BranchViolations> {
+    let mut merged = BranchViolations::default();
+    for PreparedSubTxn { part, violations, .. } in others {
+        for (list, rejected) in violations.0.iter().enumerate() {
+            if let Some(OperationViolation { position, violation }) = rejected {
+                merged.add(list, part.operations[list][*position as usize], violation.clone());
+            }
+        }
+    }
+    (!merged.is_empty()).then_some(merged)
 }
 
 /// Adds the documents that the participants read to the primary shard's outcome.
@@ -139,7 +142,7 @@ pub(super) fn with_found(mut outcome: TxnOutcome, others: Vec<PreparedSubTxn>) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Condition, FoundValue, Operation, Predicate};
+    use crate::command::{Condition, FoundValue, Operation, Predicate, QuotaLimit, QuotaViolation};
     use crate::types::{Value, Version};
 
     const SLICES: ShardMap = ShardMap::ungrouped(0, 2);
@@ -153,6 +156,33 @@ mod tests {
 
     fn exists(key: Key) -> Condition {
         Condition { key, test: Predicate::Exists(true) }
+    }
+
+    #[test]
+    fn first_violation_of_the_entire_branch_is_reported() {
+        let rejected = |position, tenant: &str| {
+            let [quota, tenant] = ["*/", tenant].map(str::to_owned);
+            let violation =
+                QuotaViolation { quota, tenant, limit: QuotaLimit::Keys, max: 1, used: 1 };
+            BranchViolations([None, Some(OperationViolation { position, violation })])
+        };
+        let prepared = |positions, violations| PreparedSubTxn {
+            shard: ShardId(1),
+            part: SubTxn { operations: [Vec::new(), positions], ..SubTxn::default() },
+            vote: 5,
+            failed: Vec::new(),
+            lists: [Vec::new(), Vec::new()],
+            violations,
+        };
+        let others = [
+            prepared(vec![0], BranchViolations::default()),
+            prepared(vec![3], rejected(0, "a/")),
+            prepared(vec![1, 2], rejected(1, "b/")),
+            prepared(vec![4], rejected(0, "c/")),
+        ];
+
+        assert_eq!(participant_violations(&others[..1]), None);
+        assert_eq!(participant_violations(&others), Some(rejected(2, "b/")));
     }
 
     #[test]
@@ -176,7 +206,8 @@ mod tests {
         };
         let prepared = |lists| {
             let (shard, part, failed) = (ShardId(1), part.clone(), vec![1]);
-            vec![PreparedSubTxn { shard, part, vote: 5, failed, lists, violations: [None, None] }]
+            let violations = BranchViolations::default();
+            vec![PreparedSubTxn { shard, part, vote: 5, failed, lists, violations }]
         };
         let lists = [vec![Ok(OperationResult::Delete(true))], vec![Ok(found(10)), Ok(found(20))]];
         let others = prepared(lists.clone());

@@ -162,7 +162,7 @@ impl Model {
             Change::Tick | Change::Check { .. } => Outcome::Done,
             Change::DeleteMany { .. }
             | Change::Txn(_)
-            | Change::TxnStep(_)
+            | Change::TxnStep(..)
             | Change::Split(_)
             | Change::Reshard(_)
             | Change::Lease(_)

@@ -15,7 +15,7 @@ const HOME: ShardId = ShardId(0);
 const NOT_AFTER: Timestamp = Timestamp::from_millis(NOON.as_millis() + 10_000);
 
 fn step(step: TxnStep) -> Command {
-    Change::TxnStep(Box::new(step)).into()
+    Change::txn_step(step).into()
 }
 
 fn exists(name: &str) -> Condition {
@@ -346,7 +346,7 @@ fn retried_transaction_returns_its_first_outcome() {
     bench.put("a", "1");
     let request = |id, fingerprint| {
         let commit = Commit { fingerprint: [fingerprint; 16], ..commit(TxnId(id), "a", "2") };
-        with_id("x", Change::TxnStep(Box::new(TxnStep::Commit(commit))))
+        with_id("x", Change::txn_step(TxnStep::Commit(commit)))
     };
     assert_eq!(bench.run(request(1, 3)), committed(done(2)));
     let repeated = answer(TxnStepResult::Answered { committed: false, outcome: done(2) });

@@ -41,7 +41,7 @@ use crate::command::etcd::{
 };
 use crate::command::{
     Change, EntryRules, LeaseBacklog, LeaseError, LeaseOutcome, LeaseRef, LeaseUser, Operation,
-    Outcome, Txn, Update,
+    Outcome, QuotaViolation, Txn, Update,
 };
 use crate::error::Result;
 use crate::prelude::*;
@@ -79,10 +79,13 @@ impl CommandBatch<'_> {
     }
 
     /// Applies a command of etcd mode.
-    pub(super) fn etcd_command(&mut self, command: &EtcdCommand) -> Result<EtcdOutcome> {
+    pub(super) fn etcd_command(&mut self, command: &EtcdCommand) -> Result<Outcome> {
         let result = match command {
             _ if !self.is_etcd() => Err(EtcdError::NotInEtcdMode),
-            EtcdCommand::Txn { txn, user } => self.etcd_txn(txn, user)?,
+            EtcdCommand::Txn { txn, user } => match self.etcd_txn(txn, user)? {
+                Ok(verdict) => verdict,
+                Err(violation) => return Ok(violation.into()),
+            },
             EtcdCommand::Compact(revision) => self.compact(*revision),
             EtcdCommand::Grant { id, ttl, owner, leases_max } => {
                 match self.grant(*id, *ttl, owner, *leases_max)? {
@@ -101,7 +104,7 @@ impl CommandBatch<'_> {
         };
 
         self.end_change();
-        Ok(EtcdOutcome { revision: self.revision(), result })
+        Ok(EtcdOutcome { revision: self.revision(), result }.into())
     }
 
     /// Returns the outcome of a native write that the shard must reject because it is in etcd mode.
@@ -117,7 +120,7 @@ impl CommandBatch<'_> {
             }
             Change::Txn(txn) if changes_expiry(txn) => EtcdError::TtlUnsupported,
             // A single shard needs no two-phase commit, whose write intents have no revisions.
-            Change::TxnStep(_) => return Some(Outcome::Closed),
+            Change::TxnStep(..) => return Some(Outcome::Closed),
             _ if change.keys().into_iter().all(is_etcd_key) => return None,
             _ => EtcdError::KeyUnsupported,
         };
@@ -170,7 +173,11 @@ impl CommandBatch<'_> {
         Keyspace::new(self.engine, bounds, &self.etcd.recent, &self.work).with_rules(self.rules)
     }
 
-    fn etcd_txn(&mut self, txn: &EtcdTxn, user: &LeaseUser) -> Result<Verdict> {
+    fn etcd_txn(
+        &mut self,
+        txn: &EtcdTxn,
+        user: &LeaseUser,
+    ) -> Result<Result<Verdict, QuotaViolation>> {
         let check_lease = |id| {
             let checked = self.check_lease(&LeaseRef::new(id, user.clone()))?;
             Ok(checked.map_err(|error| match error {
@@ -180,14 +187,13 @@ impl CommandBatch<'_> {
         };
         let (result, writes) = match Evaluation::run(self.keyspace(), txn, &check_lease)? {
             Ok(evaluated) => evaluated,
-            Err(error) => return Ok(Err(error)),
+            Err(error) => return Ok(Ok(Err(error))),
         };
 
         self.work.memory.set_scratch(size_of_val(writes.as_slice()));
         for record in writes.iter().filter_map(|(_, record)| record.as_ref()) {
-            if !self.admit(&record.key, &record.value)? {
-                // `execute_command` returns the violation instead of this error.
-                return Ok(Err(EtcdError::TooLarge));
+            if let Err(violation) = self.admit(&record.key, &record.value)? {
+                return Ok(Err(violation));
             }
         }
 
@@ -202,7 +208,7 @@ impl CommandBatch<'_> {
             }
             self.put_revision(&key, &value, meta.lease)?;
         }
-        Ok(Ok(EtcdResponse::Txn(result)))
+        Ok(Ok(Ok(EtcdResponse::Txn(result))))
     }
 
     fn write_revision(

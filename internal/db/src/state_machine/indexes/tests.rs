@@ -101,7 +101,7 @@ fn prepare(count: usize, json: &str) -> Change {
     let part = Txn { operations: (0..count).map(put).collect(), ..Txn::default() };
     let not_after = Timestamp::NEVER;
     let prepare = Prepare { id: TxnId(1), age: 1, home: ShardId(0), not_after, part };
-    Change::TxnStep(Box::new(TxnStep::Prepare(prepare)))
+    Change::txn_step(TxnStep::Prepare(prepare))
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn prepared_transaction_is_indexed_even_beyond_the_limits() {
     shard.create_largest_indexes();
 
     let decided = Some(CommitDecision { succeeded: true, vote });
-    let finish = Change::TxnStep(Box::new(TxnStep::Finish { id: TxnId(1), decided }));
+    let finish = Change::txn_step(TxnStep::Finish { id: TxnId(1), decided });
     assert_eq!(shard.apply(finish), Outcome::TxnStep(Box::new(TxnStepResult::Done)));
     assert_eq!(shard.rows().len(), 1 + 10 * 8 * 2);
 }

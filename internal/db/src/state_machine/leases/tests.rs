@@ -205,7 +205,7 @@ fn large_lease_ends_at_once_and_loses_its_keys_in_steps() {
 #[test]
 fn revocation_waits_for_a_prepared_put() {
     let shard = Shard::with_lease(5);
-    let step = |step| shard.apply(Change::TxnStep(Box::new(step)));
+    let step = |step| shard.apply(Change::txn_step(step));
     let (id, home, not_after, part) = (TxnId(1), ShardId(1), Timestamp::NEVER, leased_puts(0..1));
     let prepared = step(TxnStep::Prepare(Prepare { id, age: 1, home, not_after, part }));
     let Outcome::TxnStep(prepared) = prepared else { panic!("{prepared:?}") };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::PendingTenant;
 use super::rows::LedgerRow;
 use crate::cluster::QuotaScope;
-use crate::command::{OVER_QUOTA, Operation, OperationError, Outcome, QuotaLimit, QuotaViolation};
+use crate::command::{Outcome, QuotaLimit, QuotaViolation};
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::txn::ValidatedOperation;
@@ -28,36 +28,32 @@ impl CommandBatch<'_> {
     ) -> Result<Option<Outcome>> {
         if self.head.quotas.is_some() {
             for (key, value) in values {
-                if !self.admit(key, value)? {
-                    return Ok(self.take_violation());
+                if let Err(violation) = self.admit(key, value)? {
+                    return Ok(Some(violation.into()));
                 }
             }
         }
         Ok(None)
     }
 
-    /// As [`Self::validate`]. After the result [`OVER_QUOTA`], the caller must take the violation.
-    pub(in crate::state_machine) fn validate_within_quota<'t>(
+    /// As [`Self::admit`], for the value that `operation` stores, if any.
+    pub(in crate::state_machine) fn admit_operation(
         &mut self,
-        operation: &'t Operation,
-        room: &mut u64,
-    ) -> Result<Result<ValidatedOperation<'t>, OperationError>> {
-        Ok(match self.validate(operation, room)? {
-            Ok(ValidatedOperation::Store { key, ref value, .. }) if !self.admit(key, value)? => {
-                Err(OVER_QUOTA)
-            }
-            validated => validated,
-        })
+        operation: &ValidatedOperation<'_>,
+    ) -> Result<Result<(), QuotaViolation>> {
+        match operation {
+            ValidatedOperation::Store { key, value, .. } => self.admit(key, value),
+            _ => Ok(Ok(())),
+        }
     }
 
-    /// Returns the outcome of the current command, if a quota has rejected one of its writes.
-    pub(in crate::state_machine) fn take_violation(&mut self) -> Option<Outcome> {
-        self.quota_work.violation.take().map(|violation| Outcome::OverQuota(Box::new(violation)))
-    }
-
-    /// Returns true if `value` may be stored. Otherwise the caller must take the violation.
-    pub(in crate::state_machine) fn admit(&mut self, key: &Key, value: &Value) -> Result<bool> {
-        let Some(quotas) = self.head.quotas.as_ref().map(Arc::clone) else { return Ok(true) };
+    /// Returns the violation if a quota rejects storing `value`.
+    pub(in crate::state_machine) fn admit(
+        &mut self,
+        key: &Key,
+        value: &Value,
+    ) -> Result<Result<(), QuotaViolation>> {
+        let Some(quotas) = self.head.quotas.as_ref().map(Arc::clone) else { return Ok(Ok(())) };
 
         for (prefix, quota) in quotas.catalog.tenants(key.as_bytes()) {
             let &mut PendingTenant { usage, mark, .. } = self.tenant(prefix)?;
@@ -76,14 +72,11 @@ impl CommandBatch<'_> {
                     let end = prefix.len().min(QuotaScope::BYTES_MAX);
                     let tenant = String::from_utf8_lossy(&prefix[..end]).into_owned();
                     let quota = quota.scope.as_str().to_owned();
-                    let violation = QuotaViolation { quota, tenant, limit, max, used };
-
-                    self.quota_work.violation.get_or_insert(violation);
-                    return Ok(false);
+                    return Ok(Err(QuotaViolation { quota, tenant, limit, max, used }));
                 }
             }
         }
-        Ok(true)
+        Ok(Ok(()))
     }
 
     /// True if storing `value` would raise the usage that `limit` restricts.

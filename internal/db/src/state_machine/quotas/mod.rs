@@ -9,18 +9,20 @@ mod admission;
 pub(crate) mod cost;
 mod maintenance;
 pub(crate) mod recount;
+mod rejection;
 pub mod rows;
 #[cfg(test)]
 pub(crate) mod tests;
 
 use std::collections::BTreeMap;
 
+pub(crate) use self::rejection::quota_error;
 use self::rows::{CATALOG, COUNTER, LEDGER, LedgerRow, MARK, PROGRESS, Usage, read_row, row_key};
 use super::key_history::rows::Timeline;
 use super::record::RowKey;
 use super::{CommandBatch, ShardHeader};
 use crate::cluster::Quota;
-use crate::command::{QuotaMark, QuotaViolation};
+use crate::command::QuotaMark;
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::types::Key;
@@ -38,8 +40,6 @@ pub(super) struct QuotaWork {
     /// True if the batch deletes all stored ledger rows and counters.
     forgets_usage: bool,
     forgets_marks: bool,
-    /// The first violation of the current transaction, or of its current branch.
-    pub(super) violation: Option<QuotaViolation>,
     /// The bytes that were read or parsed to find out whether a write adds to a full tenant.
     examined_bytes: usize,
     /// An upper bound on the rows that the batch writes after its last command.

@@ -131,11 +131,11 @@ fn grant(id: LeaseId) -> Change {
 
 fn prepare(id: TxnId, part: Txn) -> Change {
     let prepare = Prepare { id, age: 1, home: ShardId(0), not_after: NOW, part };
-    Change::TxnStep(Box::new(TxnStep::Prepare(prepare)))
+    Change::txn_step(TxnStep::Prepare(prepare))
 }
 
 fn finish(id: TxnId, decided: Option<CommitDecision>) -> Change {
-    Change::TxnStep(Box::new(TxnStep::Finish { id, decided }))
+    Change::txn_step(TxnStep::Finish { id, decided })
 }
 
 fn with_id(id: &str, change: Change) -> Command {

@@ -7,8 +7,10 @@ use super::*;
 use crate::cluster::{HistoryCatalog, IndexCatalog, IndexDefinition};
 use crate::command::etcd::{EtcdCommand, EtcdOperation, EtcdPut, EtcdTxn, PutLease};
 use crate::command::{
-    IndexCommand, KeyHistoryCommand, LeaseUser, Operation, Proposal, QuotaCommand, QuotaMark,
-    TxnStepResult, Update, decode_outcomes, decode_proposal, encode_outcomes, encode_proposal,
+    BranchViolations, Commit, IndexCommand, KeyHistoryCommand, LeaseUser, Operation,
+    OperationResult, ParticipantResults, Proposal, QuotaCommand, QuotaLimit, QuotaMark,
+    QuotaViolation, TxnStepResult, Update, decode_outcomes, decode_proposal, encode_outcomes,
+    encode_proposal,
 };
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::key_history::rows::TIMELINE;
@@ -83,6 +85,27 @@ fn only(operation: Operation) -> Command {
 
 fn prepare_put(id: u128, name: &str) -> Command {
     prepare(TxnId(id), Txn::of_batch(entries(&[key(name)]), None)).into()
+}
+
+/// Returns a Commit that stores `c/1`, and for which a participant has rejected a put in `branch`.
+fn commit_with_violation(id: u128, branch: usize) -> Change {
+    let [quota, tenant] = ["*/", "b/"].map(str::to_owned);
+    let violation = QuotaViolation { quota, tenant, limit: QuotaLimit::Keys, max: 1, used: 5 };
+    let mut violations = BranchViolations::default();
+    violations.add(branch, 0, violation);
+
+    let stored = || Some(Ok(OperationResult::Put(Version(3))));
+    let lists = [vec![stored(), None], vec![stored()]];
+    let commit = Commit {
+        id: TxnId(id),
+        age: 1,
+        not_after: NOW,
+        fingerprint: [7; 16],
+        votes: Vec::new(),
+        part: Txn::of_batch(entries(&[key("c/1")]), None),
+        rest: ParticipantResults { lists, ..ParticipantResults::default() },
+    };
+    Change::TxnStep(Box::new(TxnStep::Commit(commit)), Some(Box::new(violations)))
 }
 
 fn index_tags() -> Command {
@@ -181,6 +204,24 @@ fn prepare_is_checked_and_finish_is_not() {
 }
 
 #[test]
+fn participant_violation_rejects_only_its_branch_and_no_retry() {
+    let shard = Shard::with_quota(ANY, ANY);
+    let attempt = |id, branch| with_id("x", commit_with_violation(id, branch));
+    assert!(encode_proposal(NOW, [attempt(1, 0)].iter()).decode().is_err(), "not in 0.5.0");
+
+    assert_eq!(shard.verdicts(&[attempt(1, 0)]), "-");
+    assert_eq!(shard.version(&key("c/1")), None);
+
+    assert_eq!(shard.verdicts(&[attempt(2, 1)]), "+");
+    let version = shard.version(&key("c/1"));
+    assert!(version.is_some());
+
+    let Outcome::TxnStep(retry) = shard.apply(attempt(3, 0)) else { panic!("rejected") };
+    assert!(matches!(*retry, TxnStepResult::Answered { committed: false, .. }), "{retry:?}");
+    assert_eq!(shard.version(&key("c/1")), version);
+}
+
+#[test]
 fn etcd_mode_counts_no_past_revisions_and_rejects_atomically() {
     let puts = |names: &[&str]| -> Command {
         let success = names.iter().map(|name| {
@@ -208,7 +249,7 @@ fn quota_rows_of_a_plain_put_never_make_the_entry_look_full() {
         batch.index_work.reserved_bytes = entry::ENTRY_WRITE_BYTES_MAX - batch.batch.size_bytes();
         batch.index_work.is_plain_write = is_plain_write;
 
-        assert!(batch.admit(&key("a/1"), &value()).expect("reads"));
+        assert_eq!(batch.admit(&key("a/1"), &value()).expect("reads"), Ok(()));
         assert_eq!(batch.is_full(), !is_plain_write);
     }
 }
@@ -263,7 +304,7 @@ fn commands_outcomes_and_rows_match_the_fixture() {
     shard.verdicts(&[index_tags(), keep_history(), set("a/1", r#"{"t":[1]}"#), limit(900, 1)]);
     let mut commands = shard.recount();
     commands.extend([limit(900, 1), mark(0, "b/", Some(5)), mark(1, "c/", None)]);
-    commands.extend([set("a/2", "1"), prepare_put(1, "b/1")]);
+    commands.extend([set("a/2", "1"), prepare_put(1, "b/1"), commit_with_violation(2, 0).into()]);
 
     let mut actual = String::new();
     for command in commands {

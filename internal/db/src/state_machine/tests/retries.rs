@@ -202,7 +202,7 @@ impl Model {
         let fingerprint = Fingerprint::of_txn(txn).bytes();
         let commit =
             Commit { id, age: 1, not_after: NOW, fingerprint, votes: Vec::new(), part, rest };
-        let commit = with_id(request_id, Change::TxnStep(Box::new(TxnStep::Commit(commit))));
+        let commit = with_id(request_id, Change::txn_step(TxnStep::Commit(commit)));
         let (committed, outcome) = match self.shards[primary].apply(commit) {
             Outcome::TxnStep(result) => match *result {
                 TxnStepResult::Answered { committed, outcome } => {

@@ -483,7 +483,7 @@ fn each_error_maps_to_a_rejection_for_the_forwarding_node() {
 
 #[tokio::test(start_paused = true)]
 async fn steps_are_forwarded_in_one_batch_with_a_message_per_lock_request() {
-    let step = |step| Command::from(Change::TxnStep(Box::new(step)));
+    let step = |step| Command::from(Change::txn_step(step));
     let finish = |id| step(TxnStep::Finish { id: TxnId(id), decided: None });
     let prepare = |id| {
         let part = Txn {

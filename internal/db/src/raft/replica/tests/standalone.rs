@@ -18,12 +18,12 @@ fn prepare() -> Change {
     };
     let not_after = Timestamp::from_millis(0);
     let prepare = Prepare { id: TXN, age: 1, home: ShardId(1), not_after, part };
-    Change::TxnStep(TxnStep::Prepare(prepare).into())
+    Change::txn_step(TxnStep::Prepare(prepare))
 }
 
 /// Returns a step that aborts the transaction from [`prepare`], which releases its lock.
 fn abort() -> Change {
-    Change::TxnStep(TxnStep::Finish { id: TXN, decided: None }.into())
+    Change::txn_step(TxnStep::Finish { id: TXN, decided: None })
 }
 
 fn submit(fixture: &Fixture, change: Change) -> Ticket {

@@ -17,10 +17,11 @@ use crate::cluster::{
 };
 use crate::command::etcd::{Record, RecordMeta};
 use crate::command::{
-    self, Backfill, Commit, CommitDecision, Condition, CopiedRow, IndexCommand, KeyHistoryCommand,
-    LeaseCommand, LeaseRef, LeaseScope, LeaseUser, MIGRATED_OWNER, Operation, ParticipantResults,
-    Postponement, Predicate, Prepare, PrepareNumber, QuotaCommand, QuotaMark, RecountStep, Reshard,
-    Split, Txn, TxnId, TxnStep, TxnStepResult, Update,
+    self, Backfill, BranchViolations, Commit, CommitDecision, Condition, CopiedRow, IndexCommand,
+    KeyHistoryCommand, LeaseCommand, LeaseRef, LeaseScope, LeaseUser, MIGRATED_OWNER, Operation,
+    ParticipantResults, Postponement, Predicate, Prepare, PrepareNumber, QuotaCommand, QuotaLimit,
+    QuotaMark, QuotaViolation, RecountStep, Reshard, Split, Txn, TxnId, TxnStep, TxnStepResult,
+    Update,
 };
 use crate::state_machine::etcd::replay::{ReplayedWrite, replay_rows};
 use crate::state_machine::etcd::tests::EtcdGenerator;
@@ -89,7 +90,7 @@ impl CommandKind {
             Change::Tick => Self::Tick,
             Change::Check { .. } => Self::Check,
             Change::History(_) => Self::History,
-            Change::TxnStep(step) => match **step {
+            Change::TxnStep(step, _) => match **step {
                 TxnStep::Prepare(_) => Self::Prepare,
                 TxnStep::Commit(_) => Self::Commit,
                 TxnStep::Finish { .. } => Self::Finish,
@@ -206,7 +207,7 @@ impl Generator {
                 Outcome::PreparedOverQuota(prepared) => Some(&prepared.result),
                 _ => None,
             };
-            if let (Change::TxnStep(step), Some(answer)) = (&command.change, answer)
+            if let (Change::TxnStep(step, _), Some(answer)) = (&command.change, answer)
                 && let (TxnStep::Prepare(prepare), TxnStepResult::Prepared { vote, .. }) =
                     (&**step, answer)
             {
@@ -294,7 +295,7 @@ impl Generator {
     }
 
     fn change(&mut self, kind: CommandKind) -> Change {
-        let step = |step| Change::TxnStep(Box::new(step));
+        let step = Change::txn_step;
         let attempt = self.copying.map_or(0, |copying| copying.attempt);
         let not_after = self.now.saturating_add(Duration::from_secs(10));
         match kind {
@@ -342,7 +343,7 @@ impl Generator {
                 let (id, part) = (self.new_txn(), self.txn());
                 step(TxnStep::Prepare(Prepare { id, age: 1, home: ShardId(0), not_after, part }))
             }
-            CommandKind::Commit => step(TxnStep::Commit(self.commit(not_after))),
+            CommandKind::Commit => self.commit_change(not_after),
             CommandKind::Finish => {
                 let (id, vote) = self.prepared.pop().unwrap_or((self.old_txn(), 1));
                 let decided = CommitDecision { succeeded: self.random.random(), vote };
@@ -386,6 +387,24 @@ impl Generator {
                 Change::Split(Split::Serve { attempt, last_version: self.highest_copied_version() })
             }
         }
+    }
+
+    /// Returns a Commit, sometimes with a participant's quota violation in one branch.
+    fn commit_change(&mut self, not_after: Timestamp) -> Change {
+        let mut commit = self.commit(not_after);
+        if !commit.id.0.is_multiple_of(4) {
+            return Change::txn_step(TxnStep::Commit(commit));
+        }
+
+        let branch = usize::from(commit.id.0.is_multiple_of(8));
+        let position = u32::try_from(commit.rest.lists[branch].len()).expect("a short list");
+        commit.rest.lists[branch].push(Some(Ok(command::OperationResult::Put(Version(1)))));
+
+        let [quota, tenant] = ["*/", "a/"].map(str::to_owned);
+        let violation = QuotaViolation { quota, tenant, limit: QuotaLimit::Keys, max: 1, used: 1 };
+        let mut violations = BranchViolations::default();
+        violations.add(branch, position, violation);
+        Change::TxnStep(Box::new(TxnStep::Commit(commit)), Some(Box::new(violations)))
     }
 
     /// Returns an upper bound on the versions in all parts, including a part in the current entry.

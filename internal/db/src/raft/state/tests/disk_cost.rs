@@ -46,7 +46,7 @@ impl Ledger {
 
         let kind = CommandKind::of(&command.change);
         let credit = match &command.change {
-            Change::TxnStep(step) => match &**step {
+            Change::TxnStep(step, _) => match &**step {
                 TxnStep::Prepare(prepare) => {
                     self.prepaid.insert(prepare.id, charged.saturating_sub(written));
                     0

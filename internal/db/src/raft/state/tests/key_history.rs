@@ -64,7 +64,7 @@ impl Shard {
         let TxnStepResult::Prepared { vote, .. } = *result else { panic!("not prepared") };
 
         let decided = Some(CommitDecision { succeeded: true, vote });
-        Change::TxnStep(Box::new(TxnStep::Finish { id: TxnId(1), decided })).into()
+        Change::txn_step(TxnStep::Finish { id: TxnId(1), decided }).into()
     }
 
     fn reconcile(&self, records_values: bool) -> Command {
@@ -120,7 +120,7 @@ pub(super) fn by(user: &str, command: impl Into<Command>) -> Command {
 fn prepare(part: Txn) -> Command {
     let prepare =
         Prepare { id: TxnId(1), age: 1, home: ShardId(0), not_after: Timestamp::NEVER, part };
-    by("ada", Change::TxnStep(Box::new(TxnStep::Prepare(prepare))))
+    by("ada", Change::txn_step(TxnStep::Prepare(prepare)))
 }
 
 fn delete() -> Command {

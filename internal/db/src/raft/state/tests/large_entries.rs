@@ -51,7 +51,7 @@ fn key(number: usize) -> Key {
 }
 
 fn step(step: TxnStep) -> Command {
-    Command::from(Change::TxnStep(Box::new(step)))
+    Command::from(Change::txn_step(step))
 }
 
 /// Prepares a transaction with an `exists` condition on each of `keys`.

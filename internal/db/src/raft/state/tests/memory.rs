@@ -167,7 +167,7 @@ fn values_of_locked_keys_are_streamed_even_if_the_entry_reads_them_again() {
     let prepare = Prepare { id, age: 1, home: ShardId(0), not_after: Timestamp::NEVER, part };
     let steps = [TxnStep::Prepare(prepare), TxnStep::Finish { id, decided: None }];
 
-    let costly = steps.map(|step| command(Change::TxnStep(Box::new(step))));
+    let costly = steps.map(|step| command(Change::txn_step(step)));
     assert_streamed(EntryRules::Version5, &[batch(100, &"1".repeat(100_000), 60)], &costly);
 }
 

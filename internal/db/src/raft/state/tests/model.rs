@@ -375,7 +375,7 @@ impl Model {
             }
             Change::Txn(txn) => Outcome::Txn(Box::new(self.txn(txn))),
             Change::Tick | Change::Check { .. } | Change::History(_) => Outcome::Done,
-            Change::TxnStep(_)
+            Change::TxnStep(..)
             | Change::Split(_)
             | Change::Reshard(_)
             | Change::Lease(_)

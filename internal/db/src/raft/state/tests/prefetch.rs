@@ -155,7 +155,7 @@ fn documents_are_read_in_one_round() {
             operations: for_keys(|key| Operation::Delete { key }),
             ..Txn::default()
         })],
-        vec![Change::TxnStep(Box::new(TxnStep::Prepare(prepare))).into()],
+        vec![Change::txn_step(TxnStep::Prepare(prepare)).into()],
     ] {
         check(EntryRules::Version5, &puts(0), &commands, 1, 1);
     }

@@ -86,7 +86,7 @@ pub(super) fn json(text: &'static str) -> Value {
 }
 
 fn step(step: TxnStep) -> Command {
-    Change::TxnStep(Box::new(step)).into()
+    Change::txn_step(step).into()
 }
 
 pub(super) fn command(txn: Txn) -> Command {

@@ -63,7 +63,7 @@ fn apply(state: &ReplicaState, now: Timestamp, rules: EntryRules, all: &[Command
 fn prepare(part: Txn) -> Command {
     let prepare =
         Prepare { id: TxnId(1), age: 1, home: ShardId(0), not_after: Timestamp::NEVER, part };
-    Change::TxnStep(Box::new(TxnStep::Prepare(prepare))).into()
+    Change::txn_step(TxnStep::Prepare(prepare)).into()
 }
 
 fn gets(count: usize, found_bytes_max: u64) -> Txn {

@@ -40,7 +40,7 @@ impl Shard {
         let Outcome::TxnStep(result) = prepared else { panic!("{prepared:?}") };
         let TxnStepResult::Prepared { vote, .. } = *result else { panic!("{result:?}") };
         let decided = Some(CommitDecision { succeeded: true, vote });
-        self.apply(Change::TxnStep(Box::new(TxnStep::Finish { id: TxnId(1), decided })));
+        self.apply(Change::txn_step(TxnStep::Finish { id: TxnId(1), decided }));
     }
 }
 

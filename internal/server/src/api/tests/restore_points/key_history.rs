@@ -142,7 +142,7 @@ fn committed_but_unfinished_transaction_is_in_the_restored_history() {
         let not_after = nodes.cluster.clock(0).now().saturating_add(Duration::from_secs(5));
         let part = Txn::of_batch(vec![(key("a"), value())], None);
         let prepare = TxnStep::Prepare(Prepare { id, age: 1, home, not_after, part });
-        let outcome = it.propose(participant, Change::TxnStep(prepare.into()), "txn").await;
+        let outcome = it.propose(participant, Change::txn_step(prepare), "txn").await;
         let Outcome::TxnStep(result) = outcome else { panic!("{outcome:?}") };
         let TxnStepResult::Prepared { vote, .. } = *result else { panic!("{result:?}") };
 
@@ -159,7 +159,7 @@ fn committed_but_unfinished_transaction_is_in_the_restored_history() {
             part: Txn::default(),
             rest: ParticipantResults::default(),
         });
-        it.propose(home, Change::TxnStep(commit.into()), "txn").await;
+        it.propose(home, Change::txn_step(commit), "txn").await;
         it.back_up(0).await;
         it.write_point(&mut writer).await;
 

@@ -1,0 +1,29 @@
+//! The error for a write that a quota rejects.
+
+use std::time::Duration;
+
+use crate::command::{QuotaLimit, QuotaViolation};
+use crate::error::{Cause, Error};
+
+/// Exceeds the usual deadlines, so that released clients do not retry either.
+const RETRY_AFTER: Duration = Duration::from_mins(1);
+
+/// Returns the error for the client.
+pub(crate) fn quota_error(violation: &QuotaViolation) -> Error {
+    let QuotaViolation { quota, tenant, limit, max, used } = violation;
+    let unit = match limit {
+        QuotaLimit::Bytes => "bytes",
+        QuotaLimit::Keys => "keys",
+    };
+
+    let message = format!(
+        "the tenant {tenant:?} uses {used} {unit}, and the quota {quota:?} allows {max}; delete some of its data, or raise the limit with `kvstore quota set`"
+    );
+    Cause::TenantFull
+        .error_with_retry(message, RETRY_AFTER)
+        .with("quota", quota)
+        .with("tenant", tenant)
+        .with("limit", unit)
+        .with("max", max)
+        .with("used", used)
+}
