@@ -49,9 +49,7 @@ pub(super) fn validate_response(
                     return Err("the same document was returned twice");
                 }
                 if !serves(&wanted.keys[*position]) {
-                    return Err(
-                        "a returned document belongs to a shard that the node reported it could not read",
-                    );
+                    return Err("a returned document belongs to a shard that was not served");
                 }
             }
         }
