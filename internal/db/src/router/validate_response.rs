@@ -257,7 +257,9 @@ fn check_page(page: &ReadPage, query: &Query, limits: PageLimits) -> Result<(), 
     }
     let is_aggregation = query.selection().is_some_and(|it| it.aggregation.is_some());
     if page.totals.is_empty() == (is_aggregation && page.counted > 0) {
-        return Err("the page lacks the totals of its tally, or has totals that were not requested");
+        return Err(
+            "the page lacks the totals of its tally, or has totals that were not requested",
+        );
     }
     if page.items.iter().any(|item| item.value.is_some() == query.keys_only()) {
         return Err("a page item lacks its value, or has a value in a keys-only read");
