@@ -79,7 +79,7 @@ pub(crate) async fn upgrade_to_newest(cluster: &mut Cluster, mixed: &MixedLoad, 
         assert_eq!(version(cluster).await, from);
         swap_binary(cluster, node, None).await;
         if from < 6 {
-            version_gates::assert_history_rejected(cluster, node).await;
+            version_gates::assert_version_6_rejected(cluster, node).await;
         }
         if node == 0 {
             if from < 4 {

@@ -8,8 +8,6 @@ use kvstore::proto::v1::query_service_client::QueryServiceClient;
 use kvstore::proto::v1::{
     self, field_test, patch_operation, patch_request, put_operation, put_request,
 };
-use kvstore_internal_net::proto::v1::EnableHistoryRequest;
-use kvstore_internal_net::proto::v1::history_service_client::HistoryServiceClient;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -179,23 +177,38 @@ pub(crate) async fn assert_queries_rejected(cluster: &Cluster) {
     }
 }
 
-/// Asserts that an upgraded node of a cluster below version 6 rejects a history policy, whose
-/// commands the other nodes could not decode.
-pub(crate) async fn assert_history_rejected(cluster: &Cluster, node: usize) {
-    let address = format!("http://{}", cluster.nodes[node].grpc);
-    let mut client = HistoryServiceClient::connect(address).await.expect("the node listens");
-    let mut request = EnableHistoryRequest::default();
-    request.prefix = Some(KEY.to_owned());
-
+/// Asserts that an upgraded node of a cluster below version 6 rejects the calls whose commands or
+/// reads the other nodes could not decode.
+pub(crate) async fn assert_version_6_rejected(cluster: &Cluster, node: usize) {
+    let client = reqwest::Client::new();
     let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
-    loop {
-        let result = client.enable_history(request.clone()).await;
-        let status = result.expect_err("the cluster version is too low");
-        if status.code() == Code::FailedPrecondition && status.message().contains("version 6") {
-            return;
+
+    for (path, body) in [
+        ("history/enable", Some(r#"{"prefix": "gated"}"#)),
+        ("indexes", Some(r#"{"name": "gated", "pattern": "gated/*/", "fields": ["/n"]}"#)),
+        ("indexes", Some(r#"{"name": "gated", "prefix": "gated", "fields": ["time(/n)"]}"#)),
+        ("query", Some(r#"{"membership": [{"pointer": "/n", "containsAny": "[1, 2]"}]}"#)),
+        ("query", Some(r#"{"orderBy": "/n", "asTime": ["/n"]}"#)),
+        ("quotas/set", Some(r#"{"prefix": "gated", "maxKeys": 1}"#)),
+        ("quotas/tenants", None),
+        ("aggregate?fields=/n", None),
+        ("usage", None),
+        ("activity", None),
+    ] {
+        let url = format!("http://{}/api/v1/{path}", cluster.nodes[node].http);
+        loop {
+            let request =
+                body.map_or_else(|| client.get(&url), |body| client.post(&url).body(body));
+            let response = request.send().await.expect("the node listens");
+            assert!(!response.status().is_success(), "{path} accepted {body:?}");
+
+            let error = response.text().await.expect("a body");
+            if error.contains("version 6") {
+                break;
+            }
+            assert!(std::time::Instant::now() < deadline, "{path}: {error}");
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         }
-        assert!(std::time::Instant::now() < deadline, "{status}");
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
 }
 

@@ -41,6 +41,13 @@ const NEW_OPERATIONS: [&str; 12] = [
     "plan_rollback",
     "rollback",
     "purge_history",
+    "aggregate",
+    "get_usage",
+    "get_activity",
+    "set_quota",
+    "delete_quota",
+    "list_quotas",
+    "list_tenants",
 ];
 
 /// Deliberate differences: the end of a request with its headers, and today's status and a part of

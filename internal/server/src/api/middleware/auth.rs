@@ -9,7 +9,7 @@
 //! | etcd's Authenticate and AuthStatus | nothing; a token is ignored |
 //! | the rest of the etcd API | a known caller; each operation authorizes its keys |
 //! | Stats, Status and cluster listings; the rest of `/actuator` | `observe` |
-//! | CreateIndex, DropIndex, EnableHistory, DisableHistory and PurgeHistory, over gRPC and REST | `admin` |
+//! | changes of indexes, quotas and history policies, and PurgeHistory, over gRPC and REST | `admin` |
 //! | everything else, including paths added later | `admin` |
 //!
 //! Paths are compared byte for byte without normalization, so an unusual spelling of a path can

@@ -161,6 +161,24 @@ async fn history_changes_and_their_denials_are_audited() {
 }
 
 #[tokio::test]
+async fn quota_changes_and_their_denials_are_audited() {
+    let node = Guarded::new();
+    let (log, _guard) = capture();
+
+    for (action, path, body) in [
+        ("SetQuota", "/api/v1/quotas/set", r#"{"prefix": "x", "maxKeys": 1}"#),
+        ("DeleteQuota", "/api/v1/quotas/delete", r#"{"prefix": "x"}"#),
+    ] {
+        let action = format!("action={action:?}");
+
+        node.send('A', rest("POST", path, body)).await;
+        log.expect_entry(&[&action, r#"resource="x""#, "user-A"]);
+        node.send('W', rest("POST", path, body)).await;
+        log.expect_entry(&[&action, "NOT_ALLOWED", "user-W"]);
+    }
+}
+
+#[tokio::test]
 async fn change_is_rejected_if_its_author_is_revoked_while_it_waits_for_the_meta_group() {
     for request in [enable_admin(), drain(), rest("DELETE", "/api/v1/indexes/x", "")] {
         let node = Guarded::new();
