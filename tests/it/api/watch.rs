@@ -251,8 +251,16 @@ async fn command_prints_changes_and_ends_with_its_node() {
     let change = line();
     assert_eq!((&change["kind"], &change["value"]), (&json!("put"), &json!(2)));
     drop(client);
+
     // Open watches do not delay the shutdown.
+    let address = node.grpc_url().trim_start_matches("http://").parse().expect("an address");
     tokio::time::timeout(WAIT_TIMEOUT, node.stop()).await.expect("it stops");
+
+    // If another test's node took the port, the watch would reconnect to it.
+    let reservation = tokio::net::TcpSocket::new_v4().expect("a socket");
+    reservation.set_reuseaddr(true).expect("the option exists");
+    reservation.bind(address).expect("the port is free");
+
     let ended = tokio::task::spawn_blocking(move || child.wait());
     let ended = tokio::time::timeout(Duration::from_mins(1), ended).await.expect("it gives up");
     assert!(!ended.expect("no panic").expect("it ends").success());
