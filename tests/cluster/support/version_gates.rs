@@ -203,7 +203,7 @@ pub(crate) async fn assert_version_6_rejected(cluster: &Cluster, node: usize) {
             assert!(!response.status().is_success(), "{path} accepted {body:?}");
 
             let error = response.text().await.expect("a body");
-            if error.contains("cluster version") {
+            if error.contains("kvstore cluster upgrade") {
                 break;
             }
             assert!(std::time::Instant::now() < deadline, "{path}: {error}");
