@@ -71,7 +71,7 @@ impl Reporter {
         self.scan_at = Some(Instant::now());
     }
 
-    /// Reports the changes and one page of the scan. Returns true if the scan can continue at once.
+    /// Reports the changes and one page of the scan. Returns true if the scan has another page.
     /// After an error, the next call repeats the report.
     pub(super) async fn send(
         &mut self,

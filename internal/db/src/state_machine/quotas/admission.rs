@@ -1,7 +1,7 @@
 //! Rejects the writes that would add to a full tenant.
 //!
 //! A command is checked before its first write, because a batch cannot be rolled back. Each key is
-//! checked by itself, so that the result does not depend on which keys share a shard.
+//! checked separately, so that the result does not depend on which keys share a shard.
 
 use std::sync::Arc;
 
