@@ -364,7 +364,7 @@ fn outcome(answers: Vec<PartResult>, id: Option<&RequestId>) -> Result<u32> {
     }
 }
 
-/// Ranks the errors of a batch's parts. Those that no retry can overcome are reported first.
+/// Ranks the errors of a batch's parts. Permanent errors are reported first.
 fn precedence(error: &Error) -> (bool, bool) {
     (error.reason() == Reason::InvalidRequestId, error.is_caused_by(Cause::TenantFull))
 }

@@ -78,7 +78,7 @@ impl LargestFolders {
     }
 }
 
-/// Returns findings for the tenants near or at their quotas, among those that the user may read.
+/// Returns findings for the readable tenants that are near or at their quotas.
 pub(super) async fn check_tenants(connection: &Connection, nodes: &[&str]) -> Vec<Finding> {
     // The call fails in a cluster whose version has no quotas.
     let client = connection.client();

@@ -41,7 +41,7 @@ pub(super) struct Scope<'a> {
     readable_from: usize,
 }
 
-/// The segments of a scope, with wildcards for those that seem to vary.
+/// The segments of a scope, with wildcards where they seem to vary.
 struct Layout<'a> {
     segments: Vec<&'a str>,
     collection: usize,

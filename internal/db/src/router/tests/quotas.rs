@@ -117,7 +117,7 @@ fn writes_stop_and_resume_within_a_second() {
         sleep(LAG_MAX).await;
         assert_eq!(spread(nodes, router, "t/b/2", 6).await, 0);
 
-        // The marks follow a tenant that stays full, so a limit above its usage applies at once.
+        // The marks follow a tenant that stays full, so a sufficient limit applies immediately.
         remove(router, nodes.key_in(ShardId(0), "t/c/1")).await;
         sleep(LAG_MAX).await;
         let engine = nodes.router(nodes.leader(ShardId(1))).shards()[1].engine().expect("local");

@@ -234,7 +234,7 @@ impl CommandBatch<'_> {
         Ok(tenant)
     }
 
-    /// Charges the row of a key or a tenant. A plain write is exempted at once, because it would skip
+    /// Charges the row of a key or a tenant. A plain write is exempted here, because it would skip
     /// part of its work if the entry looked full in between.
     fn charge_row(&mut self, name: &[u8]) {
         self.quota_work.written_bytes += cost::row_bytes(name);

@@ -100,7 +100,7 @@ pub(super) fn collate(
     Ok(selection.collating(ignore_case, as_time))
 }
 
-/// Parses the pointers in the request field `name`, and rejects those that would have no effect.
+/// Parses the pointers in the request field `name`, and rejects any unused pointer.
 fn used_pointers(
     name: &'static str,
     texts: &[String],
