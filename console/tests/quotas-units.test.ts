@@ -65,4 +65,8 @@ test("only an error with a tenant is a storage quota", () => {
     problemOf({ ...amounts, tenant: "" })?.what,
     "The store has reached its quota of 1.0 KiB: it has 2.0 KiB.",
   );
+  assert.equal(
+    problemOf({ tenant: "tenants/", limit: "bytes", max: "1024" })?.what,
+    "tenants/ has reached its quota of 1.0 KiB.",
+  );
 });

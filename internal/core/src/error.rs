@@ -383,6 +383,8 @@ struct Inner {
     retry_after: Option<Duration>,
     /// An explanation that is logged but never sent to the client.
     why: Option<&'static str>,
+    /// The usage of a full tenant, which is sent only to clients that may read the tenant's keys.
+    tenant_usage: Option<u64>,
 }
 
 impl Error {
@@ -397,6 +399,7 @@ impl Error {
             metadata,
             retry_after: None,
             why: None,
+            tenant_usage: None,
         }))
     }
 

@@ -177,11 +177,11 @@ pub impl Caller {
     }
 }
 
-/// A caller's user name, which can outlive the caller without an allocation.
+/// A caller's user name and rights, which can outlive the caller without an allocation.
 #[derive(Clone)]
-pub struct SharedUserName(Option<Arc<AuthenticatedCaller>>);
+pub struct SharedIdentity(Option<Arc<AuthenticatedCaller>>);
 
-impl SharedUserName {
+impl SharedIdentity {
     /// Shares the name of `caller`.
     #[inline]
     pub fn of(caller: &Caller) -> Self {
@@ -192,6 +192,11 @@ impl SharedUserName {
     #[inline]
     pub fn get(&self) -> Option<&str> {
         self.0.as_ref().filter(|known| known.is_user()).map(|known| &*known.name)
+    }
+
+    /// As [`Caller::rights`].
+    pub fn rights(&self) -> Option<&Rights> {
+        self.0.as_ref().map(|known| &*known.rights)
     }
 }
 

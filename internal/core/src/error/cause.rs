@@ -53,11 +53,24 @@ pub impl Error {
         self.0.cause == Some(cause)
     }
 
+    /// Attaches the usage of a full tenant. Unlike metadata, it is not sent to the client.
+    fn with_tenant_usage(self, used: u64) -> Error {
+        let mut error = self;
+        error.0.tenant_usage = Some(used);
+        error
+    }
+
+    /// Returns the usage that [`Self::with_tenant_usage`] has attached.
+    fn tenant_usage(&self) -> Option<u64> {
+        self.0.tenant_usage
+    }
+
     /// Returns an error with another message, and the same reason, cause, delay and metadata.
     fn reworded(&self, message: String) -> Error {
         let mut error = Error::new(self.reason(), message);
         error.0.cause = self.0.cause;
         error.0.retry_after = self.0.retry_after;
+        error.0.tenant_usage = self.0.tenant_usage;
         error.0.metadata.clone_from(&self.0.metadata);
         error
     }

@@ -433,6 +433,7 @@ mod tests {
 
             assert_eq!(error.reason(), Reason::OutcomeUnknown);
             assert_eq!(error.metadata().contains(&("tenant", "a/".to_owned())), is_final);
+            assert_eq!(error.tenant_usage(), is_final.then_some(1));
             assert_eq!(error.retry_after().is_some(), is_final);
             assert_eq!(error.is_caused_by(Cause::TenantFull), is_final);
         }

@@ -1,14 +1,14 @@
 //! Describes a call for the slow request log and the activity samples, without allocating.
 
 use super::call::Call;
-use crate::access::{Caller, SharedUserName};
+use crate::access::{Caller, SharedIdentity};
 use crate::telemetry::Subject;
 use crate::telemetry::slow::SubjectExt as _;
 
 /// The keys and the user of a call.
 pub(super) struct CallSubject {
     pub(super) keys: Subject,
-    pub(super) user: SharedUserName,
+    pub(super) user: SharedIdentity,
     /// The bytes of keys and values, if the call writes. It is 0 for a transaction that only reads.
     pub(super) written_bytes: usize,
 }
@@ -17,7 +17,7 @@ impl CallSubject {
     /// Describes a call that sends no values.
     #[inline]
     pub(super) fn new(caller: &Caller, keys: Subject) -> Self {
-        Self { written_bytes: keys.key_bytes().len(), keys, user: SharedUserName::of(caller) }
+        Self { written_bytes: keys.key_bytes().len(), keys, user: SharedIdentity::of(caller) }
     }
 
     /// Sets the bytes of the keys and values that the call writes.

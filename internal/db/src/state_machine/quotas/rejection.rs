@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use crate::command::{QuotaLimit, QuotaViolation};
-use crate::error::{Cause, Error};
+use crate::error::{Cause, Error, ErrorExt as _};
 
 /// Exceeds the usual deadlines, so that released clients do not retry either.
 const RETRY_AFTER: Duration = Duration::from_mins(1);
 
-/// Returns the error for the client.
+/// Returns the error for the client. Its message and metadata omit the tenant's usage, because the
+/// writer may lack the permission to read the tenant's keys.
 pub(crate) fn quota_error(violation: &QuotaViolation) -> Error {
     let QuotaViolation { quota, tenant, limit, max, used } = violation;
     let unit = match limit {
@@ -17,7 +18,7 @@ pub(crate) fn quota_error(violation: &QuotaViolation) -> Error {
     };
 
     let message = format!(
-        "the tenant {tenant:?} uses {used} {unit}, and the quota {quota:?} allows {max}; delete some of its data, or raise the limit with `kvstore quota set`"
+        "the tenant {tenant:?} has reached the limit of {max} {unit} that the quota {quota:?} sets; delete some of its data, or raise the limit with `kvstore quota set`"
     );
     Cause::TenantFull
         .error_with_retry(message, RETRY_AFTER)
@@ -25,5 +26,5 @@ pub(crate) fn quota_error(violation: &QuotaViolation) -> Error {
         .with("tenant", tenant)
         .with("limit", unit)
         .with("max", max)
-        .with("used", used)
+        .with_tenant_usage(*used)
 }

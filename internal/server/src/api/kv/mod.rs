@@ -78,6 +78,20 @@ impl RunningCall {
     pub(super) fn now(op: Rpc, subject: CallSubject) -> Self {
         Self { op, subject, at: std::time::Instant::now() }
     }
+
+    /// Adds the metadata `used` to the error of a full tenant, if the client may read all of the
+    /// tenant's keys. A tenant such as `tenants/` includes the data of other users.
+    #[cold]
+    fn disclose_usage(&self, error: Error) -> Error {
+        let Some(used) = error.tenant_usage() else { return error };
+        let tenant = error.metadata().iter().find(|(name, _)| *name == "tenant");
+        let Some((_, tenant)) = tenant else { return error };
+
+        // A long name is truncated, possibly within a character. The rest is a wider prefix.
+        let prefix = tenant.trim_end_matches(char::REPLACEMENT_CHARACTER).as_bytes();
+        let rights = self.subject.user.rights();
+        if query::covers_prefix(rights, prefix) { error.with("used", used) } else { error }
+    }
 }
 
 impl Api {
@@ -107,7 +121,7 @@ impl Api {
     ) -> Result<T> {
         let (result, stages) = stages::timed(std::pin::pin!(work)).await;
         self.record(&started, stages, result.as_ref().err());
-        result
+        result.map_err(|error| started.disclose_usage(error))
     }
 
     /// Records a completed call. `stages` is the latency breakdown of its write, if any.

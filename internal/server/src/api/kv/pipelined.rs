@@ -92,6 +92,6 @@ impl Api {
         });
 
         self.record(&write.started, stages, response.as_ref().err());
-        response
+        response.map_err(|error| write.started.disclose_usage(error))
     }
 }

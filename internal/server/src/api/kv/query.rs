@@ -4,7 +4,7 @@
 use kvstore_internal_core::operations::Rpc;
 
 use super::{query_options, selection, validate};
-use crate::access::{Caller, Permission, allow};
+use crate::access::{Caller, Permission, Rights, allow};
 use crate::api::Api;
 use crate::api::call::Call;
 use crate::cluster::Capability;
@@ -135,7 +135,12 @@ pub(super) fn readable_from(caller: &Caller, range: KeyRange<'_>) -> usize {
 
 /// True if `caller` may read every key that starts with `prefix`.
 pub(in crate::api) fn may_read_prefix(caller: &Caller, prefix: &[u8]) -> bool {
-    caller.rights().is_none_or(|rights| {
+    covers_prefix(caller.rights(), prefix)
+}
+
+/// As [`may_read_prefix`], for a caller's `rights`, which are `None` on an open node.
+pub(super) fn covers_prefix(rights: Option<&Rights>, prefix: &[u8]) -> bool {
+    rights.is_none_or(|rights| {
         rights.read.covers(KeyRange::new(prefix, beyond_prefix(prefix).as_deref()))
     })
 }

@@ -37,7 +37,7 @@ pub(super) mod requests;
 mod restore_points;
 mod retries;
 mod revocations;
-mod sessions;
+pub(super) mod sessions;
 mod snapshots;
 mod ttl_updates;
 mod versions;

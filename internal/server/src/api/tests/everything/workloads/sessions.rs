@@ -92,7 +92,10 @@ fn random_operation(world: &World, keys: &[String], id: u64) -> Operation {
 }
 
 /// Sends `operations` through one session without waiting for responses, and returns the responses by id.
-async fn pipeline(client: &Client<'_>, operations: &[Operation]) -> BTreeMap<u64, Response> {
+pub(in super::super) async fn pipeline(
+    client: &Client<'_>,
+    operations: &[Operation],
+) -> BTreeMap<u64, Response> {
     let interval = Duration::from_millis(client.world.random(0..6));
     let numbered: Vec<_> = (0..).zip(operations.iter().cloned()).collect();
     let requests = stream::iter(numbered).then(move |(id, operation)| async move {
