@@ -146,6 +146,11 @@ impl Watchlist {
         self.changed.bytes + self.backlog.bytes > 0 || self.is_recheck_due()
     }
 
+    /// True if the backlog has another batch.
+    pub(crate) const fn has_backlog(&self) -> bool {
+        self.backlog.bytes > 0
+    }
+
     /// Removes all changed tenants from their queue, in ordered batches.
     pub(crate) fn take_changed(&mut self) -> Vec<Vec<String>> {
         std::iter::from_fn(|| self.changed.pop_batch()).collect()

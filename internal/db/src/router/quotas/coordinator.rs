@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::cluster::{ClusterStateQuotasExt as _, Quota};
 use crate::command::{QuotaCommand, QuotaMark};
@@ -36,6 +36,9 @@ const BACKLOG_STRAGGLER_WAIT: Duration = Duration::from_secs(2);
 /// Delay before incomplete sums are repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 
+/// The longest pause between two batches of the backlog, which also delays the changed tenants.
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+
 /// One shard's rows of a batch of tenants, and the marks that it must change.
 struct ShardBatch {
     id: ShardId,
@@ -43,8 +46,22 @@ struct ShardBatch {
     marks: Vec<(String, Option<QuotaMark>)>,
 }
 
-/// Sums all changed tenants, and one batch of the backlog.
+/// Sums the queued tenants until the backlog is empty.
 pub(super) async fn coordinate(router: &Router, node: &Node) {
+    loop {
+        let started = Instant::now();
+        run_round(router, node).await;
+        if !node.watchlist().is_some_and(|list| list.has_backlog()) {
+            return;
+        }
+
+        // This leaves part of the shards' time to clients.
+        sleep(started.elapsed().min(PAUSE_MAX)).await;
+    }
+}
+
+/// Sums all changed tenants, and one batch of the backlog.
+async fn run_round(router: &Router, node: &Node) {
     let changed = node.watchlist().map(|mut list| list.take_changed()).unwrap_or_default();
     for tenants in changed {
         reconcile(router, node, &tenants, STRAGGLER_WAIT).await;

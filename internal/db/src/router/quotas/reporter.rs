@@ -20,6 +20,9 @@ use crate::storage::Reader;
 /// Delay before the scan that repeats the tenants which the coordinator could not keep.
 const OVERFLOW_RESCAN_DELAY: Duration = Duration::from_mins(1);
 
+/// Delay before a page that did not fit into the coordinator's backlog is read and sent again.
+const FULL_BACKLOG_DELAY: Duration = Duration::from_secs(1);
+
 /// What the earlier reports depend on. A change makes the reporter start again.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct ReportBasis {
@@ -36,6 +39,8 @@ pub(super) struct Reporter {
     has_gap: bool,
     /// The tenant at which the running scan continues.
     cursor: Option<String>,
+    /// When a paused scan resumes, and its cursor. `cursor` is `None` meanwhile.
+    paused_scan: Option<(Instant, String)>,
     /// When the next scan is due. It waits for the running scan, so that every scan finishes.
     scan_at: Option<Instant>,
 }
@@ -60,7 +65,13 @@ impl Reporter {
                 None => self.note_gap(),
             }
         }
-        if self.cursor.is_none() && self.scan_at.take_if(|it| *it <= Instant::now()).is_some() {
+
+        let now = Instant::now();
+        if let Some((_, cursor)) = self.paused_scan.take_if(|(until, _)| *until <= now) {
+            self.cursor = Some(cursor);
+        }
+        let is_scanning = self.cursor.is_some() || self.paused_scan.is_some();
+        if !is_scanning && self.scan_at.take_if(|it| *it <= now).is_some() {
             self.cursor = Some(String::new());
         }
         self.has_gap || self.cursor.is_some() || !self.changed.is_empty()
@@ -98,6 +109,10 @@ impl Reporter {
         }
         if receipt.accepted_scan {
             self.cursor = next;
+        } else if receipt.accepted_changes
+            && let Some(cursor) = self.cursor.take()
+        {
+            self.paused_scan = Some((Instant::now() + FULL_BACKLOG_DELAY, cursor));
         }
         if receipt.overflowed {
             self.scan_at.get_or_insert_with(|| Instant::now() + OVERFLOW_RESCAN_DELAY);

@@ -125,6 +125,24 @@ fn writes_stop_and_resume_within_a_second() {
     });
 }
 
+/// The names fill 23 batches, which would take 4.6 seconds at one batch in each tick.
+#[test]
+fn backlog_of_full_tenants_is_marked_without_waiting_for_ticks() {
+    const TENANTS: u64 = 200;
+
+    run(100, async |nodes| {
+        let router = &nodes.router(0);
+        for number in 0..TENANTS {
+            assert!(accepts(router, key(&format!("t/{number:03900}/1"))).await);
+        }
+        sleep(LAG_MAX).await;
+
+        set_limit(&nodes.cluster, 1).await;
+        sleep(Duration::from_millis(3_500)).await;
+        assert_eq!(counts(&nodes.cluster), TenantCounts { filling: TENANTS, full: TENANTS });
+    });
+}
+
 #[test]
 fn unavailable_shard_neither_stops_nor_lifts_enforcement() {
     run(6, async |nodes| {
