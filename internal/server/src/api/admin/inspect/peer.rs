@@ -95,7 +95,9 @@ impl AdminApi {
             _ => None,
         };
 
-        blocking(move || {
+        // The activity report only copies a few hundred counters, so it needs no other thread.
+        let is_cheap = matches!(query, Query::Activity(_));
+        let encode = move || -> Result<Bytes> {
             let Operations { observer, config, .. } = &*self.operations;
             Ok(Bytes::from(match query {
                 Query::History(query) => observer.history().read(&query, received).encode_to_vec(),
@@ -113,8 +115,8 @@ impl AdminApi {
                 Query::Activity(_) => self.api.0.activity.report().encode_to_vec(),
                 Query::Encryption(_) => observer.inspector().encryption()?.encode_to_vec(),
             }))
-        })
-        .await
+        };
+        if is_cheap { encode() } else { blocking(encode).await }
     }
 }
 

@@ -77,6 +77,7 @@ requests! {
     rollback: RollbackRequest -> RollbackResponse;
     purge_history: PurgeHistoryRequest -> PurgeHistoryResponse;
     get_usage: GetUsageRequest -> GetUsageResponse;
+    get_activity: GetActivityRequest -> GetActivityResponse;
     set_quota: SetQuotaRequest -> SetQuotaResponse;
     list_quotas: ListQuotasRequest -> ListQuotasResponse;
     list_tenants: ListTenantsRequest -> ListTenantsResponse;

@@ -118,10 +118,9 @@ impl Deployment {
         let cell = Arc::new(OnceLock::from(Arc::clone(node)));
         let fs = self.cluster.decrypted_fs(index);
         let agent = Agent::new(Arc::clone(&cell), fs, COPIES.into(), u64::MAX);
-        node.answer_with(Arc::new(backup::BackupHandler::new(
-            &agent,
-            RemoteReadServer::new(router.clone()),
-        )));
+        let observer = Observer::new(node.name().0.clone(), Arc::clone(&cell));
+        let handler = backup::BackupHandler::new(&agent, RemoteReadServer::new(router.clone()));
+        node.answer_with(Arc::new(observer.answering(handler)));
 
         let stopping = CancellationToken::new();
         let of_task = Arc::clone(node);
@@ -139,7 +138,6 @@ impl Deployment {
         spawn(advance_clocks(router.clone(), stopping.clone()));
         spawn(resolve_orphaned_transactions(router.clone(), stopping.clone()));
 
-        let observer = Observer::new(node.name().0.clone(), Arc::clone(&cell));
         let member = Arc::new(Member::new(node.name().clone(), cell, |_| true, |_| false));
         let facts = api::NodeContext {
             id: node.name().0.clone(),

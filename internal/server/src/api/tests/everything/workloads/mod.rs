@@ -3,6 +3,7 @@
 //! To cover a new operation, implement [`Workload`] in a new file and add it to [`all`]. A new
 //! unary request also needs one line in `client`.
 
+mod activity;
 mod backup_files;
 mod backups;
 mod bank;
@@ -108,6 +109,7 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
     if !crate::injected_bugs::is_any() {
         workloads.push(Box::new(key_history::KeyHistory::new(2, 1_500)));
         workloads.push(Box::new(quotas::Quotas::default()));
+        workloads.push(Box::new(activity::Activity));
     }
     workloads
 }
