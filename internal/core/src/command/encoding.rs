@@ -41,28 +41,27 @@
 //!
 //! # Outcomes
 //!
-//! | bytes | what |
-//! |---|---|
-//! | 0 | version, `1` |
-//! | varint | number of outcomes |
-//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` done; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn_encoding.rs`; `10` two-phase commit step, see `txn_step.rs`; `11` locked; `12` delete many: keys processed, keys deleted, highest version to delete (varints); `13` deferred; `14` too large; `15` retry too large; `16` and a subtag (1): `1` to `6` lease outcomes, see `lease.rs`; `7` etcd, see `etcd/encoding.rs`; `17` draining; `18` retry in doubt; `19` reconciled, keys processed (varint); `20` purged, count (varint); `21` over quota and `22` prepared over quota, see `quota_violation.rs` |
+//! See `encoding/outcomes.rs`.
 //!
 //! Fixed-width numbers are little-endian, varints LEB128. Tags and versions are never reused for
 //! something else. Decoding never panics on invalid input, and never allocates more memory than the
 //! input justifies.
 
+mod outcomes;
 mod reshard;
+#[cfg(test)]
+mod tests;
 
 use std::fmt;
 
 use bytes::Bytes;
 
-use super::etcd::{EtcdCommand, EtcdOutcome};
+pub use self::outcomes::{decode_outcomes, encode_outcomes};
+use super::etcd::EtcdCommand;
 use super::fields::{put_value, read_bool, read_key, read_many, read_text, read_value};
 use super::{
     Attribution, BranchViolations, Change, ChangeLogUpdate, Command, CopiedRow, IndexCommand,
-    KeyHistoryCommand, LeaseCommand, LeaseOutcome, Outcome, PreparedOverQuota, QuotaCommand,
-    QuotaViolation, Split, TtlSeconds, Txn, TxnOutcome, TxnStep, TxnStepResult,
+    KeyHistoryCommand, LeaseCommand, QuotaCommand, Split, TtlSeconds, Txn, TxnStep,
 };
 use crate::types::{Key, RequestId, Value, Version};
 use crate::util::coding::{Cursor, put_slice, put_varint};
@@ -108,29 +107,6 @@ const WITH_REQUEST_ID: u8 = 1;
 const WITH_TTL: u8 = 2;
 const WITH_CONDITION: u8 = 4;
 const WITH_ATTRIBUTION: u8 = 8;
-
-const OUTCOME_PUT: u8 = 1;
-const OUTCOME_DELETE: u8 = 2;
-const OUTCOME_PUT_MANY: u8 = 3;
-const OUTCOME_DONE: u8 = 4;
-const OUTCOME_MISMATCH: u8 = 5;
-const OUTCOME_REQUEST_ID_REUSED: u8 = 6;
-const OUTCOME_SPLIT: u8 = 7;
-const OUTCOME_CLOSED: u8 = 8;
-const OUTCOME_TXN: u8 = 9;
-const OUTCOME_DELETE_MANY: u8 = 12;
-const OUTCOME_TXN_STEP: u8 = 10;
-const OUTCOME_LOCKED: u8 = 11;
-const OUTCOME_DEFERRED: u8 = 13;
-const OUTCOME_TOO_LARGE: u8 = 14;
-const OUTCOME_RETRY_TOO_LARGE: u8 = 15;
-const OUTCOME_SUBTAGGED: u8 = 16;
-const OUTCOME_DRAINING: u8 = 17;
-const OUTCOME_RETRY_IN_DOUBT: u8 = 18;
-const OUTCOME_RECONCILED: u8 = 19;
-const OUTCOME_PURGED: u8 = 20;
-const OUTCOME_OVER_QUOTA: u8 = 21;
-const OUTCOME_PREPARED_OVER_QUOTA: u8 = 22;
 
 /// The input is not a valid proposal or outcome list in a supported version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -500,333 +476,4 @@ fn history(cursor: &mut Cursor<'_>) -> Option<ChangeLogUpdate> {
 
 fn ttl(cursor: &mut Cursor<'_>) -> Option<TtlSeconds> {
     TtlSeconds::new(u32::try_from(cursor.varint()?).ok()?)
-}
-
-/// Encodes outcomes, in the order of their commands.
-pub fn encode_outcomes(outcomes: &[Outcome]) -> Bytes {
-    let mut buffer = Vec::with_capacity(4 + outcomes.len() * 6);
-    buffer.push(VERSION);
-    put_varint(&mut buffer, outcomes.len() as u64);
-    for outcome in outcomes {
-        match outcome {
-            Outcome::Put { version } => {
-                buffer.push(OUTCOME_PUT);
-                put_varint(&mut buffer, version.0);
-            }
-            Outcome::Delete { deleted } => {
-                buffer.extend_from_slice(&[OUTCOME_DELETE, (*deleted).into()]);
-            }
-            Outcome::PutMany { count } => {
-                buffer.push(OUTCOME_PUT_MANY);
-                put_varint(&mut buffer, (*count).into());
-            }
-            Outcome::Done => buffer.push(OUTCOME_DONE),
-            Outcome::Mismatch { expected, actual } => {
-                buffer.push(OUTCOME_MISMATCH);
-                put_varint(&mut buffer, expected.0);
-                put_varint(&mut buffer, actual.0);
-            }
-            Outcome::RequestIdReused => buffer.push(OUTCOME_REQUEST_ID_REUSED),
-            Outcome::Split { done } => {
-                buffer.extend_from_slice(&[OUTCOME_SPLIT, (*done).into()]);
-            }
-            Outcome::Closed => buffer.push(OUTCOME_CLOSED),
-            Outcome::Txn(outcome) => {
-                buffer.push(OUTCOME_TXN);
-                outcome.put(&mut buffer);
-            }
-            Outcome::DeleteMany { done, deleted, upto } => {
-                buffer.push(OUTCOME_DELETE_MANY);
-                put_varint(&mut buffer, (*done).into());
-                put_varint(&mut buffer, (*deleted).into());
-                put_varint(&mut buffer, upto.0);
-            }
-            Outcome::TxnStep(answer) => {
-                buffer.push(OUTCOME_TXN_STEP);
-                answer.put(&mut buffer);
-            }
-            Outcome::Lease(outcome) => {
-                buffer.push(OUTCOME_SUBTAGGED);
-                outcome.put(&mut buffer);
-            }
-            Outcome::Etcd(outcome) => {
-                buffer.extend_from_slice(&[OUTCOME_SUBTAGGED, SUBTAG_ETCD]);
-                outcome.put(&mut buffer);
-            }
-            Outcome::Locked => buffer.push(OUTCOME_LOCKED),
-            Outcome::Deferred => buffer.push(OUTCOME_DEFERRED),
-            Outcome::TooLarge => buffer.push(OUTCOME_TOO_LARGE),
-            Outcome::RetryTooLarge => buffer.push(OUTCOME_RETRY_TOO_LARGE),
-            Outcome::Draining => buffer.push(OUTCOME_DRAINING),
-            Outcome::RetryInDoubt => buffer.push(OUTCOME_RETRY_IN_DOUBT),
-            Outcome::Reconciled { done } => {
-                buffer.push(OUTCOME_RECONCILED);
-                put_varint(&mut buffer, (*done).into());
-            }
-            Outcome::OverQuota(violation) => {
-                buffer.push(OUTCOME_OVER_QUOTA);
-                violation.put(&mut buffer);
-            }
-            Outcome::PreparedOverQuota(prepared) => {
-                buffer.push(OUTCOME_PREPARED_OVER_QUOTA);
-                prepared.put(&mut buffer);
-            }
-            Outcome::Purged { count } => {
-                buffer.push(OUTCOME_PURGED);
-                put_varint(&mut buffer, (*count).into());
-            }
-        }
-    }
-    buffer.into()
-}
-
-/// Reads what [`encode_outcomes`] wrote.
-///
-/// # Errors
-///
-/// Returns [`DecodeError`] if the input is malformed or has an unsupported version.
-pub fn decode_outcomes(bytes: &[u8]) -> Result<Vec<Outcome>, DecodeError> {
-    let read = || {
-        let mut cursor = Cursor::new(bytes);
-        if cursor.u8()? != VERSION {
-            return None;
-        }
-        let outcomes = read_many(&mut cursor, outcome)?;
-        cursor.is_empty().then_some(outcomes)
-    };
-    read().ok_or(DecodeError(bytes.len()))
-}
-
-fn outcome(cursor: &mut Cursor<'_>) -> Option<Outcome> {
-    Some(match cursor.u8()? {
-        OUTCOME_PUT => Outcome::Put { version: Version(cursor.varint()?) },
-        OUTCOME_DELETE => Outcome::Delete { deleted: cursor.u8()? != 0 },
-        OUTCOME_PUT_MANY => Outcome::PutMany { count: u32::try_from(cursor.varint()?).ok()? },
-        OUTCOME_DONE => Outcome::Done,
-        OUTCOME_MISMATCH => Outcome::Mismatch {
-            expected: Version(cursor.varint()?),
-            actual: Version(cursor.varint()?),
-        },
-        OUTCOME_REQUEST_ID_REUSED => Outcome::RequestIdReused,
-        OUTCOME_SPLIT => Outcome::Split { done: cursor.u8()? != 0 },
-        OUTCOME_CLOSED => Outcome::Closed,
-        OUTCOME_TXN => Outcome::Txn(Box::new(TxnOutcome::read(cursor)?)),
-        OUTCOME_DELETE_MANY => Outcome::DeleteMany {
-            done: u32::try_from(cursor.varint()?).ok()?,
-            deleted: u32::try_from(cursor.varint()?).ok()?,
-            upto: Version(cursor.varint()?),
-        },
-        OUTCOME_TXN_STEP => Outcome::TxnStep(Box::new(TxnStepResult::read(cursor)?)),
-        OUTCOME_SUBTAGGED => match cursor.u8()? {
-            SUBTAG_ETCD => Outcome::Etcd(Box::new(EtcdOutcome::read(None, cursor)?)),
-            subtag => Outcome::Lease(Box::new(LeaseOutcome::read(subtag, cursor)?)),
-        },
-        OUTCOME_LOCKED => Outcome::Locked,
-        OUTCOME_DEFERRED => Outcome::Deferred,
-        OUTCOME_TOO_LARGE => Outcome::TooLarge,
-        OUTCOME_RETRY_TOO_LARGE => Outcome::RetryTooLarge,
-        OUTCOME_DRAINING => Outcome::Draining,
-        OUTCOME_RETRY_IN_DOUBT => Outcome::RetryInDoubt,
-        OUTCOME_RECONCILED => Outcome::Reconciled { done: u32::try_from(cursor.varint()?).ok()? },
-        OUTCOME_OVER_QUOTA => Outcome::OverQuota(Box::new(QuotaViolation::read(cursor)?)),
-        OUTCOME_PREPARED_OVER_QUOTA => {
-            Outcome::PreparedOverQuota(Box::new(PreparedOverQuota::read(cursor)?))
-        }
-        OUTCOME_PURGED => Outcome::Purged { count: u32::try_from(cursor.varint()?).ok()? },
-        _ => return None,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-    use crate::command::Reshard;
-    use crate::command::txn::tests::{outcomes as txn_outcomes, transactions};
-    use crate::command::txn_step::tests::{answers, steps};
-    use crate::command::{OperationViolation, QuotaLimit};
-    use crate::types::SHARDS_MAX;
-
-    fn keys() -> impl Strategy<Value = Key> {
-        "\\PC{1,20}".prop_map(|text| Key::new(text).expect("1 to 80 bytes"))
-    }
-
-    fn values() -> impl Strategy<Value = Value> {
-        (any::<bool>(), any::<Vec<u8>>()).prop_map(|(json, bytes)| {
-            if json { Value::Json("{}".into()) } else { Value::Raw(bytes.into()) }
-        })
-    }
-
-    fn violations() -> impl Strategy<Value = BranchViolations> {
-        let branch = || {
-            let limit = prop::sample::select(vec![QuotaLimit::Bytes, QuotaLimit::Keys]);
-            let fields = (any::<(u32, String, String, u64, u64)>(), limit);
-            prop::option::of(fields.prop_map(|((position, quota, tenant, max, used), limit)| {
-                let violation = QuotaViolation { quota, tenant, limit, max, used };
-                OperationViolation { position, violation }
-            }))
-        };
-        [branch(), branch()].prop_map(BranchViolations).boxed()
-    }
-
-    fn commands() -> impl Strategy<Value = Command> {
-        let ttl = || proptest::option::of(any::<TtlSeconds>());
-        let version = || proptest::option::of(any::<u64>().prop_map(Version));
-        let change = prop_oneof![
-            (keys(), values(), ttl(), version()).prop_map(|(key, value, ttl, if_version)| {
-                Change::Put { key, value, ttl, if_version }
-            }),
-            (keys(), version()).prop_map(|(key, if_version)| Change::Delete { key, if_version }),
-            (proptest::collection::vec((keys(), values()), 0..4), ttl())
-                .prop_map(|(entries, ttl)| Change::PutMany { entries, ttl }),
-            (proptest::collection::vec(keys(), 0..4), version())
-                .prop_map(|(keys, upto)| Change::DeleteMany { keys, upto }),
-            transactions().prop_map(|txn| Change::Txn(Box::new(txn))),
-            (steps(), proptest::option::of(violations())).prop_map(|(step, violations)| {
-                let violations = violations.filter(|_| matches!(step, TxnStep::Commit(_)));
-                Change::TxnStep(Box::new(step), violations.map(Box::new))
-            }),
-        ];
-        let id = proptest::option::of("[a-z]{1,64}");
-        let part = || any::<Vec<u8>>().prop_map(Bytes::from);
-        let row = (part(), proptest::option::of(part()), any::<Option<u64>>());
-        let row = row.prop_map(|(key, value, lives_ms)| CopiedRow { key, value, lives_ms });
-        let rows = proptest::collection::vec(row, 0..4);
-        let step = (0..12, any::<u64>(), 0..SHARDS_MAX, any::<u64>(), rows);
-        let step = step.prop_map(|(step, attempt, source, number, rows)| match step {
-            0 => Change::Split(Split::Begin { attempt }),
-            1 => Change::Split(Split::Close { attempt }),
-            2 => Change::Split(Split::Receive { attempt }),
-            3 => Change::Split(Split::Rows { attempt, number, rows }),
-            4 => Change::Split(Split::AlignClock { attempt, elapsed_ms: number }),
-            5 => Change::Split(Split::Serve { attempt, last_version: Version(number) }),
-            6 => Change::Reshard(Reshard::Drain { attempt }),
-            7 => Change::Reshard(Reshard::ContinueLog { attempt }),
-            8 => Change::Reshard(Reshard::Resume { attempt, copy: number }),
-            9 => Change::Reshard(Reshard::DropLeases { attempt }),
-            10 => {
-                let state = rows.first().map(|row| row.key.clone()).unwrap_or_default();
-                Change::Reshard(Reshard::Checkpoint { attempt, sequence: number, state })
-            }
-            _ => Change::Reshard(Reshard::Rows { attempt, source, number, rows }),
-        });
-        prop_oneof![
-            step.prop_map(Command::from),
-            (change, id).prop_map(|(change, id)| {
-                let request_id = id.map(|id| RequestId::new(&id).expect("1 to 64 bytes"));
-                Command { change, request_id, attribution: None }
-            }),
-            Just(Command::from(Change::Tick)),
-            any::<u64>().prop_map(|id| Command::from(Change::Check { id })),
-            (any::<u64>(), any::<bool>(), proptest::collection::vec(keys(), 0..3)).prop_map(
-                |(from, is_whole, expiring)| {
-                    let change = Change::History(ChangeLogUpdate { from, expiring, is_whole });
-                    Command::from(change)
-                }
-            ),
-        ]
-    }
-
-    proptest! {
-        #[test]
-        fn proposals_round_trip(
-            stamp: u64, commands in proptest::collection::vec(commands(), 1..5), cut: prop::sample::Index,
-        ) {
-            let stamp = Timestamp::from_millis(stamp);
-            let proposal = encode_proposal(stamp, commands.iter());
-            prop_assert_eq!(decode_proposal(&proposal), Ok((stamp, commands)));
-            let cut = proposal.bytes().slice(..cut.index(proposal.bytes().len()));
-            prop_assert!(decode_proposal(&Proposal::from_bytes(cut)).is_err());
-        }
-
-        #[test]
-        fn transaction_outcomes_round_trip(
-            outcome in txn_outcomes(), answer in answers(), violations in violations(),
-        ) {
-            let prepared = PreparedOverQuota { result: answer.clone(), violations };
-            let outcomes = [
-                Outcome::Txn(Box::new(outcome)),
-                Outcome::TxnStep(Box::new(answer)),
-                Outcome::PreparedOverQuota(Box::new(prepared)),
-            ];
-            let bytes = encode_outcomes(&outcomes);
-            prop_assert_eq!(decode_outcomes(&bytes), Ok(outcomes.to_vec()));
-        }
-
-        #[test]
-        fn decoding_arbitrary_bytes_never_panics(mut bytes: Vec<u8>) {
-            let _ = decode_outcomes(&bytes);
-            if let Some(first) = bytes.first_mut() {
-                *first = VERSION;
-            }
-            let _ = decode_outcomes(&bytes);
-            let _ = decode_proposal(&Proposal::from_bytes(bytes.into()));
-        }
-    }
-
-    #[test]
-    fn outcomes_round_trip() {
-        let outcomes = [
-            Outcome::Put { version: Version(300) },
-            Outcome::Delete { deleted: true },
-            Outcome::Deferred,
-            Outcome::TooLarge,
-            Outcome::RetryTooLarge,
-            Outcome::PutMany { count: 10_000 },
-            Outcome::Done,
-            Outcome::Mismatch { expected: Version(1), actual: Version::ABSENT },
-            Outcome::RequestIdReused,
-            Outcome::Split { done: true },
-            Outcome::Closed,
-            Outcome::DeleteMany { done: 1_000, deleted: 999, upto: Version(300) },
-            Outcome::Locked,
-        ];
-        let bytes = encode_outcomes(&outcomes);
-        assert_eq!(decode_outcomes(&bytes), Ok(outcomes.to_vec()));
-        assert!((0..bytes.len()).all(|end| decode_outcomes(&bytes[..end]).is_err()));
-    }
-
-    #[test]
-    fn resharding_has_a_fixed_encoding_that_the_released_decoders_reject() {
-        use crate::compat::commands as released;
-
-        let rows = vec![CopiedRow { key: "k".into(), value: Some("v".into()), lives_ms: Some(9) }];
-        let rows = Reshard::Rows { attempt: 3, source: 4_095, number: 7, rows };
-        let proposal = |command: &[u8]| {
-            let header: &[u8] = &[1, 0, 0, 0, 0, 0, 0, 0, 0, 1];
-            Proposal::from_bytes([header, command].concat().into())
-        };
-        for (step, stored) in [
-            (Reshard::Drain { attempt: 3 }, proposal(&[12, 0, 1, 3])),
-            (Reshard::ContinueLog { attempt: 3 }, proposal(&[12, 0, 3, 3])),
-            (
-                Reshard::Checkpoint { attempt: 3, sequence: 7, state: "s".into() },
-                proposal(&[12, 0, 4, 3, 7, 1, b's']),
-            ),
-            (Reshard::Resume { attempt: 3, copy: 2 }, proposal(&[12, 0, 5, 3, 2])),
-            (Reshard::DropLeases { attempt: 3 }, proposal(&[12, 0, 6, 3])),
-            (rows, proposal(&[12, 0, 2, 3, 0xff, 0x1f, 7, 1, 1, b'k', 3, 1, b'v', 9])),
-        ] {
-            let commands = vec![Command::from(Change::Reshard(step))];
-            assert_eq!(decode_proposal(&stored), Ok((Timestamp::from_millis(0), commands)));
-            assert!(stored.decode().is_err());
-        }
-
-        let source_out_of_range = proposal(&[12, 0, 2, 3, 0x80, 0x20, 7, 0]);
-        assert!(decode_proposal(&source_out_of_range).is_err());
-
-        for (outcome, tag) in [(Outcome::Draining, 17), (Outcome::RetryInDoubt, 18)] {
-            let outcomes = vec![outcome];
-            assert_eq!(encode_outcomes(&outcomes)[..], [1, 1, tag]);
-            assert_eq!(decode_outcomes(&[1, 1, tag]), Ok(outcomes));
-            assert!(released::decode_outcomes(&[1, 1, tag]).is_err());
-        }
-    }
-
-    #[test]
-    fn proposal_without_commands_is_rejected() {
-        let empty = encode_proposal(Timestamp::BEGINNING, [].iter());
-        assert!(decode_proposal(&empty).is_err());
-    }
 }
