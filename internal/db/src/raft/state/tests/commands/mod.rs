@@ -3,115 +3,31 @@
 //! [`CommandKind::of`] matches every command without a wildcard, so a new command does not compile
 //! until it has a kind, and [`Generator::change`] then has to generate it.
 
+mod catalogs;
+mod copies;
+mod kinds;
+
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{Rng as _, RngCore as _, SeedableRng as _};
 use serde_json::json;
 
+pub(super) use self::kinds::{COMMAND_KINDS, CommandKind};
 use super::key_history::by;
 use super::updates;
 use super::*;
-use crate::cluster::{
-    IndexCatalog, IndexDefinition, IndexPatternExt as _, KeyPattern, ShardLayout,
-};
-use crate::command::etcd::{Record, RecordMeta};
 use crate::command::{
-    self, Backfill, BranchViolations, Commit, CommitDecision, Condition, CopiedRow, IndexCommand,
-    KeyHistoryCommand, LeaseCommand, LeaseRef, LeaseScope, LeaseUser, MIGRATED_OWNER, Operation,
-    ParticipantResults, Postponement, Predicate, Prepare, PrepareNumber, QuotaCommand, QuotaLimit,
-    QuotaMark, QuotaViolation, RecountStep, Reshard, Split, Txn, TxnId, TxnStep, TxnStepResult,
-    Update,
+    self, BranchViolations, Commit, CommitDecision, Condition, IndexCommand, LeaseCommand,
+    LeaseRef, LeaseScope, LeaseUser, MIGRATED_OWNER, Operation, ParticipantResults, Postponement,
+    Predicate, Prepare, PrepareNumber, QuotaLimit, QuotaViolation, RecountStep, Reshard, Split,
+    Txn, TxnId, TxnStep, TxnStepResult, Update,
 };
-use crate::state_machine::etcd::replay::{ReplayedWrite, replay_rows};
 use crate::state_machine::etcd::tests::EtcdGenerator;
-use crate::state_machine::indexes::{ELEMENTS_MAX, ShardCatalog, ShardIndex};
-use crate::state_machine::key_history::tests::policy;
+use crate::state_machine::indexes::{ELEMENTS_MAX, ShardCatalog};
 use crate::state_machine::leases::rows::scan_timers;
 use crate::state_machine::quotas;
-use crate::state_machine::record::{RecordedOutcome, document_key, document_row};
-use crate::state_machine::request_rows;
-use crate::state_machine::row_router::RowRouter;
 use crate::types::{LeaseId, RequestLimits, ShardId};
-
-macro_rules! command_kinds {
-    ($($kind:ident: $weight:literal),* $(,)?) => {
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-        pub(super) enum CommandKind { $($kind,)* Etcd }
-
-        /// Every kind of command of an ordinary shard, with the relative frequency at which it is
-        /// generated.
-        pub(super) const COMMAND_KINDS: &[(CommandKind, u32)] = &[$((CommandKind::$kind, $weight)),*];
-    };
-}
-
-command_kinds! {
-    Put: 30, Delete: 4, PutMany: 10, DeleteMany: 12, Txn: 10, Tick: 3, Check: 1, History: 3,
-    Prepare: 6, Commit: 6, Finish: 12, Settle: 2, Forget: 2,
-    Begin: 1, Close: 1, Receive: 1, AlignClock: 1, Rows: 1, Serve: 1, Drain: 1, SourceRows: 1,
-    ContinueLog: 1, Checkpoint: 1, Resume: 1, DropLeases: 1,
-    Update: 20, Grant: 5, Renew: 2, Revoke: 2, Expire: 3, Release: 2, Postpone: 2,
-    SetCatalog: 2, Backfill: 6, SetPolicies: 3, Reconcile: 4, Purge: 2,
-    SetQuotas: 2, Mark: 1, Recount: 1,
-}
-
-impl CommandKind {
-    pub(super) fn of(change: &Change) -> Self {
-        match change {
-            Change::Put { .. } => Self::Put,
-            Change::Delete { .. } => Self::Delete,
-            Change::PutMany { .. } => Self::PutMany,
-            Change::DeleteMany { .. } => Self::DeleteMany,
-            Change::Txn(txn) if txn.conditions.is_empty() => Self::Update,
-            Change::Txn(_) => Self::Txn,
-            Change::Lease(command) => match command {
-                LeaseCommand::Grant { .. } => Self::Grant,
-                LeaseCommand::Renew { .. } => Self::Renew,
-                LeaseCommand::Revoke { .. } => Self::Revoke,
-                LeaseCommand::Expire { .. } => Self::Expire,
-                LeaseCommand::Release { .. } => Self::Release,
-                LeaseCommand::Postpone(_) => Self::Postpone,
-            },
-            Change::Etcd(_) => Self::Etcd,
-            Change::Index(command) => match **command {
-                IndexCommand::SetCatalog(_) => Self::SetCatalog,
-                IndexCommand::Backfill(_) => Self::Backfill,
-            },
-            Change::KeyHistory(command) => match **command {
-                KeyHistoryCommand::SetCatalog(_) => Self::SetPolicies,
-                KeyHistoryCommand::Reconcile { .. } => Self::Reconcile,
-                KeyHistoryCommand::Purge { .. } => Self::Purge,
-            },
-            Change::Quota(command) => match **command {
-                QuotaCommand::SetCatalog(_) => Self::SetQuotas,
-                QuotaCommand::Mark { .. } => Self::Mark,
-                QuotaCommand::Recount(_) => Self::Recount,
-            },
-            Change::Tick => Self::Tick,
-            Change::Check { .. } => Self::Check,
-            Change::History(_) => Self::History,
-            Change::TxnStep(step, _) => match **step {
-                TxnStep::Prepare(_) => Self::Prepare,
-                TxnStep::Commit(_) => Self::Commit,
-                TxnStep::Finish { .. } => Self::Finish,
-                TxnStep::Settle { .. } => Self::Settle,
-                TxnStep::Forget { .. } => Self::Forget,
-            },
-            Change::Split(Split::Begin { .. }) => Self::Begin,
-            Change::Split(Split::Close { .. }) => Self::Close,
-            Change::Split(Split::Receive { .. }) => Self::Receive,
-            Change::Split(Split::AlignClock { .. }) => Self::AlignClock,
-            Change::Split(Split::Rows { .. }) => Self::Rows,
-            Change::Split(Split::Serve { .. }) => Self::Serve,
-            Change::Reshard(Reshard::Drain { .. }) => Self::Drain,
-            Change::Reshard(Reshard::Rows { .. }) => Self::SourceRows,
-            Change::Reshard(Reshard::ContinueLog { .. }) => Self::ContinueLog,
-            Change::Reshard(Reshard::Checkpoint { .. }) => Self::Checkpoint,
-            Change::Reshard(Reshard::Resume { .. }) => Self::Resume,
-            Change::Reshard(Reshard::DropLeases { .. }) => Self::DropLeases,
-        }
-    }
-}
 
 /// The parameters for the keys and values that a test run generates.
 #[derive(Debug, Clone, Copy)]
@@ -407,151 +323,6 @@ impl Generator {
         Change::TxnStep(Box::new(TxnStep::Commit(commit)), Some(Box::new(violations)))
     }
 
-    /// Returns an upper bound on the versions in all parts, including a part in the current entry.
-    /// A shard must not open below it, because later writes would reuse those versions.
-    fn highest_copied_version(&self) -> Version {
-        if !self.workload.is_etcd {
-            return self.last_version.next();
-        }
-
-        let part = self.copying.and_then(|copying| copying.parts).unwrap_or(0);
-        Version(self.first_replayed_revision(part) + 1)
-    }
-
-    const fn first_replayed_revision(&self, part: u64) -> u64 {
-        self.last_version.0 + 2 * (part + 1)
-    }
-
-    /// Returns a part with documents and the request ids of batches.
-    /// The part may be a duplicate or follow a gap.
-    fn source_rows(&mut self, attempt: u64) -> Reshard {
-        let source = self.random.random_range(0..3);
-        let number = u64::from(self.random.random_ratio(1, 4));
-        let mut rows: Vec<_> = self.keys(8).iter().map(|key| self.row(key)).collect();
-
-        let router = RowRouter::new(source, ShardLayout::ungrouped(3), ShardLayout::ungrouped(1));
-        let outcome = Outcome::put_many(2);
-        let batch = RecordedOutcome { outcome, fingerprint: None, key_hash: None };
-        let copies = router.route_request(&batch.encode().expect("recorded")).expect("valid");
-        for id in (0..50).choose_multiple(&mut self.random, 10) {
-            let lives_ms = self.random.random_range(0..20_000);
-            rows.extend(request_rows::restored(
-                &format!("{id}"),
-                copies[0].value.clone(),
-                lives_ms,
-            ));
-        }
-        Reshard::Rows { attempt, source, number, rows }
-    }
-
-    /// Returns a catalog with some of three indexes. It may be outdated, or redefine an id.
-    fn catalog(&mut self) -> IndexCatalog {
-        let mut indexes = BTreeMap::new();
-        for id in 1..=3 {
-            let fields =
-                [&[""][..], &["/n", ""]][usize::from(self.random.random_ratio(1, 8) != (id == 2))];
-            let fields = match id {
-                1 if self.indexes.needs_version_5() => &["nocase(each(/tags))", "-/n"],
-                _ => fields,
-            };
-            let fields: Vec<_> = fields.iter().map(ToString::to_string).collect();
-            let prefix = if id == 3 { key(1).into_string() } else { String::new() };
-            let definition = if id == 2 && self.indexes.needs_version_5() {
-                let pattern = KeyPattern::new("*/a/", "").expect("valid");
-                IndexDefinition::with_pattern("index", pattern, &fields).expect("valid")
-            } else {
-                IndexDefinition::new("index", &prefix, &fields, None).expect("valid")
-            };
-            if self.random.random_ratio(3, 4) {
-                indexes.insert(id, Arc::new(definition));
-            }
-        }
-
-        let generation =
-            (self.indexes.generation + self.random.random_range(0..4)).saturating_sub(1);
-        IndexCatalog { generation, indexes }
-    }
-
-    /// Returns the next step of a build. It lists all possible keys, and not only existing ones.
-    fn backfill(&mut self) -> Backfill {
-        let building = self.indexes.indexes.iter().find(|index| !index.is_backfilled());
-        let id = building.map_or(1, |index| index.id);
-        let cursor = building.and_then(|index| index.cursor.clone()).unwrap_or_default();
-
-        let mut keys: Vec<_> = (0..self.workload.keys).map(key).collect();
-        keys.extend(EtcdGenerator::all_keys().filter(|_| self.workload.is_etcd));
-        keys.retain(|key| key.as_bytes() >= &cursor[..]);
-        keys.sort();
-        keys.dedup();
-
-        let count = self.random.random_range(1..=2 * self.workload.keys);
-        let is_last = count >= keys.len();
-        keys.truncate(count);
-        let cursor = building.and_then(ShardIndex::step_cursor).unwrap_or_default();
-        Backfill { id, cursor, keys, is_last }
-    }
-
-    /// In a small workload, the update that completes the expiry index omits no key.
-    fn change_log_update(&mut self) -> command::ChangeLogUpdate {
-        let is_whole = self.random.random_ratio(3, 4);
-        let expiring = if is_whole && self.workload.is_small() {
-            (0..self.workload.keys).map(key).collect()
-        } else {
-            self.keys(8)
-        };
-        command::ChangeLogUpdate { from: self.random.random_range(0..100), expiring, is_whole }
-    }
-
-    /// Returns a command that may be outdated. Few tenants are full, so that most writes succeed.
-    fn quota_command(&mut self, kind: CommandKind) -> QuotaCommand {
-        let mut limits =
-            vec![("", u64::MAX, 99), ("00", u64::MAX, 6), ("001", 300, 9), ("a", 9, 2)];
-        limits.retain(|_| self.random.random_ratio(3, 5));
-        let lag = u64::from(self.random.random_ratio(1, 5));
-
-        match kind {
-            CommandKind::SetQuotas => {
-                let generation = self.quotas.catalog.generation.max(5) + 1 - 2 * lag;
-                QuotaCommand::SetCatalog(quotas::tests::catalog(generation, &limits))
-            }
-            CommandKind::Mark => {
-                let mark =
-                    self.random.random_ratio(1, 2).then_some(QuotaMark { keys: 2, bytes: 300 });
-                let marks = limits.iter().map(|limit| (limit.0.to_owned(), mark)).collect();
-                QuotaCommand::Mark {
-                    sequence: self.quotas.mark_sequence.saturating_sub(lag),
-                    marks,
-                }
-            }
-            _ => QuotaCommand::Recount(self.recount.take().unwrap_or_default()),
-        }
-    }
-
-    fn history_command(&mut self, kind: CommandKind) -> KeyHistoryCommand {
-        match kind {
-            CommandKind::SetPolicies => KeyHistoryCommand::SetCatalog(self.history_catalog()),
-            CommandKind::Purge => KeyHistoryCommand::Purge { key: self.key() },
-            _ => KeyHistoryCommand::Reconcile {
-                keys: self.keys(8),
-                time: self.now,
-                records_values: self.random.random(),
-            },
-        }
-    }
-
-    /// Returns a catalog that may be outdated, change a limit, or redefine an id.
-    fn history_catalog(&mut self) -> HistoryCatalog {
-        let versions = self.random.random_range(2..8);
-        let policies = match self.random.random_range(0..8) {
-            0 => Vec::new(),
-            1 => vec![policy(2, "000", versions), policy(1, "001", versions)],
-            _ => vec![policy(1, "00", versions)],
-        };
-
-        let generation = self.history_generation.max(3) + self.random.random_range(0..4) - 1;
-        HistoryCatalog { generation, policies }
-    }
-
     fn lease_command(&mut self, kind: CommandKind) -> LeaseCommand {
         let LeaseRef { id, user, .. } = self.lease();
         let (ids, millis) = (vec![id, self.lease().id], self.random.random_range(0..5_000));
@@ -648,33 +419,6 @@ impl Generator {
         };
         let (fingerprint, votes) = (id.0.to_le_bytes(), vec![(ShardId(1), 7)]);
         Commit { id, age: 1, not_after, fingerprint, votes, part, rest }
-    }
-
-    fn row(&mut self, key: &Key) -> CopiedRow {
-        let value = self.value();
-        let lease = self.random.random_ratio(1, 4).then(|| self.lease().id);
-        let row = document_row(&value, self.last_version.next(), lease);
-        let expires = lease.is_none() && !self.workload.is_etcd && self.random.random();
-        CopiedRow {
-            key: Bytes::copy_from_slice(&document_key(key.as_bytes())),
-            value: self.random.random_ratio(4, 5).then(|| row.into()),
-            lives_ms: expires.then(|| self.random.random_range(0..4_000)),
-        }
-    }
-
-    /// Returns two revisions of a migration, which continue those of the previous `part`.
-    fn replay(&mut self, part: u64) -> Vec<CopiedRow> {
-        let revision = self.first_replayed_revision(part);
-        let keys = self.keys(3);
-
-        let mut writes = Vec::new();
-        for key in &keys {
-            let lease = self.random.random_ratio(1, 4).then(|| self.lease().id);
-            let meta = RecordMeta::after_write(None, revision, lease);
-            writes.push(ReplayedWrite::Put(Record { key: key.clone(), value: self.value(), meta }));
-        }
-        writes.extend(keys.into_iter().take(1).map(|key| ReplayedWrite::Delete(key, revision + 1)));
-        replay_rows(&writes, self.random.random_range(0..1_000))
     }
 
     fn new_txn(&mut self) -> TxnId {
