@@ -38,6 +38,13 @@ fn ordered(range: &str, field: &str) -> Value {
     }
 }
 
+/// Returns the plan of a query that tests `field` for equality.
+async fn filter_plan(client: &RestClient, prefix: &str, field: &str) -> Value {
+    let filter = json!([{"pointer": format!("/{field}"), "equal": 2100}]);
+    let query = json!({"prefix": prefix, "filter": filter, "explain": true});
+    client.query(&query).await.expect("a page")["plan"].take()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_index_serves_a_hundred_tenants() {
     let node = TestNode::start().await;
@@ -128,6 +135,49 @@ async fn plan_of_a_scan_has_advice_and_blames_no_unrelated_index() {
     assert_eq!(plan(&json!({"filter": late})).await["scanReason"], expected);
     for test in [json!({"pointer": "/n", "greater": 0}), json!({"pointer": "/m", "notEqual": 0})] {
         assert_eq!(plan(&json!({"filter": [test]})).await["advice"], "");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn following_the_plans_of_two_tenants_stays_within_the_limits() {
+    let node = TestNode::start().await;
+    let client = RestClient::of(&node);
+    let prefixes = ["acme/orders/", "globex/orders/"];
+    let fields = ["a", "b", "c", "d", "e"];
+    for prefix in prefixes {
+        let order = |n: u32| json!({"a": n, "b": n, "c": n, "d": n, "e": n});
+        client.store(&(2000..2200).map(|n| (format!("{prefix}{n}"), order(n))).collect()).await;
+    }
+
+    let mut reasons = Vec::new();
+    for prefix in prefixes {
+        for field in fields {
+            let scan = filter_plan(&client, prefix, field).await;
+            let reason = scan["scanReason"].as_str().expect("a reason");
+            if let Some((_, rest)) = reason.split_once("first drop ") {
+                let (name, _) = rest.split_once(',').expect("the name of an index");
+                follow(&node.grpc_url(), &format!("kvstore index drop {name}"));
+            }
+            follow(&node.grpc_url(), scan["advice"].as_str().expect("advice"));
+            reasons.push(reason.to_owned());
+        }
+    }
+    assert!(reasons[5].ends_with("; the advised index replaces acme-orders-by-a"), "{reasons:?}");
+    assert!(reasons[8].contains("reached, so first drop acme-orders-by-d,"), "{reasons:?}");
+
+    for prefix in prefixes {
+        for field in fields {
+            let lookup = filter_plan(&client, prefix, field).await;
+            assert_ne!(lookup["indexes"], json!([]), "{prefix} by {field}: {lookup}");
+        }
+    }
+
+    for (prefix, remark) in [
+        ("acme/orders/", "8 indexes per key is reached, so first drop one of them"),
+        ("tenants/acme/orders", r#"end the query's prefix with "/""#),
+    ] {
+        let scan = filter_plan(&client, prefix, "f").await;
+        assert!(scan["scanReason"].as_str().is_some_and(|it| it.contains(remark)), "{scan}");
     }
 }
 

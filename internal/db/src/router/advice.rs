@@ -27,6 +27,17 @@ const NAME_BYTES: usize = 60;
 /// The part of a name that may describe the keys.
 const NAME_KEYS_BYTES: usize = 24;
 
+/// What to drop at a limit if the recommended index replaces no other.
+const ANY_INDEX: &str = "one of them (see `kvstore index list`)";
+
+/// The index that would avoid a scan.
+pub(super) struct ScanAdvice {
+    /// The bare command, which the console and scripts parse.
+    pub(super) command: String,
+    /// What to consider before running the command, as a clause that follows the scan's reason.
+    pub(super) remark: Option<String>,
+}
+
 /// Returns the error for an ordered query that no index fits.
 pub(super) fn missing_index(catalog: &ShardCatalog, query: &Query, selection: &Selection) -> Error {
     let fields = selection.sort_fields().iter().map(|it| format!("{:?}", it.pointer().as_str()));
@@ -60,26 +71,23 @@ pub(super) fn with_advice(
         return Error::new(reason, message).with("command", command);
     };
 
-    let (max, unit) = match limit {
-        IndexLimit::Total => (INDEXES_MAX, "indexes"),
-        IndexLimit::PerKey(_) | IndexLimit::Complexity => (INDEXES_PER_KEY_MAX, "indexes per key"),
-    };
+    let (max, unit) = describe_limit(&limit);
     let dropped = replaced.map(|names| format!("{names}, which this index replaces"));
-    let dropped = dropped.as_deref().unwrap_or("one of them (see `kvstore index list`)");
+    let dropped = dropped.as_deref().unwrap_or(ANY_INDEX);
     let message = format!(
         "{problem}, but the limit of {max} {unit} is reached; drop {dropped}, and then run: {command}"
     );
     Error::new(reason, message).with("command", command).with("limit", unit).with("max", max)
 }
 
-/// Returns the command that creates an index for a scanned query, unless no index would help or a
-/// `usable` index already starts with the same fields.
+/// Recommends an index for a scanned query, unless no index would help or a `usable` index already
+/// starts with the same fields.
 pub(super) fn for_scan(
     catalog: &ShardCatalog,
     query: &Query,
     selection: &Selection,
     usable: &[&IndexDefinition],
-) -> Option<String> {
+) -> Option<ScanAdvice> {
     let wanted = fields::choose(selection);
     let suffices = |index: &&IndexDefinition| {
         let leading = index.stored_fields().get(..wanted.len()).unwrap_or_default();
@@ -89,8 +97,37 @@ pub(super) fn for_scan(
         return None;
     }
 
-    let index = recommend(&definitions(catalog), query.range(), selection).ok()?;
-    Some(index.create_command())
+    let existing = definitions(catalog);
+    let index = recommend(&existing, query.range(), selection).ok()?;
+    let remark = scan_remark(&existing, &index, query.range(), selection);
+    Some(ScanAdvice { command: index.create_command(), remark })
+}
+
+/// Returns the remark that [`with_advice`] would make, worded to stand apart from the command.
+fn scan_remark(
+    existing: &[&IndexDefinition],
+    index: &IndexDefinition,
+    range: KeyRange<'_>,
+    selection: &Selection,
+) -> Option<String> {
+    let replaced = replaced_names(existing, index, selection);
+    let Some(limit) = IndexLimit::exceeded_by(index, existing) else {
+        let remark = replaced.map(|names| format!("the advised index replaces {names}"));
+        return remark.or_else(|| layout_remark(index, range, selection));
+    };
+
+    let (max, unit) = describe_limit(&limit);
+    let dropped = replaced.map(|names| format!("{names}, which the advised index replaces"));
+    let dropped = dropped.as_deref().unwrap_or(ANY_INDEX);
+    Some(format!("the limit of {max} {unit} is reached, so first drop {dropped}"))
+}
+
+/// Returns the maximum and the unit of `limit`.
+const fn describe_limit(limit: &IndexLimit) -> (usize, &'static str) {
+    match limit {
+        IndexLimit::Total => (INDEXES_MAX, "indexes"),
+        IndexLimit::PerKey(_) | IndexLimit::Complexity => (INDEXES_PER_KEY_MAX, "indexes per key"),
+    }
 }
 
 fn definitions(catalog: &ShardCatalog) -> Vec<&IndexDefinition> {
@@ -193,7 +230,7 @@ fn layout_remark(
     let shared = common_prefix(range);
     let scope = Scope::new(shared, selection.readable_from);
     let Some(rule) = scope.rule else {
-        let remark = "to share it among tenants, end their prefixes with a delimiter";
+        let remark = "to share an index among tenants, end their prefixes with a delimiter";
         return (selection.readable_from > 0).then(|| remark.to_owned());
     };
 

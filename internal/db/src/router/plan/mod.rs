@@ -14,7 +14,7 @@ use self::constraint::{Constraint, Section};
 pub(super) use self::path::{AccessPath, Entry};
 use self::ranges::PathBuilder;
 pub(super) use self::ranges::{ELEMENT_TESTS_MAX, EntryRange, MERGED_RANGES_MAX};
-use super::advice;
+use super::advice::{self, ScanAdvice};
 use super::query::Query;
 use super::selection::{Order, Selection};
 use crate::error::{Error, Reason, Result};
@@ -95,9 +95,9 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Returns the command that creates an index for a query that was scanned, unless an equally good
-    /// index exists or is building.
-    pub(super) fn advice(self) -> Option<String> {
+    /// Recommends an index for a query that was scanned, unless an equally good index exists or is
+    /// building.
+    pub(super) fn advice(self) -> Option<ScanAdvice> {
         // Below cluster version 6, the requesting node may be unable to decode advice.
         if !self.selection.has_patterns || !self.selection.may_use_index() {
             return None;

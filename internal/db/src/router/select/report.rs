@@ -15,7 +15,7 @@ pub struct ScanReport {
     pub shards: u32,
     /// The number of shards that used no index.
     pub scanned_shards: u32,
-    /// Why one of those shards used no index.
+    /// Why one of those shards used no index, followed by any remark on `advice`.
     pub scan_reason: String,
     /// The command that creates an index for that shard, or empty if no index would help.
     pub advice: String,
@@ -49,11 +49,19 @@ impl ScanReport {
                 self.index_ids.push(index.id);
                 self.indexes.extend(explain.then(|| index.definition.name().to_owned()));
             }
-            None if explain && self.scanned_shards == 1 => {
-                self.scan_reason = planner.scan_reason();
-                self.advice = planner.advice().unwrap_or_default();
-            }
+            None if explain && self.scanned_shards == 1 => self.explain_scan(planner),
             _ => {}
+        }
+    }
+
+    fn explain_scan(&mut self, planner: Planner<'_>) {
+        self.scan_reason = planner.scan_reason();
+        let Some(advice) = planner.advice() else { return };
+
+        self.advice = advice.command;
+        if let Some(remark) = advice.remark {
+            self.scan_reason.push_str("; ");
+            self.scan_reason.push_str(&remark);
         }
     }
 
