@@ -158,7 +158,8 @@ async fn check_cluster(connection: &Connection) -> Result<Diagnosis> {
     request.recommend_shards = true;
     request.check_lag = true;
 
-    let nodes = client.list_nodes(ListNodesRequest {}).await?.nodes;
+    let membership = client.list_nodes(ListNodesRequest {}).await?;
+    let nodes = membership.nodes;
     if nodes.is_empty() {
         let text = "the contacted node has not joined a cluster, and serves nothing";
         let mut findings: Vec<_> = observed.alarms.into_iter().map(Finding::from).collect();
@@ -174,7 +175,7 @@ async fn check_cluster(connection: &Connection) -> Result<Diagnosis> {
     let probes = join_all(nodes.iter().map(|node| probe_node(connection, node)));
     let keys = super::encryption::request(&client);
     let members: Vec<_> = nodes.iter().map(|node| node.id.as_str()).collect();
-    let tenants = space::check_tenants(connection, &members);
+    let tenants = space::check_tenants(&client, membership.version, &members);
     let (health, probes, keys, tenants) =
         join4(request_health(&client, request), probes, keys, tenants).await;
     let health = health?;

@@ -1,12 +1,16 @@
 //! Reports whose data uses the space: the largest folders, and the tenants near their quotas.
 
+use std::time::Duration;
+
 use serde_json::Value;
+use tokio::time::timeout;
 
 use crate::cli::admin::mark_estimate;
 use crate::cli::args::Connection;
 use crate::cli::findings::Finding;
 use crate::cli::folder_usage;
 use crate::cli::output::{count, quoted, size};
+use crate::net::{Client, Failure};
 use crate::proto::v1::{
     FolderUsage, GetUsageRequest, ListQuotasRequest, ListTenantsRequest, TenantUsage,
 };
@@ -23,6 +27,13 @@ const NEAR_PERCENT: u64 = 80;
 /// The pages of tenants to check, and their size.
 const PAGES_MAX: u32 = 20;
 const PAGE_TENANTS: u32 = 10_000;
+
+/// The cluster version that added quotas.
+const QUOTAS_VERSION: u32 = 6;
+
+/// Timeout for each call of the tenant check. These calls need quorums, and must not delay the
+/// report of an outage.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The largest folders at the top, and within each folder that dominates its level.
 #[derive(Default)]
@@ -79,12 +90,18 @@ impl LargestFolders {
 }
 
 /// Returns findings for the readable tenants that are near or at their quotas.
-pub(super) async fn check_tenants(connection: &Connection, nodes: &[&str]) -> Vec<Finding> {
-    // The call fails in a cluster whose version has no quotas.
-    let client = connection.client();
-    if client.list_quotas(ListQuotasRequest::default()).await.unwrap_or_default().quotas.is_empty()
-    {
+pub(super) async fn check_tenants(
+    client: &Client,
+    cluster_version: u32,
+    nodes: &[&str],
+) -> Vec<Finding> {
+    if cluster_version < QUOTAS_VERSION {
         return Vec::new();
+    }
+    match with_timeout(client.list_quotas(ListQuotasRequest::default())).await {
+        Ok(listed) if listed.quotas.is_empty() => return Vec::new(),
+        Ok(_) => {}
+        Err(cause) => return vec![tenants_unchecked(&cause, nodes)],
     }
 
     let mut full = FullestTenants::default();
@@ -93,12 +110,10 @@ pub(super) async fn check_tenants(connection: &Connection, nodes: &[&str]) -> Ve
     request.limit = Some(PAGE_TENANTS);
     let mut unchecked = None;
     for _ in 0..PAGES_MAX {
-        let page = match client.list_tenants(request.clone()).await {
+        let page = match with_timeout(client.list_tenants(request.clone())).await {
             Ok(page) => page,
-            Err(failure) => {
-                let text = format!("cannot check the quotas of the tenants: {failure}");
-                let remedy = "run doctor again when all shards have a leader";
-                unchecked = Some(Finding::warn("tenants_unchecked", nodes, text, remedy));
+            Err(cause) => {
+                unchecked = Some(tenants_unchecked(&cause, nodes));
                 break;
             }
         };
@@ -116,6 +131,19 @@ pub(super) async fn check_tenants(connection: &Connection, nodes: &[&str]) -> Ve
     let full = full.finding("tenant_full", "at the quota, and cannot add data", nodes);
     let near = near.finding("tenant_filling", "near the quota", nodes);
     [full, near, unchecked].into_iter().flatten().collect()
+}
+
+/// Returns the response of `call`, or the cause of its failure as text.
+async fn with_timeout<T>(call: impl Future<Output = Result<T, Failure>>) -> Result<T, String> {
+    let result = timeout(CALL_TIMEOUT, call).await;
+    let result = result.map_err(|_| format!("no response within {CALL_TIMEOUT:?}"))?;
+    result.map_err(|failure| failure.to_string())
+}
+
+fn tenants_unchecked(cause: &str, nodes: &[&str]) -> Finding {
+    let text = format!("cannot check the quotas of the tenants: {cause}");
+    let remedy = "when the meta group and all shards have a leader, run kvstore quota tenants";
+    Finding::warn("tenants_unchecked", nodes, text, remedy)
 }
 
 /// Counts tenants that use much of their quotas, and describes the fullest.
@@ -151,5 +179,31 @@ impl FullestTenants {
         let text = format!("{tenants} {state}: {}", shown.join(", "));
         let remedy = "delete keys, or raise the limit with kvstore quota set; kvstore quota tenants lists all tenants";
         (self.count > 0).then(|| Finding::warn(name, nodes, text, remedy))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::net::Endpoint;
+
+    #[tokio::test(start_paused = true)]
+    async fn unresponsive_cluster_is_reported_early_unless_its_version_has_no_quotas() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let url = format!("http://{}", listener.local_addr().expect("an address"));
+        let client = Client::new([url.parse::<Endpoint>().expect("a URL")], Client::TIMEOUT);
+        let started = Instant::now();
+
+        assert!(check_tenants(&client, QUOTAS_VERSION - 1, &["n1"]).await.is_empty());
+        assert_eq!(started.elapsed(), Duration::ZERO);
+
+        let findings = check_tenants(&client, QUOTAS_VERSION, &["n1"]).await;
+        let names: Vec<_> = findings.iter().map(|finding| finding.name.as_str()).collect();
+        assert_eq!(names, ["tenants_unchecked"]);
+        assert!(started.elapsed() < Client::TIMEOUT);
     }
 }
