@@ -67,7 +67,10 @@ function obstacleOf({ params, query, session }: PanelProps): string | undefined 
     : PATH_HELP;
 }
 
-function requestOf(params: Params, { prefix, filter, membership, index }: Query) {
+function requestOf(params: Params, query: Query) {
+  const { prefix, filter, membership } = query;
+  // Totals have no sort, and without it the index of a sorted table may not serve the query.
+  const index = params.sort.length > 0 ? "" : query.index;
   const [groupBy] = pointersOf([params.groupBy]);
   const fields = pointersOf(params.totalFields);
   const collations = collationsOf({ ...params, sort: [] });
