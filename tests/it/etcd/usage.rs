@@ -1,8 +1,11 @@
 //! The usage and activity of keys that etcd's clients write.
 
 use kvstore::proto::etcd::etcdserverpb::request_op::Request;
+use kvstore::proto::etcd::etcdserverpb::watch_client::WatchClient;
+use kvstore::proto::etcd::etcdserverpb::watch_request::RequestUnion;
+use kvstore::proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest};
 
-use super::support::{EtcdNode, get, put, txn};
+use super::support::{EtcdNode, bytes, get, put, txn};
 use crate::support::cli::kvstore;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -21,4 +24,18 @@ async fn usage_and_activity_cover_etcd_requests() {
 
     let usage = kvstore(&etcd.node, &["etcd", "usage", "/ä/"], b"").done();
     assert_eq!(usage.lines().nth(1), Some("15 B  100 %  1     /ä/pods/"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watch_counts_for_its_key() {
+    let etcd = EtcdNode::start().await;
+    let create = WatchCreateRequest { key: bytes("/ä/pods/"), ..Default::default() };
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+
+    let mut client = WatchClient::new(etcd.channel().await);
+    let response = client.watch(futures::stream::iter([request])).await.expect("a stream");
+    let created = response.into_inner().message().await.expect("a response");
+    assert!(created.is_some_and(|it| it.created));
+
+    assert!(kvstore(&etcd.node, &["etcd", "activity"], b"").done().contains("  /ä/pods/\n"));
 }

@@ -1,7 +1,7 @@
 //! Tests that `usage`, `activity`, `slow` and `doctor` show whose data and requests a node has.
 
-use kvstore::proto::v1::SessionRequest;
 use kvstore::proto::v1::session_request::Operation;
+use kvstore::proto::v1::{PollRequest, SessionRequest};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -89,6 +89,24 @@ async fn requests_are_attributed_and_only_readers_see_their_keys() {
     }
     let top = cli(&["top", "--requests"]);
     assert!(top.lines().any(|it| it.contains(" put ") && it.ends_with(" greedy")), "{top}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn poll_counts_for_its_key_prefix_or_start_key() {
+    let node = TestNode::start().await;
+    let mut client = node.client().await;
+    for request in [
+        PollRequest { keys: vec!["key".into()], ..Default::default() },
+        PollRequest { prefixes: vec!["prefix/".into()], ..Default::default() },
+        PollRequest { start_key: "start".into(), ..Default::default() },
+    ] {
+        client.poll(request).await.expect("a token");
+    }
+
+    let activity = kvstore(&node, &["activity"], b"").done();
+    for name in ["key", "prefix/", "start"] {
+        assert!(activity.contains(&format!("  {name}\n")), "{activity}");
+    }
 }
 
 fn doctor(node: &TestNode) -> String {

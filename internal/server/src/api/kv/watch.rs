@@ -34,6 +34,7 @@ use crate::api::grpc::encoded::append_message;
 use crate::api::kv::RunningCall;
 use crate::api::kv::{selection, validate};
 use crate::api::memory::{CallMemory, ELEMENT_BYTES};
+use crate::api::subject::CallSubject;
 use crate::budget::{Charge, ClientId, Share};
 use crate::cluster::Capability;
 use crate::error::{Error, Reason, Result};
@@ -155,9 +156,8 @@ impl Api {
         request: WatchRequest,
         call: Call,
     ) -> Result<impl Stream<Item = Result<T>> + Send + use<T>> {
-        let names = request.keys.iter().chain(&request.prefixes).chain([&request.start_key]);
-        let first = names.clone().next().map(String::as_str);
-        let started = RunningCall::now(Rpc::Watch, call.subject_of_many(first, names.count() - 1));
+        let subject = subject_of(&call, &request.keys, &request.prefixes, &request.start_key);
+        let started = RunningCall::now(Rpc::Watch, subject);
         let heartbeats = request.heartbeats;
         let state = self.begin_watch(request, call).await;
         self.record(&started, None, state.as_ref().err());
@@ -218,7 +218,8 @@ impl Api {
         request: PollRequest,
         call: Call,
     ) -> Result<PollResponse> {
-        self.observed(Rpc::Poll, call.subject(&request.start_key), async {
+        let subject = subject_of(&call, &request.keys, &request.prefixes, &request.start_key);
+        self.observed(Rpc::Poll, subject, async {
             let PollRequest { keys, prefixes, start_key, end_key, token, keys_only, wait, filter, fields } =
                 request;
             let wait = wait.map_or(POLL_WAIT, |seconds| Duration::from_secs(seconds.into()));
@@ -226,7 +227,7 @@ impl Api {
             let until = if call.has_client_deadline { until.min(call.deadline) } else { until };
             let start = if token.is_empty() { Start::Now } else { Start::Token(&token) };
             let selection = selection::parse(filter, &fields, keys_only)?;
-let selection = self.supported(selection, KeyRange::ALL, &call.caller)?;
+            let selection = self.supported(selection, KeyRange::ALL, &call.caller)?;
             let format = EventFormat { keys_only, selection };
             let filter = self.filter(WatchedKeys { keys, prefixes, start_key, end_key })?;
             let mut subscription =
@@ -408,6 +409,12 @@ impl State {
             self.ready = self.format.render(update, account).await?;
         }
     }
+}
+
+/// Attributes a Watch or Poll call to its first key or prefix, or else to its start key.
+fn subject_of(call: &Call, keys: &[String], prefixes: &[String], start_key: &str) -> CallSubject {
+    let first = keys.first().or_else(|| prefixes.first()).map_or(start_key, String::as_str);
+    call.subject_of_many(Some(first), keys.len() + prefixes.len())
 }
 
 /// Inserts an empty response at the start of `messages`, and whenever the stream is idle.

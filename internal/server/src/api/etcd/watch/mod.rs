@@ -236,15 +236,11 @@ impl WatchStream {
 
                 let bytes = requests.iter().map(|it| REQUEST_BYTES + it.encoded_len()).sum();
                 self.batch_memory.charge_batch(bytes).map_err(to_status)?;
-                none.insert(
-                    with_bounds(
-                        self.service.clone(),
-                        self.router.clone(),
-                        self.call.subject(""),
-                        requests,
-                    )
-                    .boxed(),
-                )
+
+                let subject = first_watched_key(&requests).map(|key| self.call.etcd_subject(key));
+                let read =
+                    with_bounds(self.service.clone(), self.router.clone(), subject, requests);
+                none.insert(read.boxed())
             }
         };
 
@@ -445,17 +441,26 @@ impl WatchStream {
     }
 }
 
-/// Reads the store's revisions for `requests`.
+/// Returns the key of the first request that creates a watch.
+fn first_watched_key(requests: &[RequestUnion]) -> Option<&[u8]> {
+    requests.iter().find_map(|request| match request {
+        RequestUnion::CreateRequest(create) => Some(&create.key[..]),
+        RequestUnion::CancelRequest(_) | RequestUnion::ProgressRequest(_) => None,
+    })
+}
+
+/// Reads the store's revisions for `requests`. With a `subject`, the read counts as a Watch call.
 async fn with_bounds(
     service: EtcdService,
     router: Router,
-    subject: CallSubject,
+    subject: Option<CallSubject>,
     requests: Vec<RequestUnion>,
 ) -> Result<RequestBatch, Status> {
     let read = router.etcd_watch_bounds(service.deadline()).map_err(to_status);
-    let creates = requests.iter().any(|request| matches!(request, RequestUnion::CreateRequest(_)));
-    let bounds =
-        if creates { service.observed(Rpc::Watch, subject, read).await } else { read.await };
+    let bounds = match subject {
+        Some(subject) => service.observed(Rpc::Watch, subject, read).await,
+        None => read.await,
+    };
     Ok((requests, bounds?))
 }
 
