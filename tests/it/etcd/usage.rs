@@ -39,3 +39,28 @@ async fn watch_counts_for_its_key() {
 
     assert!(kvstore(&etcd.node, &["etcd", "activity"], b"").done().contains("  /ä/pods/\n"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn etcd_quota_limits_a_tenant_whose_name_is_not_ascii() {
+    let etcd = EtcdNode::start().await;
+    let mut kv = etcd.kv().await;
+    let quota = |arguments: &[&str]| {
+        kvstore(&etcd.node, &[&["etcd", "quota"][..], arguments].concat(), b"").done()
+    };
+
+    for (scope, name, tenant) in [
+        ("--prefix=tenants/müller/", "tenants/müller/", "tenants/müller/"),
+        ("--pattern=büros/*/", "büros/*/", "büros/köln/"),
+    ] {
+        let created = quota(&["set", scope, "--max-keys=1"]);
+        assert_eq!(created, format!("quota of {name} created: 1 key, ready\n"));
+        assert!(quota(&["list"]).contains(name));
+
+        kv.put(put(format!("{tenant}1"), "a")).await.expect("within the quota");
+        let rejected = kv.put(put(format!("{tenant}2"), "b")).await.expect_err("over the quota");
+        assert!(rejected.message().contains("database space exceeded"), "{rejected}");
+        assert!(quota(&["tenants", tenant]).contains(tenant));
+
+        assert_eq!(quota(&["delete", scope]), format!("quota of {name} deleted\n"));
+    }
+}

@@ -20,7 +20,7 @@ use crate::proto::admin::GetKeyspaceRequest;
 const KEY_ARGUMENTS: [&str; 6] = ["key", "keys", "prefix", "start_of_keys", "start", "end"];
 
 /// The commands with key arguments that `kvstore etcd` also has.
-const KEY_COMMANDS: [&str; 11] = [
+const KEY_COMMANDS: [&str; 12] = [
     "get",
     "put",
     "patch",
@@ -32,6 +32,7 @@ const KEY_COMMANDS: [&str; 11] = [
     "aggregate",
     "watch",
     "usage",
+    "quota",
 ];
 
 /// The notation of a command's text output.
@@ -131,7 +132,11 @@ impl NativeKeyWarning {
     /// Returns `None` without a terminal, so that scripts make no additional call.
     pub(super) fn of(line: &ArgMatches) -> Option<Self> {
         let (command, matches) = line.subcommand()?;
-        let keys = KEY_ARGUMENTS.iter().filter_map(|id| matches.try_get_raw(id).ok()?);
+        // The arguments of `quota` belong to its subcommands.
+        let matches = matches.subcommand().map_or(matches, |(_, nested)| nested);
+
+        let ids = KEY_ARGUMENTS.into_iter().chain(["pattern"]);
+        let keys = ids.filter_map(|id| matches.try_get_raw(id).ok()?);
         let is_ascii = keys.flatten().all(std::ffi::OsStr::is_ascii);
         if is_ascii || !KEY_COMMANDS.contains(&command) || !io::stderr().is_terminal() {
             return None;

@@ -6,7 +6,9 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::admin::{InspectArgs, row};
+use super::args::Connection;
 use super::error::{Error, Result};
+use super::notation::Notation;
 use super::output::{Output, count, print_message, size, visible};
 use crate::net::Client;
 use crate::proto::v1::{
@@ -37,6 +39,15 @@ pub(super) enum Command {
 }
 
 impl Command {
+    pub(super) const fn connection(&self) -> &Connection {
+        match self {
+            Self::Set(Set { common, .. })
+            | Self::Delete(Delete { common, .. })
+            | Self::List(common)
+            | Self::Tenants(Tenants { common, .. }) => &common.connection,
+        }
+    }
+
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         match self {
             Self::Set(set) => set.run(output).await,
@@ -109,8 +120,8 @@ impl Set {
         let keys = quota.max_keys.map(|limit| count(limit, "key", "keys"));
         let limits: Vec<_> = quota.max_bytes.map(size).into_iter().chain(keys).collect();
         let change = if response.created { "created" } else { "updated" };
-        let text =
-            format!("quota of {} {change}: {}, {}", name(&quota), limits.join(", "), state(&quota));
+        let name = name(&quota, output.notation);
+        let text = format!("quota of {name} {change}: {}, {}", limits.join(", "), state(&quota));
 
         let mut object = quota_json(&quota);
         object["created"] = response.created.into();
@@ -156,7 +167,7 @@ impl Delete {
         let mut request = DeleteQuotaRequest::default();
         request.prefix = self.scope.prefix;
         request.pattern = self.scope.pattern.unwrap_or_default();
-        let name = shown(request.prefix.as_deref().unwrap_or(&request.pattern));
+        let name = shown(request.prefix.as_deref().unwrap_or(&request.pattern), output.notation);
         let kind = if request.prefix.is_some() { "prefix" } else { "pattern" };
 
         let deleted = self.common.connection.client().delete_quota(request).await?.deleted;
@@ -179,7 +190,7 @@ async fn list(common: &InspectArgs, output: &mut Output) -> Result<()> {
     for quota in &quotas {
         let kind = if quota.prefix.is_some() { "prefix" } else { "pattern" };
         let [max_keys, max_bytes] = limit_cells(quota);
-        rows.push(row([&name(quota), kind, &max_keys, &max_bytes, state(quota)]));
+        rows.push(row([&name(quota, output.notation), kind, &max_keys, &max_bytes, state(quota)]));
     }
     output.table(&rows)
 }
@@ -209,7 +220,7 @@ impl Tenants {
             if self.common.form.is_json() {
                 page.tenants.iter().try_for_each(|tenant| output.json(&tenant_json(tenant)))?;
             } else {
-                rows.extend(page.tenants.into_iter().map(tenant_row));
+                rows.extend(page.tenants.into_iter().map(|it| tenant_row(it, output.notation)));
                 output.table(&std::mem::take(&mut rows))?;
             }
 
@@ -221,7 +232,7 @@ impl Tenants {
     }
 }
 
-fn tenant_row(tenant: TenantUsage) -> Vec<String> {
+fn tenant_row(tenant: TenantUsage, notation: Notation) -> Vec<String> {
     let quota = tenant.quota.unwrap_or_default();
     let percent = |used: u64, limit: Option<u64>| {
         limit.map_or(0, |limit| used.saturating_mul(100).checked_div(limit).unwrap_or(100))
@@ -236,7 +247,7 @@ fn tenant_row(tenant: TenantUsage) -> Vec<String> {
 
     let [max_keys, max_bytes] = limit_cells(&quota);
     vec![
-        shown(&tenant.prefix),
+        shown(&tenant.prefix, notation),
         tenant.keys.to_string(),
         max_keys,
         size(tenant.bytes),
@@ -254,12 +265,12 @@ fn limit_cells(quota: &Quota) -> [String; 2] {
     limits.map(|limit| limit.unwrap_or_else(|| "-".to_owned()))
 }
 
-fn name(quota: &Quota) -> String {
-    shown(quota.prefix.as_deref().unwrap_or(&quota.pattern))
+fn name(quota: &Quota, notation: Notation) -> String {
+    shown(quota.prefix.as_deref().unwrap_or(&quota.pattern), notation)
 }
 
-fn shown(prefix: &str) -> String {
-    visible(if prefix.is_empty() { "(all keys)" } else { prefix }, false).into_owned()
+fn shown(prefix: &str, notation: Notation) -> String {
+    notation.key(if prefix.is_empty() { "(all keys)" } else { prefix }).into_owned()
 }
 
 const fn state(quota: &Quota) -> &'static str {

@@ -11,7 +11,7 @@ use crate::cli::error::{Error, Result};
 use crate::cli::folder_usage::Usage;
 use crate::cli::notation::{Notation, etcd_argument};
 use crate::cli::output::Output;
-use crate::cli::{delete, history, index, kv, lease, range, update, watch};
+use crate::cli::{delete, history, index, kv, lease, quota, range, update, watch};
 use crate::proto::admin::{GetKeyspaceRequest, GetKeyspaceResponse};
 
 const HELP: &str = r"As in etcdctl, keys are UTF-8 and lease ids are hexadecimal. In a key, \xNN stands for any byte.
@@ -58,6 +58,9 @@ pub(in crate::cli) enum Command {
     Usage(Usage),
     /// List the busiest keys and users
     Activity(ActivityArgs),
+    /// Limit the bytes and keys of tenants
+    #[command(subcommand, mut_subcommands = |command| command.mut_args(etcd_argument))]
+    Quota(quota::Command),
     /// Create, list and drop secondary indexes
     #[command(subcommand, mut_subcommands = |command| command.mut_args(etcd_argument))]
     Index(index::Command),
@@ -85,6 +88,7 @@ impl Command {
             Self::History(history) => Box::pin(history.run(output)).await,
             Self::Usage(usage) => Box::pin(usage.run(output)).await,
             Self::Activity(activity) => Box::pin(activity.run(output)).await,
+            Self::Quota(quota) => Box::pin(quota.run(output)).await,
             Self::Index(index) => Box::pin(index.run(output)).await,
             Self::Lease(lease) => Box::pin(lease.run(output)).await,
             Self::Revision(arguments) => {
@@ -131,6 +135,7 @@ impl Command {
             Self::Usage(usage) => &usage.look.connection,
             Self::Activity(activity) => &activity.look.connection,
             Self::Revision(arguments) => &arguments.connection,
+            Self::Quota(quota) => quota.connection(),
             Self::Index(index) => index.connection(),
             Self::Lease(lease) => lease.connection(),
         }
