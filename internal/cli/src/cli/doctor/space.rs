@@ -10,7 +10,7 @@ use crate::cli::args::Connection;
 use crate::cli::findings::Finding;
 use crate::cli::folder_usage;
 use crate::cli::output::{count, quoted, size};
-use crate::net::{Client, Failure};
+use crate::net::Client;
 use crate::proto::v1::{
     FolderUsage, GetUsageRequest, ListQuotasRequest, ListTenantsRequest, TenantUsage,
 };
@@ -31,9 +31,9 @@ const PAGE_TENANTS: u32 = 10_000;
 /// The cluster version that added quotas.
 const QUOTAS_VERSION: u32 = 6;
 
-/// Timeout for each call of the tenant check. These calls need quorums, and must not delay the
-/// report of an outage.
-const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for listing the quotas, which needs a meta quorum and must not delay the report of an
+/// outage. The tenants have the client's timeout, because a page can be large.
+const QUOTAS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The largest folders at the top, and within each folder that dominates its level.
 #[derive(Default)]
@@ -98,10 +98,14 @@ pub(super) async fn check_tenants(
     if cluster_version < QUOTAS_VERSION {
         return Vec::new();
     }
-    match with_timeout(client.list_quotas(ListQuotasRequest::default())).await {
-        Ok(listed) if listed.quotas.is_empty() => return Vec::new(),
-        Ok(_) => {}
-        Err(cause) => return vec![tenants_unchecked(&cause, nodes)],
+    match timeout(QUOTAS_TIMEOUT, client.list_quotas(ListQuotasRequest::default())).await {
+        Ok(Ok(listed)) if listed.quotas.is_empty() => return Vec::new(),
+        Ok(Ok(_)) => {}
+        Ok(Err(failure)) => return vec![tenants_unchecked(&failure.to_string(), nodes)],
+        Err(_) => {
+            let cause = format!("no response within {QUOTAS_TIMEOUT:?}");
+            return vec![tenants_unchecked(&cause, nodes)];
+        }
     }
 
     let mut full = FullestTenants::default();
@@ -110,10 +114,10 @@ pub(super) async fn check_tenants(
     request.limit = Some(PAGE_TENANTS);
     let mut unchecked = None;
     for _ in 0..PAGES_MAX {
-        let page = match with_timeout(client.list_tenants(request.clone())).await {
+        let page = match client.list_tenants(request.clone()).await {
             Ok(page) => page,
-            Err(cause) => {
-                unchecked = Some(tenants_unchecked(&cause, nodes));
+            Err(failure) => {
+                unchecked = Some(tenants_unchecked(&failure.to_string(), nodes));
                 break;
             }
         };
@@ -131,13 +135,6 @@ pub(super) async fn check_tenants(
     let full = full.finding("tenant_full", "at the quota, and cannot add data", nodes);
     let near = near.finding("tenant_filling", "near the quota", nodes);
     [full, near, unchecked].into_iter().flatten().collect()
-}
-
-/// Returns the response of `call`, or the cause of its failure as text.
-async fn with_timeout<T>(call: impl Future<Output = Result<T, Failure>>) -> Result<T, String> {
-    let result = timeout(CALL_TIMEOUT, call).await;
-    let result = result.map_err(|_| format!("no response within {CALL_TIMEOUT:?}"))?;
-    result.map_err(|failure| failure.to_string())
 }
 
 fn tenants_unchecked(cause: &str, nodes: &[&str]) -> Finding {
