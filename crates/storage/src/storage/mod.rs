@@ -199,6 +199,12 @@ pub trait Reader: Send + Sync {
         range_size::estimate(self, range)
     }
 
+    /// As [`Self::approximate_size`], but for the bytes of the keys and values before compression.
+    /// The default implementation suits an engine whose estimate is already uncompressed.
+    fn approximate_uncompressed_size(&self, range: KeyRange<'_>) -> Result<RangeSize> {
+        self.approximate_size(range)
+    }
+
     /// True if [`Self::approximate_size`] needs no sampling, and costs only as much as a few seeks.
     fn has_size_statistics(&self) -> bool {
         false

@@ -419,6 +419,11 @@ impl Reader for LsmEngine {
             .approximate_size(range)
             .inspect_err(|error| self.open.damage.note(error))
     }
+
+    fn approximate_uncompressed_size(&self, range: KeyRange<'_>) -> Result<RangeSize> {
+        let size = self.engine.tree_owned().approximate_uncompressed_size(range);
+        size.inspect_err(|error| self.open.damage.note(error))
+    }
 }
 
 impl StorageEngine for LsmEngine {
@@ -510,6 +515,11 @@ impl Reader for LsmView {
 
     fn approximate_size(&self, range: KeyRange<'_>) -> Result<RangeSize> {
         self.tree.approximate_size(range).inspect_err(|error| self.open.damage.note(error))
+    }
+
+    fn approximate_uncompressed_size(&self, range: KeyRange<'_>) -> Result<RangeSize> {
+        let size = self.tree.approximate_uncompressed_size(range);
+        size.inspect_err(|error| self.open.damage.note(error))
     }
 }
 

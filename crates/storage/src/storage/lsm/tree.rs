@@ -10,10 +10,11 @@
 
 use std::sync::Arc;
 
+use super::files::TableFile;
 use super::level::Span;
 use super::memtable::{Memtable, ReadPoint};
 use super::sparse_ranges::SparseRanges;
-use super::table::{Access, Table};
+use super::table::{Access, Table, TableCursor};
 use super::version::Version;
 use crate::storage::{KeyRange, RangeSize, Result, Seqno};
 use crate::wal::Position;
@@ -78,9 +79,25 @@ impl Tree {
         self.read_point().seqno
     }
 
-    /// Estimates the size of the entries of all kinds in `range`. Reads only from the tables that
-    /// contain a bound of the range.
+    /// Estimates the stored size of the entries of all kinds in `range`.
     pub(super) fn approximate_size(&self, range: KeyRange<'_>) -> Result<RangeSize> {
+        self.estimate_size(range, TableFile::size_bytes, |cursor| cursor.approximate_size())
+    }
+
+    /// As [`Self::approximate_size`], but for the bytes before compression.
+    pub(super) fn approximate_uncompressed_size(&self, range: KeyRange<'_>) -> Result<RangeSize> {
+        let table_bytes = |file: &TableFile| file.properties().raw_bytes();
+        self.estimate_size(range, table_bytes, |cursor| cursor.approximate_uncompressed_size())
+    }
+
+    /// Adds up the memtables, the `table_bytes` of the tables within `range`, and the `part_size` of
+    /// the tables that contain a bound of the range. Reads only from the latter tables.
+    fn estimate_size(
+        &self,
+        range: KeyRange<'_>,
+        table_bytes: fn(&TableFile) -> u64,
+        part_size: fn(TableCursor<&Table>) -> Result<RangeSize>,
+    ) -> Result<RangeSize> {
         let mut size = RangeSize::default();
         if range.is_empty() {
             return Ok(size);
@@ -92,9 +109,9 @@ impl Tree {
         for (_, file) in self.version.tables() {
             let properties = file.properties();
             if range.contains(&properties.smallest) && range.contains(&properties.largest.key) {
-                size.add(RangeSize { entries: properties.entries, bytes: file.size_bytes() });
+                size.add(RangeSize { entries: properties.entries, bytes: table_bytes(file) });
             } else if Span::of(file).overlaps(range.into()) {
-                size.add(Table::cursor(&**file.table()?, Access::Point, range).approximate_size()?);
+                size.add(part_size(Table::cursor(&**file.table()?, Access::Point, range))?);
             }
         }
         Ok(size)

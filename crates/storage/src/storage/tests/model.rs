@@ -226,8 +226,12 @@ impl Model {
             }
             Read::Size(start, end) => {
                 let range = KeyRange::new(start, end.as_deref());
-                let size = reader.approximate_size(range).expect("estimates");
-                assert!(size.entries > 0 || self.rows(range).next().is_none(), "size of {range:?}");
+                let is_empty = self.rows(range).next().is_none();
+                for size in
+                    [reader.approximate_size(range), reader.approximate_uncompressed_size(range)]
+                {
+                    assert!(size.expect("estimates").entries > 0 || is_empty, "size of {range:?}");
+                }
             }
         }
     }

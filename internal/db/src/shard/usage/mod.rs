@@ -72,7 +72,8 @@ impl UsageQuery {
         let mut costs = vec![SEEK_WORK; readers.len()];
         for (cost, reader) in costs.iter_mut().zip(readers) {
             if reader.has_size_statistics() {
-                *cost += scan_work(reader.approximate_size(KeyRange::new(&start, Some(&end)))?);
+                let rows = KeyRange::new(&start, Some(&end));
+                *cost += scan_work(reader.approximate_uncompressed_size(rows)?);
                 allowance.spend(SEEK_WORK);
             }
         }

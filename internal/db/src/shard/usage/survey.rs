@@ -4,8 +4,8 @@
 //! a stratum whose size is estimated. The largest stratum is split repeatedly, at the first byte in
 //! which its keys differ, which isolates a large folder in a few dozen steps wherever it sorts.
 //!
-//! The engine's statistics describe compressed rows, including dead ones. The counted rows calibrate
-//! them for each stratum (ratio estimation). An engine without statistics is skip-scanned first.
+//! The engine's statistics include dead rows. The counted rows give the share of live rows for each
+//! stratum (ratio estimation). An engine without statistics is skip-scanned first.
 
 use std::collections::BTreeMap;
 
@@ -45,6 +45,8 @@ const ONE_FOLDER_DIVISOR: u64 = 8;
 #[derive(Default)]
 struct Sample {
     size: Size,
+    /// The bytes of the live rows, which have a header besides the key and the value.
+    row_bytes: u64,
     /// The first live row, if `size` has keys.
     first: Vec<u8>,
     /// The start of the uncounted rows.
@@ -87,7 +89,7 @@ impl<'a> Survey<'a> {
 
     /// Measures the rows from `start` to `end`. Counting them would take about `work`.
     pub(super) fn run(mut self, start: &[u8], end: &[u8], work: u64) -> Result<UsageReport> {
-        // A count leaves a reserve for estimates, because compression can hide most of its work.
+        // A count leaves a reserve for estimates, because `work` may be too low.
         let counting = self.allowance.share(2, 3);
         if !self.reader.has_size_statistics() {
             self.skip_scan(start.to_vec(), end, counting)?;
@@ -216,6 +218,7 @@ impl<'a> Survey<'a> {
                         sample.first = entry.key.to_vec();
                     }
                     sample.size.add(size);
+                    sample.row_bytes += (entry.key.len() + entry.value.len()) as u64;
                     sample.has_folders |= folder.is_some();
 
                     limit.spend(self.add(folder, size));
@@ -235,10 +238,10 @@ impl<'a> Survey<'a> {
     fn estimate(&mut self, sample: Sample, end: &[u8]) -> Result<()> {
         let Some(last) = self.last_row(&sample.next, end)? else { return Ok(()) };
         let stored = self.stored_size(&sample.next, &successor(&last))?;
-        let (size, bytes_max) = if sample.size.keys == 0 {
-            (Size { is_estimate: true, ..Size::default() }, stored.bytes)
+        let size = if sample.size.keys == 0 {
+            Size { is_estimate: true, ..Size::default() }
         } else {
-            extrapolate(sample.size, self.stored_size(&sample.first, &sample.next)?, stored)
+            sample.extrapolate(self.stored_size(&sample.first, &sample.next)?, stored)
         };
 
         // Seeks among large values read several of them. The charge for the keys bounds the memory
@@ -249,11 +252,10 @@ impl<'a> Survey<'a> {
         self.allowance.spend((first.len() + last.len()) as u64);
 
         let is_one_folder = self.common_folder(&first, &last).is_some();
-        let priority = if is_one_folder { bytes_max / ONE_FOLDER_DIVISOR } else { bytes_max };
+        let priority = if is_one_folder { stored.bytes / ONE_FOLDER_DIVISOR } else { stored.bytes };
         let is_direct = !sample.has_folders
             && [&first, &last].iter().all(|row| self.query.folder_of(row).is_none());
-        let work = scan_work(RangeSize { bytes: bytes_max, ..stored });
-        let stratum = Stratum { first, last, size, work, is_direct };
+        let stratum = Stratum { first, last, size, work: scan_work(stored), is_direct };
         self.strata.insert((priority, self.allowance.spent()), stratum);
         Ok(())
     }
@@ -272,7 +274,7 @@ impl<'a> Survey<'a> {
     }
 
     fn stored_size(&mut self, start: &[u8], end: &[u8]) -> Result<RangeSize> {
-        let size = self.reader.approximate_size(KeyRange::new(start, Some(end)))?;
+        let size = self.reader.approximate_uncompressed_size(KeyRange::new(start, Some(end)))?;
         self.allowance.spend(SEEK_WORK);
         if !self.reader.has_size_statistics() {
             let rows = size.entries.min(SAMPLED_ESTIMATE_WORK);
@@ -307,20 +309,17 @@ impl<'a> Survey<'a> {
     }
 }
 
-/// Estimates the live size of the rows `stored`, given that the rows `sampled` have the size `live`.
-/// Also returns the most bytes that the rows plausibly have.
-fn extrapolate(live: Size, sampled: RangeSize, stored: RangeSize) -> (Size, u64) {
-    let entries = sampled.entries.max(live.keys);
-    let keys = scale(stored.entries, live.keys, entries);
+impl Sample {
+    /// Estimates the live size of the rows `stored`, given that the sample's live and dead rows have
+    /// the size `sampled`.
+    fn extrapolate(&self, sampled: RangeSize, stored: RangeSize) -> Size {
+        let live = self.size;
+        let keys = scale(stored.entries, live.keys, sampled.entries.max(live.keys));
+        let row_bytes = scale(stored.bytes, self.row_bytes, sampled.bytes.max(self.row_bytes));
+        let header_bytes = scale(self.row_bytes - live.bytes, keys, live.keys);
 
-    // The first estimate fails if the values' sizes vary, the second if their compression varies,
-    // and the third if they are compressed at all. The median tolerates one failure.
-    let by_rows = scale(stored.entries, live.bytes, entries);
-    let by_ratio = scale(stored.bytes, live.bytes, sampled.bytes);
-    let as_stored = scale(stored.bytes, live.keys, entries);
-    let bytes = as_stored.clamp(by_rows.min(by_ratio), by_rows.max(by_ratio));
-
-    (Size { keys, bytes, is_estimate: true }, by_rows.max(by_ratio).max(stored.bytes))
+        Size { keys, bytes: row_bytes.saturating_sub(header_bytes), is_estimate: true }
+    }
 }
 
 fn size_of_row(row: &[u8], value: &[u8]) -> Result<Size> {

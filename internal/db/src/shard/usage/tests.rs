@@ -184,3 +184,16 @@ fn huge_folder_is_found_among_too_many_to_visit() {
         store.check(&report, &[huge], 25);
     }
 }
+
+#[test]
+fn total_is_unbiased_if_every_folder_starts_with_its_smallest_values() {
+    let mut store = Store::new(1, true);
+    for number in 0..64 {
+        store.fill(&format!("t/{number:02}/"), 2_000, |key| Some(if key < 500 { 10 } else { 400 }));
+    }
+    store.compact();
+
+    let report = store.measure(60_000);
+    assert!(report.total().is_estimate);
+    store.check(&report, &[], 25);
+}

@@ -215,4 +215,8 @@ impl Reader for ClosedEngine {
     fn approximate_size(&self, range: KeyRange<'_>) -> Result<RangeSize> {
         self.tree.approximate_size(range)
     }
+
+    fn approximate_uncompressed_size(&self, range: KeyRange<'_>) -> Result<RangeSize> {
+        self.tree.approximate_uncompressed_size(range)
+    }
 }

@@ -9,6 +9,8 @@
 //! readahead. Code that creates cursors on behalf of clients must therefore track how many are
 //! open, to bound memory use.
 
+mod size;
+
 use std::ops::{Deref, Range};
 use std::sync::Arc;
 
@@ -20,7 +22,7 @@ use super::reader::{Index, Table};
 use super::source::{Access, Readahead};
 use crate::storage::lsm::cache::CachedBlock;
 use crate::storage::lsm::key::{InternalEntry, KeyHash, Ordinal};
-use crate::storage::{KeyRange, RangeSize, Result, Seqno};
+use crate::storage::{KeyRange, Result, Seqno};
 
 /// Iterates over a key range of a table in either direction. `T` is `Arc<Table>`, or a reference if
 /// the table outlives the cursor.
@@ -249,36 +251,6 @@ impl<T: Deref<Target = Table>> TableCursor<T> {
         });
         self.block = None;
         visited
-    }
-
-    /// Estimates the size of the entries within bounds from the first two blocks and the last.
-    pub(crate) fn approximate_size(mut self) -> Result<RangeSize> {
-        let last = self.locate_upper()?;
-        let first = Self::locate(&self.table, &mut self.piece, &self.lower, Ordinal::FIRST)?;
-        let (Some(first), Some(last)) = (first, last) else { return Ok(RangeSize::default()) };
-
-        let mut size = self.size_within(first)?;
-        if let Some(second) = self.block_handle(first.number.checked_add(1))?
-            && second.number < last.number
-        {
-            let blocks = u64::from(last.number - second.number);
-            let entries = self.size_within(second)?.entries * blocks;
-            size.add(RangeSize {
-                entries,
-                bytes: last.offset.saturating_sub(second.offset).into(),
-            });
-        }
-        if first.number < last.number {
-            size.add(self.size_within(last)?);
-        }
-        Ok(size)
-    }
-
-    /// Returns the share of `block` that is within bounds.
-    fn size_within(&mut self, block: BlockHandle) -> Result<RangeSize> {
-        let entries = self.enter(block)?.len();
-        let size = RangeSize { entries: entries as u64, bytes: block.bytes.into() };
-        Ok(size.scaled(entries, self.within.len()))
     }
 
     /// Returns the last block that may have entries within bounds.
