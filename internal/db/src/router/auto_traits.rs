@@ -1,4 +1,4 @@
-//! Shortens the compilation of tests, and is absent from the builds that users run.
+//! Shortens the compilation of the server by several minutes.
 //!
 //! rustc cannot cache a proof of `Send` or `Sync` inside an `async_trait` method
 //! (<https://github.com/rust-lang/rust/issues/87012>). The server's gRPC methods reach openraft's

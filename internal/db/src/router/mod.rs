@@ -16,7 +16,6 @@
 //! Used by `api/`.
 
 mod advice;
-#[cfg(feature = "simulation")]
 mod auto_traits;
 pub(crate) mod batch;
 mod catalogs;
