@@ -68,12 +68,18 @@ impl Token {
         Self { name: text.replace("~1", "/").replace("~0", "~").into(), index }
     }
 
+    #[inline]
     pub(crate) fn matches(&self, item: &Item<'_>) -> bool {
         let name = self.name.as_bytes();
         match item.name {
             [] => self.index == Some(item.index),
             // Most names differ in their first byte, which saves the search for escapes.
             [_, first, _, ..] if *first != b'\\' && Some(first) != name.first() => false,
+            // An escape is longer than its character, so only a longer name can match through one.
+            [_, content @ .., _] if content.len() <= name.len() => {
+                content.len() == name.len()
+                    && content.iter().zip(name).all(|(a, b)| a == b && *a != b'\\')
+            }
             quoted => unquote(quoted) == name,
         }
     }

@@ -3,6 +3,8 @@
 //! Each function takes an offset and returns an offset between that one and the end of the text,
 //! even if the text is malformed. Callers can therefore slice with the results.
 
+#![expect(clippy::inline_always, reason = "a call costs as much as skipping a short member")]
+
 use std::ops::Range;
 
 #[cfg(test)]
@@ -27,6 +29,7 @@ pub(crate) fn root(text: &[u8]) -> Range<usize> {
 }
 
 /// Returns the end of the value that starts at `at`.
+#[inline(always)]
 pub(crate) fn skip_value(text: &[u8], mut at: usize) -> usize {
     match text.get(at) {
         Some(b'"') => skip_string(text, at),
@@ -62,7 +65,7 @@ fn skip_container(text: &[u8], mut at: usize, mut depth: usize) -> usize {
 }
 
 /// Returns the end of the string whose opening quote is at `at`.
-#[inline]
+#[inline(always)]
 fn skip_string(text: &[u8], mut at: usize) -> usize {
     at += 1;
     // Most strings are short and have no escapes.
@@ -171,7 +174,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Moves to the next item's value. After the last item, `at` stays at the end of that item.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn next_item(&mut self) -> Option<Item<'a>> {
         let (text, index) = (self.text, self.index);
         let start = if index == 0 { self.at } else { self.after(b',', self.at)? };
@@ -189,12 +192,14 @@ impl<'a> Cursor<'a> {
     }
 
     /// Skips `punctuation` and the white space around it.
+    #[inline(always)]
     fn after(&self, punctuation: u8, at: usize) -> Option<usize> {
         let at = skip_space(self.text, at);
         (self.text.get(at) == Some(&punctuation)).then(|| skip_space(self.text, at + 1))
     }
 
     /// Skips the current value and returns its text.
+    #[inline(always)]
     pub(crate) fn skip_value(&mut self) -> &'a [u8] {
         let start = self.at;
         self.at = skip_value(self.text, start);

@@ -24,6 +24,16 @@ fn rfc_6901_examples() {
     }
 }
 
+#[test]
+fn backslash_in_a_pointer_does_not_match_an_escape() {
+    let document = br#"{"a\\n": 1, "a\n": 2, "a\u0062": 3}"#;
+    let part = |text| select(document, &pointer(text));
+    assert_eq!(part("/a\\n"), Some(&b"1"[..]));
+    assert_eq!(part("/a\n"), Some(&b"2"[..]));
+    assert_eq!(part("/ab"), Some(&b"3"[..]));
+    assert_eq!(part("/a\\u0062"), None);
+}
+
 /// Checks rows of the form `document | patch | result`.
 fn check_merges(table: &str) {
     for row in table.lines() {
