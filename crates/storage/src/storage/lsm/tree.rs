@@ -81,22 +81,22 @@ impl Tree {
 
     /// Estimates the stored size of the entries of all kinds in `range`.
     pub(super) fn approximate_size(&self, range: KeyRange<'_>) -> Result<RangeSize> {
-        self.estimate_size(range, TableFile::size_bytes, |cursor| cursor.approximate_size())
+        self.estimate_size(range, TableFile::size_bytes, TableCursor::approximate_size)
     }
 
     /// As [`Self::approximate_size`], but for the bytes before compression.
     pub(super) fn approximate_uncompressed_size(&self, range: KeyRange<'_>) -> Result<RangeSize> {
         let table_bytes = |file: &TableFile| file.properties().raw_bytes();
-        self.estimate_size(range, table_bytes, |cursor| cursor.approximate_uncompressed_size())
+        self.estimate_size(range, table_bytes, TableCursor::approximate_uncompressed_size)
     }
 
     /// Adds up the memtables, the `table_bytes` of the tables within `range`, and the `part_size` of
     /// the tables that contain a bound of the range. Reads only from the latter tables.
-    fn estimate_size(
-        &self,
+    fn estimate_size<'t>(
+        &'t self,
         range: KeyRange<'_>,
         table_bytes: fn(&TableFile) -> u64,
-        part_size: fn(TableCursor<&Table>) -> Result<RangeSize>,
+        part_size: fn(TableCursor<&'t Table>) -> Result<RangeSize>,
     ) -> Result<RangeSize> {
         let mut size = RangeSize::default();
         if range.is_empty() {
