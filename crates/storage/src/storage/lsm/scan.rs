@@ -434,7 +434,7 @@ fn sources(
     let (mut sources, mut deletions) = (Vec::new(), Vec::new());
     for memtable in tree.memtables().filter(|memtable| !memtable.is_empty()) {
         let runs = memtable.range_deletions();
-        if !runs.is_empty() {
+        if runs.iter().any(|run| run.fragments.overlaps(range)) {
             deletions.push(Deletions::Memtable(runs));
         }
         let cursor = MemtableCursor::new(memtable.clone(), range).visible_at(at);
@@ -444,7 +444,8 @@ fn sources(
     let span = Span::from(range);
     let (top, deeper) = tree.version.levels().split_first().expect("there are levels");
     let mut add_deletions = |file: &Arc<TableFile>| -> Result<()> {
-        if file.properties().range_deletions > 0 {
+        if file.properties().range_deletions > 0 && file.table()?.range_deletions().overlaps(range)
+        {
             deletions.push(Deletions::Table(Arc::clone(file.table()?)));
         }
         Ok(())

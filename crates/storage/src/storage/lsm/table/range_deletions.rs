@@ -13,8 +13,8 @@
 use std::collections::BTreeMap;
 
 use super::format::TableCorruption;
-use crate::storage::Seqno;
 use crate::storage::lsm::key::SEQNO_MAX;
+use crate::storage::{KeyRange, Seqno};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 
 /// Minimum size of an encoded fragment. Limits how much memory a corrupt count can allocate.
@@ -143,6 +143,12 @@ impl RangeDeletions {
         fragment.seqnos.get(newest).copied()
     }
 
+    /// True if a deletion covers any key of `range`, which must not be empty.
+    pub(crate) fn overlaps(&self, range: KeyRange<'_>) -> bool {
+        let first = self.fragments.partition_point(|fragment| *fragment.end <= *range.start);
+        self.fragments.get(first).is_some_and(|it| range.end.is_none_or(|end| *it.start < *end))
+    }
+
     /// Returns the memory usage, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         let fragment = |fragment: &Fragment| {
@@ -215,6 +221,23 @@ mod tests {
             let mut payload = Vec::new();
             fragments.encode(&mut payload);
             prop_assert_eq!(RangeDeletions::decode(&payload), Ok(fragments));
+        }
+
+        #[test]
+        fn range_overlaps_only_if_a_deletion_covers_one_of_its_keys(
+            deletions in prop::collection::vec((0..20u8, 0..20u8), 0..4),
+            start in 0..20u8,
+            length in prop::option::of(1..6u8),
+        ) {
+            let deletions: Vec<_> =
+                deletions.into_iter().map(|(s, e)| (vec![s], vec![e], Seqno(1))).collect();
+            let fragments = RangeDeletions::fragment(&deletions);
+            let end = length.map(|length| [start + length]);
+
+            let is_covered = |key: u8| fragments.newest_covering(&[key], Seqno(1)).is_some();
+            let expected = (start..start + length.unwrap_or(20)).any(is_covered);
+            let overlaps = fragments.overlaps(KeyRange::new(&[start], end.as_ref().map(|it| &it[..])));
+            prop_assert_eq!(overlaps, expected);
         }
 
         #[test]
