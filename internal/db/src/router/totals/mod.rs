@@ -23,6 +23,7 @@ use std::collections::HashMap;
 
 use kvstore_json::{Field, is_exact_sort_key};
 use serde::de::IgnoredAny;
+use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::aggregation::Aggregation;
 use self::aggregation::VALUE_BYTES_MAX;
@@ -44,6 +45,9 @@ const ALL_VALUES_BYTES_MAX: usize = 1 << 20;
 /// The memory of a group without its text and its cells, including the slack of the tables.
 const GROUP_BYTES: usize = 160;
 
+/// The number of slots in [`Totals::recent`].
+const RECENT_SLOTS: usize = 4096;
+
 /// The totals of the documents that were added so far. They are unusable after an error.
 pub struct Totals<'a> {
     aggregation: &'a Aggregation,
@@ -51,6 +55,9 @@ pub struct Totals<'a> {
     groups: Vec<Group>,
     /// The position in `groups` for each key that [`set_group_key`] computes.
     positions: HashMap<Vec<u8>, usize>,
+    /// A direct-mapped cache from a value's text to its position, which saves computing the key. It
+    /// needs no keyed hash, because a collision is only a miss.
+    recent: Box<[u16]>,
     value_bytes: usize,
     memory_bytes: usize,
     scratch: Vec<u8>,
@@ -83,12 +90,14 @@ impl Group {
 impl<'a> Totals<'a> {
     /// Returns the totals of no documents.
     pub fn new(aggregation: &'a Aggregation) -> Self {
+        let slots = if aggregation.group_by().is_some() { RECENT_SLOTS } else { 0 };
         let mut totals = Self {
             aggregation,
             groups: Vec::new(),
             positions: HashMap::new(),
+            recent: vec![0; slots].into(),
             value_bytes: 0,
-            memory_bytes: 0,
+            memory_bytes: slots * size_of::<u16>(),
             scratch: Vec::new(),
         };
         if aggregation.group_by().is_none() {
@@ -174,6 +183,19 @@ impl<'a> Totals<'a> {
 
     fn find_or_add_group(&mut self, value: &[u8]) -> Result<usize> {
         let Some(field) = self.aggregation.group_by() else { return Ok(0) };
+
+        let slot = usize::try_from(xxh3_64(value) % RECENT_SLOTS as u64).expect("a small number");
+        let cached = usize::from(self.recent[slot]);
+        if self.groups.get(cached).is_some_and(|group| group.value.as_bytes() == value) {
+            return Ok(cached);
+        }
+
+        let position = self.find_or_add_by_key(field, value)?;
+        self.recent[slot] = u16::try_from(position).expect("at most GROUPS_MAX groups");
+        Ok(position)
+    }
+
+    fn find_or_add_by_key(&mut self, field: &Field, value: &[u8]) -> Result<usize> {
         set_group_key(&mut self.scratch, field, value);
         if let Some(position) = self.positions.get(&self.scratch) {
             return Ok(*position);
