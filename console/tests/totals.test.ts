@@ -150,6 +150,15 @@ test("the form warns about a wildcard in a prefix, and a pattern index sorts tim
     await page.getByText("Used index newest").waitFor();
   }));
 
+test("totals work while the table is sorted by a chosen index", async () => {
+  await cluster.shell(`kvstore index create by-total --prefix ${FOLDER} --fields total`);
+  await cluster.visit(`${LIST}&sort=total&index=by-total&totals=yes`, async (page) => {
+    await page.getByText("Used index by-total").waitFor();
+    await page.locator(".totals").getByText("4 documents", { exact: true }).waitFor();
+    assert.doesNotMatch(await page.locator(".totals .cli-hint code").innerText(), /--index/);
+  });
+});
+
 test("live mode and delete compare times as the table does", () =>
   cluster.visit(`${LIST}&live=yes&where=placed>"2026-01-01T10:00:00Z"`, async (page) => {
     await assertOrders(page, ["0"]);
@@ -164,12 +173,3 @@ test("live mode and delete compare times as the table does", () =>
     await eventually(async () => (await cluster.kv.get(`${FOLDER}2`)) === undefined);
     assert.ok(await cluster.kv.get(`${FOLDER}0`));
   }));
-
-test("totals work while the table is sorted by a chosen index", async () => {
-  await cluster.shell(`kvstore index create by-total --prefix ${FOLDER} --fields total`);
-  await cluster.visit(`${LIST}&sort=total&index=by-total&totals=yes`, async (page) => {
-    await page.getByText("Used index by-total").waitFor();
-    await page.locator(".totals").getByText("4 documents", { exact: true }).waitFor();
-    assert.doesNotMatch(await page.locator(".totals .cli-hint code").innerText(), /--index/);
-  });
-});
