@@ -23,6 +23,8 @@ use kvstore_internal_db::{
 };
 use kvstore_internal_net::{net, proto};
 use kvstore_internal_peers as peers;
+#[cfg(test)]
+use kvstore_internal_simulator as sim;
 use kvstore_storage::{storage, util, wal};
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ use crate::storage::Reader;
 use crate::types::{Key, RequestId, Value, Version};
 
 /// Timeout for a metadata change, in election timeouts.
-pub(super) const CHANGE_TIMEOUTS: u32 = 8;
+pub const CHANGE_TIMEOUTS: u32 = 8;
 
 /// Whether the cluster keeps key history, according to the state that this node knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

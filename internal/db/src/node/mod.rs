@@ -44,7 +44,7 @@
 //!   All nodes compute the same preferred node, so leadership is balanced without counting each
 //!   node's leaders. A degraded, badly connected or cordoned node is skipped.
 
-mod activity;
+pub(crate) mod activity;
 pub mod check;
 mod coalesced_heartbeats;
 pub(crate) mod controller;
@@ -61,7 +61,7 @@ mod leader_transfer;
 mod log_retention;
 mod maintenance;
 mod memory;
-pub(crate) mod meta;
+pub mod meta;
 mod pause_budget;
 mod peer_rpc;
 pub(crate) mod quotas;
@@ -70,12 +70,10 @@ mod replica_table;
 mod replicas;
 pub(crate) mod request_mix;
 pub(crate) mod retired_logs;
-pub(crate) mod route;
+pub mod route;
 pub(crate) mod saved_clocks;
 mod shared_barrier;
 pub(crate) mod shutdown;
-#[cfg(any(test, feature = "simulation"))]
-pub mod sim;
 mod space_recovery;
 mod standalone;
 pub mod stored_layout;
@@ -433,78 +431,83 @@ pub impl Node {
 
     /// As [`Node::start`], with a choice of whether downtime counts toward TTLs.
     /// `is_etcd_mode` is true if the data directory records etcd mode.
-    async fn start_with(
+    ///
+    /// The future is boxed, so that openraft is compiled in this crate instead of the caller's.
+    fn start_with(
         downtime: Downtime,
         is_etcd_mode: bool,
         options: NodeOptions,
-    ) -> Result<Arc<Self>> {
-        let NodeOptions { routes, origin, log, environment, settings, limits, .. } = options;
-        let fs: Arc<dyn FileSystem> = Arc::clone(&settings.fs);
-        let directory = options.directory;
-        let table = blocking(|| ReplicaTable::open(fs, directory.clone()));
-        let table = table.map_err(damaged)?;
+    ) -> BoxFuture<'static, Result<Arc<Self>>> {
+        Box::pin(async move {
+            let NodeOptions { routes, origin, log, environment, settings, limits, .. } = options;
+            let fs: Arc<dyn FileSystem> = Arc::clone(&settings.fs);
+            let directory = options.directory;
+            let table = blocking(|| ReplicaTable::open(fs, directory.clone()));
+            let table = table.map_err(damaged)?;
 
-        let patience = settings.election_timeout * meta::CHANGE_TIMEOUTS;
-        let (meta_replica, founding) = match origin {
-            Origin::Founder { meta, voters, state, users } => {
-                (Some(meta), Some(Bootstrap { voters, state, users }))
+            let patience = settings.election_timeout * meta::CHANGE_TIMEOUTS;
+            let (meta_replica, founding) = match origin {
+                Origin::Founder { meta, voters, state, users } => {
+                    (Some(meta), Some(Bootstrap { voters, state, users }))
+                }
+                Origin::Newcomer { meta } => (Some(meta), None),
+                Origin::Member => (None, None),
+            };
+
+            let health = Arc::<HealthTable>::default();
+            let meta_route = ShardRoute::new(GroupId::META);
+            let held = table.held().into_keys();
+            let routes =
+                RouteTable::start(routes, held, &meta_route, &settings, Arc::clone(&health));
+            let routes = Arc::new(routes);
+
+            let node = Arc::new(Self {
+                meta: Arc::new(Meta::new(
+                    meta_route,
+                    Arc::clone(&routes),
+                    options.access,
+                    patience,
+                    EventQueue::new(settings.node.clone(), Arc::clone(&settings.clock)),
+                )),
+                saved_clocks: Mutex::new(SavedClocks::load(&settings, &directory)),
+                downtime,
+                settings,
+                routes,
+                peer_handlers: OnceLock::new(),
+                activity: ClientActivity::default(),
+                log,
+                retired_logs: RetiredLogs::new(Arc::clone(&environment)),
+                environment,
+                limits,
+                inbox: options.inbox,
+                stopping: options.stopping,
+                runtime: Handle::current(),
+                replicas: ArcSwap::default(),
+                table: Mutex::new(table),
+                corrupt_replicas: Mutex::default(),
+                checks: Checks::default(),
+                health,
+                links: Mutex::default(),
+                failover: Failover::new(),
+                resharder: Resharder::default(),
+                split_policy: OnceLock::new(),
+                workload: Workload::default(),
+                split_countdown: Mutex::default(),
+                watchlist: Mutex::default(),
+                split_predictions: Arc::new(Semaphore::new(1)),
+                directory,
+                is_standalone: AtomicBool::new(options.is_alone),
+                has_entered_etcd_mode: AtomicBool::new(is_etcd_mode),
+                bootstrap: founding,
+            });
+
+            node.open_held(meta_replica).await?;
+            blocking(|| node.retired_logs.open())?;
+            for route in node.routes() {
+                route.owner.get_or_init(|| Arc::downgrade(&node));
             }
-            Origin::Newcomer { meta } => (Some(meta), None),
-            Origin::Member => (None, None),
-        };
-
-        let health = Arc::<HealthTable>::default();
-        let meta_route = ShardRoute::new(GroupId::META);
-        let held = table.held().into_keys();
-        let routes = RouteTable::start(routes, held, &meta_route, &settings, Arc::clone(&health));
-        let routes = Arc::new(routes);
-
-        let node = Arc::new(Self {
-            meta: Arc::new(Meta::new(
-                meta_route,
-                Arc::clone(&routes),
-                options.access,
-                patience,
-                EventQueue::new(settings.node.clone(), Arc::clone(&settings.clock)),
-            )),
-            saved_clocks: Mutex::new(SavedClocks::load(&settings, &directory)),
-            downtime,
-            settings,
-            routes,
-            peer_handlers: OnceLock::new(),
-            activity: ClientActivity::default(),
-            log,
-            retired_logs: RetiredLogs::new(Arc::clone(&environment)),
-            environment,
-            limits,
-            inbox: options.inbox,
-            stopping: options.stopping,
-            runtime: Handle::current(),
-            replicas: ArcSwap::default(),
-            table: Mutex::new(table),
-            corrupt_replicas: Mutex::default(),
-            checks: Checks::default(),
-            health,
-            links: Mutex::default(),
-            failover: Failover::new(),
-            resharder: Resharder::default(),
-            split_policy: OnceLock::new(),
-            workload: Workload::default(),
-            split_countdown: Mutex::default(),
-            watchlist: Mutex::default(),
-            split_predictions: Arc::new(Semaphore::new(1)),
-            directory,
-            is_standalone: AtomicBool::new(options.is_alone),
-            has_entered_etcd_mode: AtomicBool::new(is_etcd_mode),
-            bootstrap: founding,
-        });
-
-        node.open_held(meta_replica).await?;
-        blocking(|| node.retired_logs.open())?;
-        for route in node.routes() {
-            route.owner.get_or_init(|| Arc::downgrade(&node));
-        }
-        Ok(node)
+            Ok(node)
+        })
     }
 
     /// The queue in which this node records events.

@@ -39,6 +39,7 @@ use crate::raft::Settings;
 use crate::raft::blocking::blocking;
 use crate::raft::clock::{ClockReading, SLEW_DIVISOR, STANDALONE_TOLERANCE};
 use crate::raft::state::ReplicaState;
+use crate::util::fs::FileSystem;
 use crate::util::fs::{read_sealed, write_sealed};
 use crate::util::time::Timestamp;
 
@@ -116,7 +117,7 @@ struct SyncState {
 
 impl SavedClocks {
     pub(super) fn load(settings: &Settings, directory: &Path) -> Self {
-        let file = ClockFile::read(settings, directory);
+        let file = ClockFile::read(&*settings.fs, settings.cluster, directory);
         let previous_wall = file.expected_wall();
         let tracker =
             SetbackTracker::new(settings.clock.now(), settings.clock.steady(), previous_wall);
@@ -153,15 +154,15 @@ impl SavedClocks {
 
 impl ClockFile {
     /// Reads the file in `directory`. An unreadable file, or that of another cluster, counts as empty.
-    fn read(settings: &Settings, directory: &Path) -> Self {
+    fn read(fs: &dyn FileSystem, cluster: Uuid, directory: &Path) -> Self {
         let read = || -> io::Result<Self> {
-            let text = read_sealed(&*settings.fs, directory, FILE, FILE_BYTES_MAX)?;
+            let text = read_sealed(fs, directory, FILE, FILE_BYTES_MAX)?;
             let Some(text) = text else { return Ok(Self::default()) };
             let file: Self = serde_json::from_slice(&text)?;
             if file.version != VERSION {
                 return Err(io::Error::other(format!("unknown format version {}", file.version)));
             }
-            Ok(if file.cluster == settings.cluster { file } else { Self::default() })
+            Ok(if file.cluster == cluster { file } else { Self::default() })
         };
         blocking(read).unwrap_or_else(|error| {
             logging::warn!(%error, "cannot read {FILE}; this node's downtime may not count toward TTLs");

@@ -4,18 +4,22 @@
 #![cfg_attr(not(test), allow(dead_code, reason = "higher crates use only part of the fixture"))]
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use parking_lot::{Condvar, Mutex};
 use tokio::runtime::Runtime;
+use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::ShardRoute;
+use super::{Node, ShardRoute};
+use crate::cluster::{Incarnation, JoiningNode, Release, Weight};
 use crate::peers::Progress;
 use crate::peers::transport::{Failure, Lane, Transport};
+use crate::prelude::*;
 use crate::raft::log::{LogOptions, LogStore};
 use crate::raft::replica::StartMode;
 use crate::raft::state::ReplicaState;
@@ -27,7 +31,7 @@ use crate::util::time::Clock;
 use crate::wal::Level;
 
 /// How long a test waits for an expected event.
-pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
+pub const DEADLINE: Duration = Duration::from_secs(20);
 
 /// Maximum bytes of in-flight commands.
 pub(crate) const BUDGET_BYTES: usize = 64 << 20;
@@ -67,10 +71,7 @@ impl TestReplica {
 
     /// Opens a replica of group 0 whose only peer never responds. It cannot commit writes, and
     /// linearizable reads block.
-    pub(crate) fn open_without_leader(
-        environment: Arc<dyn Environment>,
-        clock: Arc<dyn Clock>,
-    ) -> Self {
+    pub fn open_without_leader(environment: Arc<dyn Environment>, clock: Arc<dyn Clock>) -> Self {
         let files = Files::default();
         let open = move || {
             RUNTIME.block_on(async {
@@ -210,12 +211,12 @@ struct DiskState {
 
 impl Files {
     /// Blocks all further syncs.
-    pub(crate) fn hold(&self) {
+    pub fn hold(&self) {
         self.disk.state.lock().held = true;
     }
 
     /// Unblocks syncs.
-    pub(crate) fn release(&self) {
+    pub fn release(&self) {
         self.disk.state.lock().held = false;
         self.disk.changed.notify_all();
     }
@@ -227,7 +228,7 @@ impl Files {
     }
 
     /// Waits until a sync is blocked.
-    pub(crate) fn wait_for_sync(&self) {
+    pub fn wait_for_sync(&self) {
         let mut state = self.disk.state.lock();
         let deadline = Instant::now() + DEADLINE;
         while state.waiting == 0 {
@@ -237,12 +238,12 @@ impl Files {
     }
 
     /// Makes syncs of written data fail from now on, as on a broken disk.
-    pub(crate) fn break_disk(&self) {
+    pub fn break_disk(&self) {
         self.disk.state.lock().fails = true;
     }
 
     /// Simulates a full disk, or restores the free space.
-    pub(crate) fn fill(&self, full: bool) {
+    pub fn fill(&self, full: bool) {
         self.disk.state.lock().full = full;
     }
 
@@ -364,4 +365,49 @@ impl FileSystem for Files {
     fn lock_to_read(&self, dir: &Path) -> std::io::Result<Option<DirLock>> {
         self.files.lock_to_read(dir)
     }
+}
+
+/// Returns the default join request of the node `name`.
+pub fn newcomer(name: &NodeName) -> JoiningNode {
+    JoiningNode {
+        name: name.clone(),
+        incarnation: Incarnation(Uuid::from_u128(7)),
+        address: name.0.clone(),
+        weight: Weight::USUAL,
+        zone: None,
+        program: Some(Release::this(None)),
+        lost_meta: None,
+        returns: false,
+    }
+}
+
+/// The private parts of a node that simulations inspect.
+#[easy_ext::ext(NodeTestingExt)]
+pub impl Node {
+    fn environment(&self) -> &Arc<dyn Environment> {
+        &self.environment
+    }
+
+    fn stopping(&self) -> &CancellationToken {
+        &self.stopping
+    }
+
+    fn log_store(&self) -> &LogStore {
+        &self.log
+    }
+
+    /// Returns the groups in the replica table, in order.
+    fn recorded_groups(&self) -> Vec<GroupId> {
+        self.table.lock().held().into_keys().collect()
+    }
+
+    /// Returns all routes, including those of retired shards.
+    fn allocated_routes(&self) -> Vec<Weak<ShardRoute>> {
+        self.routes.all().into_iter().map(Arc::downgrade).collect()
+    }
+}
+
+/// Pauses or resumes the application of entries, so that a test can build up a backlog.
+pub fn set_apply_paused(replica: &Replica, is_paused: bool) {
+    replica.state().is_apply_paused.store(is_paused, Ordering::Relaxed);
 }

@@ -142,11 +142,6 @@ impl DiskSpace {
         *self.shortage.lock() = Some((Instant::now(), self.free_min.saturating_add(bytes)));
     }
 
-    /// Records that `node` has reported a full disk.
-    pub(crate) fn note_full_peer(&self, node: &NodeName) {
-        self.full_peers.lock().insert(node.clone(), Instant::now());
-    }
-
     /// Returns the peers that have recently reported a full disk.
     pub(super) fn full_peers(&self) -> BTreeSet<NodeName> {
         let mut full = self.full_peers.lock();
@@ -270,6 +265,11 @@ pub impl DiskSpace {
     /// Returns the latest result of [`DiskSpace::pressure`], without a system call.
     fn last_pressure(&self) -> DiskPressure {
         *self.last_pressure.lock()
+    }
+
+    /// Records that `node` has reported a full disk.
+    fn note_full_peer(&self, node: &NodeName) {
+        self.full_peers.lock().insert(node.clone(), Instant::now());
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use crate::util::fs::FileSystem;
 
 /// Returns the total size of the files in `directory`.
-pub(crate) fn directory_bytes(fs: &dyn FileSystem, directory: &Path) -> io::Result<u64> {
+pub fn directory_bytes(fs: &dyn FileSystem, directory: &Path) -> io::Result<u64> {
     fs.list(directory)?.into_iter().map(|name| fs.open(&directory.join(name))?.size()).sum()
 }
 

@@ -31,15 +31,15 @@ pub(crate) mod lock_queue;
 pub mod log;
 pub mod message;
 mod network;
-pub(crate) mod prefetch;
+pub mod prefetch;
 #[cfg(any(test, feature = "simulation"))]
-pub(crate) mod process;
+pub mod process;
 pub(crate) mod queued;
-pub(crate) mod replica;
+pub mod replica;
 mod responder;
 mod snapshot_transfers;
-#[cfg(test)]
-pub(crate) mod stalling_disk;
+#[cfg(any(test, feature = "simulation"))]
+pub mod stalling_disk;
 pub mod state;
 #[cfg(any(test, feature = "simulation"))]
 mod test_watch;
@@ -53,5 +53,6 @@ pub use self::disk_space::DiskPressure;
 pub use self::disk_space::DiskSpace;
 pub use self::queued::Budget;
 pub use self::replica::catch_up::CatchUp;
-pub(crate) use self::replica::{FollowerRead, confirm_all, confirm_followers};
+pub use self::replica::confirm_all;
+pub(crate) use self::replica::{FollowerRead, confirm_followers};
 pub use self::replica::{Leadership, Replica, Settings, Status};

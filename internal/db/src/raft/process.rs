@@ -37,7 +37,7 @@ impl Process {
     }
 
     /// Runs `work` now. The tasks that it spawns belong to this process.
-    pub(crate) fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
         CURRENT.sync_scope(self.clone(), work)
     }
 

@@ -15,25 +15,25 @@ use crate::wal::Background;
 
 /// An in-memory disk that calls a hook before each read or write of a file, once the hook is set.
 #[derive(Clone, Default)]
-pub(crate) struct Disk {
+pub struct Disk {
     files: Arc<MemoryFileSystem>,
     hook: Arc<OnceLock<Box<dyn Fn() + Send + Sync>>>,
     failing_reads: Arc<AtomicUsize>,
 }
 
 impl Disk {
-    pub(crate) fn before_io(&self, hook: impl Fn() + Send + Sync + 'static) {
+    pub fn before_io(&self, hook: impl Fn() + Send + Sync + 'static) {
         assert!(self.hook.set(Box::new(hook)).is_ok(), "a disk has one hook");
     }
 
     /// Makes the next `count` reads fail.
-    pub(crate) fn fail_reads(&self, count: usize) {
+    pub fn fail_reads(&self, count: usize) {
         self.failing_reads.store(count, Ordering::SeqCst);
     }
 
     /// Blocks all I/O until the returned sender is dropped. The receiver signals that I/O is
     /// blocked.
-    pub(crate) fn stall(&self) -> (SyncSender<()>, Receiver<()>) {
+    pub fn stall(&self) -> (SyncSender<()>, Receiver<()>) {
         let ((resume, resumed), (signal, blocked)) = (sync_channel::<()>(0), sync_channel(1));
         let resumed = Mutex::new(resumed);
         self.before_io(move || {
@@ -54,7 +54,7 @@ impl Disk {
     }
 
     /// Opens a Raft log with a 16 KiB write buffer.
-    pub(crate) fn log(&self, background: Background) -> LogStore {
+    pub fn log(&self, background: Background) -> LogStore {
         let (segment_bytes, buffer_bytes_max) = (1 << 20, 16 << 10);
         let options =
             LogOptions { segment_bytes, buffer_bytes_max, background, ..LogOptions::new(1) };
@@ -62,7 +62,7 @@ impl Disk {
     }
 
     /// Opens an environment without a block cache.
-    pub(crate) fn environment(&self) -> Arc<LsmEnvironment> {
+    pub fn environment(&self) -> Arc<LsmEnvironment> {
         let options =
             LsmOptions { log: false, cache_bytes: 0, disk_reserve_bytes: 0, ..LsmOptions::new(1) };
         Arc::new(LsmEnvironment::open(Arc::new(self.clone()), "/lsm", options).expect("it opens"))

@@ -18,6 +18,7 @@ use super::shard_map::ShardMap;
 use super::{Freshness, PageLimits, Query, ReadItem, ReadPage, Router, rejection_error, wait};
 use crate::command::{Change, Outcome};
 use crate::error::{Error, Kind, Reason, Result};
+use crate::prelude::*;
 use crate::raft::types::random_id;
 use crate::types::{Key, RequestId, ShardId, Version};
 

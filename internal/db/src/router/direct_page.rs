@@ -43,9 +43,10 @@ impl PageBuilder for Vec<ReadItem> {
     }
 }
 
-impl Router {
+#[easy_ext::ext(RouterDirectPageExt)]
+pub impl Router {
     /// Returns the first page of `query`, or `None` if the read must take the general path.
-    pub(super) async fn direct_page(
+    async fn direct_page(
         &self,
         slices: ShardMap,
         query: &Query,

@@ -13,6 +13,7 @@ use super::remote::KeyBatch;
 use super::shard_map::ShardMap;
 use super::typed_read::Read;
 use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
 use crate::shard::{Freshness, ReadDocument, ReadHandle, Shard, key_text};
 use crate::util::blocking::without_disk;
 

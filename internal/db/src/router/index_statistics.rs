@@ -18,6 +18,7 @@ use super::validate_response::validate_response;
 use super::{Freshness, Router};
 use crate::cluster::NodeName;
 use crate::error::Result;
+use crate::prelude::*;
 use crate::shard::ReadHandle;
 use crate::types::ShardId;
 use crate::util::time::Timestamp;
@@ -51,7 +52,7 @@ pub(super) type IndexUses = Mutex<BTreeMap<u64, IndexUse>>;
 
 /// One node's statistics. The indexes are in the order of the request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct IndexReport {
+pub struct IndexReport {
     pub(super) uses: Vec<IndexUse>,
     /// The bytes of each index in each of the node's replicas.
     pub(super) sizes: Vec<(ShardId, Vec<u64>)>,

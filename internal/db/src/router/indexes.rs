@@ -15,6 +15,7 @@ use crate::cluster::{Capability, ClusterState, IndexCatalog, VersionGate as _};
 use crate::command::IndexCommand;
 use crate::error::Result;
 use crate::node::Node;
+use crate::prelude::*;
 use crate::shard::{BuildState, Shard};
 use crate::state_machine::indexes::ShardCatalog;
 use crate::telemetry::Metrics;

@@ -55,18 +55,6 @@ impl ShardTable {
 }
 
 impl Router {
-    /// Returns a route for what all routes share, such as the node's settings. It may be retired.
-    #[inline]
-    pub(super) fn base_route(&self) -> &ShardRoute {
-        self.table.first[0].route()
-    }
-
-    /// Returns the current layout.
-    #[inline]
-    pub(super) fn slices(&self) -> ShardMap {
-        self.base_route().current_groups().map_or(self.table.assumed, ShardMap::from)
-    }
-
     /// Returns the shards of a layout of this node, by position.
     #[inline]
     pub(super) fn shards_of(&self, slices: ShardMap) -> &[Shard] {
@@ -83,22 +71,6 @@ impl Router {
 
         let targets = next.filter(|next| *next != current).map(|next| self.shards_of(next));
         self.shards_of(current).iter().chain(targets.unwrap_or_default())
-    }
-
-    /// Returns a shard of any layout. Fails with NOT_SERVING if the id is from a peer whose layout this
-    /// node has missed or not learned yet.
-    pub(super) fn shard_of_id(&self, id: ShardId) -> Result<&Shard> {
-        let shards = self.table.generation(id.generation()).unwrap_or_default();
-        shards.get(id.position() as usize).ok_or_else(|| {
-            Error::new(Reason::NotServing, format!("this node does not know the layout of {id}"))
-        })
-    }
-
-    /// Returns the current shard of `key`.
-    #[inline]
-    pub(super) fn shard(&self, key: &[u8]) -> &Shard {
-        let slices = self.slices();
-        &self.shards_of(slices)[slices.position(key)]
     }
 
     /// True if this node has switched to a later layout.
@@ -148,6 +120,37 @@ impl Router {
         self.txns.retain(slices);
         self.hub.retain(slices);
         self.lease_censuses.retain(slices);
+    }
+}
+
+#[easy_ext::ext(RouterLayoutsExt)]
+pub impl Router {
+    /// Returns a route for what all routes share, such as the node's settings. It may be retired.
+    #[inline]
+    fn base_route(&self) -> &ShardRoute {
+        self.table.first[0].route()
+    }
+
+    /// Returns the current layout.
+    #[inline]
+    fn slices(&self) -> ShardMap {
+        self.base_route().current_groups().map_or(self.table.assumed, ShardMap::from)
+    }
+
+    /// Returns a shard of any layout. Fails with NOT_SERVING if the id is from a peer whose layout this
+    /// node has missed or not learned yet.
+    fn shard_of_id(&self, id: ShardId) -> Result<&Shard> {
+        let shards = self.table.generation(id.generation()).unwrap_or_default();
+        shards.get(id.position() as usize).ok_or_else(|| {
+            Error::new(Reason::NotServing, format!("this node does not know the layout of {id}"))
+        })
+    }
+
+    /// Returns the current shard of `key`.
+    #[inline]
+    fn shard(&self, key: &[u8]) -> &Shard {
+        let slices = self.slices();
+        &self.shards_of(slices)[slices.position(key)]
     }
 }
 

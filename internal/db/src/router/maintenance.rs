@@ -11,6 +11,7 @@ use super::Router;
 pub use super::catalogs::maintain_catalogs;
 pub use super::leases::timers::maintain_leases;
 use crate::cluster::Capability;
+use crate::prelude::*;
 use crate::shard::ChangeLogLimits;
 
 /// Interval between checks for expired keys. A key is removed well within a second of expiring.

@@ -88,21 +88,21 @@ pub struct ReadPage {
     /// plain query, this is the key of the last item.
     pub resume_after: Option<Key>,
     /// The sort keys, if the query is ordered by fields.
-    pub(crate) sort_keys: Option<SortKeys>,
+    pub sort_keys: Option<SortKeys>,
     /// How the page was read, if the query asks for that.
     pub report: Option<ScanReport>,
     /// The tally of a count: the number of the page's matches that are not in `items`.
     pub counted: u64,
     /// The encoded totals of the matches in `counted`, if the query is an aggregation.
-    pub(crate) totals: Vec<u8>,
+    pub totals: Vec<u8>,
     /// True if `counted` may include matches after the page's end, or matches that `totals` lacks.
     /// `tally.rs` rereads such a page.
-    pub(crate) is_overcounted: bool,
+    pub is_overcounted: bool,
 }
 
 impl ReadPage {
     /// Builds the page of a plain query. `more` is true if more items follow.
-    pub(super) fn plain(items: Vec<ReadItem>, more: bool) -> Self {
+    pub fn plain(items: Vec<ReadItem>, more: bool) -> Self {
         let resume_after = items.last().filter(|_| more).map(|item| item.key.clone());
         Self { items, resume_after, ..Self::default() }
     }
@@ -130,13 +130,13 @@ impl ReadPage {
     }
 
     /// Returns the number of items and prefixes.
-    pub(super) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.items.len() + self.prefixes.len()
     }
 }
 
 /// Compares two keys by their position in a scan.
-pub(super) fn scan_order<K: Ord>(direction: Direction, a: &K, b: &K) -> Ordering {
+pub fn scan_order<K: Ord>(direction: Direction, a: &K, b: &K) -> Ordering {
     match direction {
         Direction::Forward => a.cmp(b),
         Direction::Reverse => b.cmp(a),
@@ -157,7 +157,7 @@ pub(super) fn is_short(query: &Query, limits: PageLimits) -> bool {
 }
 
 /// The first page of `query`. The page of a selection always has a report.
-pub(super) fn page(readers: &[ShardReader], query: &Query, limits: PageLimits) -> Result<ReadPage> {
+pub fn page(readers: &[ShardReader], query: &Query, limits: PageLimits) -> Result<ReadPage> {
     if let Some(selection) = query.selection().filter(|_| !query.range().is_empty()) {
         return select::page(readers, query, selection, limits);
     }
@@ -168,7 +168,7 @@ pub(super) fn page(readers: &[ShardReader], query: &Query, limits: PageLimits) -
 }
 
 /// As [`page`], but returns `None` if the page takes too much work for a runtime thread.
-pub(super) fn short_page(
+pub fn short_page(
     readers: &[ShardReader],
     query: &Query,
     limits: PageLimits,
@@ -224,7 +224,7 @@ fn plain_page(
 
 /// Returns the limits for [`join`], given those of each node. A count keeps all keys that the nodes
 /// have returned, because the keys are not sent to the client.
-pub(super) fn join_limits(query: &Query, limits: PageLimits) -> PageLimits {
+pub fn join_limits(query: &Query, limits: PageLimits) -> PageLimits {
     if query.selection().is_some_and(|selection| selection.is_count) {
         PageLimits { items: usize::MAX, bytes: usize::MAX }
     } else {

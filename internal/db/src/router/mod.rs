@@ -18,10 +18,10 @@
 mod advice;
 mod auto_traits;
 pub(crate) mod batch;
-mod catalogs;
+pub mod catalogs;
 mod cover;
 pub(crate) mod delete_range;
-mod direct_page;
+pub(crate) mod direct_page;
 mod encoded_items;
 pub(crate) mod etcd;
 #[cfg(any(test, feature = "testing"))]
@@ -32,10 +32,10 @@ pub(crate) mod get;
 pub(crate) mod index_statistics;
 pub(crate) mod indexes;
 pub(crate) mod key_history;
-mod layouts;
+pub(crate) mod layouts;
 pub(crate) mod leases;
 pub mod maintenance;
-mod merge;
+pub mod merge;
 mod offload;
 mod ordered;
 mod plan;
@@ -43,25 +43,23 @@ mod point_in_time;
 pub(crate) mod query;
 pub(crate) mod quotas;
 pub(crate) mod reads;
-mod remote;
+pub mod remote;
 pub(crate) mod remote_server;
 mod request_ids;
 mod responses;
 pub(crate) mod retired_logs;
 mod sampling;
 mod select;
-mod selection;
-mod shard_map;
+pub mod selection;
+pub mod shard_map;
 pub(crate) mod snapshot;
 pub(crate) mod statistics;
 mod tally;
-#[cfg(test)]
-mod tests;
 mod totals;
-mod txn;
-mod typed_read;
+pub(crate) mod txn;
+pub mod typed_read;
 pub(crate) mod usage;
-mod validate_response;
+pub mod validate_response;
 pub(crate) mod watch;
 
 use std::borrow::Cow;
@@ -109,6 +107,7 @@ use crate::cluster::{key_hash, slice_of};
 use crate::command::{Attribution, Change, Command, Outcome, TtlSeconds};
 pub use crate::compat::reads::{Item, Message, Page};
 use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
 use crate::raft::state::count::ScanPacer;
 use crate::raft::write_order::Turn;
 pub use crate::shard::Freshness;
@@ -385,7 +384,7 @@ pub impl Router {
 }
 
 /// Waits for a command's outcome until the deadline.
-async fn wait(mut ticket: Ticket, deadline: Instant) -> Result<Outcome> {
+pub async fn wait(mut ticket: Ticket, deadline: Instant) -> Result<Outcome> {
     match timeout_at(deadline, &mut ticket).await {
         Ok(answer) => answer,
         Err(_) => Err(ticket.give_up()),

@@ -11,7 +11,7 @@ use crate::util::coding::{Cursor, put_slice};
 
 /// The sort keys that complete the positions of an ordered page.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct SortKeys {
+pub struct SortKeys {
     /// One for each item.
     pub(super) items: Vec<Vec<u8>>,
     /// That of the document after which the next page resumes. Empty on the last page.

@@ -130,20 +130,6 @@ impl Router {
         }
     }
 
-    /// As [`Self::read_page`], but linearizable only per key, which is cheaper under contention.
-    pub(super) async fn read_page_per_key(
-        &self,
-        query: &Query,
-        limits: PageLimits,
-        deadline: Instant,
-    ) -> Result<ReadPage> {
-        let read = |slices: ShardMap| {
-            let shards = (slices, slices.shards_in([query.range()]));
-            self.page_of(shards, query.clone(), limits, Freshness::Linearizable, deadline)
-        };
-        self.across_switches(read).await
-    }
-
     /// As [`Self::read_page`], restricted to the given shards, and linearizable only per key.
     pub(super) async fn page_of(
         &self,
@@ -158,89 +144,6 @@ impl Router {
         let request = Read::page(query, limits);
         let pages = self.gather_resolved(&request, &shards, freshness, deadline).await?;
         Ok(merge::join(pages, direction, joined))
-    }
-
-    /// Reads `shards` from local replicas. The response lists the shards that this node does not
-    /// serve.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::read_key`].
-    pub(super) async fn read_local(
-        &self,
-        request: &Arc<ReadRequest>,
-        shards: &[ShardId],
-        freshness: Freshness,
-        deadline: Instant,
-    ) -> Result<ReadResponse> {
-        if let ReadRequest::Snapshot { id, step } = &**request
-            && !matches!(step, Step::Take { .. })
-        {
-            return Box::pin(self.snapshot_step(*id, step, shards, deadline)).await;
-        }
-
-        let mut handles = Vec::with_capacity(shards.len());
-        let mut missing = Vec::new();
-        for id in shards {
-            let handle = self.shard_of_id(*id).ok().and_then(|shard| shard.read_handle(freshness));
-            match handle.filter(|_| self.may_serve(request, *id)) {
-                Some(handle) => handles.push((*id, handle)),
-                None => missing.push(self.missing(*id)),
-            }
-        }
-
-        // Statistics are served even without a quorum.
-        if !request.is_statistics() {
-            for id in self.prepare_local(&handles, freshness, deadline).await? {
-                handles.retain(|(other, _)| *other != id);
-                missing.push(self.missing(id));
-            }
-        }
-
-        if let ReadRequest::Changes { from: Some(from), .. } = **request {
-            // Long-poll for half of the remaining time, leaving the rest for the response.
-            let until = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
-            for (_, handle) in &handles {
-                if timeout_at(until, handle.changed(from)).await.is_err() {
-                    // Report "no changes yet" only if the replica is in contact with a quorum.
-                    handle.check_majority()?;
-                }
-            }
-        }
-
-        let read = async {
-            if matches!(**request, ReadRequest::Counts) {
-                let counts = Box::pin(self.read_counts(request, &handles, deadline)).await?;
-                return Ok((counts, Vec::new()));
-            }
-            let (result, mut locks) = self.read_handles(request, &handles).await?;
-            if freshness == Freshness::Stale {
-                locks.clear();
-            }
-            Ok::<_, Error>((result, locks))
-        };
-        let read = read.await;
-
-        // If a replica was closed or replaced during the read, the caller must read elsewhere.
-        let was_closed = handles.iter().any(|(_, handle)| handle.check_open(freshness).is_err());
-        let (result, locks) = match read {
-            read if was_closed
-                || read.is_err() && handles.iter().any(|(id, it)| !self.holds(*id, it)) =>
-            {
-                missing.extend(handles.iter().map(|(id, _)| self.missing(*id)));
-                (self.result_without_shards(request), Vec::new())
-            }
-            Err(error) => {
-                // Log the error here, because the caller discards it if the read succeeds on
-                // another replica.
-                if is_unreadable(&error) {
-                    logging::error!(%error, "cannot read the local replica's data");
-                }
-                return Err(error);
-            }
-            Ok(read) => read,
-        };
-        Ok(ReadResponse { result, missing, locks })
     }
 
     /// Runs the read barrier of all `handles`. Returns the shards that another node must serve.
@@ -552,6 +455,103 @@ pub impl Router {
             return Box::pin(self.tallied_page(query, limits, freshness, deadline)).await;
         }
         self.merged_page(query, limits, freshness, deadline).await
+    }
+
+    /// As [`Self::read_page`], but linearizable only per key, which is cheaper under contention.
+    async fn read_page_per_key(
+        &self,
+        query: &Query,
+        limits: PageLimits,
+        deadline: Instant,
+    ) -> Result<ReadPage> {
+        let read = |slices: ShardMap| {
+            let shards = (slices, slices.shards_in([query.range()]));
+            self.page_of(shards, query.clone(), limits, Freshness::Linearizable, deadline)
+        };
+        self.across_switches(read).await
+    }
+
+    /// Reads `shards` from local replicas. The response lists the shards that this node does not
+    /// serve.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::read_key`].
+    async fn read_local(
+        &self,
+        request: &Arc<ReadRequest>,
+        shards: &[ShardId],
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> Result<ReadResponse> {
+        if let ReadRequest::Snapshot { id, step } = &**request
+            && !matches!(step, Step::Take { .. })
+        {
+            return Box::pin(self.snapshot_step(*id, step, shards, deadline)).await;
+        }
+
+        let mut handles = Vec::with_capacity(shards.len());
+        let mut missing = Vec::new();
+        for id in shards {
+            let handle = self.shard_of_id(*id).ok().and_then(|shard| shard.read_handle(freshness));
+            match handle.filter(|_| self.may_serve(request, *id)) {
+                Some(handle) => handles.push((*id, handle)),
+                None => missing.push(self.missing(*id)),
+            }
+        }
+
+        // Statistics are served even without a quorum.
+        if !request.is_statistics() {
+            for id in self.prepare_local(&handles, freshness, deadline).await? {
+                handles.retain(|(other, _)| *other != id);
+                missing.push(self.missing(id));
+            }
+        }
+
+        if let ReadRequest::Changes { from: Some(from), .. } = **request {
+            // Long-poll for half of the remaining time, leaving the rest for the response.
+            let until = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
+            for (_, handle) in &handles {
+                if timeout_at(until, handle.changed(from)).await.is_err() {
+                    // Report "no changes yet" only if the replica is in contact with a quorum.
+                    handle.check_majority()?;
+                }
+            }
+        }
+
+        let read = async {
+            if matches!(**request, ReadRequest::Counts) {
+                let counts = Box::pin(self.read_counts(request, &handles, deadline)).await?;
+                return Ok((counts, Vec::new()));
+            }
+            let (result, mut locks) = self.read_handles(request, &handles).await?;
+            if freshness == Freshness::Stale {
+                locks.clear();
+            }
+            Ok::<_, Error>((result, locks))
+        };
+        let read = read.await;
+
+        // If a replica was closed or replaced during the read, the caller must read elsewhere.
+        let was_closed = handles.iter().any(|(_, handle)| handle.check_open(freshness).is_err());
+        let (result, locks) = match read {
+            read if was_closed
+                || read.is_err() && handles.iter().any(|(id, it)| !self.holds(*id, it)) =>
+            {
+                missing.extend(handles.iter().map(|(id, _)| self.missing(*id)));
+                (self.result_without_shards(request), Vec::new())
+            }
+            Err(error) => {
+                // Log the error here, because the caller discards it if the read succeeds on
+                // another replica.
+                if is_unreadable(&error) {
+                    logging::error!(%error, "cannot read the local replica's data");
+                }
+                return Err(error);
+            }
+            Ok(read) => read,
+        };
+        Ok(ReadResponse { result, missing, locks })
     }
 }
 

@@ -69,7 +69,7 @@ pub(super) use self::locks::{Decisions, EncounteredLock};
 use self::locks::{put_decisions, put_ids, put_locks, read_decisions, read_ids, read_locks};
 pub(crate) use self::messages::CountedShard;
 pub use self::messages::ShardStatistics;
-pub(super) use self::messages::{
+pub use self::messages::{
     KeyBatch, ReadRequest, ReadResponse, ReadResult, RemoteRead, ShardChanges, UnservedShard,
 };
 use self::pages::{put_page, put_query, read_page, read_query};
@@ -125,7 +125,7 @@ const METADATA_KEYS: [&str; 6] = ["limit", "max", "got", "unit", "command", "ind
 
 impl RemoteRead<&ReadRequest> {
     /// Encodes the request.
-    pub(super) fn encode(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         let mut buffer = Vec::with_capacity(64);
         let kind = match self.request {
             ReadRequest::Documents(_) => DOCUMENTS,
@@ -208,7 +208,7 @@ impl RemoteRead<&ReadRequest> {
 
 impl RemoteRead<ReadRequest> {
     /// Decodes a request. Returns `None` if it is malformed or has another format version.
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut cursor = Cursor::new(bytes);
         if cursor.u8()? != VERSION {
             return None;
@@ -297,7 +297,7 @@ impl RemoteRead<ReadRequest> {
 }
 
 /// Encodes a response.
-pub(super) fn encode_response(answer: &Result<ReadResponse>) -> Bytes {
+pub fn encode_response(answer: &Result<ReadResponse>) -> Bytes {
     let mut buffer = Vec::with_capacity(answer.as_ref().map_or(0, |it| estimate_bytes(&it.result)));
     buffer.push(VERSION);
     match answer {
@@ -356,7 +356,7 @@ fn estimate_bytes(result: &ReadResult) -> usize {
 
 /// Decodes a response without copying values. Returns `None` if it is malformed or has another
 /// format version.
-pub(super) fn decode_response(bytes: &Bytes) -> Option<Result<ReadResponse>> {
+pub fn decode_response(bytes: &Bytes) -> Option<Result<ReadResponse>> {
     let mut cursor = Cursor::new(bytes);
     if cursor.u8()? != VERSION {
         return None;

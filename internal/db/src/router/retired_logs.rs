@@ -4,6 +4,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Router;
 use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
 use crate::state_machine::Changes;
 use crate::types::ShardId;
 

@@ -12,7 +12,7 @@ use crate::types::{Key, LeaseId, ShardId};
 
 /// The consecutive range of shards of one layout, one shard per hash slice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct ShardMap {
+pub struct ShardMap {
     /// The id of the shard that owns the first slice of the hash space.
     pub(super) first: u32,
     /// The number of equal slices into which the hash space is divided.
@@ -29,12 +29,12 @@ impl From<ShardGroups> for ShardMap {
 
 impl ShardMap {
     /// Returns a map that hashes whole keys.
-    pub(super) const fn ungrouped(first: u32, count: u32) -> Self {
+    pub const fn ungrouped(first: u32, count: u32) -> Self {
         Self { first, count, key_groups: None }
     }
 
     /// Returns the index of the hash slice that contains `key`.
-    pub(super) fn position(self, key: &[u8]) -> usize {
+    pub fn position(self, key: &[u8]) -> usize {
         self.slice_of(key) as usize
     }
 
@@ -44,7 +44,7 @@ impl ShardMap {
     }
 
     /// Returns the shard that stores a lease.
-    pub(super) fn home_of(self, id: LeaseId) -> ShardId {
+    pub fn home_of(self, id: LeaseId) -> ShardId {
         ShardId(self.first + slice_of(lease_hash(id), self.count))
     }
 

@@ -210,28 +210,6 @@ impl Router {
         }
     }
 
-    /// Returns one page of `query`, as [`Self::read_page`] does, in the snapshot `id`.
-    pub(super) async fn page_of_snapshot(
-        &self,
-        id: Uuid,
-        query: Query,
-        limits: PageLimits,
-        deadline: Instant,
-    ) -> Result<ReadPage> {
-        let slices = self.slices();
-        let direction = query.direction();
-        let limits = PageLimits { bytes: limits.bytes.min(PAGE_BYTES_MAX), ..limits };
-        let only = slices.shard_of_group(query.range());
-        let joined = merge::join_limits(&query, limits);
-
-        let read = Read::snapshot_page(id, query, limits);
-        let pages = self.read_views(&read, slices, only, deadline).await;
-        if self.is_outdated(slices) {
-            return Err(snapshot_gone_error());
-        }
-        Ok(merge::join(pages?, direction, joined))
-    }
-
     /// Reads one page from a snapshot that is taken before `take_by`, and released afterwards.
     pub(super) async fn page_of_new_snapshot(
         &self,
@@ -606,6 +584,28 @@ pub impl Router {
     /// Limits the bytes of flushed memtables that this node's snapshots keep in memory.
     fn limit_snapshot_memory(&self, bytes_max: usize) {
         self.snapshots.pinned_bytes_max.store(bytes_max as u64, Ordering::Relaxed);
+    }
+
+    /// Returns one page of `query`, as [`Self::read_page`] does, in the snapshot `id`.
+    async fn page_of_snapshot(
+        &self,
+        id: Uuid,
+        query: Query,
+        limits: PageLimits,
+        deadline: Instant,
+    ) -> Result<ReadPage> {
+        let slices = self.slices();
+        let direction = query.direction();
+        let limits = PageLimits { bytes: limits.bytes.min(PAGE_BYTES_MAX), ..limits };
+        let only = slices.shard_of_group(query.range());
+        let joined = merge::join_limits(&query, limits);
+
+        let read = Read::snapshot_page(id, query, limits);
+        let pages = self.read_views(&read, slices, only, deadline).await;
+        if self.is_outdated(slices) {
+            return Err(snapshot_gone_error());
+        }
+        Ok(merge::join(pages?, direction, joined))
     }
 }
 

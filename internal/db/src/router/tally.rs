@@ -13,6 +13,7 @@ use super::merge::ReadPage;
 use super::query::{PageLimits, Query};
 use super::{Freshness, Router, ScanReport};
 use crate::error::Result;
+use crate::prelude::*;
 
 impl Router {
     /// Reads a page of a count that allows tallies. The result is never overcounted.
@@ -68,7 +69,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::prelude::*;
+
     use crate::router::{ReadItem, Selection, merge};
     use crate::storage::Direction;
     use crate::types::{Key, Version};

@@ -27,7 +27,7 @@ use crate::state_machine::indexes::ShardCatalog;
 use crate::types::{Key, ShardId};
 
 /// A read request with a typed response: each node that serves a part of the read returns a `T`.
-pub(super) struct Read<T> {
+pub struct Read<T> {
     request: Arc<ReadRequest>,
     unpack: fn(ReadResult) -> Option<T>,
 }
@@ -46,7 +46,7 @@ macro_rules! read {
 }
 
 impl<T> Read<T> {
-    pub(super) fn request(&self) -> Arc<ReadRequest> {
+    pub fn request(&self) -> Arc<ReadRequest> {
         Arc::clone(&self.request)
     }
 
@@ -75,7 +75,7 @@ impl Read<Vec<(usize, ReadDocument)>> {
 }
 
 impl Read<ReadPage> {
-    pub(super) fn page(query: Query, limits: PageLimits) -> Self {
+    pub fn page(query: Query, limits: PageLimits) -> Self {
         read!(ReadRequest::Page { query, limits } => Page)
     }
 

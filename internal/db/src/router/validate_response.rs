@@ -31,7 +31,7 @@ use crate::types::{Key, ShardId};
 
 /// Validates the response to `request` for `shards`, and maps document positions back to the
 /// caller's key list. On failure, returns a description of the invalid content.
-pub(super) fn validate_response(
+pub fn validate_response(
     mut answer: ReadResponse,
     request: &ReadRequest,
     shards: &[ShardId],

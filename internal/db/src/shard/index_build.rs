@@ -11,21 +11,23 @@ use super::{ReadHandle, Shard};
 use crate::cluster::IndexCatalog;
 use crate::command::IndexCommand;
 use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
 use crate::raft::Replica;
 use crate::raft::blocking::offload;
 use crate::state_machine::indexes::{ShardCatalog, ShardIndex};
 
 /// What a leader keeps between the steps of a build.
 #[derive(Default)]
-pub(crate) struct BuildState {
+pub struct BuildState {
     /// True to list the next step's keys while a step commits, which takes a second core.
     pub(crate) is_pipelined: bool,
     listed: Option<BackfillKeys>,
 }
 
-impl ReadHandle {
+#[easy_ext::ext(ReadHandleIndexBuildExt)]
+pub impl ReadHandle {
     /// Returns the replica's index catalog, or `None` if the shard never had an index.
-    pub(crate) fn indexes(&self) -> Option<Arc<ShardCatalog>> {
+    fn indexes(&self) -> Option<Arc<ShardCatalog>> {
         self.0.state().indexes()
     }
 }
@@ -45,38 +47,6 @@ impl Shard {
     pub(crate) fn newer_catalog(&self, catalog: &IndexCatalog) -> Option<IndexCatalog> {
         let own = self.route.local_replica()?.state().indexes()?;
         (own.generation > catalog.generation).then(|| own.definitions())
-    }
-
-    /// Takes one step towards the cluster's `catalog` with all of its indexes built, if this node
-    /// leads the shard. Returns false if there was nothing to do.
-    ///
-    /// # Errors
-    ///
-    /// Read and write errors, after which the step can be repeated.
-    pub(crate) async fn advance_indexes(
-        &self,
-        catalog: &IndexCatalog,
-        build: &mut BuildState,
-    ) -> Result<bool> {
-        let replica = self.route.local_replica().filter(|replica| replica.is_leader());
-        let Some(replica) = replica else { return Ok(false) };
-
-        let own = replica.state().indexes().unwrap_or_default();
-        if own.generation <= catalog.generation && !is_current(&replica, &own, catalog) {
-            self.propose_command(IndexCommand::SetCatalog(catalog.clone()).into())?.await?;
-
-            // The shard ignores a new element index while a very large transaction is prepared.
-            return Ok(replica.state().indexes().is_some_and(|new| new != own));
-        }
-
-        // A build leaves the last free space to the clients' writes. Upgrades come last.
-        let unfinished = own.indexes.iter().filter(|index| !index.is_backfilled());
-        match unfinished.min_by_key(|index| index.is_ready()) {
-            Some(index) if !replica.lacks_disk_space() => {
-                self.backfill(&replica, index, build).await.map(|()| true)
-            }
-            _ => Ok(false),
-        }
     }
 
     async fn backfill(
@@ -101,6 +71,41 @@ impl Shard {
             settings.metrics.indexes.backfilled.inc_by(documents);
         }
         Ok(())
+    }
+}
+
+#[easy_ext::ext(ShardIndexBuildExt)]
+pub impl Shard {
+    /// Takes one step towards the cluster's `catalog` with all of its indexes built, if this node
+    /// leads the shard. Returns false if there was nothing to do.
+    ///
+    /// # Errors
+    ///
+    /// Read and write errors, after which the step can be repeated.
+    async fn advance_indexes(
+        &self,
+        catalog: &IndexCatalog,
+        build: &mut BuildState,
+    ) -> Result<bool> {
+        let replica = self.route.local_replica().filter(|replica| replica.is_leader());
+        let Some(replica) = replica else { return Ok(false) };
+
+        let own = replica.state().indexes().unwrap_or_default();
+        if own.generation <= catalog.generation && !is_current(&replica, &own, catalog) {
+            self.propose_command(IndexCommand::SetCatalog(catalog.clone()).into())?.await?;
+
+            // The shard ignores a new element index while a very large transaction is prepared.
+            return Ok(replica.state().indexes().is_some_and(|new| new != own));
+        }
+
+        // A build leaves the last free space to the clients' writes. Upgrades come last.
+        let unfinished = own.indexes.iter().filter(|index| !index.is_backfilled());
+        match unfinished.min_by_key(|index| index.is_ready()) {
+            Some(index) if !replica.lacks_disk_space() => {
+                self.backfill(&replica, index, build).await.map(|()| true)
+            }
+            _ => Ok(false),
+        }
     }
 }
 

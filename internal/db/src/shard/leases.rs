@@ -25,7 +25,7 @@ const EXAMINED_BYTES_MAX: usize = 64 << 20;
 
 /// A read of lease state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum LeaseQuery {
+pub enum LeaseQuery {
     /// The live leases among these, read in their home.
     Find(Vec<LeaseId>),
     /// Up to `limit` leases per shard that `user` may use, in id order.

@@ -81,17 +81,6 @@ impl ReadHandle {
 }
 
 impl Shard {
-    /// Returns true if the local replica has unresolved transactions and is not a quiesced
-    /// follower.
-    pub(crate) fn has_unfinished(&self) -> bool {
-        let unfinished = self
-            .route
-            .local_replica()
-            .filter(|replica| !replica.is_quiesced_follower())
-            .map(|replica| replica.state().unfinished());
-        unfinished.is_some_and(|it| it.held + it.decided > 0)
-    }
-
     /// Returns the prepared transactions whose coordinators appear to have failed, if this node
     /// leads the shard.
     ///
@@ -129,6 +118,20 @@ impl Shard {
     fn left<T>(&self, find: impl FnOnce(&Replica) -> Option<Result<Vec<T>>>) -> Result<Vec<T>> {
         let replica = self.route.local_replica().filter(|replica| replica.is_leader());
         replica.and_then(|replica| find(&replica)).unwrap_or_else(|| Ok(Vec::new()))
+    }
+}
+
+#[easy_ext::ext(ShardLocksExt)]
+pub impl Shard {
+    /// Returns true if the local replica has unresolved transactions and is not a quiesced
+    /// follower.
+    fn has_unfinished(&self) -> bool {
+        let unfinished = self
+            .route
+            .local_replica()
+            .filter(|replica| !replica.is_quiesced_follower())
+            .map(|replica| replica.state().unfinished());
+        unfinished.is_some_and(|it| it.held + it.decided > 0)
     }
 }
 

@@ -17,13 +17,13 @@
 mod backfill_keys;
 mod change_log;
 pub mod export;
-mod index_build;
+pub(crate) mod index_build;
 mod index_scan;
 mod index_sizes;
 pub mod key_history;
 pub(crate) mod lease_census;
 pub mod leases;
-mod locks;
+pub(crate) mod locks;
 mod meter;
 mod quotas;
 mod read_view;
@@ -40,7 +40,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures::FutureExt as _;
 
 pub use self::change_log::ChangeLogLimits;
-pub(crate) use self::index_build::BuildState;
+pub use self::index_build::BuildState;
 pub(crate) use self::index_scan::{DocumentFetcher, MeteredScan, ScannedRow, document_rows};
 pub(crate) use self::meter::{DOCUMENT_COST, Meter, SEEK_COST};
 pub(crate) use self::views::{ViewInfo, decide};
@@ -214,32 +214,6 @@ impl Shard {
     /// Returns the route through which requests reach the shard's replicas.
     pub const fn route(&self) -> &Arc<ShardRoute> {
         &self.route
-    }
-
-    /// Queues a command. The ticket resolves to its outcome. Commands apply in call order, except
-    /// that small commands overtake the large ones that an overloaded shard holds back. A put or
-    /// delete is never overtaken by a write of the same key.
-    ///
-    /// # Errors
-    ///
-    /// OVERLOADED, NOT_SERVING or NO_QUORUM. The command was definitely not applied.
-    pub(crate) fn propose_command(&self, command: Command) -> Result<Ticket> {
-        self.route.propose_command(command)
-    }
-
-    /// If a key may have expired, proposes a tick: a command that only advances the time that the
-    /// shard uses for TTL checks. Ticks let keys expire when there are no writes, and keep the
-    /// persisted time recent while any key has a TTL. Only the leader proposes ticks.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::propose_command`].
-    pub(crate) fn propose_tick(&self) -> Result<Option<Ticket>> {
-        if self.route.local_replica().is_some_and(|replica| replica.clock_is_due()) {
-            self.propose_command(Command::from(Change::Tick)).map(Some)
-        } else {
-            Ok(None)
-        }
     }
 
     /// Returns a handle to the local replica if it may serve this read. `None` means that the read
@@ -425,6 +399,35 @@ impl Shard {
             let message = format!("this node has no replica of {} now", self.id);
             Error::new(Reason::NotServing, message)
         })
+    }
+}
+
+#[easy_ext::ext(ShardShardExt)]
+pub impl Shard {
+    /// Queues a command. The ticket resolves to its outcome. Commands apply in call order, except
+    /// that small commands overtake the large ones that an overloaded shard holds back. A put or
+    /// delete is never overtaken by a write of the same key.
+    ///
+    /// # Errors
+    ///
+    /// OVERLOADED, NOT_SERVING or NO_QUORUM. The command was definitely not applied.
+    fn propose_command(&self, command: Command) -> Result<Ticket> {
+        self.route.propose_command(command)
+    }
+
+    /// If a key may have expired, proposes a tick: a command that only advances the time that the
+    /// shard uses for TTL checks. Ticks let keys expire when there are no writes, and keep the
+    /// persisted time recent while any key has a TTL. Only the leader proposes ticks.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::propose_command`].
+    fn propose_tick(&self) -> Result<Option<Ticket>> {
+        if self.route.local_replica().is_some_and(|replica| replica.clock_is_due()) {
+            self.propose_command(Command::from(Change::Tick)).map(Some)
+        } else {
+            Ok(None)
+        }
     }
 }
 

@@ -13,7 +13,7 @@ pub(crate) const PAGE_PREFIX_BYTES: usize = 128 << 10;
 
 /// What to read in addition to the shards' status.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum QuotaQuery {
+pub enum QuotaQuery {
     /// The catalog.
     Catalog,
     /// The rows of these tenants, which are ordered.
@@ -32,7 +32,7 @@ pub(crate) struct QuotaStatus {
 
 /// The result of a [`QuotaQuery`] in some shards.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct QuotaReading {
+pub struct QuotaReading {
     /// One status per shard.
     pub(crate) statuses: Vec<QuotaStatus>,
     /// The newest catalog, if it was requested.

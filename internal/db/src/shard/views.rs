@@ -19,7 +19,7 @@ use crate::util::time::Timestamp;
 
 /// Metadata of a view.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ViewInfo {
+pub struct ViewInfo {
     /// The sequence number of the next change in the change log; 0 if the change log has not
     /// started or its expiry index is still being backfilled.
     pub(crate) next_change: u64,

@@ -250,7 +250,7 @@ pub(crate) const COPIED_PREFIXES: [&[u8]; 5] =
     [&TIMELINE, &VERSION, &lease_rows::LEASE, &REQUEST, &[DOCUMENT]];
 
 /// Returns true if a resharding copies the row with this key.
-pub(crate) fn is_copied(key: &[u8]) -> bool {
+pub fn is_copied(key: &[u8]) -> bool {
     COPIED_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
 }
 

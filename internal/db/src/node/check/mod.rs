@@ -36,7 +36,7 @@ use parking_lot::Mutex;
 
 use self::runs::Run;
 pub use self::verdict::Verdict;
-pub(crate) use self::verdict::{GroupReport, ReplicaReport, ReplicaStatus};
+pub use self::verdict::{GroupReport, ReplicaReport, ReplicaStatus};
 use self::worker::Worker;
 use crate::raft::types::random_id;
 

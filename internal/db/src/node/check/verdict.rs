@@ -45,7 +45,7 @@ impl Verdict {
 
 /// The outcome of a check for one replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ReplicaStatus {
+pub enum ReplicaStatus {
     /// No fault was found.
     Ok,
     /// The replica has no result that can be compared.
@@ -73,12 +73,12 @@ impl ReplicaStatus {
 /// One replica's part of a [`GroupReport`].
 #[derive(Debug, Clone)]
 pub struct ReplicaReport {
-    pub(crate) node: NodeName,
+    pub node: NodeName,
     pub(crate) replica: ReplicaId,
     pub(crate) is_voter: bool,
-    pub(crate) status: ReplicaStatus,
+    pub status: ReplicaStatus,
     /// The reason for a status other than `Ok`.
-    pub(crate) detail: String,
+    pub detail: String,
     pub digest: Option<StateDigest>,
     /// Bytes whose checksums were verified; `None` if the engine cannot scrub.
     pub(crate) verified_bytes: Option<u64>,
@@ -121,7 +121,7 @@ pub struct GroupReport {
     pub(crate) shard: Option<ShardId>,
     pub verdict: Verdict,
     /// The log index of the compared hashes; 0 if there are none.
-    pub(crate) index: u64,
+    pub index: u64,
     /// The reason why the check could not start, or a description of the faulty indexes.
     pub(crate) detail: String,
     pub replicas: Vec<ReplicaReport>,

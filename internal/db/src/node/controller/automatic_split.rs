@@ -193,7 +193,7 @@ mod tests {
 
     use super::*;
     use crate::cluster::Settings;
-    use crate::node::sim::newcomer;
+    use crate::node::testing::newcomer;
 
     const GRACE: Duration = Duration::from_mins(30);
     const DUE: Countdown = Countdown::Running(Duration::ZERO);

@@ -272,7 +272,7 @@ async fn give_up(
 mod tests {
     use super::*;
     use crate::cluster::{Capability, Settings};
-    use crate::node::sim::newcomer;
+    use crate::node::testing::newcomer;
 
     #[tokio::test(start_paused = true)]
     async fn replacement_timer_restarts_when_a_node_is_uncordoned() {

@@ -144,7 +144,7 @@ mod tests {
 
     use super::*;
     use crate::cluster::{KeyGroups, NodeName, Settings};
-    use crate::node::sim::newcomer;
+    use crate::node::testing::newcomer;
 
     fn four_nodes() -> (ClusterState, BTreeSet<NodeName>) {
         let names: BTreeSet<_> = ["n1", "n2", "n3", "n4"].map(NodeName::from).into();

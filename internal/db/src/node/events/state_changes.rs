@@ -138,7 +138,7 @@ mod tests {
 
     use super::*;
     use crate::cluster::{Capability, Settings, SplitPreference};
-    use crate::node::sim::newcomer;
+    use crate::node::testing::newcomer;
 
     #[test]
     fn each_transition_is_described() {

@@ -98,9 +98,22 @@ impl Node {
             && !injected_bugs::is(Bug::EraseBeforeLogCopy)
     }
 
+    /// Copies, hands over and expires retired logs, until the task is cancelled.
+    pub(super) async fn maintain_retired_logs(self: Arc<Self>) {
+        join3(keeper::run(&self), handover::release_holders(&self), retention::run(&self)).await;
+    }
+}
+
+#[easy_ext::ext(NodeRetiredLogsExt)]
+pub impl Node {
+    /// Returns the size of this node's copies of retired change logs.
+    fn retired_log_bytes(&self) -> u64 {
+        self.retired_logs.copies.bytes()
+    }
+
     /// True if the engine `name` is a copy of an unexpired log, and has only change log rows.
     #[cfg(any(test, feature = "simulation"))]
-    pub(super) fn is_retained_log(&self, state: &ClusterState, name: &str) -> bool {
+    fn is_retained_log(&self, state: &ClusterState, name: &str) -> bool {
         use crate::state_machine::{log_copy, record};
         use crate::storage::{Direction, KeyRange};
 
@@ -115,22 +128,9 @@ impl Node {
     }
 
     /// Stalls the local reads of retired logs, and so their copying, until the node restarts.
-    #[cfg(test)]
-    pub(crate) fn stall_retired_logs(&self) {
+    #[cfg(any(test, feature = "simulation"))]
+    fn stall_retired_logs(&self) {
         assert_eq!(self.retired_logs.read_permits.forget_permits(READS_MAX), READS_MAX);
-    }
-
-    /// Copies, hands over and expires retired logs, until the task is cancelled.
-    pub(super) async fn maintain_retired_logs(self: Arc<Self>) {
-        join3(keeper::run(&self), handover::release_holders(&self), retention::run(&self)).await;
-    }
-}
-
-#[easy_ext::ext(NodeRetiredLogsExt)]
-pub impl Node {
-    /// Returns the size of this node's copies of retired change logs.
-    fn retired_log_bytes(&self) -> u64 {
-        self.retired_logs.copies.bytes()
     }
 }
 

@@ -180,24 +180,6 @@ impl ShardRoute {
             || self.has_link_fault(node)
     }
 
-    /// Sets or clears the local replica.
-    pub(super) fn set_local_replica(&self, replica: Option<Arc<Replica>>) {
-        if let (Some(replica), Some(scheduler)) = (&replica, self.read_scheduler.get()) {
-            replica.set_read_scheduler(scheduler);
-        }
-        if let (Some(replica), Some(health)) = (&replica, self.health.get()) {
-            replica.set_health_table(health);
-        }
-        let standalone = replica.clone().filter(|replica| replica.is_alone());
-        if standalone.is_none() {
-            self.divert(None);
-        }
-        self.local_replica.store(replica);
-        if standalone.is_some() {
-            self.divert(standalone.as_ref());
-        }
-    }
-
     /// Sends commands directly to the group commit thread of the given standalone replica. If the
     /// argument is `None`, commands wait in the proposal queue instead.
     pub(super) fn divert(&self, standalone: Option<&Arc<Replica>>) {
@@ -210,12 +192,6 @@ impl ShardRoute {
     /// or its resharding was cancelled.
     pub fn was_split(&self) -> bool {
         self.is_retired.load(Ordering::Acquire)
-    }
-
-    /// Waits until no command is in flight, and blocks new proposals until the permit is dropped.
-    pub(crate) async fn pause(&self) -> Option<OwnedSemaphorePermit> {
-        let slots = Arc::clone(&self.active.get()?.slots);
-        slots.acquire_many_owned(IN_FLIGHT_MAX).await.ok()
     }
 
     /// True if every node of the cluster can read watch tokens with checksums.
@@ -234,10 +210,6 @@ impl ShardRoute {
         }
     }
 
-    pub(crate) fn set_token_checksums(&self, is_allowed: bool) {
-        self.token_checksums.store(is_allowed, Ordering::Relaxed);
-    }
-
     /// The sampler of the node's requests. The router and the node share that of group 0.
     pub(crate) fn request_sampler(&self) -> &RequestSampler {
         self.request_sampler.get_or_init(Box::default)
@@ -246,11 +218,6 @@ impl ShardRoute {
     /// The node's committers: the threads that commit the writes of standalone groups.
     pub(super) fn committers(&self) -> Result<&Committers> {
         Ok(&self.active()?.settings.committers)
-    }
-
-    /// The metrics of this node's replicas.
-    pub(crate) fn metrics(&self) -> Result<&ReplicaMetrics> {
-        Ok(&self.active()?.settings.metrics)
     }
 
     /// The nodes that host the shard, by replica id. Empty until this node has the cluster state.
@@ -323,20 +290,6 @@ impl ShardRoute {
         self.propose_in_turn(command, deadline, None)
     }
 
-    /// Like [`Self::propose_until`]. With a `turn`, the command keeps its order through all retries.
-    pub(crate) fn propose_in_turn(
-        &self,
-        command: Command,
-        deadline: Option<Instant>,
-        turn: Option<Turn>,
-    ) -> Result<Ticket> {
-        let active = self.active()?;
-        if !self.was_split() {
-            self.check_majority()?;
-        }
-        active.queue.push_until(command, deadline, turn)
-    }
-
     /// Returns the latency of this node's large writes to any shard, if they were congested less than
     /// `age_max` ago. Otherwise returns zero.
     pub(crate) fn congested_latency(&self, age_max: Duration) -> Duration {
@@ -382,21 +335,6 @@ impl ShardRoute {
             sleep(RETRY_PAUSE).await;
         }
         Err(why)
-    }
-
-    /// Handles a Raft message from another replica, or a client request that another node
-    /// forwarded.
-    pub(super) async fn handle(&self, envelope: &Envelope, request: Request) -> Reply {
-        let Some(replica) = self.local_replica() else {
-            return Reply::Refused(Rejection::NotHere(format!(
-                "the replica of {} is no longer on this node",
-                self.id
-            )));
-        };
-        match request {
-            Request::Propose(proposal) => self.serve_forwarded(&replica, &proposal).await,
-            request => replica.handle_request(envelope, request).await,
-        }
     }
 
     /// Fails fast if the local replica has detected that there is no quorum.
@@ -539,6 +477,68 @@ pub impl ShardRoute {
     /// Returns the latest term that the local replica knows, or 0 without a local replica.
     fn term(&self) -> u64 {
         self.local_replica.load().as_ref().map_or(0, |replica| replica.vote_term())
+    }
+
+    /// Sets or clears the local replica.
+    fn set_local_replica(&self, replica: Option<Arc<Replica>>) {
+        if let (Some(replica), Some(scheduler)) = (&replica, self.read_scheduler.get()) {
+            replica.set_read_scheduler(scheduler);
+        }
+        if let (Some(replica), Some(health)) = (&replica, self.health.get()) {
+            replica.set_health_table(health);
+        }
+        let standalone = replica.clone().filter(|replica| replica.is_alone());
+        if standalone.is_none() {
+            self.divert(None);
+        }
+        self.local_replica.store(replica);
+        if standalone.is_some() {
+            self.divert(standalone.as_ref());
+        }
+    }
+
+    /// Waits until no command is in flight, and blocks new proposals until the permit is dropped.
+    async fn pause(&self) -> Option<OwnedSemaphorePermit> {
+        let slots = Arc::clone(&self.active.get()?.slots);
+        slots.acquire_many_owned(IN_FLIGHT_MAX).await.ok()
+    }
+
+    /// The metrics of this node's replicas.
+    fn metrics(&self) -> Result<&ReplicaMetrics> {
+        Ok(&self.active()?.settings.metrics)
+    }
+
+    /// Like [`Self::propose_until`]. With a `turn`, the command keeps its order through all retries.
+    fn propose_in_turn(
+        &self,
+        command: Command,
+        deadline: Option<Instant>,
+        turn: Option<Turn>,
+    ) -> Result<Ticket> {
+        let active = self.active()?;
+        if !self.was_split() {
+            self.check_majority()?;
+        }
+        active.queue.push_until(command, deadline, turn)
+    }
+
+    fn set_token_checksums(&self, is_allowed: bool) {
+        self.token_checksums.store(is_allowed, Ordering::Relaxed);
+    }
+
+    /// Handles a Raft message from another replica, or a client request that another node
+    /// forwarded.
+    async fn handle(&self, envelope: &Envelope, request: Request) -> Reply {
+        let Some(replica) = self.local_replica() else {
+            return Reply::Refused(Rejection::NotHere(format!(
+                "the replica of {} is no longer on this node",
+                self.id
+            )));
+        };
+        match request {
+            Request::Propose(proposal) => self.serve_forwarded(&replica, &proposal).await,
+            request => replica.handle_request(envelope, request).await,
+        }
     }
 }
 

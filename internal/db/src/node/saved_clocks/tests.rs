@@ -1,11 +1,11 @@
 //! Pins the on-disk format of `clocks.json`.
 
 use super::*;
-use crate::node::sim::{Cluster, Shape, shape, simulate};
-use crate::util::fs::{read_file, replace_twice};
+use crate::util::fs::{MemoryFileSystem, read_file, replace_twice};
 
 /// A file of release 0.3.0. Do not edit it, because later releases must read these bytes.
 const TEXT: &str = r#"{"version":1,"cluster":"00000000-0000-0000-0000-000000000007","peers_can_sync":true,"wall":1800000000000,"shards":{"2":{"stamp":100,"time":200,"guess":300},"16":{"stamp":400,"time":500,"guess":18446744073709551615}}}"#;
+const CLUSTER: Uuid = Uuid::from_u128(7);
 const SEAL: &str = "\n06ebaddf\n";
 
 /// A file with the optional fields. Do not edit it either.
@@ -33,49 +33,38 @@ fn file_without_optional_fields_counts_downtime_but_no_correction() {
     assert_eq!(guess(&TEXT.replace("1800000000000", "1"), 1_500, 9), Some(1_300));
 }
 
-/// Runs `test` with the settings of a node in the fixture's cluster, and an unused directory.
-fn with_node(test: impl FnOnce(&Settings, &Path)) {
-    simulate(1, async || {
-        let cluster = Cluster::new(Shape { founders: 1, ..shape() }, 1);
-        cluster.start_all().await.expect("an empty disk that works");
-        test(cluster.running(0).expect("up").node.settings(), Path::new("/"));
-        cluster.end().await;
-    });
-}
-
 #[test]
 fn fixture_is_read_and_rewritten_byte_for_byte() {
-    with_node(|settings, directory| {
-        let (fs, fixture) = (&*settings.fs, [TEXT, SEAL].concat().into_bytes());
-        replace_twice(fs, directory, "clocks.json", &fixture).expect("written");
-        let file = ClockFile::read(settings, directory);
-        assert_eq!((file.peers_can_sync, file.wall), (true, 1_800_000_000_000));
-        let shards = file.shards.iter().map(|(id, it)| (*id, it.stamp, it.time, it.guess));
-        assert_eq!(shards.collect::<Vec<_>>(), [(2, 100, 200, 300), (16, 400, 500, u64::MAX)]);
+    let fs = &MemoryFileSystem::default();
+    let directory = Path::new("/");
+    let fixture = [TEXT, SEAL].concat().into_bytes();
+    replace_twice(fs, directory, "clocks.json", &fixture).expect("written");
+    let file = ClockFile::read(fs, CLUSTER, directory);
+    assert_eq!((file.peers_can_sync, file.wall), (true, 1_800_000_000_000));
+    let shards = file.shards.iter().map(|(id, it)| (*id, it.stamp, it.time, it.guess));
+    assert_eq!(shards.collect::<Vec<_>>(), [(2, 100, 200, 300), (16, 400, 500, u64::MAX)]);
 
-        let text = serde_json::to_vec(&file).expect("serializable");
-        write_sealed(fs, directory, "rewritten", text).expect("written");
-        let rewritten = read_file(fs, &directory.join("rewritten"), FILE_BYTES_MAX);
-        assert_eq!(rewritten.expect("readable"), fixture);
-    });
+    let text = serde_json::to_vec(&file).expect("serializable");
+    write_sealed(fs, directory, "rewritten", text).expect("written");
+    let rewritten = read_file(fs, &directory.join("rewritten"), FILE_BYTES_MAX);
+    assert_eq!(rewritten.expect("readable"), fixture);
 }
 
 #[test]
 fn unusable_files_count_as_empty() {
-    with_node(|settings, directory| {
-        let (fs, is_empty) =
-            (&*settings.fs, || ClockFile::read(settings, directory).shards.is_empty());
-        assert!(is_empty(), "a missing file");
-        for (what, from, to) in [
-            ("a newer format", r#""version":1"#, r#""version":2"#),
-            ("another cluster", "0007", "0008"),
-            ("a missing field", "wall", "other"),
-        ] {
-            write_sealed(fs, directory, FILE, TEXT.replace(from, to).into()).expect("written");
-            assert!(is_empty(), "{what}");
-        }
-        let corrupt = TEXT.replace("300", "301") + SEAL;
-        replace_twice(fs, directory, FILE, corrupt.as_bytes()).expect("written");
-        assert!(is_empty(), "a wrong checksum");
-    });
+    let fs = &MemoryFileSystem::default();
+    let directory = Path::new("/");
+    let is_empty = || ClockFile::read(fs, CLUSTER, directory).shards.is_empty();
+    assert!(is_empty(), "a missing file");
+    for (what, from, to) in [
+        ("a newer format", r#""version":1"#, r#""version":2"#),
+        ("another cluster", "0007", "0008"),
+        ("a missing field", "wall", "other"),
+    ] {
+        write_sealed(fs, directory, FILE, TEXT.replace(from, to).into()).expect("written");
+        assert!(is_empty(), "{what}");
+    }
+    let corrupt = TEXT.replace("300", "301") + SEAL;
+    replace_twice(fs, directory, FILE, corrupt.as_bytes()).expect("written");
+    assert!(is_empty(), "a wrong checksum");
 }

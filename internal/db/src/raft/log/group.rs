@@ -246,11 +246,6 @@ impl GroupLog {
         self.group.flushes.durable_at(index)
     }
 
-    /// Returns the last purged entry.
-    pub(crate) fn purged(&self) -> Option<LogId> {
-        self.state().hard.purged
-    }
-
     /// Returns the total size of the WAL records with the group's entries, or `None` if any entry
     /// was purged.
     pub fn bytes_from_the_beginning(&self) -> Option<u64> {
@@ -475,6 +470,14 @@ impl GroupLog {
         let beyond = Position::from_u64(position.as_u64() + 1);
         self.shared.release_after(&self.group, beyond, position)?;
         self.shared.synced(position).await
+    }
+}
+
+#[easy_ext::ext(GroupLogExt)]
+pub impl GroupLog {
+    /// Returns the last purged entry.
+    fn purged(&self) -> Option<LogId> {
+        self.state().hard.purged
     }
 }
 

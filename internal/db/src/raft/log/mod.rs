@@ -88,7 +88,7 @@
 
 mod closed;
 mod flushes;
-mod group;
+pub(crate) mod group;
 mod index;
 mod read;
 mod record;

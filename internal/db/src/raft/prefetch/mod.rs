@@ -14,7 +14,7 @@
 mod parallel;
 mod recorder;
 #[cfg(any(test, feature = "simulation"))]
-pub(crate) mod simulated;
+pub mod simulated;
 #[cfg(test)]
 mod tests;
 

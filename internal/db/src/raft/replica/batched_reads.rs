@@ -55,7 +55,7 @@ pub(crate) struct FollowerRead {
 /// Runs a batched ReadIndex check, and returns one flag per replica. True means that reads on that
 /// replica will see every write acknowledged before this call. If a flag is false, the caller
 /// should fall back to [`Replica::confirm`].
-pub(crate) async fn confirm_all(replicas: &[Arc<Replica>]) -> Vec<bool> {
+pub async fn confirm_all(replicas: &[Arc<Replica>]) -> Vec<bool> {
     let mut confirmed: Vec<_> = replicas.iter().map(|replica| replica.is_alone()).collect();
     let Some((scheduler, _)) = replicas.iter().find_map(|replica| replica.read_scheduler()) else {
         return confirmed;

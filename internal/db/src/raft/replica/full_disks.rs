@@ -128,11 +128,6 @@ impl Replica {
         is_admitted
     }
 
-    /// Returns true if this replica cannot catch up, because it has no space for the leader's data.
-    pub(crate) fn is_blocked_by_space(&self) -> bool {
-        self.rejected_data_at.lock().is_some_and(|at| at.elapsed() < REJECTION_TTL)
-    }
-
     fn note_rejected_data(&self) {
         if !self.is_blocked_by_space() {
             logging::warn!(group = %self.group, "no disk space for the leader's data; this replica falls behind");
@@ -143,6 +138,14 @@ impl Replica {
         if self.voters().contains(&self.id) {
             self.settings.room.note_blocked_voter();
         }
+    }
+}
+
+#[easy_ext::ext(ReplicaFullDisksExt)]
+pub impl Replica {
+    /// Returns true if this replica cannot catch up, because it has no space for the leader's data.
+    fn is_blocked_by_space(&self) -> bool {
+        self.rejected_data_at.lock().is_some_and(|at| at.elapsed() < REJECTION_TTL)
     }
 }
 

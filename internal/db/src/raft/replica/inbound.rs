@@ -11,9 +11,44 @@ use crate::raft::message::{Envelope, Rejection, Reply, Request};
 use crate::raft::types::{AppendReply, NodeName, Vote, VoteRequest};
 
 impl Replica {
+    async fn move_leader(&self, node: &NodeName) -> Reply {
+        match self.hand_over_to(node).await {
+            Ok(()) => Reply::Transferred(true),
+            Err(error) => Reply::Refused(rejection_for(&error)),
+        }
+    }
+
+    pub(super) fn not_here(&self, why: &str) -> Reply {
+        Reply::Refused(Rejection::NotHere(format!("{}: {why}", self.group)))
+    }
+
+    /// Confirms this replica's leadership and returns the index that the sender must apply before
+    /// it serves a read. The sender's `vote`, if present, counts toward the quorum.
+    async fn serve_read_index(&self, envelope: &Envelope, vote: Option<Vote>) -> Reply {
+        let confirmed = match vote {
+            Some(vote) => self.confirm_by_votes(Some((envelope.from, vote))).await,
+            None => None,
+        };
+        let confirmed = match confirmed {
+            Some(committed) => Ok(Some(committed)),
+            None => self.reads.confirm().await,
+        };
+
+        match confirmed {
+            Ok(index) => {
+                self.commit_wanted.note_read();
+                Reply::ReadIndex(index)
+            }
+            Err(error) => Reply::Refused(Rejection::NoQuorum(error.message().to_owned())),
+        }
+    }
+}
+
+#[easy_ext::ext(ReplicaInboundExt)]
+pub impl Replica {
     /// Handles a request from another replica, or a request that another node addresses to the
     /// leader. Forwarded writes are handled in `node/route/` instead.
-    pub(crate) async fn handle_request(&self, envelope: &Envelope, mut request: Request) -> Reply {
+    async fn handle_request(&self, envelope: &Envelope, mut request: Request) -> Reply {
         if let Err(error) = self.check_alive() {
             // Reject early, because openraft would log an error for every message sent to its
             // stopped task.
@@ -107,38 +142,6 @@ impl Replica {
             | Request::Snapshot(_) => {
                 self.not_here(&format!("unsupported request type from replica {}", envelope.from))
             }
-        }
-    }
-
-    async fn move_leader(&self, node: &NodeName) -> Reply {
-        match self.hand_over_to(node).await {
-            Ok(()) => Reply::Transferred(true),
-            Err(error) => Reply::Refused(rejection_for(&error)),
-        }
-    }
-
-    pub(super) fn not_here(&self, why: &str) -> Reply {
-        Reply::Refused(Rejection::NotHere(format!("{}: {why}", self.group)))
-    }
-
-    /// Confirms this replica's leadership and returns the index that the sender must apply before
-    /// it serves a read. The sender's `vote`, if present, counts toward the quorum.
-    async fn serve_read_index(&self, envelope: &Envelope, vote: Option<Vote>) -> Reply {
-        let confirmed = match vote {
-            Some(vote) => self.confirm_by_votes(Some((envelope.from, vote))).await,
-            None => None,
-        };
-        let confirmed = match confirmed {
-            Some(committed) => Ok(Some(committed)),
-            None => self.reads.confirm().await,
-        };
-
-        match confirmed {
-            Ok(index) => {
-                self.commit_wanted.note_read();
-                Reply::ReadIndex(index)
-            }
-            Err(error) => Reply::Refused(Rejection::NoQuorum(error.message().to_owned())),
         }
     }
 }

@@ -65,9 +65,9 @@ pub(crate) mod clock_sync;
 pub(crate) mod degraded;
 mod disk_admission;
 mod failover;
-mod full_disks;
+pub(crate) mod full_disks;
 mod heartbeat;
-mod inbound;
+pub(crate) mod inbound;
 mod leadership;
 mod log_compaction;
 mod membership;
@@ -87,7 +87,7 @@ pub(crate) mod status;
 #[cfg(test)]
 mod tests;
 mod ticks;
-mod transfer;
+pub(crate) mod transfer;
 mod writes;
 
 use std::collections::BTreeMap;
@@ -103,14 +103,15 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-pub(crate) use self::batched_reads::{FollowerRead, confirm_all, confirm_followers};
+pub use self::batched_reads::confirm_all;
+pub(crate) use self::batched_reads::{FollowerRead, confirm_followers};
 use self::catch_up::CatchUpCheck;
 use self::clock_sync::ClockSync;
 use self::failover::LeaseWaivers;
 use self::leadership::LastLeaderContact;
 pub(crate) use self::leadership::Leader;
 pub use self::leadership::Leadership;
-pub(crate) use self::membership::{Step, TargetMembership};
+pub use self::membership::{Step, TargetMembership};
 use self::quiescence::Quiescence;
 use self::read_rounds::Reads;
 pub(crate) use self::read_scheduler::ReadScheduler;
@@ -120,6 +121,7 @@ pub use self::status::Status;
 pub(crate) use self::writes::AppendFailure;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
+use crate::prelude::*;
 use crate::raft::blocking::blocking;
 use crate::raft::clock::{LeaderClockState, is_due};
 use crate::raft::commits::CommitDemand;
@@ -453,21 +455,6 @@ impl Replica {
         }
     }
 
-    /// Returns openraft's metrics, for simulations. A standalone replica returns equivalent values.
-    #[cfg(any(test, feature = "simulation"))]
-    pub(crate) fn metrics(&self) -> Metrics {
-        let metrics = self.with_metrics(Clone::clone);
-        if !self.is_alone() {
-            return metrics;
-        }
-        Metrics {
-            last_log_index: self.log.last_log_id().map(|last| last.index),
-            local_committed: self.state.applied(),
-            last_applied: self.state.applied(),
-            ..metrics
-        }
-    }
-
     /// Returns true if the replica runs in standalone mode, without openraft.
     pub fn is_alone(&self) -> bool {
         matches!(self.consensus, Consensus::Standalone(_))
@@ -543,5 +530,23 @@ impl Replica {
 
     fn refuse_failed(&self, why: &dyn fmt::Display) -> Reply {
         Reply::Refused(Rejection::Failed(self.failed(why).message().to_owned()))
+    }
+}
+
+#[easy_ext::ext(ReplicaExt)]
+pub impl Replica {
+    /// Returns openraft's metrics, for simulations. A standalone replica returns equivalent values.
+    #[cfg(any(test, feature = "simulation"))]
+    fn metrics(&self) -> Metrics {
+        let metrics = self.with_metrics(Clone::clone);
+        if !self.is_alone() {
+            return metrics;
+        }
+        Metrics {
+            last_log_index: self.log.last_log_id().map(|last| last.index),
+            local_committed: self.state.applied(),
+            last_applied: self.state.applied(),
+            ..metrics
+        }
     }
 }

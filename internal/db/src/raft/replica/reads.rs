@@ -21,6 +21,7 @@ use super::{Consensus, RETRY_PAUSE, Replica};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::peers::transport::Lane;
+use crate::prelude::*;
 use crate::raft::message::{Rejection, Reply, Request};
 use crate::raft::types::{LogId, ReplicaId};
 

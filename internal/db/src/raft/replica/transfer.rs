@@ -135,37 +135,6 @@ impl Replica {
         others.into_iter().map(|(_, node)| node.clone()).collect()
     }
 
-    /// Returns the first of `candidates` that has caught up, or else the candidate that has applied
-    /// the most entries. Waits at most one heartbeat interval for their progress, and returns the
-    /// first candidate if none responds.
-    pub(crate) async fn choose_successor(&self, candidates: &[NodeName]) -> Option<NodeName> {
-        let (mut best, others) = candidates.split_first()?;
-        if others.is_empty() {
-            return Some(best.clone());
-        }
-
-        let caught_up = self.applied_index().saturating_sub(APPLY_LAG_MAX);
-        let mut responses = FuturesOrdered::new();
-        for node in candidates {
-            let request = self.applied_index_on(node);
-            responses.push_back(timeout(self.settings.heartbeat_interval, request));
-        }
-
-        let mut best_applied = None;
-        for node in candidates {
-            let response = responses.next().await.expect("each candidate has a request");
-            let applied = response.ok().flatten();
-            if applied > best_applied {
-                best = node;
-                best_applied = applied;
-            }
-            if applied >= Some(caught_up) {
-                break;
-            }
-        }
-        Some(best.clone())
-    }
-
     /// As [`Self::choose_successor`], but considers degraded nodes only if there are no others.
     pub(super) async fn choose_healthy_successor(
         &self,
@@ -214,5 +183,39 @@ impl Replica {
                 return;
             }
         }
+    }
+}
+
+#[easy_ext::ext(ReplicaTransferExt)]
+pub impl Replica {
+    /// Returns the first of `candidates` that has caught up, or else the candidate that has applied
+    /// the most entries. Waits at most one heartbeat interval for their progress, and returns the
+    /// first candidate if none responds.
+    async fn choose_successor(&self, candidates: &[NodeName]) -> Option<NodeName> {
+        let (mut best, others) = candidates.split_first()?;
+        if others.is_empty() {
+            return Some(best.clone());
+        }
+
+        let caught_up = self.applied_index().saturating_sub(APPLY_LAG_MAX);
+        let mut responses = FuturesOrdered::new();
+        for node in candidates {
+            let request = self.applied_index_on(node);
+            responses.push_back(timeout(self.settings.heartbeat_interval, request));
+        }
+
+        let mut best_applied = None;
+        for node in candidates {
+            let response = responses.next().await.expect("each candidate has a request");
+            let applied = response.ok().flatten();
+            if applied > best_applied {
+                best = node;
+                best_applied = applied;
+            }
+            if applied >= Some(caught_up) {
+                break;
+            }
+        }
+        Some(best.clone())
     }
 }

@@ -124,22 +124,6 @@ impl StagedBatch {
 }
 
 impl ReplicaState {
-    /// Returns the rules for the entries that this replica proposes.
-    pub(crate) fn rules(&self) -> EntryRules {
-        let is_etcd = self.requires_etcd_mode.load(Ordering::Relaxed);
-        if is_etcd && self.has_version_5_rules.load(Ordering::Relaxed) {
-            EntryRules::Etcd5
-        } else if is_etcd {
-            EntryRules::Etcd
-        } else if self.has_version_5_rules.load(Ordering::Relaxed) {
-            EntryRules::Version5
-        } else if self.has_version_4_rules.load(Ordering::Relaxed) {
-            EntryRules::Version4
-        } else {
-            EntryRules::Version3
-        }
-    }
-
     /// Sets whether every node can apply entries with [`EntryRules::Version4`].
     pub(crate) fn set_version_4_rules(&self, is_supported: bool) {
         self.has_version_4_rules.store(is_supported, Ordering::Relaxed);
@@ -450,6 +434,25 @@ impl ReplicaState {
     fn malformed(&self, entry: &Entry, error: impl std::fmt::Display) -> Error {
         let message = format!("{}: log entry {}: {error}", self.group, entry.log_id);
         Error::new(Reason::Corruption, message)
+    }
+}
+
+#[easy_ext::ext(ReplicaStateApplyExt)]
+pub impl ReplicaState {
+    /// Returns the rules for the entries that this replica proposes.
+    fn rules(&self) -> EntryRules {
+        let is_etcd = self.requires_etcd_mode.load(Ordering::Relaxed);
+        if is_etcd && self.has_version_5_rules.load(Ordering::Relaxed) {
+            EntryRules::Etcd5
+        } else if is_etcd {
+            EntryRules::Etcd
+        } else if self.has_version_5_rules.load(Ordering::Relaxed) {
+            EntryRules::Version5
+        } else if self.has_version_4_rules.load(Ordering::Relaxed) {
+            EntryRules::Version4
+        } else {
+            EntryRules::Version3
+        }
     }
 }
 

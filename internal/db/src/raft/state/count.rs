@@ -49,7 +49,7 @@ const KEYS_PER_WRITE_MIN: u64 = 10;
 /// The number and size of a replica's live documents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DocumentCount {
-    pub(crate) keys: u64,
+    pub keys: u64,
     /// Total size of the keys and values.
     pub bytes: u64,
     /// False if the numbers are estimates.
@@ -152,7 +152,7 @@ enum ScanStep {
 /// A leaky bucket that limits the time that a node spends on scans. It measures time instead of
 /// bytes, because a scan also has to skip tombstones and old versions.
 #[derive(Default)]
-pub(crate) struct ScanPacer {
+pub struct ScanPacer {
     /// When the bucket will be empty. Locked during a step, so that steps run one at a time.
     empty_at: tokio::sync::Mutex<Option<Instant>>,
 }
@@ -174,9 +174,10 @@ impl ScanPacer {
     }
 }
 
-impl ReplicaState {
+#[easy_ext::ext(ReplicaStateCountExt)]
+pub impl ReplicaState {
     /// Returns the cached count if it is still valid, or else an estimate. Reads no documents.
-    pub(crate) fn document_count(&self) -> DocumentCount {
+    fn document_count(&self) -> DocumentCount {
         let generation = self.current.load();
         let last = *generation.counter.last.lock();
         if let Some(last) = last {
@@ -194,7 +195,7 @@ impl ReplicaState {
 
     /// Scans the documents unless the cached count is valid. Concurrent calls share one scan, which
     /// continues in the background if the returned future is dropped.
-    pub(crate) async fn count_documents(&self, pacer: &Arc<ScanPacer>) {
+    async fn count_documents(&self, pacer: &Arc<ScanPacer>) {
         let next_scan = Arc::clone(&self.current.load().counter.next_scan);
         let mut next_scan = next_scan.lock_owned().await;
 

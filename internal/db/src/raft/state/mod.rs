@@ -33,7 +33,7 @@
 //! The node opens each state and passes its state machine to openraft. Shards read from the state,
 //! and the network layer stages received snapshots in it.
 
-mod apply;
+pub(crate) mod apply;
 mod changed_tenants;
 pub(crate) mod changes;
 mod closed;
@@ -402,12 +402,6 @@ impl ReplicaState {
         self.current.load().progress.lock().head.clone()
     }
 
-    /// Returns the catalog of secondary indexes as of the last applied entry, or `None` if the shard
-    /// never had an index.
-    pub(crate) fn indexes(&self) -> Option<Arc<ShardCatalog>> {
-        self.head().indexes
-    }
-
     /// Returns the history policies as of the last applied entry, or `None` if the shard never had one.
     pub(crate) fn key_history(&self) -> Option<Arc<HistoryCatalog>> {
         self.head().key_history
@@ -538,6 +532,12 @@ pub impl ReplicaState {
     /// during a split. Returns `None` if there was no attempt.
     fn copying(&self) -> Option<CopyProgress> {
         self.head().copying()
+    }
+
+    /// Returns the catalog of secondary indexes as of the last applied entry, or `None` if the shard
+    /// never had an index.
+    fn indexes(&self) -> Option<Arc<ShardCatalog>> {
+        self.head().indexes
     }
 }
 

@@ -23,6 +23,7 @@ use crate::command::etcd::{
 };
 use crate::command::{Change, LeaseUser, Outcome, TtlSeconds};
 use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
 use crate::shard::Shard;
 use crate::types::LeaseId;
 

@@ -13,6 +13,7 @@ use crate::cluster::{ClusterState, ClusterStateHistoryExt as _, HistoryCatalog};
 use crate::command::KeyHistoryCommand;
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
+use crate::prelude::*;
 use crate::raft::blocking::offload;
 use crate::router::Router;
 use crate::router::catalogs::{STEP_TIMEOUT, bounded};

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::HistoryCatalog;
 use crate::command::{KeyHistoryCommand, Outcome};
 use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
 use crate::router::typed_read::Read;
 use crate::router::{Freshness, Router, rejection_error, wait};
 use crate::shard::key_history::maintenance::HistoryStatus;

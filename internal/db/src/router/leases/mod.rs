@@ -26,6 +26,7 @@ use crate::command::{
     new_lease_id,
 };
 use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
 use crate::raft::types::random_id;
 use crate::shard::leases::{LeaseQuery, LeaseReport, LiveLease};
 use crate::state_machine::Fingerprint;

@@ -14,6 +14,7 @@ use crate::cluster::{
 use crate::command::QuotaCommand;
 use crate::error::Result;
 use crate::node::Node;
+use crate::prelude::*;
 use crate::router::Router;
 use crate::router::catalogs::bounded;
 use crate::shard::Shard;

@@ -7,6 +7,7 @@ use crate::cluster::{Quota, QuotaCatalog};
 use crate::command::{QuotaCommand, QuotaMark};
 use crate::error::Result;
 use crate::node::quotas::ReachedLimits;
+use crate::prelude::*;
 use crate::router::typed_read::Read;
 use crate::router::{Freshness, Router, wait};
 use crate::shard::ReadHandle;

@@ -15,7 +15,7 @@ use crate::util::time::Timestamp;
 
 /// A lock whose transaction may have changed the result of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::router) struct EncounteredLock {
+pub struct EncounteredLock {
     /// The shard that holds the lock.
     pub(in crate::router) shard: ShardId,
     /// The primary shard, which records the decision.
@@ -41,7 +41,7 @@ impl EncounteredLock {
 
 /// A primary shard's decisions on the requested transactions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::router) struct Decisions {
+pub struct Decisions {
     pub(in crate::router) shard: ShardId,
     /// The time on the primary shard's clock before and after the decisions were looked up.
     pub(in crate::router) clocks: [Timestamp; 2],

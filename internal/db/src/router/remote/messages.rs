@@ -25,7 +25,7 @@ use crate::types::{Key, ShardId, Version};
 
 /// A read of some shards, in the form that is sent to other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::router) enum ReadRequest {
+pub enum ReadRequest {
     /// The documents under some keys.
     Documents(KeyBatch),
     /// A page of a range.
@@ -86,13 +86,13 @@ pub(in crate::router) enum ReadRequest {
 
 /// Keys to read, grouped by shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::router) struct KeyBatch {
+pub struct KeyBatch {
     /// The keys.
-    pub(in crate::router) keys: Vec<Key>,
+    pub keys: Vec<Key>,
     /// The positions in `keys` of each shard's keys.
-    pub(in crate::router) positions: Vec<(ShardId, Vec<usize>)>,
+    pub positions: Vec<(ShardId, Vec<usize>)>,
     /// Maximum total bytes of keys and values.
-    pub(in crate::router) bytes_max: usize,
+    pub bytes_max: usize,
 }
 
 impl KeyBatch {
@@ -105,35 +105,35 @@ impl KeyBatch {
 
 /// A read request to another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::router) struct RemoteRead<W> {
-    pub(in crate::router) request: W,
+pub struct RemoteRead<W> {
+    pub request: W,
     /// The shards to read.
-    pub(in crate::router) shards: Vec<ShardId>,
-    pub(in crate::router) freshness: Freshness,
+    pub shards: Vec<ShardId>,
+    pub freshness: Freshness,
     /// The time remaining for the response.
-    pub(in crate::router) left: Duration,
+    pub left: Duration,
 }
 
 /// A node's successful response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::router) struct ReadResponse {
-    pub(in crate::router) result: ReadResult,
+pub struct ReadResponse {
+    pub result: ReadResult,
     /// The requested shards that the node does not serve.
-    pub(in crate::router) missing: Vec<UnservedShard>,
+    pub missing: Vec<UnservedShard>,
     /// Locks that the read encountered. Their transactions may have committed.
-    pub(in crate::router) locks: Vec<EncounteredLock>,
+    pub locks: Vec<EncounteredLock>,
 }
 
 impl ReadResponse {
     /// Returns an empty response.
-    pub(in crate::router) const fn empty() -> Self {
+    pub const fn empty() -> Self {
         Self { result: ReadResult::Taken(Vec::new()), missing: Vec::new(), locks: Vec::new() }
     }
 }
 
 /// The results for the shards that are served.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::router) enum ReadResult {
+pub enum ReadResult {
     /// The documents that exist, with the positions of their keys.
     Documents(Vec<(usize, ReadDocument)>),
     /// One page of a range, merged from the shards that the node serves.
@@ -171,7 +171,7 @@ pub(in crate::router) enum ReadResult {
 
 /// Changes of one shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::router) struct ShardChanges {
+pub struct ShardChanges {
     pub(in crate::router) shard: ShardId,
     /// The sequence number of the next change, or 0 if the shard has no change log.
     pub(in crate::router) next: u64,
@@ -181,10 +181,10 @@ pub(in crate::router) struct ShardChanges {
 
 /// A shard that a node does not serve.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::router) struct UnservedShard {
-    pub(in crate::router) shard: ShardId,
+pub struct UnservedShard {
+    pub shard: ShardId,
     /// The shard's leader, if known.
-    pub(in crate::router) leader: Option<NodeName>,
+    pub leader: Option<NodeName>,
 }
 
 /// Statistics of one shard, as reported by one of its replicas.

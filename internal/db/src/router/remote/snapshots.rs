@@ -28,7 +28,7 @@ const EXPORT: u8 = 7;
 
 /// One step of the protocol that takes, reads and releases a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::router) enum Step {
+pub enum Step {
     /// Raises a write barrier on the shards that the node leads.
     Hold,
     /// Takes a point-in-time view of each shard. If `held` is true, writes were paused for the

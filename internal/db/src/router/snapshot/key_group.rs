@@ -14,6 +14,7 @@ use uuid::Uuid;
 
 use super::{BACKOFF_MAX, FIRST_BACKOFF, Snapshot, SnapshotGuard, new_id};
 use crate::error::{Kind, Result};
+use crate::prelude::*;
 use crate::raft::state::views::View;
 use crate::router::remote::EncounteredLock;
 use crate::router::shard_map::ShardMap;

@@ -50,6 +50,7 @@ use crate::command::{
 };
 use crate::error::{Error, Kind, Reason, Result};
 use crate::injected_bugs::{self, Bug};
+use crate::prelude::*;
 use crate::raft::types::{random_id, spawn};
 use crate::state_machine::Fingerprint;
 use crate::state_machine::locks::AGE_RANDOM_BITS;
@@ -483,8 +484,20 @@ impl Router {
         }
     }
 
+    /// Estimates the current time on a shard's clock.
+    fn clock_of(&self, shard: ShardId) -> Result<Timestamp> {
+        let route = self.shard_of_id(shard)?.route();
+        let told = self.txns.clocks.lock().get(&shard).copied();
+        let told = told.map(|(clock, at)| clock.saturating_add(at.elapsed()));
+        let here = route.local_replica().map(|replica| replica.now());
+        told.max(here).map_or_else(|| route.wall_clock(), Ok)
+    }
+}
+
+#[easy_ext::ext(RouterCoordinatorExt)]
+pub impl Router {
     /// Proposes a two-phase commit step to a shard and waits for the outcome.
-    pub(in crate::router) async fn take_txn_step(
+    async fn take_txn_step(
         &self,
         shard: ShardId,
         step: TxnStep,
@@ -497,15 +510,6 @@ impl Router {
 
         let ticket = self.shard_of_id(shard)?.route().propose_until(command, Some(deadline))?;
         wait(ticket, deadline).await
-    }
-
-    /// Estimates the current time on a shard's clock.
-    fn clock_of(&self, shard: ShardId) -> Result<Timestamp> {
-        let route = self.shard_of_id(shard)?.route();
-        let told = self.txns.clocks.lock().get(&shard).copied();
-        let told = told.map(|(clock, at)| clock.saturating_add(at.elapsed()));
-        let here = route.local_replica().map(|replica| replica.now());
-        told.max(here).map_or_else(|| route.wall_clock(), Ok)
     }
 }
 

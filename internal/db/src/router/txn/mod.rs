@@ -8,7 +8,7 @@
 //! | reads that encounter a lock | `intents` |
 //! | transactions whose coordinator has died | `orphans` |
 
-mod coordinator;
+pub(crate) mod coordinator;
 mod intents;
 mod orphans;
 mod sub_txns;
@@ -28,6 +28,7 @@ use super::shard_map::ShardMap;
 use super::{Batch, Router, rejection_error, wait};
 use crate::command::{Change, Outcome, Txn, TxnOutcome};
 use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
 use crate::raft::types::spawn;
 use crate::state_machine::Fingerprint;
 use crate::types::RequestId;

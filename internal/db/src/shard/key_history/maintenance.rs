@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::cluster::{HistoryCatalog, HistoryPolicy};
 use crate::command::{KeyHistoryCommand, Outcome};
 use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
 use crate::raft::Replica;
 use crate::raft::blocking::offload;
 use crate::shard::{ReadHandle, Shard, key_text};
@@ -50,7 +51,7 @@ pub(crate) struct ExaminedKeys {
 
 /// A replica's catalog, and the estimated bytes of each policy in it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct HistoryStatus {
+pub struct HistoryStatus {
     pub(crate) catalog: HistoryCatalog,
     pub(crate) sizes: Vec<u64>,
 }

@@ -23,7 +23,7 @@ use crate::types::{ShardId, beyond_prefix};
 
 /// Selects the folders to measure.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct UsageQuery {
+pub struct UsageQuery {
     pub(crate) prefix: String,
     /// The ASCII character that ends a folder's name.
     pub(crate) delimiter: u8,

@@ -24,7 +24,7 @@ use kvstore_json::Field;
 pub use self::entries::ELEMENTS_MAX;
 use self::entries::{DocumentEntries, has_elements, split_terms};
 use self::rows::{END, ENTRY, REVERSE, row_prefix};
-pub(crate) use self::rows::{IndexFormat, ShardCatalog, ShardIndex};
+pub use self::rows::{IndexFormat, ShardCatalog, ShardIndex};
 use super::CommandBatch;
 use super::record::RowKey;
 use super::update::json_of;

@@ -39,7 +39,7 @@ const FORMAT_SHIFT: u32 = 62;
 
 /// The rows that an index has, and the rules for writing them. The discriminants are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum IndexFormat {
+pub enum IndexFormat {
     /// As in release 0.4.0, with exactly one entry for each document.
     Version4 = 0,
     /// With hashed entries and field expressions.
@@ -66,7 +66,7 @@ pub struct ShardIndex {
     /// The key at which the backfill resumes, or `None` once it is complete.
     pub(crate) cursor: Option<Vec<u8>>,
     /// The number of documents that the backfill has indexed.
-    pub(crate) documents: u64,
+    pub documents: u64,
     pub(crate) format: IndexFormat,
 }
 
@@ -153,7 +153,7 @@ impl ShardCatalog {
 
 impl ShardIndex {
     /// True if the ordinary section is complete.
-    pub(crate) const fn is_ready(&self) -> bool {
+    pub const fn is_ready(&self) -> bool {
         self.is_backfilled() || matches!(self.format, IndexFormat::Upgrading)
     }
 

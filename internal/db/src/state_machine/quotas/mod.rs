@@ -11,8 +11,8 @@ mod maintenance;
 pub(crate) mod recount;
 mod rejection;
 pub mod rows;
-#[cfg(test)]
-pub(crate) mod tests;
+#[cfg(any(test, feature = "simulation"))]
+pub mod testing;
 
 use std::collections::BTreeMap;
 

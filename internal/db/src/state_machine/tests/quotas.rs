@@ -17,7 +17,7 @@ use crate::state_machine::key_history::rows::TIMELINE;
 use crate::state_machine::key_history::tests::policy;
 use crate::state_machine::quotas::recount::next_step;
 use crate::state_machine::quotas::rows::{CATALOG, END, Usage, read_tenant, read_tenants};
-use crate::state_machine::quotas::tests::{audit, catalog};
+use crate::state_machine::quotas::testing::{audit, catalog};
 
 const ANY: u64 = u64::MAX;
 

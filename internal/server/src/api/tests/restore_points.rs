@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use super::sim_nodes::{COPIES, Nodes, run, split};
 use crate::backup::points::simulated::{SimArchive, SimWriter};
-use crate::node::sim::NodeIndex;
 use crate::router::Router;
 use crate::shard::ChangeLogLimits;
+use crate::sim::NodeIndex;
 use crate::util::fs::FileSystem;
 use crate::util::time::Clock as _;
 

@@ -7,9 +7,9 @@ use tokio::time::Instant;
 
 use crate::backup::{Agent, BackupHandler};
 use crate::node::ShardRoute;
-use crate::node::sim::{Cluster, PATIENCE, Shape, shape, simulate, wait};
 use crate::router::{Put, RemoteReadServer, Router, shard_of};
 use crate::shard::Shard;
+use crate::sim::{Cluster, PATIENCE, Shape, shape, simulate, wait};
 use crate::types::{Key, ShardId, Value};
 
 /// The directory of each node's checkpoints.

@@ -10,10 +10,10 @@ use uuid::Uuid;
 
 use super::sim_nodes::{Nodes, run, split};
 use crate::error::{Reason, Result};
-use crate::node::sim::{PATIENCE, Shape, Weather};
 use crate::node::{Admission, PAUSE_MAX, ShardRoute, pause_writes};
 use crate::prelude::*;
 use crate::raft::types::GroupId;
+use crate::sim::{PATIENCE, Shape, Weather};
 
 /// A bound for Put latency that is far below the timeout of a barrier.
 const PUT_MAX: Duration = Duration::from_millis(100);

@@ -13,11 +13,11 @@ use crate::command::{
     Change, Command, LeaseCommand, Operation, Outcome, TtlSeconds, Txn, new_lease_id,
 };
 use crate::injected_bugs::{self, Bug};
-use crate::node::sim::seeds::{replay_command, selected};
-use crate::node::sim::{Shape, shape, simulate, wait};
 use crate::prelude::*;
 use crate::proto::admin::LoadedLease;
 use crate::raft::types::GroupId;
+use crate::sim::seeds::{replay_command, selected};
+use crate::sim::{Shape, shape, simulate, wait};
 use crate::types::RequestId;
 
 const KEYS: u32 = 8;

@@ -83,12 +83,6 @@ impl Node {
         needs.iter().any(|need| need.needed_bytes > 0 && need.available_bytes == Some(0))
     }
 
-    /// Queries the space that remains for the tables of a copy.
-    pub(crate) fn space_for_copied_tables(&self) -> u64 {
-        let disk = &self.settings.room;
-        self.overhead(0).space_for_tables(disk.spare_bytes().saturating_sub(disk.copy_margin()))
-    }
-
     /// Returns this node's encoded report.
     pub(in crate::node) fn respond_with_split_space(&self, payload: &[u8]) -> Option<Bytes> {
         RPC.respond(payload, |()| self.space_report())
@@ -200,6 +194,12 @@ pub impl Node {
 
         let prediction = Box::pin(self.predict(planned, layout, SurveyEffort::Brief)).await?;
         check_needs(&needs(planned, &reports, Distribution::Predicted(&prediction.shards)))
+    }
+
+    /// Queries the space that remains for the tables of a copy.
+    fn space_for_copied_tables(&self) -> u64 {
+        let disk = &self.settings.room;
+        self.overhead(0).space_for_tables(disk.spare_bytes().saturating_sub(disk.copy_margin()))
     }
 }
 

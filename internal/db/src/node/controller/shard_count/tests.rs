@@ -9,7 +9,7 @@ use super::*;
 use crate::cluster::{Capability, Settings};
 use crate::node::SplitPolicy;
 use crate::node::request_mix::Arrivals;
-use crate::node::sim::newcomer;
+use crate::node::testing::newcomer;
 
 const REQUESTS: u64 = 3_600;
 const GIB: u64 = 1 << 30;

@@ -21,7 +21,7 @@ use crate::injected_bugs::{self, Bug};
 use crate::raft::encoding::entry_bytes;
 use crate::state_machine::indexes::audit::IndexAudit;
 use crate::state_machine::key_history::tests::assert_consistent;
-use crate::state_machine::quotas::tests::audit;
+use crate::state_machine::quotas::testing::audit;
 use crate::state_machine::speculation::speculate;
 use crate::storage::{self, EntryRef, Reader, Scan};
 

@@ -15,7 +15,7 @@ use crate::state_machine::key_history::rows::{
     Timeline, TimelineEntry, read_timeline, timeline_key,
 };
 use crate::state_machine::memory::may_exceed;
-use crate::state_machine::quotas::tests::catalog;
+use crate::state_machine::quotas::testing::catalog;
 use crate::test_allocator::allocations;
 use crate::types::ShardId;
 use crate::util::fs::RealFileSystem;

@@ -4,8 +4,9 @@ use super::super::long_entries::LimitedReader;
 use super::updates::Shard;
 use super::*;
 use crate::command::QuotaCommand;
+use crate::prelude::*;
 use crate::state_machine::apply_entry;
-use crate::state_machine::quotas::tests::catalog;
+use crate::state_machine::quotas::testing::catalog;
 
 fn shard_with_quota() -> Shard {
     let shard = Shard::new();

@@ -13,11 +13,11 @@ use super::liveness::{await_rerouting, leaders, on_shape, probe, put};
 use crate::cluster::NodeLifecycle;
 use crate::injected_bugs::{self, Bug};
 use crate::node::LogLimits;
-use crate::node::sim::seeds::sized_test;
-use crate::node::sim::{Cluster, LinkFailure, NodeIndex, Shape, seeds, shape};
 use crate::prelude::*;
 use crate::raft::health::LinkState;
 use crate::raft::types::GroupId;
+use crate::sim::seeds::sized_test;
+use crate::sim::{Cluster, LinkFailure, NodeIndex, Shape, seeds, shape};
 
 /// Clients must have their normal rate again this soon after a fault begins.
 const RECOVERY_MAX: Duration = Duration::from_secs(15);

@@ -21,8 +21,8 @@ use crate::api::call::Call;
 use crate::api::memory::{CALL_BYTES, CallMemory};
 use crate::budget::Share;
 use crate::error::{Error, Kind, Reason, Result};
-use crate::node::sim::NodeIndex;
 use crate::proto::v1::{self, Consistency, get_response, item};
+use crate::sim::NodeIndex;
 use crate::util::time::Timestamp;
 
 /// Maximum virtual time that a simulation run waits for any condition.

@@ -14,7 +14,6 @@ use crate::api::call::Call;
 use crate::error::{Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::check::Verdict;
-use crate::node::sim::{GrayFault, NodeIndex, PATIENCE, Shape, seeds, shape, simulate, wait};
 use crate::prelude::*;
 use crate::proto::admin::ListNodesRequest;
 use crate::proto::admin::admin_service_server::AdminService as _;
@@ -23,6 +22,7 @@ use crate::proto::v1::{
 };
 use crate::raft::types::GroupId;
 use crate::shard::ChangeLogLimits;
+use crate::sim::{GrayFault, NodeIndex, PATIENCE, Shape, seeds, shape, simulate, wait};
 
 const VICTIM: NodeIndex = 0;
 

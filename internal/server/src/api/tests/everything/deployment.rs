@@ -15,7 +15,6 @@ use crate::backup::{self, Agent};
 use crate::budget::{Account, Budget, ClientId};
 use crate::cluster::{KeyGroups, ShardGroups, ShardLayout, SplitPreference, VersionGate as _};
 use crate::config::EtcdSettings;
-use crate::node::sim::{Cluster, NodeIndex, Shape};
 use crate::node::{Node, ShardRoute, SplitPolicy};
 use crate::prelude::*;
 use crate::raft::types::{GroupId, spawn};
@@ -25,6 +24,7 @@ use crate::router::maintenance::{
 };
 use crate::router::{RemoteReadServer, Router};
 use crate::shard::{ChangeLogLimits, Shard};
+use crate::sim::{Cluster, NodeIndex, Shape};
 use crate::storage::memory::MemoryEnvironment;
 use crate::telemetry::Health;
 use crate::types::{RequestLimits, ShardId};

@@ -15,9 +15,9 @@ use crate::access::Caller;
 use crate::api::Api;
 use crate::api::call::Call;
 use crate::error::{Kind, Result};
-use crate::node::sim::{NodeIndex, Shape, seeds, shape};
 use crate::proto::v1::{self, Consistency, put_request};
 use crate::raft::types::GroupId;
+use crate::sim::{NodeIndex, Shape, seeds, shape};
 
 /// The longest time that an operation may take.
 const LATENCY_MAX: Duration = Duration::from_millis(500);

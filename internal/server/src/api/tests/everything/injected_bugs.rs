@@ -10,7 +10,7 @@ use super::resharding::{Fault, Stage};
 use super::run::{Report, run_with};
 use super::workloads;
 use crate::injected_bugs::{self, Bug};
-use crate::node::sim::seeds::selected;
+use crate::sim::seeds::selected;
 
 /// Maximum number of seeds to try before an injected bug counts as undetected.
 const SEEDS: u64 = 60;

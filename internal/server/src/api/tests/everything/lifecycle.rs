@@ -15,8 +15,8 @@ use super::run::eventually;
 use super::world::World;
 use crate::api::ClusterAdmin as _;
 use crate::cluster::Release;
-use crate::node::sim::{Appetite, Cluster, Nemesis, NodeIndex, renew};
 use crate::raft::types::GroupId;
+use crate::sim::{Appetite, Cluster, Nemesis, NodeIndex, renew};
 
 /// The phases that a run goes through.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -16,13 +16,13 @@ use super::world::World;
 use crate::access::Caller;
 use crate::api::call::Call;
 use crate::injected_bugs::{self, Bug};
-use crate::node::sim::seeds::sized_test;
-use crate::node::sim::{Cluster, GrayFault, LinkFailure, NodeIndex, Shape, seeds, shape, simulate};
 use crate::prelude::*;
 use crate::proto::v1::{self, Consistency, put_request};
 use crate::raft::Leadership;
 use crate::raft::types::GroupId;
 use crate::shard::ChangeLogLimits;
+use crate::sim::seeds::sized_test;
+use crate::sim::{Cluster, GrayFault, LinkFailure, NodeIndex, Shape, seeds, shape, simulate};
 
 /// The healthy nodes must serve normally again this soon after a fault begins.
 const RECOVERY_MAX: Duration = Duration::from_secs(10);

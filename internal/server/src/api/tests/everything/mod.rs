@@ -55,7 +55,7 @@ use parking_lot::Mutex;
 use self::lifecycle::Extent;
 use self::run::{Report, run, run_with};
 use self::workloads::Workload;
-use crate::node::sim::seeds::{replay_command, run_all, selected};
+use crate::sim::seeds::{replay_command, run_all, selected};
 
 /// The result of a check. The error describes the violation.
 type Check<T = ()> = Result<T, String>;

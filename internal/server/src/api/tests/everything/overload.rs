@@ -13,8 +13,8 @@ use super::Check;
 use super::deployment::Deployment;
 use super::lifecycle::Operator;
 use crate::error::Result;
-use crate::node::sim::{Cluster, NodeIndex};
 use crate::router::Put;
+use crate::sim::{Cluster, NodeIndex};
 use crate::types::{Key, Value, Version};
 
 /// Small writes must be fast again this soon after the last large write has returned.

@@ -21,8 +21,8 @@ use super::world::World;
 use super::{Check, resharding};
 use crate::cluster::{KeyGroups, ShardLayout, VersionGate as _};
 use crate::node::LogLimits;
-use crate::node::sim::{Invariants, NodeIndex, Shape, panics, prefetched_rows, shape, simulate};
 use crate::shard::ChangeLogLimits;
+use crate::sim::{Invariants, NodeIndex, Shape, panics, prefetched_rows, shape, simulate};
 
 /// Interval at which conditions and Raft invariants are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);

@@ -8,7 +8,7 @@ use super::Check;
 use super::client::Client;
 use super::liveness::{leaders, on_shape, put};
 use crate::injected_bugs::{self, Bug};
-use crate::node::sim::{NodeIndex, Shape, shape};
+use crate::sim::{NodeIndex, Shape, shape};
 
 /// Gives each node the sync delay that `delay_ms` returns for that node and the elapsed seconds.
 /// Returns the highest number of nodes that turned their clients away at the same time.

@@ -15,11 +15,11 @@ use crate::api::ClusterAdmin as _;
 use crate::backup::key_group_rule;
 use crate::cluster::{Capability, ClusterState, ShardGroups, ShardLayout};
 use crate::error::Reason;
-use crate::node::sim::{Cluster, NodeIndex, Weather};
 use crate::prelude::*;
 use crate::proto::admin::SplitClusterRequest;
 use crate::raft::Replica;
 use crate::raft::types::GroupId;
+use crate::sim::{Cluster, NodeIndex, Weather};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 

@@ -10,10 +10,10 @@ use super::workloads::requests::{add, batch, keys, put, txn};
 use super::workloads::sessions::pipeline;
 use crate::access::Role;
 use crate::error::{Error, Reason};
-use crate::node::sim::{Shape, shape};
 use crate::proto::v1::session_request::Operation;
 use crate::proto::v1::session_response::Result as Response;
 use crate::proto::v1::{BatchPutRequest, ListQuotasRequest, ListTenantsRequest, SetQuotaRequest};
+use crate::sim::{Shape, shape};
 
 /// Lists the tenants in pages of one.
 async fn tenants(client: &Client<'_>, prefix: &str) -> Vec<String> {

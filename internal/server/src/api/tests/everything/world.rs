@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 use super::Check;
 use super::workloads::{self, Workload};
 use crate::cluster::ShardGroups;
-use crate::node::sim::Record;
 use crate::proto::v1::{Item, item};
+use crate::sim::Record;
 
 /// Longest pause of a client between two steps during a burst, in milliseconds.
 const BURST_THINK_MS: u64 = 6;

@@ -9,8 +9,8 @@ use super::Check;
 use super::lifecycle::Operator;
 use super::run::eventually;
 use crate::error::Reason;
-use crate::node::sim::NodeIndex;
 use crate::proto::v1::{BatchGetRequest, DeleteRequest, PutRequest, put_request};
+use crate::sim::NodeIndex;
 
 const KEY: &str = "clock/canary";
 const TTL_SECONDS: u32 = 1_000;

@@ -6,9 +6,9 @@ use crate::command::{
     Attribution, AttributionFields, Change, Command, Commit, KeyHistoryCommand, Outcome,
     ParticipantResults, Prepare, Txn, TxnId, TxnStep, TxnStepResult,
 };
-use crate::node::sim::wait;
 use crate::prelude::*;
 use crate::raft::types::GroupId;
+use crate::sim::wait;
 use crate::state_machine::key_history::rows::VersionRow;
 use crate::types::{Key, ShardId, Value};
 

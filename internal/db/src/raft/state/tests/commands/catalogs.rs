@@ -84,7 +84,7 @@ impl Generator {
         match kind {
             CommandKind::SetQuotas => {
                 let generation = self.quotas.catalog.generation.max(5) + 1 - 2 * lag;
-                QuotaCommand::SetCatalog(quotas::tests::catalog(generation, &limits))
+                QuotaCommand::SetCatalog(quotas::testing::catalog(generation, &limits))
             }
             CommandKind::Mark => {
                 let mark =

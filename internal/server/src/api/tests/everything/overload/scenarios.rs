@@ -15,10 +15,10 @@ use crate::api::call::Call;
 use crate::error::{Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::node::LogLimits;
-use crate::node::sim::{NodeIndex, Shape, seeds, shape, simulate};
 use crate::proto::v1;
 use crate::raft::types::GroupId;
 use crate::shard::ChangeLogLimits;
+use crate::sim::{NodeIndex, Shape, seeds, shape, simulate};
 
 const MB: usize = 1_000_000;
 const SECOND: Duration = Duration::from_secs(1);

@@ -12,8 +12,8 @@ use super::super::run::{random_shape, run_with};
 use super::super::world::World;
 use super::super::{run_seeds, workloads};
 use super::{SEEDS, deploy_manual};
-use crate::node::sim::Shape;
 use crate::shard::ChangeLogLimits;
+use crate::sim::Shape;
 
 /// Longer than any run, including the jumps of its clocks.
 const HISTORY: ChangeLogLimits = ChangeLogLimits { time: Duration::from_hours(24), bytes: 1 << 30 };

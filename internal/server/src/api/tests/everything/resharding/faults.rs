@@ -11,10 +11,10 @@ use super::super::lifecycle::Operator;
 use super::Absence;
 use super::stages::{Resharding, Stage};
 use crate::cluster::ShardGroups;
-use crate::node::sim::{GrayFault, NodeIndex};
 use crate::node::{Admission, PAUSE_MAX, pause_writes};
 use crate::prelude::*;
 use crate::raft::types::GroupId;
+use crate::sim::{GrayFault, NodeIndex};
 
 /// A fault, with the stage at which it begins.
 pub(in super::super) type AimedFault = (Stage, Fault);

@@ -35,8 +35,8 @@ use super::run::{KEY_GROUPS, eventually, has_key_groups, random_history, random_
 use super::world::{SplitSpan, World};
 use super::{Check, run_seeds, run_subset_in, workloads};
 use crate::cluster::{Capability, ShardLayout};
-use crate::node::sim::{NodeIndex, Shape, Weather};
 use crate::shard::ChangeLogLimits;
+use crate::sim::{NodeIndex, Shape, Weather};
 
 /// The shard counts that follow the initial shard.
 const COUNTS: [u32; 4] = [4, 6, 2, 1];

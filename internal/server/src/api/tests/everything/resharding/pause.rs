@@ -16,13 +16,13 @@ use super::stages::{Resharding, Stage};
 use super::{COUNTS, deploy_manual};
 use crate::access::Caller;
 use crate::api::call::Call;
-use crate::node::sim::seeds::{run_all, selected};
-use crate::node::sim::{Shape, shape, simulate};
 use crate::proto::v1::{
     BatchGetRequest, BatchPutRequest, Consistency, DeleteRangeRequest, GrantLeaseRequest,
     PutRequest, RangeRequest, RenewLeasesRequest, RevokeLeaseRequest, TxnRequest,
 };
 use crate::shard::ChangeLogLimits;
+use crate::sim::seeds::{run_all, selected};
+use crate::sim::{Shape, shape, simulate};
 
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 

@@ -15,10 +15,10 @@ use super::stages::{Resharding, Stage};
 use crate::backup::Agent;
 use crate::backup::points::simulated::{SimArchive, SimWriter};
 use crate::injected_bugs::{self, Bug};
-use crate::node::sim::{NodeIndex, Shape, shape, simulate};
 use crate::proto::v1::put_request::Content;
 use crate::proto::v1::{DeleteRequest, GrantLeaseRequest, PutRequest, TouchRequest};
 use crate::shard::ChangeLogLimits;
+use crate::sim::{NodeIndex, Shape, shape, simulate};
 use crate::util::fs::FileSystem;
 use crate::util::time::Clock as _;
 

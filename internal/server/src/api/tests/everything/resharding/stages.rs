@@ -14,12 +14,12 @@ use crate::backup::key_group_rule;
 use crate::cluster::{ClusterState, ShardGroups, ShardLayout};
 use crate::error::{Error, Reason};
 use crate::node::ReshardingPhase;
-use crate::node::sim::{Cluster, NodeIndex};
 use crate::prelude::*;
 use crate::proto::admin::admin_service_server::AdminService as _;
 use crate::proto::admin::maintenance_service_server::MaintenanceService as _;
 use crate::proto::admin::{CancelSplitRequest, SplitClusterRequest};
 use crate::raft::types::GroupId;
+use crate::sim::{Cluster, NodeIndex};
 use crate::types::ShardId;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);

@@ -13,8 +13,8 @@ use super::super::liveness::on_shape;
 use super::{Profile, Step, Workload};
 use crate::cluster::{Capability, VersionGate as _};
 use crate::error::{Error, Reason};
-use crate::node::sim::{Shape, shape};
 use crate::proto::v1::{GetActivityRequest, GetActivityResponse};
+use crate::sim::{Shape, shape};
 
 const KEY: &str = "activity/hot";
 const USER: &str = "ada";

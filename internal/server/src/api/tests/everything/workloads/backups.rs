@@ -19,9 +19,9 @@ use super::{Profile, Step, Workload, metadata};
 use crate::backup::LoadRow;
 use crate::backup::simulated::SimBackup;
 use crate::cluster::ShardLayout;
-use crate::node::sim::Shape;
 use crate::proto::v1::{Item, item};
 use crate::shard::ChangeLogLimits;
+use crate::sim::Shape;
 use crate::types::LeaseId;
 use crate::util::fs::FileSystem;
 

@@ -17,11 +17,11 @@ use super::requests::{batch, delete, keys, store, txn};
 use super::{Profile, Step, Workload};
 use crate::cluster::{Capability, VersionGate as _};
 use crate::error::{Error, Reason};
-use crate::node::sim::{Cluster, NodeIndex, Shape, shape, simulate, wait};
 use crate::prelude::*;
 use crate::proto::v1::{Consistency, DeleteRangeRequest};
 use crate::raft::types::GroupId;
 use crate::shard::ChangeLogLimits;
+use crate::sim::{Cluster, NodeIndex, Shape, shape, simulate, wait};
 
 pub(super) struct FullDisk {
     clients: u32,

@@ -15,10 +15,10 @@ use super::{Profile, Step, Workload};
 use crate::access::{Document, User};
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
-use crate::node::sim::{shape, simulate};
 use crate::proto::admin::admin_service_server::AdminService as _;
 use crate::proto::admin::{BackupSchedule, EndRestoreRequest, RestoreMetadataRequest};
 use crate::shard::ChangeLogLimits;
+use crate::sim::{shape, simulate};
 
 /// The user whose rate limit identifies a request. Every request has this user, because deleting a
 /// user records the real time, which would break replays.

@@ -13,9 +13,9 @@ use crate::api::etcd_value;
 use crate::backup::Agent;
 use crate::command::etcd::{Record, RecordMeta};
 use crate::error::Result;
-use crate::node::sim::{Shape, shape, simulate};
 use crate::proto::etcd::mvccpb::KeyValue;
 use crate::shard::ChangeLogLimits;
+use crate::sim::{Shape, shape, simulate};
 use crate::state_machine::etcd::replay::ReplayedWrite;
 use crate::types::{Key, LeaseId};
 

@@ -16,10 +16,10 @@ use super::{Check, Client, Profile, Shared, Step, Workload};
 use crate::backup::simulated::SimBackup;
 use crate::cluster::ShardLayout;
 use crate::error::{Error, Reason};
-use crate::node::sim::Shape;
 use crate::proto::etcd::etcdserverpb::kv_server::Kv;
 use crate::proto::etcd::etcdserverpb::{RangeRequest, RangeResponse};
 use crate::shard::ChangeLogLimits;
+use crate::sim::Shape;
 
 pub(super) struct Restore {
     shared: Rc<Shared>,

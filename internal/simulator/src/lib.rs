@@ -1,0 +1,48 @@
+//! Deterministic simulation testing: runs entire clusters in one thread, on a virtual clock,
+//! reproducibly from a seed.
+//!
+//! Simulated disks lose power, the simulated network drops and delays messages, and clocks are
+//! skewed. The clients' histories are checked for linearizability.
+//!
+//! The tests are in `tests/simulation`. This crate is internal and has no stable API.
+
+#![allow(missing_docs, reason = "the items are public only for the workspace's tests")]
+
+pub mod access;
+mod bandwidth;
+mod clients;
+pub mod cluster;
+pub mod defaults;
+mod gray_faults;
+mod invariants;
+mod key_rotation;
+pub mod nemesis;
+pub mod network;
+pub mod operators;
+mod packet_loss;
+mod record;
+pub mod run;
+pub mod seeds;
+mod thread_timer;
+
+use kvstore_internal_core::{command, error, types};
+use kvstore_internal_db::{injected_bugs, node, prelude, raft, state_machine};
+use kvstore_internal_peers as peers;
+use kvstore_storage::{storage, util, wal};
+
+pub use self::cluster::{Cluster, Shape};
+pub use self::defaults::{PATIENCE, shape, wait};
+pub use self::gray_faults::{GrayFault, LinkFailure};
+pub use self::invariants::Invariants;
+pub use self::nemesis::{Appetite, Nemesis, disturb};
+pub use self::network::{NodeIndex, Weather};
+pub use self::operators::renew;
+pub use self::record::Record;
+pub use self::run::{panics, simulate};
+use crate::error::{Error, Reason};
+pub use crate::node::testing::newcomer;
+pub use crate::raft::prefetch::simulated::prefetched_rows;
+
+fn io_error(error: std::io::Error) -> Error {
+    Error::new(Reason::Internal, error.to_string())
+}

@@ -1,0 +1,19 @@
+//! The tests that run whole nodes in one process, mostly in the deterministic simulator.
+//!
+//! They have their own crate so that they compile without optimization, but can link optimized
+//! libraries.
+
+#![cfg(test)]
+
+mod node;
+mod router;
+
+use kvstore_internal_core::{access, cluster, command, error, telemetry, types};
+use kvstore_internal_db as db;
+use kvstore_internal_db::{budget, injected_bugs, prelude, raft, shard, state_machine};
+use kvstore_internal_net::proto;
+use kvstore_internal_peers as peers;
+use kvstore_internal_simulator as sim;
+use kvstore_storage::{storage, util, wal};
+
+inventory::submit!(db::test_mode::UnitTests);

@@ -1,0 +1,33 @@
+//! Tests that leaders use the rules of a cluster version only if every node can apply them.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::scenarios::{GROUP, shape, wait};
+use crate::command::EntryRules;
+use crate::prelude::*;
+use crate::sim::cluster::{Cluster, Shape};
+use crate::sim::run::simulate;
+
+#[test]
+fn entry_rules_follow_the_cluster_version() {
+    for (version_max, expected) in [
+        (Some(3), EntryRules::Version3),
+        (Some(4), EntryRules::Version4),
+        (None, EntryRules::Version5),
+    ] {
+        simulate(1, async || {
+            let cluster = Cluster::new(Shape { version_max, ..shape() }, 1);
+            cluster.start_all().await.expect("empty disks that work");
+            wait("a leader is elected", || cluster.leader(GROUP).is_some()).await;
+            sleep(Duration::from_secs(10)).await;
+
+            for node in cluster.holders(GROUP) {
+                let replica = cluster.running(node).expect("up").replica(GROUP);
+                assert_eq!(replica.state().rules(), expected);
+            }
+            cluster.end().await;
+        });
+    }
+}

@@ -1,0 +1,33 @@
+//! Tests of simulated nodes without a router: random faults (`random`), and scripted scenarios.
+
+mod batched_reads;
+mod check;
+mod copy_space;
+mod copy_stalls;
+mod corruption;
+mod disk_cost;
+mod disk_space;
+mod divergence;
+mod downtime;
+mod entry_memory;
+mod entry_rules;
+mod events;
+mod failover;
+mod false_hints;
+mod jitter;
+mod log_retention;
+mod metadata;
+mod moves;
+mod pending_split;
+mod quiescence;
+mod random;
+mod released_methods;
+mod resharding;
+mod resumed_copies;
+mod route_table;
+mod routes;
+mod scenarios;
+mod split_space;
+mod successors;
+mod users;
+mod wiped;
