@@ -81,7 +81,7 @@ from kvstore.errors import (
     VersionMismatch,
 )
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 __all__ = [
     "AggregateGroup",

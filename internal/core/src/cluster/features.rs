@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 const OLDEST: u32 = 1;
 
 /// The newest cluster version that this binary supports.
-pub(super) const NEWEST: u32 = 6;
+pub(super) const NEWEST: u32 = 7;
 
 /// A feature that older releases do not understand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
