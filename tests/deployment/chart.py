@@ -113,13 +113,14 @@ def routine() -> None:
     installation.verify()
 
 
-def upgrade() -> None:
+def upgrade(release: procedures.Release = procedures.LAST_RELEASE) -> None:
     """The last release's chart and image are upgraded, first with invalid settings, and then the cluster is secured."""
     installation = Installation("upgrade")
-    procedures.prepare_last_release()
+    procedures.prepare_release(release)
     create_cluster_secret()
     shell(f"helm install kvstore old/{CHART} --set config.kvstore.limits.watchers=12345 --wait")
-    manual.run("upgrading.md", f"Upgrading from {procedures.LAST_VERSION}")
+    if release == procedures.RELEASE_0_5:
+        manual.run("upgrading.md", "Upgrading from 0.5.0")
 
     with installation.checked_writes("failed upgrade", may_fail=True):
         shell(f"{UPGRADE} {INVALID} --no-hooks")
@@ -130,7 +131,7 @@ def upgrade() -> None:
     with installation.checked_writes("upgrade"):
         shell(f"{UPGRADE} --wait")
         kvstore("cluster upgrade --now")
-    assert procedures.LAST_VERSION not in kvstore("--version")
+    assert release.version not in kvstore("--version")
     assert "12345" in kvstore("config | grep limits.watchers")
     wait_for_protection()
 
@@ -146,6 +147,11 @@ def upgrade() -> None:
 
     installation.token = "invalid"
     assert installation.write().startswith("401")
+
+
+def chart_0_5() -> None:
+    """Like upgrade, from release 0.5.0, whose pods need their ConfigMap until they are replaced."""
+    upgrade(procedures.RELEASE_0_5)
 
 
 def lost_majority() -> None:
@@ -223,16 +229,16 @@ def restore() -> None:
     wait_for_restore_point("after")
 
 
-def released_values() -> None:
+def released_values(release: procedures.Release = procedures.LAST_RELEASE) -> None:
     """With Helm 3, values that pin the last release's image keep working, and so do backups to a shared volume."""
     installation = Installation("released")
-    procedures.prepare_last_release()
+    procedures.prepare_release(release)
     create_cluster_secret()
     claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
     cluster.create({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "shared"}, "spec": claim})
 
     backups = "--set backup.existingClaim=shared,backup.every=7d,backup.keep.daily=123"
-    shell(f"helm3 install kvstore {CHART} {backups} --set image.tag={procedures.LAST_VERSION} --wait")
+    shell(f"helm3 install kvstore {CHART} {backups} --set image.tag={release.version} --wait")
     wait_for_backup("/mnt/backups/kvstore")
     assert json.loads(kvstore("backup schedule -o json"))["keep"]["daily"] == 123
 
@@ -240,3 +246,8 @@ def released_values() -> None:
         shell(f"helm3 upgrade kvstore {CHART} {backups} --set backup.every=0 --wait")
     assert not json.loads(kvstore("backup schedule -o json")).get("everySeconds")
     wait_for_protection()
+
+
+def image_0_5() -> None:
+    """Like released-values, with the image of release 0.5.0, which has no controller."""
+    released_values(procedures.RELEASE_0_5)

@@ -1,20 +1,28 @@
 """Faults and procedures that the chart and the manifests have in common."""
 
 from pathlib import Path
+from typing import NamedTuple
 
 import image
 import manual
 from commands import ROOT, shell, wait_until
 from installation import Installation, get, kvstore, lose_volumes, wait_for_log, wait_for_pods, wait_for_protection
 
-LAST_RELEASE = "103adcfc"
-LAST_VERSION = "0.5.0"
+
+class Release(NamedTuple):
+    version: str
+    commit: str
 
 
-def prepare_last_release() -> None:
-    """Builds the last release's image, and extracts its deployment files to the directory `old`."""
-    shell(f"mkdir old; git -C {ROOT} archive {LAST_RELEASE} deploy Dockerfile | tar -x -C old")
-    image.build(Path("old/Dockerfile").read_text(), [f"kvstore:{LAST_VERSION}"], Path.home() / "last-release")
+LAST_RELEASE = Release("0.6.0", "8a983eeb")
+# The chart has special cases for this release, which has no controller and keeps its settings in a shared ConfigMap.
+RELEASE_0_5 = Release("0.5.0", "103adcfc")
+
+
+def prepare_release(release: Release) -> None:
+    """Builds an earlier release's image, and extracts its deployment files to the directory `old`."""
+    shell(f"mkdir old; git -C {ROOT} archive {release.commit} deploy Dockerfile | tar -x -C old")
+    image.build(Path("old/Dockerfile").read_text(), [f"kvstore:{release.version}"], Path.home() / "earlier-release")
 
 
 def restart_pod(pod: int) -> None:

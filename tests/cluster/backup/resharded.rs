@@ -10,7 +10,7 @@ use super::recovery::{recover, run, wait_for_point};
 use super::site::until;
 use crate::harness::program;
 use crate::operations::readiness::put;
-use crate::operations::upgrade::earlier_release;
+use crate::operations::upgrade::{earlier_release, release_0_5};
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::scenario::TURN;
 
@@ -163,7 +163,8 @@ async fn first_point_after_a_switch_is_restored_without_a_new_backup() {
     assert_eq!(count_keys(&cluster).await, KEYS + 1);
 }
 
-mod points_across_a_switch_are_rejected {
+/// If `KVSTORE_TEST_RELEASE_0_5` is set, also checks that release 0.5.0 rejects these points.
+mod points_across_a_switch_need_release_0_6 {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -174,19 +175,27 @@ mod points_across_a_switch_are_rejected {
         run(&cluster, "cluster split --shards 3 --yes").await;
         let points = read_points(&cluster, &target).await;
 
-        let restore = |time: &str| {
-            let mut command = Command::new(earlier_release());
+        let restore = |binary: &Path, time: &str| {
+            let mut command = Command::new(binary);
             command.args(["backup", "restore", &target, "--at", time, "--dry-run"]);
             command.args(["--prefix", "kept/", "--existing", "keep"]);
             command.args(["--endpoint", &format!("http://{}", cluster.nodes[0].grpc)]);
             command.output().expect("it runs")
         };
 
-        let before = restore(&time_of(&points[0]));
-        assert!(before.status.success(), "{before:?}");
+        let first = time_of(&points[0]);
+        for time in [first.as_str(), "latest"] {
+            let output = restore(&earlier_release(), time);
+            assert!(output.status.success(), "{output:?}");
+        }
 
-        let after = restore("latest");
-        assert!(!after.status.success(), "{after:?}");
-        assert!(String::from_utf8_lossy(&after.stderr).contains("has version 2"), "{after:?}");
+        if let Some(binary) = release_0_5() {
+            let before = restore(&binary, &first);
+            assert!(before.status.success(), "{before:?}");
+
+            let after = restore(&binary, "latest");
+            assert!(!after.status.success(), "{after:?}");
+            assert!(String::from_utf8_lossy(&after.stderr).contains("has version 2"), "{after:?}");
+        }
     }
 }

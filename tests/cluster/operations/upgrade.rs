@@ -18,7 +18,7 @@ pub(crate) const VERSION_MAX: &str = "KVSTORE_CLUSTER_VERSIONMAX";
 const NEWEST: u64 = 7;
 
 /// The newest cluster version of the previous release, as a value of [`VERSION_MAX`].
-const PREVIOUS: &str = "6";
+pub(crate) const PREVIOUS: &str = "6";
 
 /// Defines two long tests that call the function `$test` with the binary of the older nodes:
 ///
@@ -60,6 +60,11 @@ pub(crate) fn at_version(program: PathBuf, version: &'static str) -> Setup {
 /// Returns the binary of release 0.2.0 if `KVSTORE_TEST_RELEASE_0_2` names it, as in `scripts/soak`.
 pub(crate) fn release_0_2() -> Option<PathBuf> {
     std::env::var_os("KVSTORE_TEST_RELEASE_0_2").map(PathBuf::from)
+}
+
+/// Returns the binary of release 0.5.0 if `KVSTORE_TEST_RELEASE_0_5` names it, as in `scripts/soak`.
+pub(crate) fn release_0_5() -> Option<PathBuf> {
+    std::env::var_os("KVSTORE_TEST_RELEASE_0_5").map(PathBuf::from)
 }
 
 /// Restarts a node with the current binary, or with `older` if given.
@@ -105,9 +110,9 @@ pub(crate) async fn upgrade_to_newest(cluster: &mut Cluster, mixed: &MixedLoad, 
     version_gates::assert_accepted(cluster).await;
 }
 
-async fn previous_release_upgrades_under_mixed_load(older: PathBuf) {
-    let from = PREVIOUS.parse().expect("a number");
-    let setup = at_version(older, PREVIOUS);
+async fn upgrade_under_mixed_load(older: PathBuf, version_max: &'static str) {
+    let from = version_max.parse().expect("a number");
+    let setup = at_version(older, version_max);
     let mut is_done = false;
     let shared = run("rolling upgrade", setup, async |scene: &mut Scene<'_>| {
         if !std::mem::replace(&mut is_done, true) {
@@ -121,7 +126,18 @@ async fn previous_release_upgrades_under_mixed_load(older: PathBuf) {
     });
     assert_no_repeated_operation_failed(&shared.await);
 }
+
+async fn previous_release_upgrades_under_mixed_load(older: PathBuf) {
+    Box::pin(upgrade_under_mixed_load(older, PREVIOUS)).await;
+}
 upgrade_test!(previous_release_upgrades_under_mixed_load);
+
+/// A cluster whose version was not raised after its last upgrade must still reject the features of
+/// version 6.
+async fn version_5_upgrades_under_mixed_load(older: PathBuf) {
+    Box::pin(upgrade_under_mixed_load(older, "5")).await;
+}
+upgrade_test!(version_5_upgrades_under_mixed_load);
 
 async fn upgrade_and_rollback_under_load_are_linearizable(older: PathBuf) {
     let setup = at_version(older.clone(), PREVIOUS);
