@@ -2,4 +2,5 @@
 
 mod library;
 pub(crate) mod released_data;
+mod released_features;
 mod released_rest;

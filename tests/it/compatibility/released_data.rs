@@ -24,7 +24,7 @@ use crate::support::node::WAIT_TIMEOUT;
 use crate::support::process::serve;
 
 /// The releases whose data directories are kept as fixtures, identified by commit hash.
-pub(crate) const RELEASES: [&str; 4] = ["b71431e", "1ecc62f", "882a3aa1", "103adcfc"];
+pub(crate) const RELEASES: [&str; 5] = ["b71431e", "1ecc62f", "882a3aa1", "103adcfc", "8a983eeb"];
 
 /// The shard count of the fixtures, which cannot change after a directory is created.
 const SHARDS: &str = "kvstore.hash-ring.shards=2";

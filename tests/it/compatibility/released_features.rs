@@ -1,0 +1,142 @@
+//! Tests that the history, quotas and pattern index of release 0.6.0 are intact in its encrypted
+//! data directory and in every kind of backup.
+//!
+//! `fill_features` in `tests/fixtures/make` lists the writes.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use super::released_data::unpacked;
+use crate::harness::WAIT_TIMEOUT;
+use crate::support::cli::{Ended, program, run};
+use crate::support::process::Program;
+
+const ARCHIVE: &str = "8a983eeb-features.tar.gz";
+
+/// The settings of the fixture's node. Paths are relative to the unpacked archive.
+const SETTINGS: [&str; 4] = [
+    "kvstore.node.id=alone",
+    "kvstore.hash-ring.shards=2",
+    "kvstore.storage.data-dir=alone",
+    "kvstore.storage.encryption.key-files=data.key",
+];
+
+fn kvstore(node: &Program, line: &str) -> Ended {
+    run(program().args(line.split(' ')).env("KVSTORE_ENDPOINTS", &node.grpc), b"")
+}
+
+/// Runs a command that must succeed in `directory`, and ignores its warnings.
+fn succeed_in(directory: &Path, line: &str) {
+    let ended = run(program().args(line.split(' ')).current_dir(directory), b"");
+    assert_eq!(ended.code, 0, "{line}: {}", ended.err);
+}
+
+/// Waits until a command lists `expected`, which has an array of `fields` for each row. A restored
+/// node loads its policies and counts its tenants in the background.
+fn wait_for_rows(node: &Program, line: &str, fields: &[&str], expected: &Value) {
+    let select = |row: &str| -> Value {
+        let object: Value = serde_json::from_str(row).expect("JSON");
+        fields.iter().map(|field| object[*field].clone()).collect()
+    };
+
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    loop {
+        let ended = kvstore(node, &format!("{line} -o json"));
+        let actual: Value = String::from_utf8_lossy(&ended.out).lines().map(select).collect();
+        if actual == *expected {
+            return;
+        }
+
+        assert!(Instant::now() < deadline, "{line}: {actual}, expected {expected}; {}", ended.err);
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+fn assert_history(node: &Program) {
+    let policies = json!([["config/", 9, 630_720_000, true]]);
+    wait_for_rows(node, "history list", &["prefix", "versions", "keepSeconds", "ready"], &policies);
+
+    let fields = ["version", "operation", "value", "comment", "restoredVersion"];
+    let versions = json!([
+        [11, "rollback", 10, "", 1],
+        [10, "delete", null, "remove", null],
+        [9, "put", 0, "shrink", null],
+        [1, "existing", 10, "", null],
+    ]);
+    wait_for_rows(node, "history show config/pool", &fields, &versions);
+}
+
+fn assert_index(node: &Program) {
+    let indexes = json!([["tenants/*/", ["time(/at)"], true]]);
+    wait_for_rows(node, "index list", &["pattern", "fields", "ready"], &indexes);
+
+    let keys = kvstore(node, "ls tenants/a/ --order-by at --as-time at --index times").done();
+    assert_eq!(keys, "tenants/a/2\ntenants/a/1\n");
+}
+
+fn assert_quota(node: &Program) {
+    let quotas = json!([["tenants/*/", 2, 1_048_576, true]]);
+    wait_for_rows(node, "quota list", &["pattern", "maxKeys", "maxBytes", "ready"], &quotas);
+
+    let fields = ["prefix", "keys", "bytes", "indexBytes", "full"];
+    let tenants = json!([["tenants/a/", 2, 298, 208, true], ["tenants/b/", 1, 100, 88, false]]);
+    wait_for_rows(node, "quota tenants", &fields, &tenants);
+
+    let total = json!({"prefix": "tenants/", "keys": 3, "bytes": 102, "estimated": false});
+    wait_for_rows(node, "usage tenants/", &["total"], &json!([[total]]));
+}
+
+fn assert_intact(node: &Program) {
+    assert_history(node);
+    assert_index(node);
+    assert_quota(node);
+}
+
+/// Covers `identity.json` 6 and encrypted file 1. The node was killed with unflushed rows.
+#[test]
+fn encrypted_node_opens_intact_and_enforces_its_quota() {
+    let directory = unpacked(ARCHIVE);
+    for _ in 0..2 {
+        let node = Program::start(directory.path(), &SETTINGS);
+        assert_intact(&node);
+
+        let error = kvstore(&node, "put tenants/a/3 1").failed(1);
+        assert!(error.contains("limit of 2 keys"), "{error}");
+    }
+}
+
+#[test]
+fn encrypted_node_copy_restores_intact() {
+    let directory = unpacked(ARCHIVE);
+    std::fs::remove_dir_all(directory.path().join("alone")).expect("removed");
+
+    let restore = format!("backup restore backups/copy --set {}", SETTINGS.join(" --set "));
+    succeed_in(directory.path(), &restore);
+    assert_intact(&Program::start(directory.path(), &SETTINGS));
+}
+
+/// Covers cluster backup 7.
+#[test]
+fn cluster_backup_restores_intact() {
+    let directory = unpacked(ARCHIVE);
+    succeed_in(directory.path(), "backup verify full --deep");
+
+    let node = Program::start(directory.path(), &[]);
+    succeed_in(directory.path(), &format!("backup restore full --endpoint {}", node.grpc));
+    assert_intact(&node);
+}
+
+/// The base backup predates a resharding and the policies, so the restore reads points of formats
+/// 1, 2 and 3.
+#[test]
+fn latest_restore_point_restores_intact() {
+    let directory = unpacked(ARCHIVE);
+    succeed_in(directory.path(), "backup verify points --deep");
+
+    let node = Program::start(directory.path(), &[]);
+    let restore = format!("backup restore points --at latest --endpoint {}", node.grpc);
+    succeed_in(directory.path(), &restore);
+    assert_intact(&node);
+}
