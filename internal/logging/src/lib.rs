@@ -37,37 +37,48 @@ macro_rules! debug {
 #[macro_export]
 macro_rules! target {
     ($path:expr) => {{
-        const SUFFIX: &[u8] = $crate::released_suffix($path);
-        const BYTES: [u8; $crate::PREFIX.len() + SUFFIX.len()] = $crate::with_prefix(SUFFIX);
+        const PARTS: [&[u8]; 2] = $crate::released_parts($path);
+        const BYTES: [u8; PARTS[0].len() + PARTS[1].len()] = $crate::concatenate(PARTS);
         const { $crate::as_text(&BYTES) }
     }};
 }
 
-/// The start of every target.
-pub const PREFIX: &[u8] = b"kvstore";
+/// The start of an internal module's path, and its replacement in a target. The first match applies.
+const RELEASED_NAMES: [(&str, &str); 7] = [
+    ("kvstore_internal_api", "kvstore::api"),
+    ("kvstore_internal_backup", "kvstore::backup"),
+    ("kvstore_internal_cli", "kvstore"),
+    ("kvstore_internal_connections", "kvstore::server"),
+    ("kvstore_internal_db", "kvstore"),
+    ("kvstore_internal_server", "kvstore"),
+    ("kvstore_internal", "kvstore"),
+];
 
-/// Returns the part of an internal module's path that follows [`PREFIX`] in its target.
-pub const fn released_suffix(path: &str) -> &[u8] {
-    let (_, suffix) = path.as_bytes().split_at("kvstore_internal".len());
-    match suffix {
-        // These three crates are released as the `kvstore` crate.
-        [b'_', b'd', b'b', modules @ ..]
-        | [b'_', b's', b'e', b'r', b'v', b'e', b'r', modules @ ..]
-        | [b'_', b'c', b'l', b'i', modules @ ..] => modules,
-        _ => suffix,
+/// Returns the two parts of an internal module's target: the released name, and the rest of `path`.
+pub const fn released_parts(path: &str) -> [&[u8]; 2] {
+    let mut names = RELEASED_NAMES.as_slice();
+    while let [(internal, released), later @ ..] = names {
+        // Unlike `==`, this comparison is available in a constant.
+        if let Some((start, rest)) = path.split_at_checked(internal.len())
+            && start.eq_ignore_ascii_case(internal)
+        {
+            return [released.as_bytes(), rest.as_bytes()];
+        }
+        names = later;
     }
+    panic!("only the internal crates may use these macros")
 }
 
-/// Concatenates [`PREFIX`] and `suffix`.
-pub const fn with_prefix<const LENGTH: usize>(suffix: &[u8]) -> [u8; LENGTH] {
+/// Concatenates two parts whose total length is `LENGTH`.
+pub const fn concatenate<const LENGTH: usize>([first, second]: [&[u8]; 2]) -> [u8; LENGTH] {
     let mut bytes = [0; LENGTH];
-    let (start, end) = bytes.split_at_mut(PREFIX.len());
-    start.copy_from_slice(PREFIX);
-    end.copy_from_slice(suffix);
+    let (start, end) = bytes.split_at_mut(first.len());
+    start.copy_from_slice(first);
+    end.copy_from_slice(second);
     bytes
 }
 
-/// Converts the result of [`with_prefix`] to text.
+/// Converts the result of [`concatenate`] to text.
 pub const fn as_text(bytes: &[u8]) -> &str {
     let Ok(text) = str::from_utf8(bytes) else { panic!("a module path is UTF-8") };
     text
@@ -79,6 +90,9 @@ mod tests {
     fn targets_are_the_released_module_paths() {
         assert_eq!(target!("kvstore_internal_db::raft::log"), "kvstore::raft::log");
         assert_eq!(target!("kvstore_internal_server::server"), "kvstore::server");
+        assert_eq!(target!("kvstore_internal_api::kv"), "kvstore::api::kv");
+        assert_eq!(target!("kvstore_internal_backup"), "kvstore::backup");
+        assert_eq!(target!("kvstore_internal_connections::tls"), "kvstore::server::tls");
         assert_eq!(target!("kvstore_internal_cli::cli::dev"), "kvstore::cli::dev");
         assert_eq!(target!("kvstore_internal_core::telemetry"), "kvstore_core::telemetry");
         assert_eq!(target!("kvstore_internal_peers"), "kvstore_peers");

@@ -37,9 +37,9 @@ fn implementation(package: &Package<'_>, module: &str, service: &ServiceDescript
         "const _: () = {{
     use $crate::compat::proto::{module} as released;
     use $crate::proto::{module}::{path} as Working;
+    use released::{path} as Released;
 
-    #[tonic::async_trait]
-    impl released::{path} for $type {{ $($stream_types)* {methods} }}
+    impl Released for $type {{ $($stream_types)* $crate::grpc_methods! {{ {methods} }} }}
 }};"
     )
 }
@@ -58,7 +58,7 @@ fn method(package: &Package<'_>, rpc: &MethodDescriptorProto) -> String {
     let is_output_copied = package.copies.contains(rpc.output_type());
     let mut output = released_type(rpc.output_type());
     if rpc.server_streaming() {
-        output = format!("Self::{}Stream", rpc.name());
+        output = format!("<$type as Released>::{}Stream", rpc.name());
     }
     let response = match (is_output_copied, rpc.server_streaming()) {
         (false, _) => "response",
@@ -71,8 +71,8 @@ fn method(package: &Package<'_>, rpc: &MethodDescriptorProto) -> String {
     let name = rpc.name().to_snake_case();
     format!(
         "
-        async fn {name}(&self, request: tonic::Request<{input}>) -> tonic::Result<tonic::Response<{output}>> {{
-            let response = Working::{name}(self, {request}).await?;
+        async fn {name}(service: &$type, request: tonic::Request<{input}>) -> tonic::Result<tonic::Response<{output}>> {{
+            let response = Working::{name}(service, {request}).await?;
             Ok({response})
         }}"
     )

@@ -6,6 +6,7 @@
 
 #[doc(hidden)]
 pub mod etcd_schema;
+mod methods;
 #[doc(hidden)]
 pub mod peer_codec;
 #[doc(hidden)]

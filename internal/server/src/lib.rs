@@ -1,30 +1,27 @@
-//! The server of kvstore: backups, the gRPC, REST and etcd APIs, and the process of a node.
+//! The process of a node: opens its data directory, joins its cluster, starts its components, and
+//! shuts them down.
 //!
 //! This crate is internal and has no stable API. Use the `kvstore` crate instead.
 
 #![allow(missing_docs, reason = "most items are public only for the other internal crates")]
 
-pub mod api;
-pub mod backup;
-pub mod build_stamp;
 mod compat;
 pub mod server;
-#[cfg(test)]
-#[path = "../../../crates/storage/src/storage/lsm/testing.rs"]
-mod test_allocator;
 #[cfg(test)]
 #[path = "../../../tests/harness/ports.rs"]
 mod test_ports;
 
+use kvstore_internal_admin as admin;
+use kvstore_internal_admin::prelude;
+use kvstore_internal_api as api;
+use kvstore_internal_backup as backup;
 use kvstore_internal_config as config;
-use kvstore_internal_core::{access, cluster, command, error, telemetry, ticket, types};
-use kvstore_internal_db::{
-    budget, injected_bugs, node, prelude, raft, router, shard, state_machine, tasks,
-};
+use kvstore_internal_connections as connections;
+use kvstore_internal_core::{access, cluster, error, telemetry, types};
+use kvstore_internal_db::{node, raft, router, shard, tasks};
+use kvstore_internal_monitoring as monitoring;
 use kvstore_internal_net::{net, proto};
 use kvstore_internal_peers as peers;
-#[cfg(test)]
-use kvstore_internal_simulator as sim;
 use kvstore_storage::{storage, util, wal};
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ pub mod episodes;
 pub mod health;
 pub mod logs;
 pub mod metrics;
+pub mod registration;
 pub mod slow;
 pub mod stages;
 pub mod traces;

@@ -1,18 +1,21 @@
 //! Background tasks of a node's shards: key and lease expiry, change log retention, index builds,
 //! key history, and orphaned transactions. The server and the simulation run the same tasks.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::Router;
 pub use super::catalogs::maintain_catalogs;
 pub use super::leases::timers::maintain_leases;
-use crate::cluster::Capability;
+use crate::cluster::{Capability, VersionGate as _};
+use crate::node::Node;
 use crate::prelude::*;
 use crate::shard::ChangeLogLimits;
+use crate::telemetry::Metrics;
 
 /// Interval between checks for expired keys. A key is removed well within a second of expiring.
 const TICK: Duration = Duration::from_millis(200);
@@ -22,6 +25,30 @@ const HISTORY_TICK: Duration = Duration::from_secs(1);
 
 /// Interval between checks for transactions whose coordinator has died.
 const TRANSACTIONS_TICK: Duration = Duration::from_millis(250);
+
+/// Returns all background tasks. `node` is set once the node has joined its cluster.
+///
+/// This function is not generic, so that the tasks are compiled in this optimized crate.
+pub fn all_tasks(
+    router: &Router,
+    node: &Arc<OnceLock<Arc<Node>>>,
+    limits: Box<dyn Fn() -> ChangeLogLimits + Send + Sync>,
+    metrics: Arc<Metrics>,
+    stopping: &CancellationToken,
+) -> [BoxFuture<'static, ()>; 5] {
+    let cell = Arc::clone(node);
+    let allows = move |capability| cell.get().is_some_and(|node| node.has_capability(capability));
+    let cell = Arc::clone(node);
+    let node = move || cell.get().cloned();
+
+    [
+        Box::pin(maintain_change_logs(router.clone(), allows, limits, stopping.clone())),
+        Box::pin(maintain_catalogs(router.clone(), node, metrics, stopping.clone())),
+        Box::pin(maintain_leases(router.clone(), stopping.clone())),
+        Box::pin(advance_clocks(router.clone(), stopping.clone())),
+        Box::pin(resolve_orphaned_transactions(router.clone(), stopping.clone())),
+    ]
+}
 
 /// Maintains the change log of each shard that this node leads, once all nodes support watches.
 /// Also releases idle snapshots, and the cache entries of retired shards.

@@ -16,7 +16,6 @@
 //! Used by `api/`.
 
 mod advice;
-mod auto_traits;
 pub(crate) mod batch;
 pub mod catalogs;
 mod cover;

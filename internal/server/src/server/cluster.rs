@@ -25,25 +25,26 @@ use super::bootstrap;
 use super::identity::{self, DataDirectory};
 use super::log;
 use super::membership::{Admission, Membership, first_state};
-use super::readiness;
 use super::secret_file;
 use super::sharding::{cpu_meter, initial_layout, split_policy};
 use super::staging;
 use crate::access::Access;
+use crate::admin::Observer;
+use crate::api::Member;
 use crate::api::readiness::{DAMAGED, Readiness};
-use crate::api::{Member, Observer};
 use crate::backup::{Agent, BackupServer};
-use crate::cluster::{self, BackupPlan, NodeName};
+use crate::cluster::{self, NodeName};
 use crate::config::{Config, Engine, InitialState, NodeSettings, SyncMode};
 use crate::error::Reason;
+use crate::monitoring::{Components, readiness};
 use crate::net::tls::NodeSecurity;
 use crate::node::{self, Inbound, LogLimits, Node, NodeOptions, PeerHandlers, ShardRoute};
 use crate::peers::transport::Transport as _;
-use crate::peers::{LocalPeer, PeerService, PeerTransport, SentBytes, cluster_conflict};
+use crate::peers::{LocalPeer, PeerService, PeerTransport};
 use crate::prelude::*;
 use crate::raft::log::LogStore;
 use crate::raft::types::GroupId;
-use crate::raft::{Budget, CommitterRuntime, Committers, DiskSpace, Replica, Settings};
+use crate::raft::{Budget, CommitterRuntime, Committers, DiskSpace, Settings};
 use crate::router::{RemoteReadServer, Router};
 use crate::shard::Shard;
 use crate::storage::Environment;
@@ -52,7 +53,7 @@ use crate::telemetry::{ComponentHealth, ReplicaMetrics, Status};
 use crate::types::ShardId;
 use crate::util::fs::FileSystem;
 use crate::util::time::{Clock, SystemClock};
-use crate::wal::{self, Level};
+use crate::wal::Level;
 
 /// A new replica catches up from log entries if the shard's log is at most this large. Otherwise it
 /// receives a snapshot.
@@ -109,7 +110,7 @@ pub(super) struct Cluster {
     access: Arc<Access>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     stopping: CancellationToken,
-    readiness: Readiness,
+    readiness: Arc<Readiness>,
     /// True once the node has begun to open its replicas, which includes replaying their logs.
     has_begun_opening: AtomicBool,
 }
@@ -204,7 +205,7 @@ impl Cluster {
             access: Arc::default(),
             tasks: Mutex::default(),
             stopping,
-            readiness: Readiness::default(),
+            readiness: Arc::default(),
             has_begun_opening: AtomicBool::new(false),
         })
     }
@@ -246,16 +247,33 @@ impl Cluster {
         self.node.get()
     }
 
+    /// Returns the cell in which [`Self::join`] stores the node.
+    pub(super) fn node_cell(&self) -> &Arc<OnceLock<Arc<Node>>> {
+        &self.node
+    }
+
+    /// Returns the handles for monitoring a node with the data directory `data`.
+    pub(super) fn components(&self, data: Option<PathBuf>) -> Arc<Components> {
+        Arc::new(Components {
+            id: self.config.node.id.clone(),
+            node: Arc::clone(&self.node),
+            data,
+            environment: Arc::clone(&self.environment),
+            log: Arc::clone(&self.log),
+            router: self.router(),
+            local: Arc::clone(&self.local),
+            transport: Arc::clone(&self.transport),
+            replica_metrics: Arc::clone(&self.metrics),
+            readiness: Arc::clone(&self.readiness),
+            agent: self.agent(),
+            observer: self.observer(),
+        })
+    }
+
     /// Returns once the node is known to be in etcd mode, which never happens in an ordinary
     /// cluster.
     pub(super) async fn entered_etcd_mode(&self) {
         self.local.entered_etcd_mode().await;
-    }
-
-    /// True if the member `name` can be reached, and has not lost its data directory.
-    pub(super) fn is_up(&self, name: &NodeName) -> bool {
-        let is_wiped = || self.local.is_wiped(name) && !self.transport.is_connected(name);
-        name.0 == self.config.node.id || self.transport.reaches(name) && !is_wiped()
     }
 
     /// Returns the cluster's access control state.
@@ -281,36 +299,6 @@ impl Cluster {
             // with an empty data directory claims the same node id.
             move |node: &NodeName| local.is_wiped(node) && !connected.is_connected(node),
         )
-    }
-
-    /// Returns the state of the log that the groups share.
-    pub(super) fn log(&self) -> wal::Status {
-        self.log.status().wal
-    }
-
-    /// Returns the metrics shared by all local replicas.
-    pub(super) fn metrics(&self) -> &ReplicaMetrics {
-        &self.metrics
-    }
-
-    /// Returns the recent round-trip time to each peer.
-    pub(super) fn round_trips(&self) -> Vec<(NodeName, Duration)> {
-        self.transport.round_trips()
-    }
-
-    /// Returns the total size of the calls that `peer` has answered.
-    pub(super) fn delivered_bytes(&self, peer: &NodeName) -> u64 {
-        self.transport.delivered_bytes(peer)
-    }
-
-    /// Returns each peer's clock offset in seconds, positive if its clock is ahead.
-    pub(super) fn clock_offsets(&self) -> Vec<(NodeName, f64)> {
-        self.transport.clock_offsets()
-    }
-
-    /// Returns the counts of bytes sent to other nodes.
-    pub(super) fn sent(&self) -> &SentBytes {
-        self.transport.sent()
     }
 
     /// Forms or joins the cluster, then starts the Raft groups.
@@ -504,11 +492,6 @@ impl Cluster {
         why.or_else(|| rejects_clients.then(|| USERS_UNCONFIRMED.to_owned()))
     }
 
-    /// True if the node has been ready at some time since it started.
-    pub(super) fn has_been_ready(&self) -> bool {
-        self.readiness.has_been_ready()
-    }
-
     /// True if the node is replaying its log or catching up, for which no other node has to start.
     pub(super) fn is_loading_data(&self) -> bool {
         let is_opening = self.has_begun_opening.load(Ordering::Acquire) && self.node().is_none();
@@ -535,28 +518,9 @@ impl Cluster {
         })
     }
 
-    /// Describes another cluster that uses the address of this node or of a peer.
-    pub(super) fn conflict(&self) -> Option<String> {
-        cluster_conflict(&self.local)
-    }
-
     /// Returns the message for a node that was removed or replaced.
     fn removed(&self) -> &'static str {
         if self.local.is_replaced() { REPLACED } else { REMOVED }
-    }
-
-    /// Returns the cluster's backup schedule and the result of the last backup.
-    pub(super) fn backups(&self) -> Option<BackupPlan> {
-        self.node.get()?.meta().state()?.backups.clone()
-    }
-
-    /// Counts the local shards by state: the labels of `kvstore_shards`. Only replicas for which
-    /// `counts` is true are included.
-    pub(super) fn shards_by_state(
-        &self,
-        counts: fn(&Replica) -> bool,
-    ) -> Vec<(&'static str, usize)> {
-        self.node.get().map(|node| readiness::by_state(node, counts)).unwrap_or_default()
     }
 
     /// Returns the fatal error that requires this process to exit, if any.

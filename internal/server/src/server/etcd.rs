@@ -10,17 +10,15 @@ use std::time::Duration;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
-use tower::Layer as _;
 
 use super::cluster::Cluster;
-use super::connection::Protocol;
 use super::identity::records_etcd_mode;
-use super::listen::{Listener, Shared};
 use super::storage::Storage;
-use super::tls::AcceptedStream;
 use super::{Error, limits, ports};
 use crate::api::{Api, EtcdPort, TraceLayer};
 use crate::config::{Engine, NodeSettings};
+use crate::connections::connection::Protocol;
+use crate::connections::listen::{Listener, Shared};
 use crate::node::Node;
 use crate::tasks::spawn;
 use crate::telemetry::Health;
@@ -88,12 +86,8 @@ async fn listen(
     address: SocketAddr,
     key: &'static str,
 ) -> Result<Listener, Error> {
-    Listener::bind(name, address).await.map_err(|error| match error {
-        Error::Listen { name, address, source } => {
-            Error::Listen { name, address, source: ports::explained(source, key) }
-        }
-        other => other,
-    })
+    let failed = |source| Error::Listen { name, address, source: ports::explained(source, key) };
+    Listener::bind(address).await.map_err(failed)
 }
 
 /// Everything that is needed to serve the etcd port.
@@ -176,10 +170,12 @@ impl EtcdServer {
         api.enter_etcd_mode(settings.etcd.clone(), limits(config));
 
         let serve = |listener: Listener, port: EtcdPort, shared: &Shared| {
-            let traced = traced.clone();
-            let service =
-                move |arrived: &AcceptedStream| traced.layer(port.connection(arrived.on_loopback));
-            listener.serve(service, Protocol::etcd(config, api.traffic_gate()), shared)
+            listener.serve_etcd(
+                port,
+                traced.clone(),
+                Protocol::etcd(config, api.traffic_gate()),
+                shared,
+            )
         };
 
         let (client_port, metrics_port) =

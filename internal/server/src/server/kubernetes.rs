@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
-use super::http_client::{self, HttpConnection};
+use crate::connections::http_client::{self, HttpConnection};
 use crate::net::tls::CallerSecurity;
 use crate::net::{Endpoint, root};
 

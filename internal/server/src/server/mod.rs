@@ -6,38 +6,29 @@
 //!
 //! `shutdown` describes the steps of a shutdown and their deadlines.
 
+#[cfg(test)]
+mod alarm_tests;
 mod bootstrap;
 mod checks;
 mod cluster;
-mod connection;
 mod encryption;
 mod etcd;
-mod http_client;
 mod identity;
 mod kubernetes;
-mod listen;
 mod log;
 mod membership;
-mod metrics;
-mod monitor;
-mod peer_streams;
 mod populate;
 mod ports;
 mod process;
-mod readiness;
 mod recover;
 mod recovered_settings;
-mod relay;
 mod restore;
 mod secret_file;
 mod sharding;
 mod shutdown;
 mod staging;
 mod storage;
-mod tls;
-mod traces;
 mod unused;
-mod workers;
 
 use std::io;
 use std::net::SocketAddr;
@@ -49,37 +40,30 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tonic::service::Routes;
-use tower::Layer;
-use tower::layer::util::Stack;
-use tower::util::Either;
 
-use self::connection::Protocol;
-#[cfg(any(test, feature = "testing"))]
-pub use self::connection::http2_frames;
 pub use self::encryption::{encrypted_paths, open_offline, read_keyring};
 pub use self::etcd::resolve_etcd_mode;
 use self::etcd::{EtcdHandle, EtcdServer};
 pub use self::identity::FILE as IDENTITY;
 pub use self::kubernetes::run_controller;
-use self::listen::{Listener, Shared};
-use self::monitor::Monitor;
-use self::peer_streams::PeerStreamAcceptor;
 pub use self::process::{FILES_BESIDE_TABLES, raise_open_files};
 pub use self::process::{NO_RESTART_HELPS, ProcessOptions, StartupEvent, run_node, run_node_with};
 pub use self::recover::{RecoveryReport, SurvivingCluster, recover_cluster};
 pub use self::restore::restore_node;
 use self::storage::Storage;
-use self::tls::{AcceptedStream, Kind, Tls};
-use self::traces::Exporter;
-use self::workers::{Threads, Workers};
-use crate::api::{
-    self, AdminApi, Admission, AdmissionLayer, Api, InFlight, NodeContext, Operations, TraceLayer,
-    Web,
-};
-pub use crate::compat::entry_points::{recover, restore, run};
+use crate::admin::{self, AdminApi, Operations};
+use crate::api::{self, Api, InFlight, NodeContext, TraceLayer, Web};
+pub use crate::compat::{recover, restore, run};
 use crate::config::{Config, NodeSettings};
-use crate::peers::PeerService;
+use crate::connections::connection::Protocol;
+use crate::connections::listen::{self, Listener, Shared};
+use crate::connections::peer_streams::PeerStreamAcceptor;
+use crate::connections::tls::Tls;
+use crate::connections::traces::{self, Exporter};
+use crate::connections::workers::{Threads, Workers};
+use crate::monitoring::monitor::Monitor;
+use crate::monitoring::{actuator, metrics, resource_metrics};
+use crate::prelude::*;
 use crate::proto::admin::ConfigValue;
 use crate::tasks::{spawn, spawn_blocking};
 use crate::telemetry::{Health, Metrics};
@@ -184,8 +168,8 @@ impl Server {
         let settings = &Arc::new(resolve_etcd_mode(settings)?);
         ports::check(settings)?;
         let config = settings.base.clone();
-        let tls = Tls::open(settings, &metrics)?;
-        let (tracer, exporter) = traces::start(&config, &metrics)?;
+        let tls = Tls::open(settings, &metrics).map_err(Error::Unsupported)?;
+        let (tracer, exporter) = traces::start(&config, &metrics).map_err(Error::Unsupported)?;
 
         let stopping = CancellationToken::new();
         let opened = Arc::clone(settings);
@@ -207,9 +191,10 @@ impl Server {
         let most = &config.limits;
         let in_flight =
             InFlight::new(most.in_flight_requests, most.in_flight_size, stopping.clone());
-        checks::watch(&metrics, &health, &storage, &in_flight, &config);
-        let monitor = Monitor::new(&config, &storage, tls.as_ref(), &health, &metrics);
-        metrics::watch(&metrics, &health, &storage);
+        let components = storage.cluster.components(storage.data.clone());
+        resource_metrics::watch(&metrics, &health, &components, &in_flight, &config);
+        let monitor = Monitor::new(&config, &components, tls.as_ref(), &health, &metrics);
+        metrics::watch(&metrics, &health, &components);
 
         let grpc_port = grpc.as_ref().map_or(http.address.port(), |grpc| grpc.address.port());
         let api = Api::new(
@@ -228,8 +213,7 @@ impl Server {
             observer: storage.cluster.observer(),
         };
 
-        let routes = api::grpc_routes(&api, AdminApi::new(api.clone(), operations));
-        let dispatch = api::DirectRoute::to(api::kv_service(&api));
+        let routes = admin::grpc_routes(&api, AdminApi::for_api(api.clone(), operations));
         let actuator = actuator_routes(&config, &metrics, &health, &storage);
         let web = api::http_router(&api, routes.clone(), actuator);
         let web = Web::new(web, &api.gate(), &in_flight, &config.cors, &config.node.host);
@@ -255,12 +239,11 @@ impl Server {
         let http_address = http.address;
         let grpc_address = grpc.as_ref().map(|grpc| grpc.address);
         let protocol = |http1| Protocol::new(http1, &config, api.traffic_gate());
-        let gate = Stack::new(api.gate(), traced.clone());
-        let web = move |arrived: &AcceptedStream| traced.layer(web.connection(arrived.on_loopback));
-        let mut ports = vec![etcd_port, http.serve(web, protocol(true), &shared)];
-        let peers = storage.cluster.service();
-        let routes = grpc_service(&gate, routes, &dispatch, peers, &shared.in_flight);
-        ports.extend(grpc.map(|grpc| grpc.serve(routes, protocol(false), &shared)));
+        let mut ports =
+            vec![etcd_port, http.serve_http(web, traced.clone(), protocol(true), &shared)];
+        ports.extend(
+            grpc.map(|grpc| grpc.serve_grpc(&api, routes, traced, protocol(false), &shared)),
+        );
 
         let mut tasks = storage.start_tasks(settings, metrics, &stopping);
         tasks.push(spawn(monitor.run(stopping.clone())));
@@ -346,13 +329,17 @@ impl Server {
 
 /// Opens the HTTP port, and the gRPC port unless it is disabled.
 async fn bind(config: &Config) -> Result<(Listener, Option<Listener>), Error> {
-    let address = config.server.address;
-    let http = Listener::bind("HTTP", (address, config.server.port).into()).await?;
+    let open = async |name, port| {
+        let address = SocketAddr::new(config.server.address, port);
+        Listener::bind(address).await.map_err(|source| Error::Listen { name, address, source })
+    };
+
+    let http = open("HTTP", config.server.port).await?;
     if !config.grpc.enabled {
         return Ok((http, None));
     }
 
-    let grpc = Listener::bind("gRPC", (address, config.grpc.port).into()).await?;
+    let grpc = open("gRPC", config.grpc.port).await?;
     Ok((http, Some(grpc)))
 }
 
@@ -371,37 +358,9 @@ fn start_workers(storage: &Storage) -> Result<Arc<Workers>, Error> {
 fn secure(storage: &Storage, tls: &Tls, metrics: &Metrics) {
     storage.cluster.secure_with(Arc::clone(tls.security()));
     let access = storage.cluster.access();
-    checks::watch_users(metrics, Arc::clone(&access));
+    resource_metrics::watch_users(metrics, Arc::clone(&access));
     tls.authenticate(access);
-    tls.follow(&storage.cluster);
-}
-
-/// Returns a function that selects the gRPC services for a connection. With TLS, a peer reaches
-/// only the peer service, and a client reaches only the other services, through the authentication
-/// gate. No client credential grants access to the peer service, which is only on the gRPC port.
-fn grpc_service<G, R>(
-    gate: &G,
-    callers: Routes,
-    dispatch: &dyn Fn(Routes) -> R,
-    peers: PeerService,
-    in_flight: &Arc<InFlight>,
-) -> impl Fn(&AcceptedStream) -> Either<G::Service, Admission<Routes>> + Clone + Send + Sync + use<G, R>
-where
-    G: Layer<Admission<R>>,
-    G::Service: Clone + Send + Sync,
-{
-    let admission = AdmissionLayer(Arc::clone(in_flight));
-    let all = callers.clone().add_service(peers.clone().into_server());
-    let all = gate.layer(admission.layer(dispatch(all)));
-    let callers = gate.layer(admission.layer(dispatch(callers)));
-    move |arrived| match &arrived.kind {
-        Kind::Anybody => Either::Left(all.clone()),
-        Kind::Caller => Either::Left(callers.clone()),
-        Kind::Peer(secured) => {
-            let server = peers.clone().into_secured(secured.clone());
-            Either::Right(admission.layer(Routes::new(server).prepare()))
-        }
-    }
+    tls.follow(storage.cluster.node_cell());
 }
 
 /// Returns the node information that the API needs.
@@ -451,7 +410,7 @@ fn actuator_routes(
     health: &Arc<Health>,
     storage: &Storage,
 ) -> axum::Router {
-    let info = api::actuator::Info {
+    let info = actuator::Info {
         node: config.node.id.clone(),
         host: config.node.host.clone(),
         engine: config.storage.engine.as_str().to_owned(),
@@ -460,5 +419,5 @@ fn actuator_routes(
     };
 
     let store = storage.router.clone();
-    api::actuator::router_for_store(Arc::clone(metrics), Arc::clone(health), info, store)
+    actuator::router_for_store(Arc::clone(metrics), Arc::clone(health), info, store)
 }

@@ -20,9 +20,9 @@ use tracing::level_filters::LevelFilter;
 
 use self::watchdog::Watchdog;
 use super::shutdown::{drain_timeout, time_limit};
-use super::workers::Threads;
 use super::{Error, Server};
 use crate::config::{LogFormat, LogLevel, Logging, NodeSettings, SyncMode};
+use crate::connections::workers::Threads;
 use crate::telemetry::{LogOptions, Metrics, logs};
 use crate::types::ShardId;
 

@@ -9,8 +9,9 @@ use super::identity::Identity;
 use super::populate::{self, DirectoryState};
 use crate::access::{DOCUMENT_BYTES_MAX, Document};
 use crate::backup::{self, Manifest, shard_directory};
-use crate::cluster::{Capability, ShardGroups, ShardLayout};
+use crate::cluster::{Capability, ShardGroups};
 use crate::config::{Config, Engine, NodeSettings};
+use crate::prelude::*;
 use crate::types::GENERATION_STRIDE;
 use crate::util::fs::{FileSystem, read_file, replace_file};
 
@@ -51,7 +52,7 @@ pub fn restore_node(path: &Path, settings: &NodeSettings) -> Result<Manifest, Er
     let fs = open_sources(settings, &[path.to_owned()])?;
     let manifest =
         backup::verify_copy(&fs, path).map_err(|error| Error::Foreign(error.to_string()))?;
-    if settings.etcd.enabled && !manifest.etcd {
+    if settings.etcd.enabled && !manifest.is_etcd_mode() {
         let message = "the backup is a copy of a node that was not in etcd mode, and a restore cannot change the mode; remove --etcd (kvstore.etcd.enabled)";
         return Err(Error::Foreign(message.to_owned()));
     }
@@ -68,39 +69,12 @@ pub fn restore_node(path: &Path, settings: &NodeSettings) -> Result<Manifest, Er
         )));
     }
 
-    let needed = Capability::Leases.since();
-    if manifest.has_leases && config.cluster.version_max.is_some_and(|version| version < needed) {
-        return Err(Error::Foreign(format!(
-            "the backup has leases, which need cluster version {needed}; unset kvstore.cluster.version-max"
-        )));
-    }
-
-    let needed = Capability::EtcdMode.since();
-    if manifest.etcd && config.cluster.version_max.is_some_and(|version| version < needed) {
-        return Err(Error::Foreign(format!(
-            "the backup is in etcd mode, which needs cluster version {needed}; unset kvstore.cluster.version-max"
-        )));
-    }
-
-    let needed = manifest.index_version.unwrap_or(Capability::Indexes.since());
-    if manifest.has_indexes && config.cluster.version_max.is_some_and(|version| version < needed) {
-        return Err(Error::Foreign(format!(
-            "the backup has indexes, which need cluster version {needed}; unset kvstore.cluster.version-max"
-        )));
-    }
-
-    let needed = Capability::KeyHistory.since();
-    if manifest.has_key_history && config.cluster.version_max.is_some_and(|it| it < needed) {
-        return Err(Error::Foreign(format!(
-            "the backup has the history of keys, which needs cluster version {needed}; unset kvstore.cluster.version-max"
-        )));
-    }
-
-    let needed = Capability::Quotas.since();
-    if manifest.has_quotas && config.cluster.version_max.is_some_and(|it| it < needed) {
-        return Err(Error::Foreign(format!(
-            "the backup has quotas, which need cluster version {needed}; unset kvstore.cluster.version-max"
-        )));
+    for (needed, reason) in manifest.required_versions() {
+        if config.cluster.version_max.is_some_and(|version| version < needed) {
+            return Err(Error::Foreign(format!(
+                "the backup {reason} cluster version {needed}; unset kvstore.cluster.version-max"
+            )));
+        }
     }
 
     let groups = restored_groups(&manifest, config)?;
@@ -120,18 +94,18 @@ pub fn restore_node(path: &Path, settings: &NodeSettings) -> Result<Manifest, Er
     })?;
 
     let layout = Some(groups).filter(|it| it.generation() > 0 || it.layout.key_groups.is_some());
-    Identity::restored(&*fs, directory, settings, layout, manifest.etcd)?;
+    Identity::restored(&*fs, directory, settings, layout, manifest.is_etcd_mode())?;
     populate::finish(directory)?;
     Ok(manifest)
 }
 
 /// Returns the groups into which the backup's shards are restored.
 fn restored_groups(manifest: &Manifest, config: &Config) -> Result<ShardGroups, Error> {
-    let layout = ShardLayout { shards: manifest.shards, key_groups: manifest.key_groups };
+    let layout = manifest.layout();
     let configured = config.hash_ring.shards;
     let needed = Capability::Resharding.since();
 
-    match manifest.generation {
+    match manifest.generation() {
         Some(_) if config.cluster.version_max.is_some_and(|version| version < needed) => {
             Err(Error::Foreign(format!(
                 "the backup is of a resharded cluster, which needs cluster version {needed}; unset kvstore.cluster.version-max"
@@ -144,7 +118,7 @@ fn restored_groups(manifest: &Manifest, config: &Config) -> Result<ShardGroups, 
         Some(generation) => {
             Err(Error::Foreign(format!("the backup has the invalid generation {generation}")))
         }
-        None if layout.shards == configured && !manifest.etcd => {
+        None if layout.shards == configured && !manifest.is_etcd_mode() => {
             Ok(ShardGroups::of_generation(0, layout))
         }
         // An unsplit shard can be split into any number of shards.

@@ -14,15 +14,11 @@ use super::encryption::DataFiles;
 use super::identity::DataDirectory;
 use crate::backup::Scheduler;
 use crate::backup::points::Archiver;
-use crate::cluster::VersionGate as _;
 use crate::config::{Config, Engine, NodeSettings, SyncMode};
 use crate::error::Reason;
 use crate::prelude::*;
 use crate::router::Router;
-use crate::router::maintenance::{
-    advance_clocks, maintain_catalogs, maintain_change_logs, maintain_leases,
-    resolve_orphaned_transactions,
-};
+use crate::router::maintenance;
 use crate::shard::ChangeLogLimits;
 use crate::storage::Environment;
 use crate::storage::lsm::{LsmEnvironment, LsmOptions, PickerOptions};
@@ -106,19 +102,15 @@ impl Storage {
             ChangeLogLimits { time, bytes: bytes.min(budget / u64::from(router.shard_count())) }
         };
 
-        let cluster = Arc::clone(&self.cluster);
-        let router = self.router.clone();
         if matches!(config.storage.engine, Engine::Lsm) {
             // Snapshot reads may pin as much memory as the live memtables are allowed to use.
-            router.limit_snapshot_memory((4 * config.storage.memtable_max_size).max(16 << 20));
+            self.router.limit_snapshot_memory((4 * config.storage.memtable_max_size).max(16 << 20));
         }
-        let allows =
-            move |capability| cluster.node().is_some_and(|node| node.has_capability(capability));
-        let history = maintain_change_logs(router, allows, limits, stopping.clone());
-
-        let cluster = Arc::clone(&self.cluster);
-        let node = move || cluster.node().cloned();
-        let catalogs = maintain_catalogs(self.router.clone(), node, metrics, stopping.clone());
+        let node = self.cluster.node_cell();
+        tasks.extend(
+            maintenance::all_tasks(&self.router, node, Box::new(limits), metrics, stopping)
+                .map(spawn),
+        );
 
         let scheduler = Scheduler {
             agent: self.cluster.agent(),
@@ -135,15 +127,7 @@ impl Storage {
             router: self.router.clone(),
             has_change_log: !config.watch.history_time.is_zero(),
         };
-        tasks.extend([
-            spawn(archiver.run()),
-            spawn(advance_clocks(self.router.clone(), stopping.clone())),
-            spawn(history),
-            spawn(catalogs),
-            spawn(maintain_leases(self.router.clone(), stopping.clone())),
-            spawn(resolve_orphaned_transactions(self.router.clone(), stopping.clone())),
-            spawn(scheduler.run(stopping.clone())),
-        ]);
+        tasks.extend([spawn(archiver.run()), spawn(scheduler.run(stopping.clone()))]);
 
         if config.storage.sync == SyncMode::Interval {
             let cluster = Arc::clone(&self.cluster);

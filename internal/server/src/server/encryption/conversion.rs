@@ -9,8 +9,9 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::report::{Progress, Reporter, without_keys};
-use crate::api::Observer;
+use crate::admin::Observer;
 use crate::config::NodeSettings;
+use crate::prelude::*;
 use crate::tasks::{spawn, spawn_blocking};
 use crate::telemetry::Metrics;
 

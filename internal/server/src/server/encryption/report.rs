@@ -12,13 +12,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::encrypted_paths;
-use crate::api::Observer;
+use crate::admin::Observer;
 use crate::backup::is_copy;
 use crate::config::NodeSettings;
+use crate::prelude::*;
 use crate::proto::admin::{KeyUsage, NodeEncryption};
-use crate::server::metrics::int_gauges;
 use crate::tasks::spawn_blocking;
 use crate::telemetry::Metrics;
+use crate::telemetry::registration::int_gauges;
 use crate::util::fs::{FileSystem as _, RealFileSystem};
 
 /// The minimum time between two scans, while an operator is probably waiting for a change.

@@ -1,9 +1,10 @@
 //! Tests which data directories a node accepts, and the error messages for rejected directories.
 
+use kvstore_internal_db::state_machine::record;
+
 use super::*;
 use crate::config::{Engine, Member};
 use crate::server::storage::open_environment;
-use crate::state_machine::record;
 use crate::storage::{Durability, WriteBatch};
 use crate::util::fs::RealFileSystem;
 

@@ -1,0 +1,37 @@
+//! The RPCs of continuous backup.
+
+use super::handlers::Handler;
+use super::{AdminApi, CLUSTER, changes};
+use crate::access::Permission;
+use crate::error::Result;
+use crate::prelude::*;
+use crate::proto::admin::{
+    GetContinuousBackupRequest, GetContinuousBackupResponse, SetContinuousBackupRequest,
+    SetContinuousBackupResponse,
+};
+
+impl AdminApi {
+    pub(super) async fn continuous_backup(
+        &self,
+        request: GetContinuousBackupRequest,
+    ) -> Result<GetContinuousBackupResponse> {
+        self.operations.agent.continuous_backup(request.settings_only).await
+    }
+}
+
+impl Handler<'_> {
+    pub(super) async fn set_continuous_backup(
+        &self,
+        request: SetContinuousBackupRequest,
+    ) -> Result<SetContinuousBackupResponse> {
+        let description = match &request.settings {
+            Some(settings) => changes::of_fields(None, settings),
+            None => "disabled".to_owned(),
+        };
+        self.begin_cluster_change(CLUSTER, &description).await?;
+
+        let authorize = || self.admin.api.authorize(&self.caller, Permission::Admin).map(drop);
+        self.admin.operations.agent.set_continuous_backup(request.settings, authorize).await?;
+        Ok(SetContinuousBackupResponse::default())
+    }
+}

@@ -1,0 +1,120 @@
+//! The admin service: status, configuration, cluster membership, maintenance, backups and access
+//! control. It also has no-op echo RPCs, which the load generator uses to measure transport
+//! overhead.
+//!
+//! * `service`: the table of RPCs, from which `table` generates adapters.
+//! * `routes`: assembles these services and the public ones.
+//! * `handlers`: validates and audits changes, and calls the other modules.
+//! * `backups`: backup and restore.
+//! * `certificates`: revokes and allows single client certificates.
+//! * `disk_reads`: keeps a hung disk from blocking status requests.
+//! * `etcd_restore`: restores and migrations in etcd mode.
+//! * `events`: the event list.
+//! * `inspect`: the metrics history, and the details of other nodes.
+//! * `maintenance`: the maintenance service.
+//! * `observe`: alarms and metrics collected from all nodes.
+//! * `overview`: the status of this node, and the lists of nodes and shards.
+//! * `pending_split`: the countdown, recommendation, postponement and prediction of a resharding.
+//!
+//! This crate is internal and has no stable API. Use the `kvstore` crate instead.
+
+#![allow(missing_docs, reason = "most items are public only for the other internal crates")]
+
+mod backups;
+mod certificates;
+pub mod compat;
+mod continuous_backup;
+mod disk_reads;
+mod etcd_events;
+mod etcd_restore;
+mod events;
+mod handlers;
+mod inspect;
+mod key_history;
+mod maintenance;
+mod observe;
+mod overview;
+mod passwords;
+mod pending_split;
+pub mod prelude;
+mod routes;
+mod service;
+mod table;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use kvstore_internal_api as api;
+use kvstore_internal_backup as backup;
+use kvstore_internal_core::{access, cluster, command, error, telemetry, types};
+use kvstore_internal_db::{node, raft, router, state_machine, tasks};
+use kvstore_internal_net::proto;
+use kvstore_internal_peers as peers;
+use kvstore_storage::util;
+use tonic::Status;
+
+pub use self::inspect::history::add_histogram;
+pub use self::observe::{ObserveHandler, Observer, PeerNodes};
+pub use self::routes::grpc_routes;
+use crate::api::admin::{changes, split, users};
+use crate::api::{Api, ClusterAdmin, status};
+use crate::backup::Agent;
+use crate::error::Error;
+use crate::proto::admin::ConfigValue;
+use crate::telemetry::Health;
+
+/// The audit log's target for changes that affect the whole cluster.
+const CLUSTER: &str = "cluster";
+
+/// Dependencies of the admin service in addition to the [`Api`].
+pub struct Operations {
+    /// Reports whether the node is ready.
+    pub health: Arc<Health>,
+    /// The effective configuration, secrets masked.
+    pub config: Vec<ConfigValue>,
+    /// The directory for local backups of this node. `None` disables them.
+    pub backups: Option<PathBuf>,
+    /// Creates shard checkpoints for cluster-wide backups.
+    pub agent: Agent,
+    /// Collects alarms and metrics from this node and its peers.
+    pub observer: Observer,
+}
+
+/// The admin service. Cheap to clone.
+#[derive(Clone)]
+pub struct AdminApi {
+    api: Api,
+    operations: Arc<Operations>,
+}
+
+#[easy_ext::ext(AdminApiExt)]
+pub impl AdminApi {
+    /// Creates the service for the node of `api`.
+    fn for_api(api: Api, operations: Operations) -> Self {
+        let admin = Self { api, operations: Arc::new(operations) };
+        admin.operations.observer.inspector().attach(&admin);
+        admin
+    }
+}
+
+impl AdminApi {
+    /// Returns the health of the node.
+    fn health(&self) -> Arc<Health> {
+        Arc::clone(&self.operations.health)
+    }
+
+    fn cluster(&self) -> &dyn ClusterAdmin {
+        self.api.cluster()
+    }
+
+    fn node_id(&self) -> &str {
+        &self.api.node().id
+    }
+}
+
+fn reject(error: Error) -> Status {
+    status::to_tonic(&error)
+}
+
+#[cfg(test)]
+inventory::submit!(kvstore_internal_db::test_mode::UnitTests);

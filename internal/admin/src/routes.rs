@@ -1,0 +1,39 @@
+//! Assembles the gRPC services of a node.
+
+use tonic::codec::CompressionEncoding;
+use tonic::service::Routes;
+
+use crate::AdminApi;
+use crate::api::Api;
+use crate::api::admin::data_rpcs;
+use crate::api::grpc::routes::{Bounds, public_services};
+use crate::proto::admin::admin_service_server::AdminServiceServer;
+use crate::proto::admin::etcd_admin_service_server::EtcdAdminServiceServer;
+use crate::proto::admin::history_backup_service_server::HistoryBackupServiceServer;
+use crate::proto::admin::maintenance_service_server::MaintenanceServiceServer;
+use crate::proto::admin::security_service_server::SecurityServiceServer;
+
+/// Returns the public services and the admin services.
+pub fn grpc_routes(api: &Api, admin: AdminApi) -> Routes {
+    let bounds = Bounds::of(api);
+
+    // The generated servers have the same methods, but no common trait.
+    macro_rules! admin_service {
+        ($server:ident) => {
+            bounds.around(
+                $server::new(admin.clone())
+                    .max_decoding_message_size(bounds.request_bytes)
+                    .accept_compressed(CompressionEncoding::Gzip)
+                    .accept_compressed(CompressionEncoding::Zstd),
+            )
+        };
+    }
+
+    let routes = public_services(api, admin.health())
+        .add_service(admin_service!(AdminServiceServer))
+        .add_service(admin_service!(MaintenanceServiceServer))
+        .add_service(admin_service!(SecurityServiceServer))
+        .add_service(admin_service!(HistoryBackupServiceServer))
+        .add_service(admin_service!(EtcdAdminServiceServer));
+    data_rpcs::add_routes(routes, &bounds, &admin.api, &admin.operations.agent)
+}

@@ -1,0 +1,273 @@
+//! Creates, lists and drops secondary indexes.
+//!
+//! A change takes effect when the meta group commits it. The shards' leaders then apply the new
+//! catalog and build the index by themselves, so nothing depends on the node that took the request.
+
+use std::time::Duration;
+
+use futures::future::join;
+use kvstore_internal_core::operations::Rpc;
+use tokio::time::{Instant, timeout_at};
+
+use super::changes;
+use super::member::Member;
+use crate::Api;
+use crate::access::{Caller, Permission, allow};
+use crate::call::Call;
+use crate::cluster::{
+    Capability, ClusterState, IndexCatalog, IndexDefinition, IndexPatternExt as _, KeyGroups,
+    KeyPattern, TransitionError, VersionGate as _,
+};
+use crate::error::{Error, Reason, Result};
+use crate::kv::query::{may_read_prefix, may_read_some};
+use crate::kv::validate;
+use crate::middleware::admin_call::{change_committed, describe_change};
+use crate::prelude::*;
+use crate::proto::v1::{
+    CreateIndexRequest, CreateIndexResponse, DropIndexRequest, DropIndexResponse, Index,
+    ListIndexesRequest, ListIndexesResponse,
+};
+use crate::router::{IndexProgress, Router};
+
+/// How long a call waits for a shard that it can do without.
+const SHARD_WAIT_MAX: Duration = Duration::from_secs(3);
+
+impl Api {
+    /// Creates an index, without waiting for its build.
+    pub async fn create_index(
+        &self,
+        request: CreateIndexRequest,
+        call: Call,
+    ) -> Result<CreateIndexResponse> {
+        let keys = if request.pattern.is_empty() { &request.prefix } else { &request.pattern };
+        self.observed(Rpc::CreateIndex, call.subject(keys), async {
+            let description = changes::of_fields(None, &request);
+            let granted = self.begin_cluster_change(&call.caller, &request.name, &description);
+            let router = self.router(granted.await?);
+            let definition = self.index_definition(&request)?;
+
+            let create = move |state: &mut ClusterState| state.create_index(&definition);
+            let (created, mut catalog) = self.change_indexes(router, create, &call).await?;
+            describe_change(format!("{description}, created {created}"));
+            change_committed();
+            router.publish_indexes(&catalog, shard_deadline(&call)).await;
+
+            // The index exists, so a failure to read its progress must not fail the call.
+            catalog.indexes.retain(|_, index| index.name() == request.name);
+            let progress = router.index_progress(&catalog, shard_deadline(&call)).await;
+            let progress = progress.unwrap_or_default();
+
+            let mut response = CreateIndexResponse::default();
+            let entry = catalog.indexes.first_key_value();
+            response.index = entry.map(|(id, index)| describe(index, progress.get(id), router));
+            response.created = created;
+            response.warning = KeyPattern::warning_for_prefix(&request.prefix).unwrap_or_default();
+            Ok(response)
+        })
+        .await
+    }
+
+    /// Lists the indexes that the caller can query. The list is linearizable, because a client that
+    /// waits for a build takes a missing index for a dropped one.
+    pub async fn list_indexes(
+        &self,
+        _: ListIndexesRequest,
+        call: Call,
+    ) -> Result<ListIndexesResponse> {
+        self.observed(Rpc::ListIndexes, call.subject(""), async {
+            let router = self.router(allow(&call.caller, Permission::Known)?);
+            let meta = self.index_member()?.node()?.meta();
+            let state = timeout_at(call.deadline, meta.confirmed()).await.map_err(|_| {
+                let message = "the deadline passed before a quorum confirmed the list of indexes";
+                Error::new(Reason::DeadlineExceeded, message)
+            })??;
+
+            let mut catalog = state.indexes().clone();
+            catalog.indexes.retain(|_, index| is_visible(index, &call.caller));
+
+            let measured = measurable(&state, &call.caller);
+            let members: Vec<_> = state.members.keys().cloned().collect();
+            let deadline = shard_deadline(&call);
+            let progress = router.index_progress(&catalog, deadline);
+            let statistics = router.index_statistics(&measured, &members, deadline);
+            let (progress, statistics) = join(progress, statistics).await;
+            let progress = progress?;
+
+            let mut response = ListIndexesResponse::default();
+            for (id, definition) in &catalog.indexes {
+                let mut index = describe(definition, progress.get(id), router);
+                if !may_read_prefix(&call.caller, definition.prefix().as_bytes()) {
+                    index.documents_backfilled = 0;
+                }
+                if let Some(statistics) = statistics.get(id) {
+                    index.size_bytes = statistics.bytes;
+                    index.reads = statistics.reads;
+                    index.last_read_ms = statistics.last_read_ms;
+                }
+                response.indexes.push(index);
+            }
+            response.indexes.sort_unstable_by(|left, right| left.name.cmp(&right.name));
+            Ok(call.memory.hold(response))
+        })
+        .await
+    }
+
+    /// Drops an index, or cancels its build.
+    pub async fn drop_index(
+        &self,
+        request: DropIndexRequest,
+        call: Call,
+    ) -> Result<DropIndexResponse> {
+        self.observed(Rpc::DropIndex, call.subject(""), async {
+            let name = request.name;
+            let router = self.router(self.begin_cluster_change(&call.caller, &name, "").await?);
+            if name.is_empty() {
+                let message = "name is empty; name the index to drop";
+                return Err(Error::new(Reason::InvalidRequest, message).with("field", "name"));
+            }
+
+            let remove = move |state: &mut ClusterState| Ok(state.drop_index(&name));
+            let (dropped, catalog) = self.change_indexes(router, remove, &call).await?;
+            describe_change(format!("dropped {dropped}"));
+            change_committed();
+            router.publish_indexes(&catalog, shard_deadline(&call)).await;
+
+            let mut response = DropIndexResponse::default();
+            response.dropped = dropped;
+            Ok(response)
+        })
+        .await
+    }
+
+    /// Commits `transition`, and returns its result with the resulting catalog.
+    async fn change_indexes(
+        &self,
+        router: &Router,
+        transition: impl Fn(&mut ClusterState) -> Result<bool, TransitionError> + Send + 'static,
+        call: &Call,
+    ) -> Result<(bool, IndexCatalog)> {
+        let member = self.index_member()?;
+
+        // After a recovery, only the shards know their indexes. Adopt them first, because the shards
+        // would ignore a catalog with a lower generation.
+        let is_untouched = member.state()?.indexes().generation == 0;
+        let inherited =
+            if is_untouched { Some(router.newest_catalog(call.deadline).await?) } else { None };
+
+        let changed = member.propose(move |state| {
+            if let Some(inherited) = &inherited {
+                state.adopt_indexes(inherited);
+            }
+            Ok((transition(state)?, state.indexes().clone()))
+        });
+        changed.await
+    }
+
+    /// Returns the local member, if its cluster supports indexes.
+    fn index_member(&self) -> Result<&Member> {
+        self.0.cluster.check_capability(Capability::Indexes)?;
+        self.0.cluster.as_member().ok_or_else(|| {
+            Error::new(Reason::FailedPrecondition, "this server does not support indexes")
+        })
+    }
+
+    fn index_definition(&self, request: &CreateIndexRequest) -> Result<IndexDefinition> {
+        validate::bound(&request.prefix, "prefix", self.limits())?;
+        validate::bound(&request.pattern, "pattern", self.limits())?;
+
+        let definition = if request.pattern.is_empty() {
+            let partition = partition(request.segments, &request.delimiter)?;
+            IndexDefinition::new(&request.name, &request.prefix, &request.fields, partition)
+        } else {
+            IndexDefinition::with_pattern(&request.name, pattern(request)?, &request.fields)
+        };
+        definition.map_err(|why| Error::new(Reason::InvalidRequest, why))
+    }
+}
+
+/// Validates the `pattern` and `delimiter` of an index.
+fn pattern(request: &CreateIndexRequest) -> Result<KeyPattern> {
+    let pattern = if request.prefix.is_empty() && request.segments == 0 {
+        KeyPattern::new(&request.pattern, &request.delimiter)
+    } else {
+        Err("pattern cannot be combined with prefix or segments, because it implies both"
+            .to_owned())
+    };
+    pattern.map_err(|why| Error::new(Reason::InvalidRequest, why).with("field", "pattern"))
+}
+
+/// True if `index` covers a key that `caller` may read.
+fn is_visible(index: &IndexDefinition, caller: &Caller) -> bool {
+    match (index.pattern(), caller.rights()) {
+        (Some(pattern), Some(rights)) => {
+            rights.read.prefixes().iter().any(|own| pattern.overlaps_prefix(own.as_bytes()))
+        }
+        _ => may_read_some(caller, index.prefix()),
+    }
+}
+
+/// Validates the `segments` and `delimiter` of an index.
+fn partition(segments: u32, delimiter: &str) -> Result<Option<KeyGroups>> {
+    let invalid = |field, message| Error::new(Reason::InvalidRequest, message).with("field", field);
+    let most = KeyGroups::SEGMENTS_MAX;
+
+    if segments == 0 && delimiter.is_empty() {
+        return Ok(None);
+    }
+    if !(1..=most.into()).contains(&segments) {
+        let message = format!("segments is {segments}; a partitioned index needs 1 to {most}");
+        return Err(invalid("segments", message));
+    }
+
+    let delimiter = if delimiter.is_empty() { "/" } else { delimiter };
+    KeyGroups::new(delimiter, segments).map(Some).map_err(|_| {
+        invalid("delimiter", "delimiter must be one ASCII punctuation character".to_owned())
+    })
+}
+
+/// Returns when to stop waiting for shards, early enough to respond before the call's deadline.
+fn shard_deadline(call: &Call) -> Instant {
+    let now = Instant::now();
+    now + SHARD_WAIT_MAX.min(call.deadline.saturating_duration_since(now) / 2)
+}
+
+/// Returns the ids of the indexes whose size and use the cluster can report to `caller`. The totals
+/// of a shared index would reveal the data and the activity of other users.
+fn measurable(state: &ClusterState, caller: &Caller) -> Vec<u64> {
+    if !state.has_capability(Capability::FieldExpressions) {
+        return Vec::new();
+    }
+
+    let indexes = state.indexes().indexes.iter();
+    let readable = indexes.filter(|(_, index)| may_read_prefix(caller, index.prefix().as_bytes()));
+    readable.map(|(id, _)| *id).collect()
+}
+
+/// Describes an index. Without `progress`, all shards count as unavailable.
+fn describe(
+    definition: &IndexDefinition,
+    progress: Option<&IndexProgress>,
+    router: &Router,
+) -> Index {
+    let mut index = Index::default();
+    definition.name().clone_into(&mut index.name);
+    definition.prefix().clone_into(&mut index.prefix);
+    index.pattern = definition.pattern().map(ToString::to_string).unwrap_or_default();
+    index.fields = definition.expressions().iter().map(ToString::to_string).collect();
+    if let Some(partition) = definition.partition() {
+        index.segments = partition.segments.into();
+        index.delimiter = partition.delimiter.into();
+    }
+
+    let Some(progress) = progress else {
+        index.shards = u32::try_from(router.shards().len()).unwrap_or(u32::MAX);
+        index.shards_unavailable = index.shards;
+        return index;
+    };
+    index.ready = progress.shards > 0 && progress.ready == progress.shards;
+    index.shards = progress.shards;
+    index.shards_ready = progress.ready;
+    index.shards_unavailable = progress.unavailable;
+    index.documents_backfilled = progress.documents;
+    index
+}

@@ -1,0 +1,56 @@
+//! The `DeleteRange` operation. The caller needs write permission for the entire range.
+
+use kvstore_internal_core::operations::Rpc;
+
+use super::delete_record::{Bounds, DeleteRecord};
+use crate::access::{Permission, allow};
+use crate::cluster::{Capability, HistoryCatalog};
+use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
+use crate::proto::v1::{DeleteRangeRequest, DeleteRangeResponse};
+use crate::router::DeleteCommands;
+use crate::storage::KeyRange;
+use crate::{Api, call::Call};
+
+impl Api {
+    /// Deletes the keys that currently exist in a range.
+    pub async fn delete_range(
+        &self,
+        request: DeleteRangeRequest,
+        call: Call,
+    ) -> Result<DeleteRangeResponse> {
+        let DeleteRangeRequest { start_key, end_key, prefix, all, comment } = request;
+        let prefix = prefix.unwrap_or_default();
+        let first = if prefix.is_empty() { &start_key } else { &prefix };
+        self.observed(Rpc::DeleteRange, call.subject(first), async {
+            if !all && [&start_key, &end_key, &prefix].into_iter().all(String::is_empty) {
+                let message = "no bound is set, which would delete every key; set prefix, start_key or end_key, or set all to confirm";
+                return Err(Error::new(Reason::InvalidRequest, message).with("field", "all"));
+            }
+            let query = self.key_query(&start_key, &end_key, Some(&prefix), false, true)?;
+            self.0.cluster.check_capability(Capability::DeleteRange)?;
+            let router = self.router(allow(&call.caller, Permission::WriteRange(query.range()))?);
+            let commands = match self.0.cluster.check_capability(Capability::DeterministicDeletes) {
+                Ok(()) => DeleteCommands::ManyKeys,
+                Err(_) => DeleteCommands::OneKey,
+            };
+
+            let is_recorded = |catalog: &HistoryCatalog| has_policy(query.range(), catalog);
+            let attribution = self.checked_attribution(&call, comment.as_deref(), is_recorded).await?;
+            let router = router.attributed(attribution);
+
+            let bounds = Bounds { prefix: &prefix, start: &start_key, end: &end_key };
+            let record = DeleteRecord::begin(self, &call, bounds);
+            let result = router.delete_range_with(query, commands, record.deleted(), call.deadline).await;
+            record.end(&result);
+            Ok(DeleteRangeResponse { deleted: result? })
+        })
+        .await
+    }
+}
+
+/// True if a history policy covers a part of `range`.
+fn has_policy(range: KeyRange<'_>, catalog: &HistoryCatalog) -> bool {
+    let mut policies = catalog.policies.iter();
+    policies.any(|policy| policy.covers(range.start) || range.contains(policy.prefix.as_bytes()))
+}

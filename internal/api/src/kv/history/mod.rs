@@ -1,0 +1,49 @@
+//! The handlers of `HistoryService`.
+
+mod errors;
+mod policies;
+mod rollback;
+mod versions;
+
+use std::sync::Arc;
+
+use tokio::time::{Instant, timeout_at};
+
+use crate::Api;
+use crate::admin::member::Member;
+use crate::cluster::{Capability, ClusterStateHistoryExt as _, HistoryCatalog};
+use crate::error::{Error, Reason, Result};
+use crate::prelude::*;
+
+impl Api {
+    /// Returns the local member, if its cluster can have history policies.
+    pub(crate) fn history_member(&self) -> Result<&Member> {
+        let unsupported = |message: String| Error::new(Reason::FailedPrecondition, message);
+        let Some(member) = self.0.cluster.as_member() else {
+            return Err(unsupported("this server does not support history policies".to_owned()));
+        };
+
+        // An upgrade would not help a cluster in etcd mode.
+        if !member.state()?.is_etcd_mode() {
+            self.0.cluster.check_capability(Capability::KeyHistory)?;
+        }
+        member.state()?.check_key_history().map_err(|error| unsupported(error.0))?;
+        Ok(member)
+    }
+
+    /// Reads the catalog of history policies linearizably.
+    pub(crate) async fn confirmed_history(&self, deadline: Instant) -> Result<HistoryCatalog> {
+        let node = self.history_member()?.node()?;
+        let state = timeout_at(deadline, node.meta().confirmed()).await.map_err(|_| {
+            let message = "the deadline passed before a quorum confirmed the history policies";
+            Error::new(Reason::DeadlineExceeded, message)
+        })??;
+        if !state.key_history().is_unused() {
+            return Ok(state.key_history().clone());
+        }
+
+        // After a recovery, only the shards have the policies until the cluster adopts them.
+        let inherited = node.newest_history_catalog();
+        Ok(inherited.map(Arc::unwrap_or_clone).unwrap_or_default())
+    }
+}

@@ -1,0 +1,145 @@
+//! ListTenants. It reads only below the prefixes that the caller may read, so neither a page token nor
+//! the length of a page reveals another tenant.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kvstore_internal_core::operations::Rpc;
+use prost::Message as _;
+use tokio::time::Instant;
+use xxhash_rust::xxh64::xxh64;
+
+use super::{invalid, to_message};
+use crate::Api;
+use crate::access::{Caller, Permission, allow};
+use crate::call::Call;
+use crate::cluster::{ClusterStateQuotasExt as _, QuotaCatalog};
+use crate::error::{Error, Reason, Result};
+use crate::kv::query::may_read_prefix;
+use crate::prelude::*;
+use crate::proto::v1::{ListTenantsRequest, ListTenantsResponse, TenantUsage};
+use crate::router::{ListedTenant, Router};
+use crate::types::KEY_BYTES_MAX;
+
+const LIMIT_DEFAULT: u32 = 1_000;
+const LIMIT_MAX: u32 = 10_000;
+
+/// A page ends with the read that reaches this size.
+const PAGE_BYTES: usize = 1 << 20;
+
+impl Api {
+    /// Reads one page of the tenants whose keys the caller may read.
+    pub async fn list_tenants(
+        &self,
+        request: ListTenantsRequest,
+        call: Call,
+    ) -> Result<ListTenantsResponse> {
+        let prefix = request.prefix.as_str();
+        self.observed(Rpc::ListTenants, call.subject(prefix), async {
+            let router = self.router(allow(&call.caller, Permission::Known)?);
+            let limit = request.limit.unwrap_or(LIMIT_DEFAULT);
+            if !(1..=LIMIT_MAX).contains(&limit) {
+                return Err(invalid(
+                    "limit",
+                    &format!("limit is {limit}; it must be 1 to {LIMIT_MAX}"),
+                ));
+            }
+            if prefix.len() > KEY_BYTES_MAX {
+                let message =
+                    format!("prefix has {} bytes; the maximum is {KEY_BYTES_MAX}", prefix.len());
+                return Err(invalid("prefix", &message));
+            }
+            let start = decode_token(prefix, &request.page_token)?;
+
+            let state = self.state_with_quotas(call.deadline).await?;
+            if state.quotas().quotas.is_empty() {
+                return Ok(ListTenantsResponse::default());
+            }
+
+            call.memory.reserve_response(3 * PAGE_BYTES, call.deadline).await?;
+            let page = read_page(router, state.quotas(), prefix, start, limit as usize, &call);
+            Ok(call.memory.settle(Box::pin(page).await?))
+        })
+        .await
+    }
+}
+
+async fn read_page(
+    router: &Router,
+    catalog: &QuotaCatalog,
+    prefix: &str,
+    start: String,
+    limit: usize,
+    call: &Call,
+) -> Result<ListTenantsResponse> {
+    let now = Instant::now();
+    let halfway = now + call.deadline.saturating_duration_since(now) / 2;
+    let mut parts = readable_parts(&call.caller, prefix);
+    parts.retain(|part| start < *part || start.starts_with(part));
+
+    let mut response = ListTenantsResponse::default();
+    let mut is_finished = false;
+    for part in &parts {
+        let mut next = Some(part.max(&start).clone());
+        while let Some(start) = next {
+            if is_finished {
+                response.next_page_token = encode_token(prefix, &start);
+                return Ok(response);
+            }
+
+            let wanted = limit - response.tenants.len();
+            let page = router.tenant_page(catalog, part, &start, wanted, call.deadline).await?;
+            response
+                .tenants
+                .extend(page.tenants.into_iter().map(|it| describe(it, page.is_counted)));
+
+            next = page.next;
+            is_finished = response.tenants.len() >= limit
+                || response.encoded_len() >= PAGE_BYTES
+                || Instant::now() >= halfway;
+        }
+    }
+    Ok(response)
+}
+
+/// Returns the disjoint prefixes below `prefix` that `caller` may read, in order.
+fn readable_parts(caller: &Caller, prefix: &str) -> Vec<String> {
+    match caller.rights() {
+        Some(rights) if !may_read_prefix(caller, prefix.as_bytes()) => {
+            rights.read.prefixes().iter().filter(|own| own.starts_with(prefix)).cloned().collect()
+        }
+        _ => vec![prefix.to_owned()],
+    }
+}
+
+fn describe(tenant: ListedTenant<'_>, is_counted: bool) -> TenantUsage {
+    let mut message = TenantUsage::default();
+    message.prefix = tenant.prefix;
+    message.quota = Some(to_message(tenant.quota, is_counted));
+    message.keys = tenant.usage.keys;
+    message.bytes = tenant.usage.bytes;
+    message.index_bytes = tenant.usage.index_bytes;
+    message.history_bytes = tenant.usage.history_bytes;
+    message.full = tenant.is_full;
+    message
+}
+
+/// Encodes a checksum, which ties the token to `prefix`, and the first tenant of the next page.
+fn encode_token(prefix: &str, start: &str) -> String {
+    let checksum = xxh64(start.as_bytes(), xxh64(prefix.as_bytes(), 0));
+    URL_SAFE_NO_PAD.encode([&checksum.to_le_bytes()[..], start.as_bytes()].concat())
+}
+
+fn decode_token(prefix: &str, token: &str) -> Result<String> {
+    if token.is_empty() {
+        return Ok(String::new());
+    }
+
+    let is_short = token.len() <= 2 * KEY_BYTES_MAX;
+    let bytes = if is_short { URL_SAFE_NO_PAD.decode(token).ok() } else { None };
+    let start = bytes.and_then(|bytes| String::from_utf8(bytes.get(8..)?.to_vec()).ok());
+    start.filter(|start| encode_token(prefix, start) == token).ok_or_else(|| {
+        let message =
+            "the page token is malformed, or belongs to another prefix; start without a token";
+        Error::new(Reason::InvalidPageToken, message)
+    })
+}

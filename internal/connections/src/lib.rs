@@ -1,0 +1,31 @@
+//! The connections of a node: its listeners with TLS and worker threads, and its outgoing HTTP
+//! requests for JWT keys and trace export. `kvstore-internal-peers` has the connections to peers.
+//!
+//! This crate is internal and has no stable API. Use the `kvstore` crate instead.
+
+#![allow(missing_docs, reason = "most items are public only for the other internal crates")]
+
+pub mod connection;
+pub mod http_client;
+pub mod listen;
+pub mod peer_streams;
+mod ports;
+mod relay;
+#[cfg(test)]
+#[path = "../../../tests/harness/ports.rs"]
+mod test_ports;
+pub mod tls;
+pub mod traces;
+pub mod workers;
+
+use kvstore_internal_api as api;
+use kvstore_internal_api::prelude;
+use kvstore_internal_config as config;
+use kvstore_internal_core::{access, cluster, telemetry};
+use kvstore_internal_db::{budget, node, raft, tasks};
+use kvstore_internal_net::{net, proto};
+use kvstore_internal_peers as peers;
+use kvstore_storage::util;
+
+#[cfg(test)]
+inventory::submit!(kvstore_internal_db::test_mode::UnitTests);

@@ -1,0 +1,30 @@
+//! The monitoring of a node: alarms, Prometheus metrics, shard health and the actuator endpoints.
+//!
+//! This crate is internal and has no stable API. Use the `kvstore` crate instead.
+
+#![allow(missing_docs, reason = "most items are public only for the other internal crates")]
+
+pub mod actuator;
+pub mod build_stamp;
+mod components;
+pub mod metrics;
+pub mod monitor;
+pub mod readiness;
+pub mod resource_metrics;
+
+use kvstore_internal_admin as admin;
+use kvstore_internal_admin::prelude;
+use kvstore_internal_api as api;
+use kvstore_internal_backup as backup;
+use kvstore_internal_config as config;
+use kvstore_internal_connections as connections;
+use kvstore_internal_core::{access, cluster, telemetry, types};
+use kvstore_internal_db::{node, raft, router, tasks};
+use kvstore_internal_net::proto;
+use kvstore_internal_peers as peers;
+use kvstore_storage::{storage, util, wal};
+
+pub use self::components::Components;
+
+#[cfg(test)]
+inventory::submit!(kvstore_internal_db::test_mode::UnitTests);

@@ -1,0 +1,58 @@
+//! The online consistency check, under load and faults. It must never report a healthy replica as
+//! inconsistent.
+
+use tokio::time::Instant;
+
+use super::super::Check;
+use super::super::client::{Client, TIMEOUT};
+use super::{Profile, Step, Workload};
+use crate::cluster::{Capability, VersionGate as _};
+use crate::db::node::check::Verdict;
+use crate::prelude::*;
+
+pub(super) struct ConsistencyChecks;
+
+impl Workload for ConsistencyChecks {
+    fn profile(&self) -> Profile {
+        Profile { clients: 1, think_ms: 5_000, required: &[] }
+    }
+
+    fn step<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
+        // The check is rejected below cluster version 3.
+        Box::pin(async move { check(client).await.map(drop) })
+    }
+
+    /// Without faults, the check must find every group consistent.
+    fn finish<'a>(&'a self, client: &'a Client<'_>) -> Step<'a> {
+        Box::pin(async move {
+            let state = client.deployment.cluster.state();
+            if !state.is_some_and(|state| state.has_capability(Capability::ConsistencyChecks)) {
+                return Ok(());
+            }
+            let deadline = Instant::now() + TIMEOUT;
+            while !check(client).await? {
+                if Instant::now() > deadline {
+                    return Err("consistency checks stay inconclusive".to_owned());
+                }
+                client.world.sleep_ms(100..200).await;
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Checks all groups. Returns true if the check was conclusive for all of them.
+async fn check(client: &Client<'_>) -> Check<bool> {
+    let Ok(reports) = client.call(async |at, _| at.node.check_consistency().await).await else {
+        return Ok(false);
+    };
+    let mut is_conclusive = true;
+    for report in reports {
+        match report.verdict {
+            Verdict::Consistent => client.world.count("consistency check"),
+            Verdict::Inconclusive => is_conclusive = false,
+            _ => return Err(format!("the consistency check reports {report:?}")),
+        }
+    }
+    Ok(is_conclusive)
+}
