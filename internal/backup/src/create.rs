@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use encryption::scratch_file_system;
+use futures::future::BoxFuture;
 use futures::future::try_join;
 use futures::stream::StreamExt as _;
 use tokio::task::JoinError;
@@ -118,14 +119,16 @@ pub async fn create(
 }
 
 /// Like [`create`], with a choice of `consistency`.
-pub async fn create_with(
-    client: &Client,
-    place: &BackupTarget,
+pub fn create_with<'a>(
+    client: &'a Client,
+    place: &'a BackupTarget,
     name: Option<String>,
     consistency: Consistency,
-    progress: &dyn Progress,
-) -> Result<BackupSummary, BackupError> {
-    create_from(&Source::Client(client), place, name, consistency, progress).await
+    progress: &'a dyn Progress,
+) -> BoxFuture<'a, Result<BackupSummary, BackupError>> {
+    Box::pin(async move {
+        create_from(&Source::Client(client), place, name, consistency, progress).await
+    })
 }
 
 /// Creates a backup of the cluster behind `source`.

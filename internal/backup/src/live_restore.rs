@@ -12,6 +12,7 @@ mod plan;
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt as _};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::channel;
@@ -91,19 +92,24 @@ pub async fn restore_part(
 
 impl LiveRestore {
     /// Writes the backup's keys without reading the cluster's.
-    pub async fn run(&self, client: &Client) -> Result<RestoreReport, BackupError> {
-        self.check_conflicts(client).await?;
-        self.check_mode(client).await?;
+    pub fn run<'a>(
+        &'a self,
+        client: &'a Client,
+    ) -> BoxFuture<'a, Result<RestoreReport, BackupError>> {
+        Box::pin(async move {
+            self.check_conflicts(client).await?;
+            self.check_mode(client).await?;
 
-        let restore = self.clone();
-        let if_version = (self.part.existing != ConflictPolicy::Replace).then_some(0);
-        let produce = move |send: &mut dyn FnMut(Write) -> Result<()>| {
-            restore.read(|key, row| {
-                let Some(row) = row else { return Ok(()) };
-                send(Write::Put(restore.put(key, row.value, row.lives_ms, if_version)?))
-            })
-        };
-        self.write(client, 0, produce).await
+            let restore = self.clone();
+            let if_version = (self.part.existing != ConflictPolicy::Replace).then_some(0);
+            let produce = move |send: &mut dyn FnMut(Write) -> Result<()>| {
+                restore.read(|key, row| {
+                    let Some(row) = row else { return Ok(()) };
+                    send(Write::Put(restore.put(key, row.value, row.lives_ms, if_version)?))
+                })
+            };
+            self.write(client, 0, produce).await
+        })
     }
 
     /// Fails if the policy rejects existing keys, and there is one.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use encryption::scratch_file_system;
+use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
 use tempfile::TempDir;
@@ -251,21 +252,23 @@ async fn check_shard(
 }
 
 /// Fetches a shard's files into `directory` under their original names, and opens the checkpoint.
-async fn open(
-    place: &BackupTarget,
-    name: &str,
-    contents: &BackupManifest,
-    shard: &ManifestShard,
-    directory: &Path,
-) -> Result<Checkpoint> {
-    let fetch = async |file: &ManifestFile| {
-        place.fetch(&file.path(name, shard.shard), &directory.join(&file.name)).await
-    };
-    let fetched = stream::iter(&shard.files).map(fetch).buffer_unordered(FILES_MAX);
-    fetched.try_collect::<()>().await?;
-    let fs = scratch_file_system();
-    blocking(|| Checkpoint::open(&fs, &contents.engine, directory))
-        .map_err(|error| in_place(place, name, shard, error))
+fn open<'a>(
+    place: &'a BackupTarget,
+    name: &'a str,
+    contents: &'a BackupManifest,
+    shard: &'a ManifestShard,
+    directory: &'a Path,
+) -> BoxFuture<'a, Result<Checkpoint>> {
+    Box::pin(async move {
+        let fetch = async |file: &ManifestFile| {
+            place.fetch(&file.path(name, shard.shard), &directory.join(&file.name)).await
+        };
+        let fetched = stream::iter(&shard.files).map(fetch).buffer_unordered(FILES_MAX);
+        fetched.try_collect::<()>().await?;
+        let fs = scratch_file_system();
+        blocking(|| Checkpoint::open(&fs, &contents.engine, directory))
+            .map_err(|error| in_place(place, name, shard, error))
+    })
 }
 
 /// Rewrites a corruption error to name the file in the target instead of its temporary copy.

@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
@@ -226,69 +227,75 @@ pub async fn restore(
 }
 
 /// Like [`restore`], but leaves the cluster in loading mode, and returns the request that ends it.
-pub async fn load_all(
-    client: &Client,
+pub fn load_all<'a>(
+    client: &'a Client,
     prepared: Arc<VerifiedBackup>,
     aging: Aging,
     progress: Arc<dyn Progress>,
-) -> Result<(RestoreReport, EndRestoreRequest), BackupError> {
-    let policies = key_history::check_target(client, &prepared, &*progress).await?;
-    etcd_mode::check_target(client, &prepared).await?;
-    leases::check_target(client, &prepared).await?;
-    let (begun, target) = begin(client, &prepared, aging.is_counted).await?;
-    let indexes = indexes::recreate(client, &prepared, &*progress).await?;
-    let history_policies = key_history::recreate(client, begun.run, policies).await?;
-    let quotas = quotas::recreate(client, &prepared, &*progress).await?;
+) -> BoxFuture<'a, Result<(RestoreReport, EndRestoreRequest), BackupError>> {
+    Box::pin(async move {
+        let policies = key_history::check_target(client, &prepared, &*progress).await?;
+        etcd_mode::check_target(client, &prepared).await?;
+        leases::check_target(client, &prepared).await?;
+        let (begun, target) = begin(client, &prepared, aging.is_counted).await?;
+        let indexes = indexes::recreate(client, &prepared, &*progress).await?;
+        let history_policies = key_history::recreate(client, begun.run, policies).await?;
+        let quotas = quotas::recreate(client, &prepared, &*progress).await?;
 
-    let (run, last_version) = (begun.run, prepared.contents.last_version());
-    progress.begin(prepared.contents.keys());
-    let (senders, receivers): (Vec<_>, Vec<_>) =
-        begun.slices.iter().map(|_| channel(WAITING_MAX)).unzip();
-    let queue = move || queue_parts(&prepared, &begun, target, aging, &senders, &*progress);
-    let queued = joined(spawn_blocking(queue));
+        let (run, last_version) = (begun.run, prepared.contents.last_version());
+        progress.begin(prepared.contents.keys());
+        let (senders, receivers): (Vec<_>, Vec<_>) =
+            begun.slices.iter().map(|_| channel(WAITING_MAX)).unzip();
+        let queue = move || queue_parts(&prepared, &begun, target, aging, &senders, &*progress);
+        let queued = joined(spawn_blocking(queue));
 
-    let send = async |mut parts: Receiver<RestorePart>| {
-        while let Some(RestorePart { slice, number, rows }) = parts.recv().await {
-            match rows {
-                PartRows::Documents(rows) => {
-                    let leases = Vec::new();
-                    client.load_rows(LoadRowsRequest { run, slice, number, rows, leases }).await?;
-                }
-                PartRows::EtcdDocuments(rows) => {
-                    let mut request = LoadEtcdRowsRequest::default();
-                    request.run = run;
-                    request.number = number;
-                    request.rows = rows;
-                    client.load_etcd_rows(request).await?;
-                }
-                PartRows::History(records) => {
-                    let mut request = LoadHistoryRequest::default();
-                    request.run = run;
-                    request.slice = slice;
-                    request.number = number;
-                    request.records = records;
-                    client.load_history(request).await?;
-                }
-                PartRows::Leases(leases) => {
-                    let rows = Vec::new();
-                    client.load_rows(LoadRowsRequest { run, slice, number, rows, leases }).await?;
-                }
-                PartRows::RequestIds(ids) => {
-                    let request = LoadRequestIdsRequest { run, slice, number, ids };
-                    client.load_request_ids(request).await?;
+        let send = async |mut parts: Receiver<RestorePart>| {
+            while let Some(RestorePart { slice, number, rows }) = parts.recv().await {
+                match rows {
+                    PartRows::Documents(rows) => {
+                        let leases = Vec::new();
+                        client
+                            .load_rows(LoadRowsRequest { run, slice, number, rows, leases })
+                            .await?;
+                    }
+                    PartRows::EtcdDocuments(rows) => {
+                        let mut request = LoadEtcdRowsRequest::default();
+                        request.run = run;
+                        request.number = number;
+                        request.rows = rows;
+                        client.load_etcd_rows(request).await?;
+                    }
+                    PartRows::History(records) => {
+                        let mut request = LoadHistoryRequest::default();
+                        request.run = run;
+                        request.slice = slice;
+                        request.number = number;
+                        request.records = records;
+                        client.load_history(request).await?;
+                    }
+                    PartRows::Leases(leases) => {
+                        let rows = Vec::new();
+                        client
+                            .load_rows(LoadRowsRequest { run, slice, number, rows, leases })
+                            .await?;
+                    }
+                    PartRows::RequestIds(ids) => {
+                        let request = LoadRequestIdsRequest { run, slice, number, ids };
+                        client.load_request_ids(request).await?;
+                    }
                 }
             }
-        }
-        Ok::<_, BackupError>(())
-    };
-    let count = receivers.len();
-    let sent = stream::iter(receivers).map(send).buffer_unordered(count).try_collect::<()>();
-    let (sent, report) = futures::future::join(sent, queued).await;
-    // Report a sender's error first, because a failed sender also makes the reader fail.
-    sent?;
-    let last_version = target.last_version(last_version);
-    let report = RestoreReport { indexes, history_policies, quotas, ..report? };
-    Ok((report, EndRestoreRequest { run, last_version, give_up: false }))
+            Ok::<_, BackupError>(())
+        };
+        let count = receivers.len();
+        let sent = stream::iter(receivers).map(send).buffer_unordered(count).try_collect::<()>();
+        let (sent, report) = futures::future::join(sent, queued).await;
+        // Report a sender's error first, because a failed sender also makes the reader fail.
+        sent?;
+        let last_version = target.last_version(last_version);
+        let report = RestoreReport { indexes, history_policies, quotas, ..report? };
+        Ok((report, EndRestoreRequest { run, last_version, give_up: false }))
+    })
 }
 
 /// Whether the node that receives a restore runs the current kvstore release or an earlier one.

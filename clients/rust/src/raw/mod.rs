@@ -138,12 +138,13 @@ macro_rules! unary {
     (in $module:ident; $($(#[$doc:meta])* $name:ident: $service:ident($request:ident) -> $response:ident, $policy:ident;)+) => {
         $(
             $(#[$doc])*
+            #[inline]
             pub fn $name(
                 &self,
                 request: working::$module::$request,
             ) -> BoxFuture<'_, Result<working::$module::$response, Failure>> {
-                // The future is boxed so that the RPC is compiled once, instead of once per CLI
-                // command that uses it.
+                // `inline` defers the compilation to the crates that use the RPC, and boxing keeps it to
+                // one copy in each.
                 Box::pin(async move {
                     let policy = CallPolicy::$policy(self.timeout);
                     self.call(policy, &request, |channel, request| async move {

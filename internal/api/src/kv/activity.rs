@@ -18,7 +18,7 @@ const LIMIT_DEFAULT: u32 = 10;
 const LIMIT_MAX: u32 = 100;
 
 /// Concatenates the samples of the named node, or of all nodes. Returns `None` during a shutdown.
-pub type ActivityCollector =
+pub(crate) type ActivityCollector =
     Box<dyn Fn(String) -> Option<ClusterFuture<GetActivityResponse>> + Send + Sync>;
 
 impl Api {

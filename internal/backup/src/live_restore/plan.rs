@@ -9,6 +9,8 @@
 //! | saved key that exists | `02`, key | the version to overwrite (8); empty to leave the key alone |
 //! | key to delete | `03`, key | its version (8) |
 
+use futures::future::LocalBoxFuture;
+
 use super::{ConflictPolicy, LiveRestore, Write};
 use crate::BackupError;
 use crate::error::{Error, Reason, Result};
@@ -56,31 +58,38 @@ pub struct PlannedKeys {
 
 impl LiveRestore {
     /// Scans the destination prefix, and plans the restore. Writes nothing to the cluster.
-    pub async fn plan(&self, client: &Client, is_exact: bool) -> Result<RestorePlan, BackupError> {
-        self.check_conflicts(client).await?;
-        self.check_mode(client).await?;
+    pub fn plan<'a>(
+        &'a self,
+        client: &'a Client,
+        is_exact: bool,
+    ) -> LocalBoxFuture<'a, Result<RestorePlan, BackupError>> {
+        Box::pin(async move {
+            self.check_conflicts(client).await?;
+            self.check_mode(client).await?;
 
-        let restore = self.clone();
-        let mut plan = joined(spawn_blocking(move || RestorePlan::new(restore, is_exact))).await?;
+            let restore = self.clone();
+            let mut plan =
+                joined(spawn_blocking(move || RestorePlan::new(restore, is_exact))).await?;
 
-        let mut request = RangeRequest {
-            prefix: Some(self.part.to.clone()),
-            keys_only: !is_exact,
-            ..RangeRequest::default()
-        };
-        loop {
-            let page = client.range(request.clone()).await?;
-            self.progress.advance(page.items.len() as u64);
-            blocking(|| page.items.iter().try_for_each(|item| plan.compare(item)))?;
+            let mut request = RangeRequest {
+                prefix: Some(self.part.to.clone()),
+                keys_only: !is_exact,
+                ..RangeRequest::default()
+            };
+            loop {
+                let page = client.range(request.clone()).await?;
+                self.progress.advance(page.items.len() as u64);
+                blocking(|| page.items.iter().try_for_each(|item| plan.compare(item)))?;
 
-            if page.next_page_token.is_empty() {
-                break;
+                if page.next_page_token.is_empty() {
+                    break;
+                }
+                request.page_token = page.next_page_token;
             }
-            request.page_token = page.next_page_token;
-        }
 
-        blocking(|| plan.summarize())?;
-        Ok(plan)
+            blocking(|| plan.summarize())?;
+            Ok(plan)
+        })
     }
 }
 
@@ -200,20 +209,23 @@ impl RestorePlan {
     }
 
     /// Makes the planned writes. Keys that have changed since the comparison count as kept.
-    pub async fn apply(self, client: &Client) -> Result<RestoreReport, BackupError> {
-        let restore = self.restore.clone();
-        let planned = self.report;
-        let produce =
-            move |send: &mut dyn FnMut(Write) -> Result<()>| self.writes(send).map(|()| planned);
+    pub fn apply(self, client: &Client) -> LocalBoxFuture<'_, Result<RestoreReport, BackupError>> {
+        Box::pin(async move {
+            let restore = self.restore.clone();
+            let planned = self.report;
+            let produce = move |send: &mut dyn FnMut(Write) -> Result<()>| {
+                self.writes(send).map(|()| planned)
+            };
 
-        let report = restore.write(client, planned.keys + planned.deleted, produce).await?;
-        if report.kept > 0 {
-            restore.progress.warn(&format!(
-                "other clients changed {} of the keys during the restore, and their values were kept; stop the prefix's writers and run the command again",
-                report.kept
-            ));
-        }
-        Ok(RestoreReport { kept: planned.kept + report.kept, ..report })
+            let report = restore.write(client, planned.keys + planned.deleted, produce).await?;
+            if report.kept > 0 {
+                restore.progress.warn(&format!(
+                    "other clients changed {} of the keys during the restore, and their values were kept; stop the prefix's writers and run the command again",
+                    report.kept
+                ));
+            }
+            Ok(RestoreReport { kept: planned.kept + report.kept, ..report })
+        })
     }
 }
 

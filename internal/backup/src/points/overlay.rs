@@ -11,6 +11,7 @@ mod key_history;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use futures::future::LocalBoxFuture;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use uuid::Uuid;
 
@@ -163,43 +164,50 @@ impl PointPath {
     }
 
     /// Loads the segments into `rows`, and turns `base` into the state of the last point.
-    pub(super) async fn apply(
-        &self,
-        target: &BackupTarget,
+    pub(super) fn apply<'a>(
+        &'a self,
+        target: &'a BackupTarget,
         mut base: VerifiedBackup,
         rows: ScratchEngine,
-        progress: &dyn Progress,
-    ) -> Result<VerifiedBackup> {
-        let last = &self.last;
-        let invalid = |cause: &str| corrupt(target, &last.name.path(self.cluster), cause);
-        let clocks = PointClocks::new(&self.switches, &last.shards)
-            .ok_or_else(|| invalid("the earlier restore points have unrelated shards"))?;
+        progress: &'a dyn Progress,
+    ) -> LocalBoxFuture<'a, Result<VerifiedBackup>> {
+        Box::pin(async move {
+            let last = &self.last;
+            let invalid = |cause: &str| corrupt(target, &last.name.path(self.cluster), cause);
+            let clocks = PointClocks::new(&self.switches, &last.shards)
+                .ok_or_else(|| invalid("the earlier restore points have unrelated shards"))?;
 
-        let ids: Vec<_> = base.contents.shards.iter().map(|it| ShardId(it.shard)).collect();
-        let chain = base.contents.anchor.map(|anchor| anchor.chain);
-        if !clocks.has_layout(&ids) || chain != Some(last.name.chain) || !base.contents.consistent {
-            let cause = format!("the backup {:?} is not the base of this restore point", self.base);
-            return Err(invalid(&cause));
-        }
+            let ids: Vec<_> = base.contents.shards.iter().map(|it| ShardId(it.shard)).collect();
+            let chain = base.contents.anchor.map(|anchor| anchor.chain);
+            if !clocks.has_layout(&ids)
+                || chain != Some(last.name.chain)
+                || !base.contents.consistent
+            {
+                let cause =
+                    format!("the backup {:?} is not the base of this restore point", self.base);
+                return Err(invalid(&cause));
+            }
 
-        let rows = self.load(target, rows, progress).await?;
-        base.overlay = Some(Overlay { rows, clocks });
+            let rows = self.load(target, rows, progress).await?;
+            base.overlay = Some(Overlay { rows, clocks });
 
-        // The shards keep their ids, to which the base's prepared transactions refer.
-        let last_version = last.shards.iter().map(|it| it.summary.last_version).max().unwrap_or(0);
-        for shard in &mut base.contents.shards {
-            shard.last_version = shard.last_version.max(last_version);
-        }
-        if let Some(layout) = self.switches.last().map(|switch| switch.targets.layout) {
-            base.contents.key_groups = layout.key_groups.filter(|_| layout.shards > 1);
-        }
+            // The shards keep their ids, to which the base's prepared transactions refer.
+            let last_version =
+                last.shards.iter().map(|it| it.summary.last_version).max().unwrap_or(0);
+            for shard in &mut base.contents.shards {
+                shard.last_version = shard.last_version.max(last_version);
+            }
+            if let Some(layout) = self.switches.last().map(|switch| switch.targets.layout) {
+                base.contents.key_groups = layout.key_groups.filter(|_| layout.shards > 1);
+            }
 
-        base.point_indexes = last.indexes.clone().unwrap_or_default();
-        base.point_quotas = last.quotas.clone();
-        base.name = format_time(last.name.time_ms);
-        base.contents.made_ms = last.name.time_ms;
-        base.checksum = crc32c::crc32c_append(base.checksum, &last.name.id.to_le_bytes());
-        Ok(base)
+            base.point_indexes = last.indexes.clone().unwrap_or_default();
+            base.point_quotas = last.quotas.clone();
+            base.name = format_time(last.name.time_ms);
+            base.contents.made_ms = last.name.time_ms;
+            base.checksum = crc32c::crc32c_append(base.checksum, &last.name.id.to_le_bytes());
+            Ok(base)
+        })
     }
 
     async fn load(

@@ -417,13 +417,6 @@ impl Flush {
     }
 }
 
-impl OutputArgs {
-    /// Prints the result of a completed action, as `text` or as the JSON `object`.
-    pub(super) fn done(&self, output: &mut Output, text: &str, object: &Value) -> Result<()> {
-        if self.is_json() { output.json(object) } else { output.line(text) }
-    }
-}
-
 pub(super) fn pair(name: &str, value: impl Into<String>) -> Vec<String> {
     vec![name.to_owned(), value.into()]
 }

@@ -8,11 +8,9 @@ mod schedule;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Subcommand;
-use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
@@ -21,6 +19,7 @@ use self::schedule::{SCHEDULE_HELP, Schedule};
 use super::args::{Connection, OutputArgs, seconds};
 use super::error::{Error, Result};
 use super::output::{Output, age, count, print_message, size, to_count};
+use super::progress::Bar;
 use crate::backup::points::check_points;
 use crate::backup::{
     self, BackupListing, BackupManifest, BackupManifestExt as _, BackupTarget, Consistency, Key,
@@ -207,45 +206,6 @@ impl Command {
             Self::Prune(prune) => super::block_on(prune.run(output)),
             Self::Schedule(schedule) => super::block_on(schedule.run(output)),
         }
-    }
-}
-
-/// A progress bar on standard error, shown only on a terminal.
-pub(super) struct Bar(pub(super) ProgressBar);
-
-impl Bar {
-    fn of_bytes() -> Arc<Self> {
-        Self::new("{msg} {bar:32} {bytes}/{total_bytes} {bytes_per_sec} {eta} left")
-    }
-
-    pub(super) fn of_keys() -> Arc<Self> {
-        Self::new("{msg} {bar:32} {human_pos}/{human_len} keys {per_sec} {eta} left")
-    }
-
-    fn new(form: &str) -> Arc<Self> {
-        let form = ProgressStyle::with_template(form).expect("the templates above are well formed");
-        Arc::new(Self(ProgressBar::new(0).with_style(form)))
-    }
-}
-
-impl backup::Progress for Bar {
-    fn begin(&self, total: u64) {
-        self.0.reset();
-        self.0.set_length(total);
-    }
-
-    fn advance(&self, done: u64) {
-        self.0.inc(done);
-    }
-
-    fn warn(&self, message: &str) {
-        self.0.suspend(|| print_message(message));
-    }
-}
-
-impl Drop for Bar {
-    fn drop(&mut self) {
-        self.0.finish_and_clear();
     }
 }
 

@@ -1,5 +1,6 @@
 //! `range`, `scan`, `ls` and `count`: read a range of keys.
 
+use kvstore_internal_transfer::export::{Export, page_lines};
 use kvstore_json::Field;
 use serde_json::{Value, json};
 
@@ -9,8 +10,7 @@ use super::filter::{
     DocumentTest, Expressions, Pointers, ProjectionArgs, check_ordering, document_test, field_list,
     ordering, warn_of_other_types,
 };
-use super::notation::Notation;
-use super::output::{Content, Item, Output, print_message};
+use super::output::{Item, Output, print_message};
 use super::query::Pages;
 use crate::net::Client;
 use crate::proto::v1::{
@@ -252,7 +252,7 @@ fn print_page(
     is_json: bool,
     output: &mut Output,
 ) -> Result<()> {
-    let items = page.items.into_iter().map(Item::from);
+    let mut items = page.items.into_iter().map(Item::from);
     if is_json {
         let items = items.map(|item| item.to_json()).collect::<Vec<_>>().join(",");
         let prefixes = if request.delimiter.is_empty() {
@@ -264,7 +264,7 @@ fn print_page(
         return output.line(&format!("{{\"items\":[{items}]{prefixes},\"nextPageToken\":{next}}}"));
     }
 
-    for line in page_lines(items, page.prefixes, request.reverse, false, output.notation) {
+    for line in page_lines(&mut items, page.prefixes, request.reverse, false, output.notation) {
         output.line(&line)?;
     }
     output.finish()?;
@@ -273,34 +273,6 @@ fn print_page(
         print_message(&format!("more follow: --page-token {token}"));
     }
     Ok(())
-}
-
-/// Formats the items and folders of a page as one line each. Folders are merged in key order.
-fn page_lines(
-    items: impl Iterator<Item = Item>,
-    folders: Vec<String>,
-    reverse: bool,
-    is_json: bool,
-    notation: Notation,
-) -> Vec<String> {
-    let has_folders = !folders.is_empty();
-    let items =
-        items.map(|item| (if is_json { item.to_json() } else { notation.item(&item) }, item.key));
-    let folders = folders.into_iter().map(|key| {
-        let line = if is_json {
-            json!({ "prefix": key }).to_string()
-        } else {
-            notation.key(&key).into_owned()
-        };
-        (line, key)
-    });
-
-    let mut lines: Vec<_> = items.chain(folders).collect();
-    // Without folders, the items are already in order, which may be the order of a field.
-    if has_folders {
-        lines.sort_by(|(_, a), (_, b)| if reverse { b.cmp(a) } else { a.cmp(b) });
-    }
-    lines.into_iter().map(|(line, _)| line).collect()
 }
 
 const SCAN_HELP: &str = "Each line is a JSON object that `kvstore batch` can import byte for byte:
@@ -357,26 +329,9 @@ impl Scan {
             fields: range.fields,
             consistency: range.consistency,
         };
-        // The next match may be far away, so show each match at once.
-        let flushes = !request.filter.is_empty() && Output::is_terminal();
-        let mut items = client.scan(request);
-        let mut is_empty = true;
-        let mut has_content = false;
-        while let Some(item) = items.next().await? {
-            is_empty = false;
-            let item = Item::from(item);
-            has_content = has_content || !is_empty_object(&item);
-            self.print(&item, output)?;
-            if flushes {
-                output.finish()?;
-            }
-        }
-
-        if is_empty {
-            self.which.warn_of_other_types(&client).await;
-        } else if !has_content {
-            self.warn_of_missing_fields();
-        }
+        let mut export = self.export();
+        export.scan(&client, request, output).await?;
+        self.warn_if_empty(&export, &client).await;
         Ok(())
     }
 
@@ -387,41 +342,28 @@ impl Scan {
         output: &mut Output,
     ) -> Result<()> {
         let mut pages = Pages::new(client, query, self.limit);
-        let mut is_empty = true;
-        let mut has_content = false;
+        let mut export = self.export();
         while let Some(page) = pages.next().await? {
-            is_empty &= page.items.is_empty();
-            for item in page.items {
-                let item = Item::from(item);
-                has_content = has_content || !is_empty_object(&item);
-                self.print(&item, output)?;
-            }
-            output.finish()?;
+            export.page(page, output)?;
         }
 
-        if is_empty {
-            self.which.warn_of_other_types(client).await;
-        } else if !has_content {
-            self.warn_of_missing_fields();
-        }
+        self.warn_if_empty(&export, client).await;
         pages.explain(output)
     }
 
-    /// Warns that every projection was empty, because importing them would erase the documents.
-    fn warn_of_missing_fields(&self) {
-        if !self.listing.projection.pointers().is_empty() {
+    fn export(&self) -> Export {
+        Export::new(self.form.form == Some(OutputFormat::Text))
+    }
+
+    /// Explains an empty result. Also warns if every projection was empty, because importing them
+    /// would erase the documents.
+    async fn warn_if_empty(&self, export: &Export, client: &Client) {
+        if !export.has_items {
+            self.which.warn_of_other_types(client).await;
+        } else if !export.has_content && !self.listing.projection.pointers().is_empty() {
             print_message("warning: no document has any of the --fields, so every value is {}");
         }
     }
-
-    fn print(&self, item: &Item, output: &mut Output) -> Result<()> {
-        let is_text = self.form.form == Some(OutputFormat::Text);
-        output.line(&if is_text { output.notation.item(item) } else { item.to_json() })
-    }
-}
-
-fn is_empty_object(item: &Item) -> bool {
-    matches!(&item.content, Some(Content::Json(text)) if text == "{}")
 }
 
 /// `kvstore ls`: a scan of keys only, as text by default.
@@ -457,9 +399,10 @@ impl Ls {
         let mut printed = 0;
         loop {
             let page = client.range(request.clone()).await?;
-            let items = page.items.into_iter().map(Item::from);
+            let mut items = page.items.into_iter().map(Item::from);
             let is_json = scan.form.is_json();
-            for line in page_lines(items, page.prefixes, request.reverse, is_json, output.notation)
+            for line in
+                page_lines(&mut items, page.prefixes, request.reverse, is_json, output.notation)
             {
                 output.line(&line)?;
                 printed += 1;

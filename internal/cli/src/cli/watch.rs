@@ -1,11 +1,13 @@
 //! `watch`: streams changes to keys.
 
+use kvstore_internal_transfer::changes::print_changes;
+
 use super::args::{Connection, OutputArgs, OutputFormat};
 use super::error::Result;
 use super::filter::{FilterArgs, ProjectionArgs};
 use super::notation::Notation;
-use super::output::{Item, Output, print_message};
-use crate::proto::v1::{EventKind, WatchRequest, WatchResponse};
+use super::output::{Output, print_message};
+use crate::proto::v1::WatchRequest;
 
 const HELP: &str = r#"Examples:
   kvstore watch --prefix jobs/
@@ -74,14 +76,7 @@ impl Watch {
             ..WatchRequest::default()
         };
 
-        let client = self.connection.client();
-        let mut watch = client.watch(request);
-        loop {
-            for line in lines(watch.next().await?, text, notation) {
-                output.line(&line)?;
-            }
-            output.finish()?;
-        }
+        print_changes(self.connection.client(), request, text, output).await
     }
 }
 
@@ -94,44 +89,9 @@ fn prefix_hint(key: &str) -> Option<String> {
     })
 }
 
-/// Formats a response as lines. In JSON output, the last line carries the resume token.
-fn lines(message: WatchResponse, text: bool, notation: Notation) -> Vec<String> {
-    let WatchResponse { reset, events, token } = message;
-    let mut lines = Vec::new();
-    if reset {
-        lines.push(if text { "reset".to_owned() } else { r#"{"kind":"reset"}"#.to_owned() });
-    }
-
-    for event in events {
-        let kind = match event.kind() {
-            EventKind::Deleted => "deleted",
-            EventKind::Expired => "expired",
-            EventKind::Unmatched => "unmatched",
-            EventKind::Put | EventKind::Unspecified => "put",
-        };
-        let Some(item) = event.item.map(Item::from) else { continue };
-        lines.push(if text {
-            format!("{kind}\t{}", notation.item(&item))
-        } else {
-            format!("{{\"kind\":\"{kind}\",{}", &item.to_json()[1..])
-        });
-    }
-
-    if text || token.is_empty() {
-        return lines;
-    }
-    let token = serde_json::Value::from(token);
-    match lines.last_mut() {
-        Some(last) => last.replace_range(last.len() - 1.., &format!(",\"token\":{token}}}")),
-        None => lines.push(format!("{{\"kind\":\"token\",\"token\":{token}}}")),
-    }
-    lines
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::v1::{self, Event, item};
 
     #[test]
     fn key_that_looks_like_a_prefix_gets_a_hint() {
@@ -139,30 +99,5 @@ mod tests {
             assert!(prefix_hint(key).expect("a hint").ends_with(&format!("--prefix {prefix:?}")));
         }
         assert_eq!(prefix_hint("jobs/1"), None);
-    }
-
-    #[test]
-    fn lines_are_json_and_the_last_has_the_token() {
-        let event = |kind: EventKind, content| {
-            let item =
-                v1::Item { key: "a".to_owned(), content, version: 7, ttl: None, lease: None };
-            Event { kind: kind.into(), item: Some(item) }
-        };
-        let stored = Some(item::Content::Value("{}".to_owned()));
-        let events = vec![event(EventKind::Put, stored), event(EventKind::Expired, None)];
-        let message = WatchResponse { reset: true, events, token: "x".to_owned() };
-        let expected = [
-            r#"{"kind":"reset"}"#,
-            r#"{"kind":"put","key":"a","value":{},"version":7}"#,
-            r#"{"kind":"expired","key":"a","version":7,"token":"x"}"#,
-        ];
-        assert_eq!(lines(message.clone(), false, Notation::Native), expected);
-        assert_eq!(lines(message, true, Notation::Native), ["reset", "put\ta\t{}", "expired\ta"]);
-        let quiet = WatchResponse { token: "y".to_owned(), ..WatchResponse::default() };
-        assert_eq!(
-            lines(quiet.clone(), false, Notation::Native),
-            [r#"{"kind":"token","token":"y"}"#]
-        );
-        assert!(lines(quiet, true, Notation::Native).is_empty());
     }
 }

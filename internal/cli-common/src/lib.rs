@@ -1,0 +1,21 @@
+//! What the commands of kvstore share: options, errors and output formats.
+//!
+//! This crate is internal and has no stable API. Use the `kvstore` crate instead.
+
+#![allow(missing_docs, reason = "most items are public only for the other internal crates")]
+
+pub mod args;
+pub mod document;
+pub mod error;
+pub mod notation;
+pub mod output;
+pub mod progress;
+
+use kvstore_bench as bench;
+use kvstore_internal_api as api;
+use kvstore_internal_backup as backup;
+use kvstore_internal_config as config;
+use kvstore_internal_core::command;
+use kvstore_internal_net::{net, proto};
+use kvstore_internal_server::server;
+use kvstore_storage::storage;
