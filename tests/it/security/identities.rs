@@ -5,6 +5,7 @@ mod revocation;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
@@ -21,6 +22,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -226,4 +228,29 @@ async fn keys_are_fetched_from_the_issuer_and_follow_its_rotation() {
     *keys.lock() = signers[2].key_set();
     node.server.signal(Signal::HUP);
     eventually("a fetch on SIGHUP", async || node.whoami(&second).await.0 == 401).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cli_waits_for_a_slow_handshake_unless_it_can_fail_over() {
+    let node = SecuredNode::start(&[], |_| ());
+    let bind = async || {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let url = format!("https://{}", listener.local_addr().expect("an address"));
+        (listener, url)
+    };
+    let (_never_accepts, frozen) = bind().await;
+    let (proxy, slow) = bind().await;
+
+    let address = node.endpoint().replace("https://", "");
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = proxy.accept().await {
+            // This delay is the fault: it exceeds the connect timeout of one second.
+            tokio::time::sleep(Duration::from_millis(1_200)).await;
+            let mut server = TcpStream::connect(&address).await.expect("the node listens");
+            let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
+        }
+    });
+
+    node.cli("admin", &["whoami", "--endpoint", &slow]).done();
+    node.cli("admin", &["put", "k", "1", "--endpoint", &frozen, "--endpoint", &slow]).done();
 }

@@ -28,6 +28,8 @@ pub(super) struct Attempt<'a> {
     pub(super) policy: CallPolicy,
     pub(super) deadline: Option<Instant>,
     pub(super) epoch: Option<&'a AsciiMetadataValue>,
+    /// True if the call has no other node to try.
+    pub(super) is_last_resort: bool,
 }
 
 impl Attempt<'_> {
@@ -56,6 +58,7 @@ impl Attempt<'_> {
                 security,
                 closed: &shared.closed,
                 received_bytes: &shared.received_bytes,
+                is_last_resort: self.is_last_resort,
             };
             if self.policy.is_stream {
                 self.peer.stream_slot(&dialer).await
@@ -128,6 +131,9 @@ impl Client {
         };
         let (policy, deadline) =
             (CallPolicy::once(CONNECT_TIMEOUT), Some(Instant::now() + CONNECT_TIMEOUT));
-        Attempt { client: self, peer, policy, deadline, epoch: None }.run(&check).await.is_ok()
+        Attempt { client: self, peer, policy, deadline, epoch: None, is_last_resort: false }
+            .run(&check)
+            .await
+            .is_ok()
     }
 }

@@ -38,6 +38,14 @@ struct Retries {
 }
 
 impl Retries {
+    /// True if `target` is an endpoint, and no other endpoint has accepted a connection.
+    fn is_last_resort(&self, client: &Client, target: &Target) -> bool {
+        let Some(turn) = target.turn else { return false };
+        let endpoints = client.shared.peers.len();
+        let mut others = (0..endpoints).filter(|index| *index != turn % endpoints);
+        others.all(|index| !self.has_sent && self.unreachable.contains(&index))
+    }
+
     /// Returns the delay before the next attempt, or `None` to give up.
     fn delay(&mut self, client: &Client, target: &Target, failure: &Failure) -> Option<Duration> {
         let endpoints = client.shared.peers.len();
@@ -211,6 +219,7 @@ impl Client {
                 policy,
                 deadline,
                 epoch: plan.epoch.as_ref(),
+                is_last_resort: !policy.fails_over() || retries.is_last_resort(self, &target),
             };
             if at_follower {
                 // Keep half of the time for the leader, so that a frozen follower fails no call.

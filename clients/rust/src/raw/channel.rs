@@ -20,7 +20,7 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::either::Either;
 use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
@@ -30,12 +30,17 @@ use tonic::codegen::Service;
 
 use super::Failure;
 use crate::Endpoint;
-use crate::tls::caller::connect_as;
+use crate::endpoint::connect;
+use crate::tls::caller::{ClientConnection, handshake};
 use crate::tls::{CallerSecurity, dial};
 
 /// Connect timeout. It is short so that an endpoint that drops packets leaves time to try the next
 /// endpoint.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The timeout including the TLS handshake, for a call that has no other node to try. A busy node
+/// may need longer than [`CONNECT_TIMEOUT`], and ends a handshake after this time by itself.
+const LAST_RESORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The interval and the timeout of pings. Idle connections are not pinged, so they put no load on a
 /// node.
@@ -66,6 +71,8 @@ pub(super) struct Dialer<'a> {
     /// Cancelled when the client is closed.
     pub(super) closed: &'a CancellationToken,
     pub(super) received_bytes: &'a Arc<AtomicU64>,
+    /// True if the call has no other node to try.
+    pub(super) is_last_resort: bool,
 }
 
 /// An open connection. Once dropped, it closes after its last response.
@@ -102,15 +109,7 @@ impl Dialer<'_> {
         let endpoint = self.endpoint;
         let origin =
             endpoint.url().parse::<Uri>().map_err(|error| Failure::unconnected(endpoint, error))?;
-        let connected = timeout(CONNECT_TIMEOUT, connect_as(endpoint, self.security.as_deref()))
-            .await
-            .map_err(|_| {
-                Failure::unconnected(endpoint, format!("timed out after {CONNECT_TIMEOUT:?}"))
-            })?
-            .map_err(|error| match error.kind() {
-                ErrorKind::InvalidData => Failure::refused_tls(endpoint, error),
-                _ => Failure::unconnected(endpoint, error),
-            })?;
+        let connected = self.open_socket().await?;
         // The `authorization` header is not marked sensitive, because HPACK would then send it in
         // full with each call. Compressing the header is safe, because an attacker who probes the
         // HPACK table would have to guess the entire credential at once.
@@ -131,6 +130,28 @@ impl Dialer<'_> {
         tokio::spawn(self.closed.clone().run_until_cancelled_owned(run));
         let (security, is_retired) = (self.security.clone(), AtomicBool::new(false));
         Ok(Arc::new(Connection { sender, driver, origin, security, authorization, is_retired }))
+    }
+
+    /// Opens the TCP connection, and performs the TLS handshake if the endpoint has one.
+    async fn open_socket(&self) -> Result<ClientConnection, Failure> {
+        let endpoint = self.endpoint;
+        let started = Instant::now();
+        let timed_out =
+            |limit| Failure::unconnected(endpoint, format!("timed out after {limit:?}"));
+
+        let socket = timeout(CONNECT_TIMEOUT, connect(endpoint))
+            .await
+            .map_err(|_| timed_out(CONNECT_TIMEOUT))?
+            .map_err(|error| Failure::unconnected(endpoint, error))?;
+
+        let limit = if self.is_last_resort { LAST_RESORT_TIMEOUT } else { CONNECT_TIMEOUT };
+        timeout_at(started + limit, handshake(socket, endpoint, self.security.as_deref()))
+            .await
+            .map_err(|_| timed_out(limit))?
+            .map_err(|error| match error.kind() {
+                ErrorKind::InvalidData => Failure::refused_tls(endpoint, error),
+                _ => Failure::unconnected(endpoint, error),
+            })
     }
 
     fn read_counter(&self) -> ReadCounter {

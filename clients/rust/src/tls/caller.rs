@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_util::either::Either;
 
-use super::dial::{Stream, connect_secured, key_of};
+use super::dial::{Stream, key_of, secure};
 use super::files::{CA, CERTIFICATE, CommonFiles, SecurityDirError, TOKEN};
 use super::provider;
 use super::validity::Validity;
@@ -231,16 +231,25 @@ pub async fn connect_as(
     endpoint: &Endpoint,
     security: Option<&CallerSecurity>,
 ) -> io::Result<ClientConnection> {
+    handshake(connect(endpoint).await?, endpoint, security).await
+}
+
+/// The part of [`connect_as`] that follows the TCP connection.
+pub(crate) async fn handshake(
+    socket: TcpStream,
+    endpoint: &Endpoint,
+    security: Option<&CallerSecurity>,
+) -> io::Result<ClientConnection> {
     let (stream, channel) = if endpoint.is_secure() {
         let client = match security {
             Some(security) => Arc::clone(&security.client),
             None => CallerSecurity::of_system().map_err(io::Error::other)?.client,
         };
-        let stream = connect_secured(endpoint, &client).await?;
+        let stream = secure(socket, endpoint, &client).await?;
         let channel = key_of(&stream);
         (Either::Right(stream), channel)
     } else {
-        (Either::Left(connect(endpoint).await?), None)
+        (Either::Left(socket), None)
     };
     let authorization =
         security.and_then(|security| security.authorization(endpoint, channel.as_ref()));

@@ -47,9 +47,18 @@ pub async fn connect_secured(
     endpoint: &Endpoint,
     config: &Arc<ClientConfig>,
 ) -> io::Result<Box<Stream>> {
+    secure(connect(endpoint).await?, endpoint, config).await
+}
+
+/// Performs the TLS handshake on a `socket` that is connected to `endpoint`.
+pub(crate) async fn secure(
+    socket: TcpStream,
+    endpoint: &Endpoint,
+    config: &Arc<ClientConfig>,
+) -> io::Result<Box<Stream>> {
     let name = ServerName::try_from(endpoint.host().to_owned())
         .map_err(|_| io::Error::other(format!("{} is not a valid host name", endpoint.host())))?;
-    let stream = BufReader::with_capacity(READ_BYTES, connect(endpoint).await?);
+    let stream = BufReader::with_capacity(READ_BYTES, socket);
     // Boxed because the TLS state is large and most connections are plaintext.
     Box::pin(TlsConnector::from(Arc::clone(config)).connect(name, stream)).await.map(Box::new)
 }

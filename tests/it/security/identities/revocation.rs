@@ -88,7 +88,7 @@ async fn revoked_certificate_loses_access_until_it_is_reinstated() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_cause_is_logged_once_and_without_the_secret() {
     let node = SecuredNode::start(&[], |_| ());
-    node.cli("ada", &["whoami", "--timeout=30s"]).failed(1);
+    node.cli("ada", &["whoami"]).failed(1);
     node.logged(&["the user does not exist;", "URI:kvstore:user:ada"]).await;
 
     node.cli("admin", &["user", "set", "ada", "--role", "reader"]).done();
