@@ -6,7 +6,12 @@
 //!
 //! The tests are in `tests/simulation`. This crate is internal and has no stable API.
 
-#![allow(missing_docs, reason = "the items are public only for the workspace's tests")]
+#![cfg(any(test, feature = "simulation"))]
+#![allow(
+    missing_docs,
+    clippy::new_without_default,
+    reason = "the items are public only for the workspace's tests"
+)]
 
 pub mod access;
 mod bandwidth;
