@@ -50,13 +50,22 @@ final class Connection {
   }
 
   <Q, R> ClientCall<Q, R> newCall(MethodDescriptor<Q, R> method, CallOptions options) {
+    return refreshedChannel().newCall(method, options);
+  }
+
+  /** Starts to connect if necessary, without waiting for the handshake. */
+  void connect() {
+    refreshedChannel().getState(true);
+  }
+
+  private ManagedChannel refreshedChannel() {
     if (address.tls()) {
       followRenewal();
     }
     if (!isReady()) {
       reconnect();
     }
-    return channel.newCall(method, options);
+    return channel;
   }
 
   /**

@@ -203,6 +203,10 @@ public final class Lease implements AutoCloseable {
               renewalError = error;
               if (error != null) {
                 renewAt(System.nanoTime() + RETRY_NANOS);
+                if (error instanceof DeadlineExceededException) {
+                  // Otherwise, each retry could time out in the next endpoint's handshake.
+                  transport.connectToEndpoints();
+                }
               } else if (response.getEndedCount() > 0) {
                 loss.complete(ended("has expired or was revoked"));
               } else if (!isLost()) {

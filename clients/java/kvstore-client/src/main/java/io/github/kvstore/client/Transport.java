@@ -36,6 +36,7 @@ final class Transport {
   private final DefaultLockTtl defaultLockTtl = new DefaultLockTtl();
   private final Map<Object, Runnable> closeHooks = new ConcurrentHashMap<>();
   private final AtomicBoolean closed = new AtomicBoolean();
+  private final AtomicBoolean connecting = new AtomicBoolean();
 
   Transport(Settings settings) {
     this.settings = settings;
@@ -220,6 +221,23 @@ final class Transport {
     preferred.compareAndSet(node, endpoints.get((endpoints.indexOf(node) + 1) % endpoints.size()));
     if (error.code() != Code.RESOURCE_EXHAUSTED) {
       router.failedAt(node);
+    }
+  }
+
+  /**
+   * Starts to connect to all endpoints. This uses a worker thread, because building TLS contexts
+   * would delay the caller's failover. Concurrent requests are coalesced.
+   */
+  void connectToEndpoints() {
+    if (connecting.compareAndSet(false, true)) {
+      Threads.POOL.execute(
+          () -> {
+            try {
+              endpoints.forEach(node -> node.unary.connect());
+            } finally {
+              connecting.set(false);
+            }
+          });
     }
   }
 

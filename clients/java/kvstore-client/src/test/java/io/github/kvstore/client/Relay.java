@@ -4,6 +4,7 @@ import java.io.IOException;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.net.Socket;
+import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicLong;
@@ -13,6 +14,7 @@ final class Relay implements AutoCloseable {
   private final ServerSocket server = new ServerSocket(0, 50, InetAddress.getLoopbackAddress());
   private final List<Socket> sockets = new CopyOnWriteArrayList<>();
   private final AtomicLong bytesLeft = new AtomicLong(Long.MAX_VALUE);
+  private volatile Duration handshakeDelay = Duration.ZERO;
 
   Relay(Address target) throws IOException {
     Threads.POOL.execute(() -> accept(target));
@@ -34,6 +36,15 @@ final class Relay implements AutoCloseable {
     bytesLeft.set(bytes);
   }
 
+  /** Holds the node's first bytes on each new connection. */
+  void delayHandshakes(Duration delay) {
+    handshakeDelay = delay;
+  }
+
+  int acceptedConnections() {
+    return sockets.size() / 2;
+  }
+
   private void accept(Address target) {
     try {
       while (true) {
@@ -43,7 +54,8 @@ final class Relay implements AutoCloseable {
         sockets.add(node);
 
         Threads.POOL.execute(() -> forward(client, node));
-        Threads.POOL.execute(() -> forward(node, client));
+        Threads.schedule(
+            () -> Threads.POOL.execute(() -> forward(node, client)), handshakeDelay.toNanos());
       }
     } catch (IOException expected) {
       // The relay was closed.

@@ -8,7 +8,6 @@ import io.github.kvstore.client.KvClient;
 import io.github.kvstore.client.KvException;
 import io.github.kvstore.client.KvLock;
 import io.github.kvstore.client.KvSession;
-import io.github.kvstore.client.LockOptions;
 import io.github.kvstore.client.Txn;
 import io.github.kvstore.client.WatchOptions;
 import java.time.Duration;
@@ -25,9 +24,6 @@ final class RenewalWorker {
   /** Long enough for the first call's class loading on a busy machine. */
   private static final Duration TIMEOUT = Duration.ofSeconds(20);
 
-  /** A lease renewal gets a sixth of the TTL, which must cover a handshake in a cold, busy JVM. */
-  private static final LockOptions LOCK = LockOptions.defaults().withTtl(Duration.ofSeconds(20));
-
   private RenewalWorker() {}
 
   public static void main(String[] args) throws InterruptedException {
@@ -38,9 +34,7 @@ final class RenewalWorker {
         var changes = client.watch(WatchOptions.key(KEY).withState());
         Scanner input = new Scanner(System.in, UTF_8)) {
       List<KvLock> locks =
-          List.of(
-              client.lock("java/lock", LOCK),
-              client.election("java/leader").campaign("java", LOCK));
+          List.of(client.lock("java/lock"), client.election("java/leader").campaign("java"));
       client.put(KEY, 0);
       changes.take();
 
