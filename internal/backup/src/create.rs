@@ -20,7 +20,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use encryption::scratch_file_system;
-use futures::future::BoxFuture;
 use futures::future::try_join;
 use futures::stream::StreamExt as _;
 use tokio::task::JoinError;
@@ -119,16 +118,14 @@ pub async fn create(
 }
 
 /// Like [`create`], with a choice of `consistency`.
-pub fn create_with<'a>(
-    client: &'a Client,
-    place: &'a BackupTarget,
+pub async fn create_with(
+    client: &Client,
+    place: &BackupTarget,
     name: Option<String>,
     consistency: Consistency,
-    progress: &'a dyn Progress,
-) -> BoxFuture<'a, Result<BackupSummary, BackupError>> {
-    Box::pin(async move {
-        create_from(&Source::Client(client), place, name, consistency, progress).await
-    })
+    progress: &dyn Progress,
+) -> Result<BackupSummary, BackupError> {
+    create_from(&Source::Client(client), place, name, consistency, progress).await
 }
 
 /// Creates a backup of the cluster behind `source`.

@@ -83,6 +83,8 @@ pub(super) struct ChangeLogWriter {
     pub(super) events: Vec<u8>,
     /// Expiry index rows that this batch has written or has read from the engine.
     pub(super) expiring: BTreeMap<RowKey, Version>,
+    /// True if the entry expires no more keys, so that `expiring` can omit the new rows.
+    pub(super) is_expiry_done: bool,
     /// The expiry time at which the next scan of the engine's expiry index starts. This batch needs
     /// no more index rows with earlier times.
     pub(super) unread: Timestamp,
@@ -260,7 +262,7 @@ where
 impl ChangeLogWriter {
     pub(super) fn new(marks: Option<ChangeLogBounds>) -> Self {
         let unread = marks.map_or(Timestamp::NEVER, |marks| marks.due);
-        Self { events: Vec::new(), expiring: BTreeMap::new(), unread }
+        Self { events: Vec::new(), expiring: BTreeMap::new(), is_expiry_done: false, unread }
     }
 }
 
@@ -314,7 +316,9 @@ impl CommandBatch<'_> {
             marks.due = marks.due.min(expires_at);
             let row = expiry_key(expires_at, key);
             self.batch.put(&[&row], &[&version.0.to_le_bytes()], None);
-            self.writing.expiring.insert(row, version);
+            if !self.writing.is_expiry_done {
+                self.writing.expiring.insert(row, version);
+            }
         }
     }
 
@@ -416,6 +420,7 @@ impl CommandBatch<'_> {
     /// expired keys were processed, which is earlier than `upto` if there are too many for one log
     /// entry.
     pub(super) fn expire(&mut self, upto: Timestamp) -> Result<Timestamp> {
+        debug_assert!(!self.writing.is_expiry_done, "the expiry would miss the entry's own writes");
         if self.head.history.is_none_or(|marks| marks.due > upto) {
             return Ok(upto);
         }

@@ -7,6 +7,7 @@
 
 use super::indexes::IndexedContent;
 use super::indexes::cost::json_text;
+use super::memory::LISTED_KEY_OVERHEAD_BYTES;
 use super::record::{self, StoredDocument};
 use super::retention::PendingValue;
 use super::{CommandBatch, Lifetime, PendingRow, RowOverlay};
@@ -51,6 +52,10 @@ impl CommandBatch<'_> {
                 self.batch.put(&[&row_key], &[header, value.bytes()], expires_at);
                 if self.is_blind {
                     debug_assert!(self.head.indexes.is_none(), "there is no index to update");
+                    // `record_version` charges the listing of a key that has history.
+                    if self.history_policy_of(key).is_none() {
+                        self.work.memory.hold(LISTED_KEY_OVERHEAD_BYTES + key.len());
+                    }
                     return self.count_document(key, Some(value.bytes().len()), 0);
                 }
 

@@ -142,6 +142,7 @@ pub(crate) fn apply_entry_with<'c>(
             applying.batch.preallocate(capacity);
         }
         applying.begin(stamp).map_err(|error| applying.failure(None, error))?;
+        applying.writing.is_expiry_done = !commands.clone().any(may_advance_clock);
         applying.is_blind = blind_bytes.is_some()
             && head.indexes.is_none()
             && !applying.is_etcd()
@@ -228,6 +229,11 @@ fn blind_write_bytes(command: &Command) -> Option<usize> {
 fn is_metered(command: &Command, rules: EntryRules) -> bool {
     is_etcd_txn(command)
         || command.txn().is_some_and(|txn| rules >= EntryRules::Version4 || txn.needs_version_3())
+}
+
+/// True if `command` may expire keys in the middle of an entry.
+fn may_advance_clock(command: &Command) -> bool {
+    matches!(command.change, Change::Split(_) | Change::Reshard(_))
 }
 
 fn is_purge(command: &Command) -> bool {

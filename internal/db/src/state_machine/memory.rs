@@ -16,6 +16,9 @@ use crate::error::{Error, Reason, Result};
 /// The memory for a key in one of the entry's maps, besides the key's own bytes.
 pub(super) const KEY_OVERHEAD_BYTES: usize = 288;
 
+/// The same for the list of changed keys that a streamed entry keeps for a resharding.
+pub(super) const LISTED_KEY_OVERHEAD_BYTES: usize = 96;
+
 /// A row is never divided. Writing, compacting or reading it needs up to this many copies at once.
 const ROW_COPIES: usize = 3;
 

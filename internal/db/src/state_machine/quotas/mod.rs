@@ -150,7 +150,7 @@ impl CommandBatch<'_> {
         self.head.quotas.as_ref().is_some_and(|it| it.catalog.tenants(key).next().is_some())
     }
 
-    fn history_policy_of(&self, key: &[u8]) -> Option<u64> {
+    pub(super) fn history_policy_of(&self, key: &[u8]) -> Option<u64> {
         Some(self.head.key_history.as_ref()?.covering(key)?.id)
     }
 

@@ -118,8 +118,7 @@ fn largest_batch_with_history_and_its_expiry_fit_the_smallest_node() {
         let entry = [entry(next(&state), proposal(stamp, command))];
         let (_, allocated) = allocations(|| apply_now(&state, &entry).expect("applies"));
         println!("{allocated:?}");
-        // An entry may exceed the limit of one command by an eighth.
-        assert!(allocated.peak_bytes < limit.bytes() / 8 * 9);
+        assert!(allocated.peak_bytes < limit.bytes());
     }
 
     let timeline = read_timeline(&*state.engine(), 1, last.as_bytes()).expect("reads");
@@ -147,7 +146,7 @@ fn largest_batch_with_a_quota_fits_the_smallest_node() {
     let entry = [entry(next(&state), proposal(NOON, costly))];
     let (_, allocated) = allocations(|| apply_now(&state, &entry).expect("applies"));
     println!("{allocated:?}");
-    assert!(allocated.peak_bytes < limit.bytes() / 8 * 9);
+    assert!(allocated.peak_bytes < limit.bytes());
 }
 
 #[test]
