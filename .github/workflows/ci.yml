@@ -1,4 +1,4 @@
-# Runs .ci/run, a check for security advisories, and the steps of scripts/soak that need neither hours nor an idle machine.
+# Runs all groups of .ci/run, a check for security advisories, and the steps of scripts/soak that need neither hours nor an idle machine.
 name: CI
 
 on:
@@ -34,7 +34,11 @@ jobs:
       fail-fast: false
       matrix:
         command:
-          - .ci/run
+          # .ci/test-steps checks that these jobs cover every group.
+          - .ci/run --all lint clippy test long-units simulations commit-seed compat
+          - .ci/run --all processes upgrades faults no-test-features benches
+          - .ci/run --all conformance go java python rust typescript client-clusters console
+          - .ci/run --all docs deploy kubernetes packages etcd
           - scripts/soak faults deploy clients console
           - scripts/soak packages
           - scripts/soak archive
