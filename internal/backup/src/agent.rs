@@ -322,40 +322,44 @@ impl Agent {
         })
     }
 
-    async fn answer(&self, question: BackupRequest) -> Result<Bytes> {
-        match question {
-            BackupRequest::Hold { run, shards } => {
-                self.hold(run, shards).await.map(|()| Bytes::new())
+    fn answer(&self, question: BackupRequest) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async move {
+            match question {
+                BackupRequest::Hold { run, shards } => {
+                    self.hold(run, shards).await.map(|()| Bytes::new())
+                }
+                BackupRequest::Take { run, shard, held } => {
+                    self.take(run, shard, held).await.map(|taken| to_json(&taken))
+                }
+                BackupRequest::Read { run, shard, file, offset } => {
+                    let part = self.read_here(run, shard, &file, offset)?;
+                    self.0.throttle.pass(part.len()).await;
+                    Ok(part)
+                }
+                BackupRequest::End { run } => {
+                    self.remove(run);
+                    Ok(Bytes::new())
+                }
+                BackupRequest::Replicas => self.report_replicas().map(|reports| to_json(&reports)),
+                BackupRequest::Verify { run, shard, file } => {
+                    self.verify_here(run, shard, &file).map(|verdict| to_json(&verdict))
+                }
+                BackupRequest::Probe { id, step } => {
+                    self.probe(id, step).await.map(|()| Bytes::new())
+                }
+                BackupRequest::Progress => Ok(to_json(&self.0.progress.get())),
+                BackupRequest::Point => self.write_point_now().await.map(|done| to_json(&done)),
+                BackupRequest::Look { shard } => {
+                    self.restore_state(shard).await.map(|looked| to_json(&looked))
+                }
+                BackupRequest::Census { shard } => {
+                    let replica = self.replica(shard)?;
+                    replica.confirm().await?;
+                    let engine = replica.state().engine();
+                    blocking(|| DocumentCensus::take(&*engine)).map(|census| to_json(&census))
+                }
             }
-            BackupRequest::Take { run, shard, held } => {
-                self.take(run, shard, held).await.map(|taken| to_json(&taken))
-            }
-            BackupRequest::Read { run, shard, file, offset } => {
-                let part = self.read_here(run, shard, &file, offset)?;
-                self.0.throttle.pass(part.len()).await;
-                Ok(part)
-            }
-            BackupRequest::End { run } => {
-                self.remove(run);
-                Ok(Bytes::new())
-            }
-            BackupRequest::Replicas => self.report_replicas().map(|reports| to_json(&reports)),
-            BackupRequest::Verify { run, shard, file } => {
-                self.verify_here(run, shard, &file).map(|verdict| to_json(&verdict))
-            }
-            BackupRequest::Probe { id, step } => self.probe(id, step).await.map(|()| Bytes::new()),
-            BackupRequest::Progress => Ok(to_json(&self.0.progress.get())),
-            BackupRequest::Point => self.write_point_now().await.map(|done| to_json(&done)),
-            BackupRequest::Look { shard } => {
-                self.restore_state(shard).await.map(|looked| to_json(&looked))
-            }
-            BackupRequest::Census { shard } => {
-                let replica = self.replica(shard)?;
-                replica.confirm().await?;
-                let engine = replica.state().engine();
-                blocking(|| DocumentCensus::take(&*engine)).map(|census| to_json(&census))
-            }
-        }
+        })
     }
 
     pub(super) fn scanned_migration(&self) -> &Mutex<Option<ScannedMigration>> {

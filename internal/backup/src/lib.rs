@@ -31,7 +31,7 @@
 //!
 //! The admin services and the server use the node side, and the command line uses the rest.
 //! Those crates are unoptimized, and an `async fn` is compiled in the crate that awaits it. Functions
-//! that process every row or byte therefore return boxed futures.
+//! that process every row are therefore synchronous, or return boxed futures.
 //!
 //! This crate is internal and has no stable API. Use the `kvstore` crate instead.
 
@@ -97,8 +97,6 @@ use kvstore_internal_peers as peers;
 #[cfg(test)]
 use kvstore_internal_simulator as sim;
 use kvstore_storage::{storage, util};
-use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
 
 pub use self::agent::BackupServer;
 pub use self::agent::{Agent, BackupHandler, FilePart, PART_BYTES, ShardCheckpoint};
@@ -134,15 +132,6 @@ pub use self::settings::{SavedSettings, continuous_status};
 pub use self::target::BackupTarget;
 use crate::error::Error;
 use crate::net::Failure;
-
-/// Starts the tasks that write restore points and scheduled backups.
-pub fn start_tasks(
-    archiver: points::Archiver,
-    scheduler: Scheduler,
-    stopping: CancellationToken,
-) -> [JoinHandle<()>; 2] {
-    [tasks::spawn(archiver.run()), tasks::spawn(scheduler.run(stopping))]
-}
 
 /// Receives progress reports from a long-running operation.
 pub trait Progress: Send + Sync {

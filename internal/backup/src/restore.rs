@@ -194,19 +194,22 @@ pub async fn preview_all(
         return Err(Error::new(Reason::FailedPrecondition, message).into());
     }
 
-    let count = move || {
-        let mut report = RestoreReport { history_policies, ..RestoreReport::default() };
-        report.indexes.created = indexes::definitions(&prepared, &())?.len() as u64;
-        report.quotas.created = quotas::catalog(&prepared, &())?.quotas.len() as u64;
-        read(&prepared, KeyRange::ALL, |row| {
-            let has_elapsed = aging.has_elapsed(row.lives_ms);
-            report.elapsed += u64::from(has_elapsed);
-            report.keys += u64::from(!(has_elapsed && aging.is_counted));
-            Ok(())
-        })?;
-        Ok(report)
-    };
-    Ok(joined(spawn_blocking(count)).await?)
+    let report = joined(spawn_blocking(move || count_rows(&prepared, aging))).await?;
+    Ok(RestoreReport { history_policies, ..report })
+}
+
+/// Counts what a full restore would create. Performs blocking I/O.
+fn count_rows(prepared: &VerifiedBackup, aging: Aging) -> Result<RestoreReport, Error> {
+    let mut report = RestoreReport::default();
+    report.indexes.created = indexes::definitions(prepared, &())?.len() as u64;
+    report.quotas.created = quotas::catalog(prepared, &())?.quotas.len() as u64;
+    read(prepared, KeyRange::ALL, |row| {
+        let has_elapsed = aging.has_elapsed(row.lives_ms);
+        report.elapsed += u64::from(has_elapsed);
+        report.keys += u64::from(!(has_elapsed && aging.is_counted));
+        Ok(())
+    })?;
+    Ok(report)
 }
 
 /// Restores a full backup into an empty cluster. The cluster is serving when this returns.
@@ -227,12 +230,12 @@ pub async fn restore(
 }
 
 /// Like [`restore`], but leaves the cluster in loading mode, and returns the request that ends it.
-pub fn load_all<'a>(
-    client: &'a Client,
+pub fn load_all(
+    client: &Client,
     prepared: Arc<VerifiedBackup>,
     aging: Aging,
     progress: Arc<dyn Progress>,
-) -> BoxFuture<'a, Result<(RestoreReport, EndRestoreRequest), BackupError>> {
+) -> BoxFuture<'_, Result<(RestoreReport, EndRestoreRequest), BackupError>> {
     Box::pin(async move {
         let policies = key_history::check_target(client, &prepared, &*progress).await?;
         etcd_mode::check_target(client, &prepared).await?;

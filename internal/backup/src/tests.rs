@@ -3,7 +3,7 @@
 //! contains a write, it must contain everything that the writer had seen.
 //!
 //! To run more seeds, starting at `KVSTORE_SIM_FIRST`, set `KVSTORE_SIM_SEEDS=n` and run `cargo
-//! test --lib backup::tests -- --include-ignored`.
+//! test -p kvstore-internal-backup --lib -- --include-ignored`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

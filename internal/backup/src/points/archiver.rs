@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -104,10 +105,15 @@ struct BaseBackoff {
 
 impl Archiver {
     /// Runs until [`Agent::stop_archiver`] is called.
-    pub async fn run(self) {
-        let stopping = &self.agent.archiver().stopping;
-        self.agent.archiver().lacks_change_log.store(!self.has_change_log, Ordering::Relaxed);
-        tokio::join!(self.lead(stopping), stopping.run_until_cancelled(self.publish_problems()));
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let stopping = &self.agent.archiver().stopping;
+            self.agent.archiver().lacks_change_log.store(!self.has_change_log, Ordering::Relaxed);
+            tokio::join!(
+                self.lead(stopping),
+                stopping.run_until_cancelled(self.publish_problems())
+            );
+        })
     }
 
     /// Archives whenever this node is responsible.

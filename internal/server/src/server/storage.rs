@@ -12,8 +12,8 @@ use super::Error;
 use super::cluster::{Cluster, engine_reserve};
 use super::encryption::DataFiles;
 use super::identity::DataDirectory;
+use crate::backup::Scheduler;
 use crate::backup::points::Archiver;
-use crate::backup::{self, Scheduler};
 use crate::config::{Config, Engine, NodeSettings, SyncMode};
 use crate::error::Reason;
 use crate::prelude::*;
@@ -127,7 +127,7 @@ impl Storage {
             router: self.router.clone(),
             has_change_log: !config.watch.history_time.is_zero(),
         };
-        tasks.extend(backup::start_tasks(archiver, scheduler, stopping.clone()));
+        tasks.extend([spawn(archiver.run()), spawn(scheduler.run(stopping.clone()))]);
 
         if config.storage.sync == SyncMode::Interval {
             let cluster = Arc::clone(&self.cluster);
