@@ -26,11 +26,19 @@ COPY internal/histogram internal/histogram
 COPY internal/logging internal/logging
 COPY internal/net internal/net
 COPY internal/peers internal/peers
+COPY internal/admin/Cargo.toml internal/admin/
+COPY internal/api/Cargo.toml internal/api/
+COPY internal/backup/Cargo.toml internal/backup/
 COPY internal/cli/Cargo.toml internal/cli/
+COPY internal/cli-common/Cargo.toml internal/cli-common/
+COPY internal/connections/Cargo.toml internal/connections/
 COPY internal/db/Cargo.toml internal/db/
+COPY internal/monitoring/Cargo.toml internal/monitoring/
 COPY internal/server/Cargo.toml internal/server/
-RUN mkdir src internal/cli/src internal/db/src internal/server/src \
- && touch src/lib.rs internal/cli/src/lib.rs internal/db/src/lib.rs internal/server/src/lib.rs \
+COPY internal/simulator/Cargo.toml internal/simulator/
+COPY internal/transfer/Cargo.toml internal/transfer/
+RUN for crate in . internal/* tests/simulation; do [ -d $crate/src ] || echo $crate/src/lib.rs; done >empty-crates \
+ && xargs -n 1 install -D -m 644 /dev/null <empty-crates \
  && echo 'fn main() {}' >src/main.rs \
  && cargo rustc --profile ${BUILD_PROFILE} --locked --bin kvstore -- -C target-feature=+crt-static
 COPY console/dist console/dist
@@ -38,7 +46,7 @@ COPY internal internal
 COPY src src
 # COPY preserves modification times. Touch the sources, because cargo would consider the empty crates' build up to date
 # if they were older.
-RUN touch src/lib.rs src/main.rs internal/cli/src/lib.rs internal/db/src/lib.rs internal/server/src/lib.rs \
+RUN xargs touch src/main.rs <empty-crates \
  && cargo rustc --profile ${BUILD_PROFILE} --locked --bin kvstore -- -C target-feature=+crt-static
 
 FROM ${RUNTIME_IMAGE}

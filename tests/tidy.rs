@@ -28,21 +28,29 @@ const SOURCES: [&str; 6] = [
 ];
 
 /// The sources of the crates that are one layer, which has the name of the crate's directory.
-const SINGLE_MODULE_CRATES: [&str; 8] = [
+const SINGLE_MODULE_CRATES: [&str; 17] = [
     "crates/bench/src",
     "crates/json/src",
+    "internal/admin/src",
+    "internal/api/src",
+    "internal/backup/src",
+    "internal/cli-common/src",
     "internal/config/src",
+    "internal/connections/src",
     "internal/encryption/src",
     "internal/etcd-snapshot/src",
     "internal/histogram/src",
     "internal/logging/src",
+    "internal/monitoring/src",
     "internal/peers/src",
+    "internal/simulator/src",
+    "internal/transfer/src",
+    "tests/simulation/src",
 ];
 
 /// Modules and their ranks (layer numbers). A module may import only modules of a lower rank.
 /// `lib.rs`, `prelude` and `compat` are exempt.
-const RANKS: [(&str, u32); 36] = [
-    ("build_stamp", 0),
+const RANKS: [(&str, u32); 42] = [
     ("etcd-snapshot", 0),
     ("histogram", 0),
     ("logging", 0),
@@ -72,19 +80,38 @@ const RANKS: [(&str, u32); 36] = [
     ("raft", 5),
     ("node", 6),
     ("shard", 7),
+    ("simulator", 7),
     ("router", 8),
     ("backup", 9),
     ("api", 10),
-    ("server", 11),
-    ("bench", 12),
-    ("cli", 13),
+    ("admin", 11),
+    ("connections", 11),
+    ("monitoring", 12),
+    ("server", 13),
+    ("simulation", 13),
+    ("bench", 14),
+    ("cli-common", 15),
+    ("transfer", 16),
+    ("cli", 17),
 ];
 
 /// Synchronous modules: they use no async runtime.
 const SYNCHRONOUS: [&str; 7] = ["util", "json", "wal", "storage", "fuzzing", "command", "access"];
 
 /// The only modules that may mention gRPC.
-const KNOW_GRPC: [&str; 7] = ["proto", "api", "server", "net", "peers", "bench", "cli"];
+const KNOW_GRPC: [&str; 11] = [
+    "proto",
+    "api",
+    "admin",
+    "connections",
+    "server",
+    "simulation",
+    "net",
+    "peers",
+    "bench",
+    "transfer",
+    "cli",
+];
 
 /// Source code fragments that indicate that a line opens a network connection.
 const CONNECTS: [&str; 4] =
@@ -106,13 +133,13 @@ const MAY_BYPASS_ENCRYPTION: [&str; 9] = [
     "encryption/",
     "server/src/server/encryption",
     // Backup targets have their own encryption, and the released functions for copies take no key.
-    "server/src/backup/target",
-    "server/src/backup/copy.rs",
+    "backup/src/target",
+    "backup/src/copy.rs",
     // These read `identity.json` and the cluster secret.
     "server/src/server/etcd.rs",
     "server/src/server/secret_file.rs",
     // These write the user's own input, and logs.
-    "cli/src/cli/batch/input.rs",
+    "transfer/src/batch/input.rs",
     "cli/src/cli/dev.rs",
     "cli/src/cli/test_server.rs",
 ];
@@ -167,10 +194,7 @@ fn convention_violations_are_detected() {
         broken("internal/db/src/shard/mod.rs", "//! A shard.\nfn f() -> tonic::Status {}\n"),
         1
     );
-    assert_eq!(
-        broken("internal/server/src/api/mod.rs", "//! API.\nlet s = TcpStream::connect(a);\n"),
-        1
-    );
+    assert_eq!(broken("internal/api/src/http.rs", "//! API.\nlet s = TcpStream::connect(a);\n"), 1);
     assert_eq!(broken("internal/db/src/lost/mod.rs", "//! Not in the table.\n"), 1);
     assert_eq!(
         broken("internal/db/src/shard/mod.rs", "//! A shard.\ntracing::warn!(%error);\n"),
@@ -317,7 +341,7 @@ fn check(file: &Path, text: &str, findings: &mut Vec<String>) {
     for (number, line) in text.lines().enumerate().map(|(index, line)| (index + 1, line)) {
         let code = line.split("//").next().unwrap_or_default();
         for imported in imported_modules(code) {
-            if imported != module && rank(&imported).is_some_and(|rank| rank >= own) {
+            if has_layers && imported != module && rank(&imported).is_some_and(|rank| rank >= own) {
                 find(number, format!("{module} imports {imported}, which is not below it"));
             }
         }

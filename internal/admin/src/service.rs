@@ -1,6 +1,5 @@
 //! The table of the admin services' RPCs. [`super::table`] explains its rows.
 
-use futures::StreamExt as _;
 use tonic::{Request, Response, Streaming};
 
 use super::handlers::Handler;

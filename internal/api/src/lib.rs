@@ -23,7 +23,11 @@
 //!
 //! This crate is internal and has no stable API. Use the `kvstore` crate instead.
 
-#![allow(missing_docs, reason = "most items are public only for the other internal crates")]
+#![allow(
+    missing_docs,
+    clippy::return_self_not_must_use,
+    reason = "most items are public only for the other internal crates"
+)]
 
 mod activity;
 pub mod admin;

@@ -3,7 +3,11 @@
 //!
 //! This crate is internal and has no stable API. Use the `kvstore` crate instead.
 
-#![allow(missing_docs, reason = "most items are public only for the other internal crates")]
+#![allow(
+    missing_docs,
+    clippy::new_without_default,
+    reason = "most items are public only for the other internal crates"
+)]
 
 pub mod connection;
 pub mod http_client;

@@ -4,6 +4,7 @@
 
 #![allow(
     missing_docs,
+    clippy::len_without_is_empty,
     clippy::new_without_default,
     clippy::return_self_not_must_use,
     reason = "most items are public only for the other internal crates"

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use prometheus::core::Collector;
 use prometheus::{Gauge, IntCounter, IntGauge, Opts};
 
 use crate::Components;

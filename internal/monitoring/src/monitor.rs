@@ -41,7 +41,6 @@ use crate::config::Config;
 use crate::connections::tls::Tls;
 use crate::prelude::*;
 use crate::proto::raft::MetricsSample;
-use crate::storage::Environment;
 use crate::tasks::spawn_blocking;
 use crate::telemetry::alarms::{AlarmSignals, AlarmsExt as _, ScheduledBackups, Trend};
 use crate::telemetry::registration::int_gauges;

@@ -13,7 +13,7 @@ use crate::config::Config;
 use crate::raft::Replica;
 use crate::telemetry::registration::{int_gauge, int_gauges};
 use crate::telemetry::{EngineCollector, ExternalCounters, Health, Metrics, Status};
-use crate::util::fs::{FileSystem as _, visit_usage};
+use crate::util::fs::visit_usage;
 use crate::wal;
 
 /// Registers scrape callbacks that copy statistics from other components into metrics.

@@ -5,7 +5,7 @@
 //! a write succeeds that was sent after the leader's exit.
 //!
 //! Real time depends on the machine's load, so only `benches/time-limits` enforces the limits here.
-//! `node::sim` and `everything::failover` assert them in virtual time.
+//! The simulations `node::failover` and `everything::failover` assert them in virtual time.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};

@@ -1,6 +1,6 @@
 //! A workload of batches, transactions, retries, range deletes, TTLs, snapshots and a watch, and from
 //! cluster version 3 of patches and leases. It runs alongside the single-key workload of `scenario`.
-//! The simulation in `api::tests::everything` checks the same guarantees in more depth.
+//! The simulation in `tests/simulation/src/everything` checks the same guarantees in more depth.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

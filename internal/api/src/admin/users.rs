@@ -7,7 +7,6 @@ use std::time::Duration;
 use http::HeaderMap;
 
 use crate::Api;
-use crate::access::DocumentPasswordsExt as _;
 use crate::access::{
     Caller, ChangeRecord, Document, DocumentPasswordsExt as _, Keys, Permission, Rights, Role,
     TOKEN, Token, TokenHash, UserChange,

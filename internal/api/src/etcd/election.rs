@@ -127,6 +127,7 @@ impl EtcdService {
         Ok(Response::new(call.memory.hold(self.leader_response(revision, leader))))
     }
 
+    #[expect(clippy::unused_async, reason = "all handlers return a future")]
     async fn serve_observe(
         &self,
         request: Request<LeaderRequest>,

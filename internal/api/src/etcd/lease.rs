@@ -111,6 +111,7 @@ impl EtcdService {
         .await
     }
 
+    #[expect(clippy::unused_async, reason = "all handlers return a future")]
     async fn serve_lease_keep_alive(
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,

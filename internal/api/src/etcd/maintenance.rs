@@ -95,6 +95,7 @@ impl EtcdService {
 
     /// Succeeds without work, because the engine reclaims space in the background. Scheduled jobs
     /// that defragment etcd thus keep working.
+    #[expect(clippy::unused_async, reason = "all handlers return a future")]
     async fn serve_defragment(
         &self,
         request: Request<DefragmentRequest>,

@@ -100,7 +100,6 @@ fn with_headers<T>(api: &Api, rpc: Rpc, message: T) -> Response<T> {
     response
 }
 
-#[expect(clippy::unused_async, reason = "all streaming adapters return a future")]
 async fn scan(api: &Api, request: Request<ScanRequest>) -> Reply<ResponseStream<ScanResponse>> {
     let (message, call) = api.call(request)?;
     let items = api.scan(message, call).map_err(to_status)?;
@@ -113,7 +112,6 @@ async fn watch(api: &Api, request: Request<WatchRequest>) -> Reply<ResponseStrea
     Ok(streaming_encoded(api.counted("grpc", messages).map_err(to_status)))
 }
 
-#[expect(clippy::unused_async, reason = "all streaming adapters return a future")]
 async fn session(
     api: &Api,
     request: Request<Streaming<SessionRequest>>,

@@ -272,7 +272,7 @@ async fn invalid_trace_headers_are_rejected() {
             load(&directory, &["kvstore.traces.endpoint=127.0.0.1:4317".to_owned()]).config;
         config.traces.headers = vec![header.to_owned()];
         let error = start(&config, &Metrics::new()).err().expect(header);
-        assert!(error.to_string().contains("kvstore.traces.headers"), "{error}");
+        assert!(error.contains("kvstore.traces.headers"), "{error}");
     }
     let config = load(&directory, &[]).config;
     let (tracer, exporter) = start(&config, &Metrics::new()).expect("nothing is asked for");

@@ -54,7 +54,7 @@ impl Operator<'_> {
         }
     }
 
-    /// Makes one node lose a fifth of the packets that it sends under load. `node::sim::jitter`
+    /// Makes one node lose a fifth of the packets that it sends under load. `node::jitter`
     /// checks where the leaders go.
     async fn lose_packets(&mut self) -> Check {
         let victim = self.nemesis.victim();

@@ -10,7 +10,7 @@
 //! | `workloads/` | one file for each kind of operation, with its checks; add new operations there |
 //! | `world` | state that all workloads share: randomness, coverage and the common checks |
 //! | `client` | sends requests to random nodes, and retries them |
-//! | `deployment` | a simulated cluster (`node/sim`) with the API on each node |
+//! | `deployment` | a simulated cluster with the API on each node |
 //! | `lifecycle`, `split`, `wrong_clocks` | the operator's phases, and the faults |
 //! | `rolling_restart` | restarts each node as soon as the previous node is ready |
 //! | `overload` | large writes on narrow links |
@@ -20,7 +20,7 @@
 //! | `failover` | the latency of each kind of call while a killed leader is replaced |
 //! | `injected_bugs` | shows that the checks find known bugs |
 //!
-//! `node/sim/seeds` lists the environment variables. For example:
+//! The simulator's module `seeds` lists the environment variables. For example:
 //!
 //! ```text
 //! KVSTORE_SIM_SEEDS=500 cargo test --lib -- --include-ignored --nocapture everything::all_features

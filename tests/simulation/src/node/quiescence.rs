@@ -1,4 +1,4 @@
-//! Tests that idle groups quiesce, and wake on requests and faults. `router/tests/quiescence.rs`
+//! Tests that idle groups quiesce, and wake on requests and faults. `router/quiescence.rs`
 //! covers random faults.
 
 use std::sync::Arc;

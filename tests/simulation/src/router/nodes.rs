@@ -1,4 +1,4 @@
-//! A fixture for multi-node tests: a simulated cluster (`node/sim`) with a router on each node. It
+//! A fixture for multi-node tests: a simulated cluster with a router on each node. It
 //! records the read requests between nodes, and lets a test alter or delay the responses.
 //!
 //! Everything runs on a virtual clock, in [`simulate`](crate::sim::simulate).

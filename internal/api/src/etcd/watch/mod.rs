@@ -119,6 +119,7 @@ impl Watch for EtcdService {
 }
 
 impl EtcdService {
+    #[expect(clippy::unused_async, reason = "all handlers return a future")]
     async fn serve_watch(
         &self,
         request: Request<Streaming<WatchRequest>>,

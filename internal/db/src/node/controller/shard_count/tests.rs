@@ -1,4 +1,4 @@
-//! Tests the triggers and recommendations with given reports. `router/tests/shard_count.rs` tests
+//! Tests the triggers and recommendations with given reports. The simulation `router::shard_count` tests
 //! them in simulated clusters.
 
 use std::collections::BTreeSet;

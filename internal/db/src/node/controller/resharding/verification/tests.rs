@@ -1,4 +1,4 @@
-//! Tests of the comparison without a cluster. `node/sim/divergence.rs` has the scenarios.
+//! Tests of the comparison without a cluster. `node::divergence` in `tests/simulation` has the scenarios.
 
 use proptest::collection::btree_map;
 use proptest::prelude::*;
