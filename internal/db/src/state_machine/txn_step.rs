@@ -564,7 +564,8 @@ impl CommandBatch<'_> {
     pub(super) fn put_row(&mut self, key: RowKey, row: Vec<u8>, expires_at: Option<Timestamp>) {
         debug_assert_ne!(key[0], DOCUMENT, "only `write_document` writes documents");
         self.batch.put(&[&key], &[&row], expires_at);
-        let kept = self.retain(&key, row.len()).then(|| row.into());
+        // The copy drops the spare capacity of `row`, which is not charged.
+        let kept = self.retain(&key, row.len()).then(|| Bytes::copy_from_slice(&row));
         self.rows.insert(key, Some((kept, expires_at)));
     }
 
