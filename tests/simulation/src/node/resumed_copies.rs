@@ -388,12 +388,14 @@ fn ttls_from_before_and_after_a_power_failure_are_preserved() {
         }
         let after = put("after").await;
 
-        // A source's own clock loses some time in a power failure, which extends its TTLs.
+        // A restart deliberately undercounts the downtime by this margin, so that no key expires early.
+        let downtime_margin = it.cluster.shape.election_timeout / 2;
         reach(&it.cluster, |it| it.phase == ReshardingPhase::CatchingUp).await;
         let mut expected = Vec::new();
-        for (key, earliest) in [before, after] {
-            let latest = it.expiry(it.sources, key).await + Duration::from_millis(100);
-            expected.push((key, earliest..latest));
+        for ((key, expiry), margin) in [(before, downtime_margin), (after, Duration::ZERO)] {
+            let by_real_time = expiry + margin + Duration::from_millis(500);
+            let by_source = it.expiry(it.sources, key).await + Duration::from_millis(100);
+            expected.push((key, expiry..by_real_time.min(by_source)));
         }
 
         let progress = it.finish().await.expect("equal rows");
