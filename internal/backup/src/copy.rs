@@ -35,7 +35,7 @@
 //!
 //! The object is followed by a line feed, its CRC-32C as eight hexadecimal digits, and a line feed.
 //!
-//! `api/admin` creates copies, and the command line verifies and restores them (`server`).
+//! The admin service creates copies, and the command line verifies and restores them (`server`).
 
 pub(crate) mod requirements;
 

@@ -82,7 +82,7 @@ pub use crate::router::watch::WatcherExt;
 pub use crate::router::watch::etcd::reads::RouterWatchEtcdReadsExt;
 pub use crate::router::watch::filter::FilterExt;
 pub use crate::shard::ReadHandleExt;
-pub use crate::shard::ShardShardExt;
+pub use crate::shard::ShardProposalsExt;
 pub use crate::shard::index_build::ReadHandleIndexBuildExt;
 pub use crate::shard::index_build::ShardIndexBuildExt;
 pub use crate::shard::leases::ReadHandleLeasesExt;

@@ -1,6 +1,6 @@
 //! Telemetry: metrics, logs, traces, alarms and health.
 //!
-//! This module only holds the data, which `api/actuator` serves under `/actuator`. Each server owns
+//! This module only holds the data, which `monitoring` serves under `/actuator`. Each server owns
 //! its [`Metrics`], [`Health`] and [`Tracer`]. Only the logger is global to the process.
 
 pub mod alarms;

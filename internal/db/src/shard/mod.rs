@@ -402,7 +402,7 @@ impl Shard {
     }
 }
 
-#[easy_ext::ext(ShardShardExt)]
+#[easy_ext::ext(ShardProposalsExt)]
 pub impl Shard {
     /// Queues a command. The ticket resolves to its outcome. Commands apply in call order, except
     /// that small commands overtake the large ones that an overloaded shard holds back. A put or

@@ -5,7 +5,7 @@
 //!    costs one comparison for an unsampled call.
 //! 2. A sampled call has an [`ActiveSpan`] on each node that it reaches. The [`TraceContext`] is
 //!    propagated between nodes to link the spans.
-//! 3. Finished spans wait in a bounded queue until `server/traces` exports them. If the queue is
+//! 3. Finished spans wait in a bounded queue until `connections` exports them. If the queue is
 //!    full, spans are dropped and counted.
 //!
 //! Every call, sampled or not, is identified by its trace id ([`current`]).
