@@ -301,7 +301,7 @@ impl Agent {
 
 #[easy_ext::ext(AgentLoadExt)]
 pub impl Agent {
-    /// Like [`Self::load`], for documents that may be leased, and for leases.
+    /// Like [`Agent::load`], for documents that may be leased, and for leases.
     async fn load_with_leases(
         &self,
         run: u64,
@@ -341,7 +341,7 @@ pub impl Agent {
         self.load_part(run, slice, number, rows).await
     }
 
-    /// Like [`Self::load`], but loads request ids instead of documents. If the list is empty, the
+    /// Like [`Agent::load`], but loads request ids instead of documents. If the list is empty, the
     /// next batch can use the same sequence number.
     ///
     /// Loading request ids does not require a cluster version upgrade, because it reuses the Raft

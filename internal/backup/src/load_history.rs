@@ -44,7 +44,7 @@ impl Agent {
 
 #[easy_ext::ext(AgentLoadHistoryExt)]
 pub impl Agent {
-    /// Like [`Self::load`], for timelines and versions.
+    /// Like [`Agent::load`], for timelines and versions.
     async fn load_history(
         &self,
         run: u64,

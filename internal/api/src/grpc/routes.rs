@@ -38,7 +38,7 @@ const RESPONSE_MARGIN_BYTES: usize = 4 << 20;
 /// Maximum size of a health or reflection request, which holds only a name.
 pub(super) const SMALL_REQUEST_BYTES: usize = 4 << 10;
 
-/// Returns the key/value service, as [`grpc_routes`] includes it.
+/// Returns the key/value service, as [`public_services`] includes it.
 pub fn kv_service(
     api: &Api,
 ) -> impl NamedService

@@ -476,7 +476,7 @@ pub impl Router {
     ///
     /// # Errors
     ///
-    /// As [`Self::read_key`].
+    /// As `read_key`.
     async fn read_local(
         &self,
         request: &Arc<ReadRequest>,

@@ -586,7 +586,7 @@ pub impl Router {
         self.snapshots.pinned_bytes_max.store(bytes_max as u64, Ordering::Relaxed);
     }
 
-    /// Returns one page of `query`, as [`Self::read_page`] does, in the snapshot `id`.
+    /// Returns one page of `query`, as `read_page` does, in the snapshot `id`.
     async fn page_of_snapshot(
         &self,
         id: Uuid,

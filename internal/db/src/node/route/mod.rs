@@ -508,7 +508,7 @@ pub impl ShardRoute {
         Ok(&self.active()?.settings.metrics)
     }
 
-    /// Like [`Self::propose_until`]. With a `turn`, the command keeps its order through all retries.
+    /// Like [`ShardRoute::propose_until`]. With a `turn`, the command keeps its order through all retries.
     fn propose_in_turn(
         &self,
         command: Command,

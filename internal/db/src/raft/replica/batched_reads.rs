@@ -82,7 +82,7 @@ pub async fn confirm_all(replicas: &[Arc<Replica>]) -> Vec<bool> {
 }
 
 /// Returns the read index for each of `reads`. For a `None` result, fall back to
-/// [`Replica::handle_request`].
+/// `Replica::handle_request`.
 pub(crate) async fn confirm_followers(reads: &[Option<FollowerRead>]) -> Vec<Option<LogId>> {
     let begun = reads.iter().map(|read| {
         let FollowerRead { leader, follower, vote } = read.as_ref()?;
