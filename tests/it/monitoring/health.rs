@@ -68,7 +68,11 @@ async fn a_watch_of_an_unknown_service_stays_open() {
 fn permanent_configuration_errors_exit_with_code_4() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let serve = |set: &str| {
-        let ended = run(program().current_dir(directory.path()).args(["serve", "--set", set]), b"");
+        // The quick start's node may be running on the default ports.
+        let mut command = program();
+        command.env("SERVER_PORT", "0").env("KVSTORE_GRPC_PORT", "0");
+
+        let ended = run(command.current_dir(directory.path()).args(["serve", "--set", set]), b"");
         assert_eq!(ended.code, 4, "{}", ended.err);
         ended.err
     };
