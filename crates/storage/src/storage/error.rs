@@ -5,6 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustix::io::Errno;
+
 use crate::util::fs::Operation;
 
 /// The result of engine calls.
@@ -84,5 +86,22 @@ impl Error {
     /// Creates a corruption error for `file` at `offset`.
     pub fn corruption(file: impl AsRef<Path>, offset: u64, detail: impl Into<String>) -> Self {
         Self::Corruption { file: file.as_ref().to_owned(), offset, detail: detail.into() }
+    }
+
+    /// True if the error shows that stored data is lost. An unreadable sector or a missing file
+    /// counts, because it loses data just as a checksum mismatch does.
+    pub fn is_data_loss(&self) -> bool {
+        match self {
+            Self::Corruption { .. } => true,
+            Self::Io {
+                operation: Operation::Open | Operation::Size | Operation::Read,
+                source,
+                ..
+            } => {
+                Errno::from_io_error(source) == Some(Errno::IO)
+                    || source.kind() == io::ErrorKind::NotFound
+            }
+            _ => false,
+        }
     }
 }

@@ -335,6 +335,21 @@ pub trait StorageEngine: Reader + 'static {
         Ok(())
     }
 
+    /// Like [`Self::checkpoint_at`], but first passes the size of the data that it copies to `fits`,
+    /// possibly in parts, and fails with [`Error::DiskFull`] if that returns false. Files that the
+    /// checkpoint shares with the engine are not counted. The caller removes an unfinished copy.
+    fn checkpoint_within(
+        &self,
+        directory: &Path,
+        taken: &mut dyn FnMut(),
+        fits: &dyn Fn(u64) -> bool,
+    ) -> Result<()> {
+        if !fits(self.status().bytes) {
+            return Err(Error::DiskFull { path: directory.to_owned() });
+        }
+        self.checkpoint_at(directory, taken)
+    }
+
     /// Returns statistics for operators. They are approximate during concurrent writes, and `keys`
     /// and `bytes` may always be approximate.
     fn status(&self) -> EngineStatus;

@@ -88,6 +88,7 @@ mod callbacks;
 mod commit;
 mod error;
 mod files;
+mod full_disk;
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod fuzzing;
 mod owners;

@@ -21,6 +21,9 @@
 //!    Its watermark covers all replayed records.
 //! 9. Truncate the last replayed segment at that end. This only reclaims space.
 //!
+//! If the disk is too full for step 5, recovery frees the preallocated space after step 7, and then
+//! creates a segment that fits (`full_disk.rs`).
+//!
 //! **A second crash** at any point leaves a log that recovers to the same records. After step 5,
 //! there is one more empty segment, which is removed like the others. During step 6, there are
 //! fewer segments to remove, and no gap. Until step 8 is synced, the new segment counts as empty.
@@ -36,6 +39,7 @@ use super::callbacks::Callbacks;
 use super::commit::{CommitTurn, Turnstile};
 use super::error::{Error, Result};
 use super::files::{salt, small_bytes};
+use super::full_disk;
 use super::owners::Owners;
 use super::record::{KIND_BEGIN, KIND_MARK, KIND_NEXT, RecordHeader, SegmentLink};
 use super::segment::{
@@ -411,7 +415,6 @@ fn repair(
     let (bytes, follows) = (small_bytes(&options), replayed.last.segment);
     let ready = match Segment::create(&*fs, &dir, number, salt(&options, number), bytes, follows) {
         Ok(segment) => Some(Arc::new(segment)),
-        // The next append reports the error if the disk is still full.
         Err(Error::DiskFull { .. }) => None,
         Err(error) => return Err(error),
     };
@@ -442,6 +445,12 @@ fn repair(
         }
         segments.insert(segment.number, Arc::new(segment));
     }
+
+    let last = segments.get(&replayed.last.segment).map(|segment| (&**segment, replayed.end));
+    let ready = match ready {
+        None => full_disk::create_segment(&*fs, &dir, &options, number, last)?.map(Arc::new),
+        ready => ready,
+    };
 
     let next_number = number + u32::from(ready.is_some());
     let state = recovered_state(segments, ready, next_number, replayed);

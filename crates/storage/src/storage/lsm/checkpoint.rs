@@ -45,18 +45,19 @@ const BYTES_MAX: u64 = 1 << 30;
 const COPY_BYTES: usize = 1 << 20;
 
 /// Durably writes a checkpoint of `version` to `directory`. The caller must keep the tables from
-/// being deleted in the meantime.
+/// being deleted in the meantime. `fits` must admit each chunk of a table that is copied.
 pub(super) fn write(
     fs: &dyn FileSystem,
     directory: &Path,
     from: &TableDirectory,
     version: &Version,
+    fits: &dyn Fn(u64) -> bool,
 ) -> Result<()> {
     prepare(fs, directory)?;
     let mut tree = version.snapshot();
     for table in &tree.added {
         let name = table.number.table_name();
-        link_or_copy(fs, &from.table_path(table.number), &directory.join(name))?;
+        link_or_copy(fs, &from.table_path(table.number), &directory.join(name), fits)?;
     }
     // Clear the WAL position, because the checkpoint may be installed on a node with a different
     // WAL.
@@ -135,7 +136,7 @@ pub(super) fn link_tables(
 ) -> Result<()> {
     for added in &tree.added {
         let from = checkpoint.join(added.number.table_name());
-        link_or_copy(fs, &from, &directory.table_path(added.number))?;
+        link_or_copy(fs, &from, &directory.table_path(added.number), &|_| true)?;
     }
     sync_directory(fs, directory.path())
 }
@@ -149,15 +150,20 @@ fn prepare(fs: &dyn FileSystem, directory: &Path) -> Result<()> {
     Err(Error::Invalid(format!("checkpoint directory {} is not empty", directory.display())))
 }
 
-fn link_or_copy(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<()> {
+fn link_or_copy(
+    fs: &dyn FileSystem,
+    from: &Path,
+    to: &Path,
+    fits: &dyn Fn(u64) -> bool,
+) -> Result<()> {
     match fs.hard_link(from, to) {
         Ok(()) => Ok(()),
-        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => copy(fs, from, to),
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => copy(fs, from, to, fits),
         Err(error) => Err(failed(Operation::HardLink, to, error)),
     }
 }
 
-fn copy(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<()> {
+fn copy(fs: &dyn FileSystem, from: &Path, to: &Path, fits: &dyn Fn(u64) -> bool) -> Result<()> {
     let source = fs.open(from).map_err(|error| failed(Operation::Open, from, error))?;
     let target = fs.create(to).map_err(|error| failed(Operation::Create, to, error))?;
     let mut buffer = vec![0; COPY_BYTES];
@@ -168,6 +174,9 @@ fn copy(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<()> {
             .map_err(|error| failed(Operation::Read, from, error))?;
         if read == 0 {
             return target.sync_data().map_err(|error| failed(Operation::Sync, to, error));
+        }
+        if !fits(read as u64) {
+            return Err(Error::DiskFull { path: to.to_owned() });
         }
         target
             .write_at(&buffer[..read], offset)

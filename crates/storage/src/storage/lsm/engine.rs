@@ -83,10 +83,10 @@ pub(super) struct Engine {
 pub(super) struct FirstCorruption(OnceLock<Error>);
 
 impl FirstCorruption {
-    /// Records `error` if it is the first corruption error.
+    /// Records `error` if it is the first that shows a loss of data.
     #[cold]
     pub(super) fn note(&self, error: &Error) {
-        if matches!(error, Error::Corruption { .. }) {
+        if error.is_data_loss() {
             let _ = self.0.set(error.clone());
         }
     }

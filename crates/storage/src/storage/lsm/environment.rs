@@ -457,8 +457,18 @@ impl StorageEngine for LsmEngine {
     }
 
     fn checkpoint_at(&self, directory: &Path, taken: &mut dyn FnMut()) -> Result<()> {
-        let version = self.engine.flush_at(taken)?;
-        checkpoint::write(&*self.engine.shared.fs, directory, &self.engine.directory, &version)
+        self.checkpoint_within(directory, taken, &|_| true)
+    }
+
+    fn checkpoint_within(
+        &self,
+        directory: &Path,
+        taken: &mut dyn FnMut(),
+        fits: &dyn Fn(u64) -> bool,
+    ) -> Result<()> {
+        let engine = &self.engine;
+        let version = engine.flush_at(taken)?;
+        checkpoint::write(&*engine.shared.fs, directory, &engine.directory, &version, fits)
     }
 
     fn status(&self) -> EngineStatus {

@@ -208,6 +208,10 @@ impl TableFile {
         self.directory.table_path(self.number)
     }
 
+    pub(crate) fn fs(&self) -> &dyn FileSystem {
+        self.directory.fs()
+    }
+
     /// Returns the table; the first call opens it.
     #[inline]
     pub(crate) fn table(&self) -> Result<&Arc<Table>> {

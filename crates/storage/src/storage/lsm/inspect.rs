@@ -8,12 +8,14 @@
 //! records to [`Inspection::engines`] in memory.
 
 mod engine;
+mod salvage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use self::engine::{ClosedEngine, EngineStats, LevelStats, RawEntry};
+pub use self::salvage::{LostRange, Salvage, SalvageReport};
 use super::cache::BlockCache;
 use super::catalogue::{Catalogue, EngineId};
 use super::checkpoint;
@@ -22,7 +24,7 @@ use super::manifest;
 use super::open_files::OpenFiles;
 use super::recovery::{LOG_DIRECTORY, LoggedBatch};
 use super::settings::OPEN_FILES_MAX;
-use super::table::Table;
+use super::table::{Table, TableMetadata};
 use super::version::Version;
 use crate::storage::{EntryRef, Error, Reader as _, Result, Seqno};
 use crate::util::fs::{DirLock, FileSystem, Operation};
@@ -209,14 +211,44 @@ impl Inspection {
     ///
     /// [`Error::Invalid`] if the engine does not exist, or `directory` is not empty.
     pub fn checkpoint(&self, name: &str, directory: &Path) -> Result<()> {
-        let catalogue = self.catalogue()?;
-        let Some(&id) = catalogue.engines().get(name) else {
-            let environment = self.directory.display();
-            return Err(Error::Invalid(format!("{environment} has no engine {name}")));
-        };
-        let files = self.files_of(id);
+        let files = self.files_named(name)?;
         let version = manifest::find(&files)?.version;
-        checkpoint::write(&*self.fs, directory, &files, &version)
+        checkpoint::write(&*self.fs, directory, &files, &version, &|_| true)
+    }
+
+    /// Starts a pass over all table files of the engine `name`, whose manifest is corrupt. Obsolete
+    /// tables may bring back deleted keys. Entries that have expired at `clock` are hidden. Also
+    /// returns the errors of the tables that cannot be opened.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Invalid`] if the engine does not exist, and I/O errors.
+    pub fn salvage_tables(&self, name: &str, clock: Timestamp) -> Result<(Salvage, Vec<Error>)> {
+        let files = self.files_named(name)?;
+        let names = self.fs.list(files.path());
+        let names = names.map_err(|error| Error::io(Operation::List, files.path(), error))?;
+        let numbers: BTreeSet<_> =
+            names.iter().filter_map(|name| FileNumber::parse(name, "sst")).collect();
+
+        let mut tables = Vec::new();
+        let mut errors = Vec::new();
+        for number in numbers.into_iter().rev() {
+            match Table::open(&*self.fs, &files.table_path(number), &self.cache, None) {
+                Ok(table) => {
+                    let metadata = TableMetadata::of(&table);
+                    tables.push(TableFile::new(Arc::clone(&files), number, metadata));
+                }
+                Err(error) => errors.push(error),
+            }
+        }
+        Ok((Salvage::of_tables(tables, clock), errors))
+    }
+
+    fn files_named(&self, name: &str) -> Result<Arc<TableDirectory>> {
+        let id = self.catalogue()?.engines().get(name).copied().ok_or_else(|| {
+            Error::Invalid(format!("{} has no engine {name}", self.directory.display()))
+        })?;
+        Ok(self.files_of(id))
     }
 
     /// Calls `visit` for each record of the write-ahead log. Returns `None` if there is no log.

@@ -77,7 +77,8 @@ pub use self::compaction::pacer::PacerOptions;
 pub use self::compaction::picker::PickerOptions;
 pub use self::environment::LsmEnvironment;
 pub use self::inspect::{
-    ClosedEngine, EngineStats, Inspection, LevelStats, RawEntry, Verification,
+    ClosedEngine, EngineStats, Inspection, LevelStats, LostRange, RawEntry, Salvage, SalvageReport,
+    Verification,
 };
 pub use self::options::{Compression, TableOptions};
 pub use self::settings::LsmOptions;

@@ -167,6 +167,12 @@ pub trait File: fmt::Debug + Send + Sync {
     /// read as zeros. After an error, the size may be anywhere between the old and the new size.
     fn allocate(&self, len: u64) -> io::Result<()>;
 
+    /// Frees the disk space from `offset` to the end of the file, without changing its size. Those
+    /// bytes then read as never written. Fails with `Unsupported` if the file system cannot do that.
+    fn deallocate(&self, _offset: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Sets the size to `len`, either truncating the file or extending it with zeros without
     /// reserving space.
     fn truncate(&self, len: u64) -> io::Result<()>;

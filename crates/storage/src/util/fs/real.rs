@@ -181,6 +181,17 @@ impl File for RealFile {
         }
     }
 
+    #[cfg(target_os = "linux")]
+    fn deallocate(&self, offset: u64) -> io::Result<()> {
+        let bytes = self.size()?.saturating_sub(offset);
+        if bytes == 0 {
+            return Ok(());
+        }
+
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        Ok(rustix::io::retry_on_intr(|| fallocate(&self.file, flags, offset, bytes))?)
+    }
+
     fn truncate(&self, len: u64) -> io::Result<()> {
         self.file.set_len(len)
     }

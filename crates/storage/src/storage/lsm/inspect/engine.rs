@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::Salvage;
 use crate::storage::lsm::environment::get_many;
 use crate::storage::lsm::key::{InternalEntry, Kind};
 use crate::storage::lsm::memtable::{Memtable, ReadPoint};
@@ -154,6 +155,11 @@ impl ClosedEngine {
             }
         }
         Ok(())
+    }
+
+    /// Starts a pass over the entries that, unlike [`Self::dump`], skips unreadable blocks.
+    pub fn salvage(&self) -> Salvage {
+        Salvage::of_tree(&self.tree)
     }
 
     /// Returns the engine's statistics.

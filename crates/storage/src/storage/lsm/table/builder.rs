@@ -51,6 +51,18 @@ pub(crate) struct TableMetadata {
     pub(crate) properties: Properties,
 }
 
+impl TableMetadata {
+    /// Returns the metadata that is stored in the file of `table`.
+    pub(crate) fn of(table: &super::Table) -> Self {
+        let footer = table.source().footer();
+        Self {
+            uid: footer.uid,
+            size_bytes: footer.size.into(),
+            properties: table.properties().clone(),
+        }
+    }
+}
+
 /// Writes one table.
 pub(crate) struct TableBuilder {
     // Immutable.

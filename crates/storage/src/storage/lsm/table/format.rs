@@ -72,7 +72,8 @@ const COMPRESSED_BYTES_MAX: usize = 12 << 20;
 
 const KIND_RAW: u8 = 0;
 const KIND_LZ4: u8 = 1;
-const KIND_ZSTD: u8 = 2;
+/// The highest kind.
+pub(super) const KIND_ZSTD: u8 = 2;
 
 /// Describes corruption in a table. The caller adds the file and offset.
 pub(crate) type TableCorruption = String;

@@ -13,6 +13,7 @@
 //! | [`reader`] | opens a table and serves point lookups |
 //! | [`cursor`] | iterates over entries |
 //! | [`verify`] | verifies an entire table |
+//! | [`salvage`] | reads the intact blocks of a corrupt table |
 //!
 //! # Cost of a point lookup
 //!
@@ -41,6 +42,7 @@ mod lookups;
 pub(crate) mod properties;
 pub(crate) mod range_deletions;
 pub(crate) mod reader;
+mod salvage;
 pub(crate) mod source;
 mod verify;
 
@@ -54,5 +56,6 @@ pub(crate) use self::lookups::{LookupCounts, Lookups};
 pub(crate) use self::properties::{Properties, UpperBound};
 pub(crate) use self::range_deletions::{Fragment, RangeDeletions};
 pub(crate) use self::reader::Table;
+pub(crate) use self::salvage::TableSalvage;
 pub(crate) use self::source::Access;
 pub(crate) use self::verify::ChecksumPass;

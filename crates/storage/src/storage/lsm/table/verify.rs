@@ -46,6 +46,16 @@ impl Table {
         self.verify_range_deletions()?;
         self.read_filter()?;
 
+        Ok(ChecksumPass {
+            metadata_bytes: u64::from(footer.size - footer.filter),
+            blocks: self.data_blocks()?.into_iter(),
+            readahead: Readahead::new(Access::Sequential),
+        })
+    }
+
+    /// Reads the index from the file, and returns the handles of all data blocks.
+    pub(super) fn data_blocks(&self) -> Result<Vec<BlockHandle>> {
+        let (source, footer) = (self.source(), self.source().footer());
         let children = |start: u32, end: u32| -> Result<Vec<BlockHandle>> {
             let index = IndexBlock::parse(source.read(start, end)?)
                 .map_err(|reason| source.corruption(start, reason))?;
@@ -73,11 +83,7 @@ impl Table {
         if blocks.iter().any(|block| block.offset + block.bytes > footer.filter) {
             return Err(source.corruption(footer.index, "the index points past the data blocks"));
         }
-        Ok(ChecksumPass {
-            metadata_bytes: u64::from(footer.size - footer.filter),
-            blocks: blocks.into_iter(),
-            readahead: Readahead::new(Access::Sequential),
-        })
+        Ok(blocks)
     }
 
     fn verify_range_deletions(&self) -> Result<RangeDeletions> {

@@ -17,12 +17,13 @@
 //! By default one byte in five is flipped, and fewer in preallocated zeros. `KVSTORE_TEST_SEED`
 //! selects the bytes, and `KVSTORE_TEST_EVERY_BYTE=1` flips them all.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeBounds as _;
 use std::path::PathBuf;
 
 use super::*;
-use crate::storage::lsm::checkpoint;
 use crate::storage::lsm::testing::allocations;
+use crate::storage::lsm::{ClosedEngine, Inspection, checkpoint};
 use crate::storage::testing::{put, rows};
 use crate::storage::{Direction, Reader};
 use crate::util::fs::sim::Operation;
@@ -302,6 +303,53 @@ fn every_flipped_byte_is_reported_with_its_file_or_harmless() {
     }
     println!("{flipped} bytes other than zero flipped, {refused} found");
     assert!(refused * 4 > flipped * 3, "of {flipped} only {refused} were found");
+}
+
+/// Checks that each key that a salvage omits is in a lost range, and that each wrong row is doubtful.
+/// Returns the number of correct rows.
+fn check_salvage(engine: &ClosedEngine, expected: &[Row], what: &str) -> usize {
+    let mut exported = BTreeSet::new();
+    let mut correct = 0;
+    let report = engine.salvage().live_entries(|entry, is_doubtful| {
+        let expiry = entry.expires_at.map(Timestamp::as_millis);
+        let row = (entry.key.to_vec(), entry.value.to_vec(), expiry);
+        let is_correct = expected.contains(&row);
+        assert!(is_correct || is_doubtful, "{what}: {row:?} is wrong without a warning");
+        assert!(exported.insert(row.0), "{what}: a key is exported twice");
+        correct += usize::from(is_correct);
+        Ok::<(), Error>(())
+    });
+
+    let lost = report.expect("the visitor never fails").lost;
+    for (key, ..) in expected.iter().filter(|row| !exported.contains(&row.0)) {
+        let is_named = lost.iter().any(|it| (it.start.clone(), it.end.clone()).contains(key));
+        assert!(is_named, "{what}: {key:?} is missing, but not in {lost:?}");
+    }
+    correct
+}
+
+#[test]
+fn salvage_exports_the_readable_rows_and_names_the_rest() {
+    let sample = Sample::new();
+    let expected = sample.contents.last().expect("some");
+    let (mut correct, mut total) = (0, 0);
+
+    let files = sample.files().into_iter();
+    for (path, bytes) in files.filter(|(path, _)| path.extension().is_some_and(|it| it == "sst")) {
+        for at in corruption_offsets(&bytes) {
+            let fs = sample.fs.restart_killed();
+            fs.corrupt(&path, at as u64, 1).expect("a byte of the file");
+            let what = format!("{} at {at} of {}", path.display(), bytes.len());
+
+            let inspection = Inspection::open(Arc::new(fs), DIRECTORY).expect(&what);
+            let engines = inspection.engines().expect(&what);
+            for (engine, expected) in engines.iter().zip(expected) {
+                correct += check_salvage(engine, expected, &what);
+                total += expected.len();
+            }
+        }
+    }
+    assert!(correct < total && correct * 10 > total * 9, "{correct} of {total} rows");
 }
 
 #[test]
