@@ -232,6 +232,8 @@ pub enum Bug {
     UnmatchedOrigin,
     /// A resharding copies one replica's rows without comparing them with the other replicas.
     UnverifiedCopy,
+    /// A leader resends a rejected snapshot without verifying its own files.
+    IgnoredSuspicion,
     /// A resumed copy skips the changes that the source logged after the checkpoint.
     ResumeWithoutReplay,
     /// A copy resumes although the change log was trimmed beyond the checkpoint.

@@ -4,7 +4,7 @@
 //! | Corruption found | The replica | Repair |
 //! |---|---|---|
 //! | while opening a replica (manifest, table, state) | does not run | the cluster replaces it |
-//! | at run time, in a table block that a read or a backup touches | votes, and serves what it can read | the cluster replaces it once the other live replicas form a quorum |
+//! | at run time, in a table that a read, a compaction, a backup or a failed transfer (`scrub`) touches | votes, and serves what it can read | the cluster replaces it once the other live replicas form a quorum |
 //! | in the shared log | no replica runs, because each may have lost its Raft vote ([`lose_log`]) | the cluster replaces all of them |
 //! | in the meta group's replica | does not run ([`check_meta`]) | the node requests a new replica from its peers before it starts |
 //! | by a consistency check: corrupt, or diverged from the majority ([`Node::condemn`]) | runs until it is replaced | for a shard, as for a table block; for the meta group, the node restarts and requests a new replica |
@@ -23,6 +23,7 @@
 //! `server/cluster` (before startup) and `node/check`.
 
 mod repair;
+mod scrub;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -135,7 +136,7 @@ pub fn lost_meta(fs: &Arc<dyn FileSystem>, directory: &Path) -> Result<Option<Re
 }
 
 /// Returns the corrupt files and directories that were moved aside in the data directory `data`.
-fn set_aside(fs: &dyn FileSystem, data: &Path) -> Vec<PathBuf> {
+pub fn quarantined_paths(fs: &dyn FileSystem, data: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for directory in [data.to_owned(), data.join("lsm")] {
         // Ignore listing errors, because an unreadable directory is reported elsewhere.
@@ -253,7 +254,7 @@ impl Node {
         let scrubbed = self.scrub_findings().into_iter().filter(|it| !damages.contains_key(&it.0));
         all.extend(scrubbed.map(|(id, what)| format!("{id}: {what}; {next}")));
 
-        let aside = set_aside(&*self.settings.fs, &self.directory);
+        let aside = quarantined_paths(&*self.settings.fs, &self.directory);
         all.extend(aside.into_iter().map(|path| {
             format!(
                 "corrupt data at {} was set aside; remove it when it is no longer needed",
@@ -288,6 +289,14 @@ pub impl Node {
                 logging::error!("{}: the local replica is corrupt: {what}", ShardId(id.0));
                 CorruptReplica::new(replica, what, true)
             });
+        }
+    }
+
+    /// Requests a scrub of the local replicas that `is_affected` selects, after a reader of whole
+    /// files has failed. Corruption that the scrub confirms is repaired like that of a failed read.
+    fn suspect_corruption(&self, is_affected: &dyn Fn(GroupId) -> bool) {
+        for (_, replica) in self.replicas.load().iter().filter(|(id, _)| is_affected(**id)) {
+            replica.state().suspicion.raise();
         }
     }
 

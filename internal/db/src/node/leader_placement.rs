@@ -139,8 +139,11 @@ impl Node {
                     continue;
                 };
 
-                // A rebuilt replica is copied from the leader, which was chosen for being intact.
-                if state.shard(ShardId(group.0)).is_some_and(|shard| !shard.void.is_empty()) {
+                // A lagging or rebuilt replica is copied from the leader, which may have been chosen
+                // because the preferred leader is corrupt.
+                let is_rebuilding =
+                    state.shard(ShardId(group.0)).is_some_and(|it| !it.void.is_empty());
+                if is_rebuilding || replica.is_sending_snapshot() {
                     continue;
                 }
 

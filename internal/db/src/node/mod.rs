@@ -108,7 +108,7 @@ pub use self::controller::shard_count::{AdaptivePolicy, CpuMeter, Recommendation
 pub use self::controller::split_prediction::SplitPrediction;
 pub use self::controller::{Countdown, SplitPolicy};
 use self::corruption::CorruptReplicas;
-pub use self::corruption::{RESTORE, check_meta, lose_log, lost_meta};
+pub use self::corruption::{RESTORE, check_meta, lose_log, lost_meta, quarantined_paths};
 use self::events::EventQueue;
 use self::failover::Failover;
 use self::health::LinkMonitor;
@@ -143,7 +143,7 @@ use crate::raft::log::LogStore;
 use crate::raft::replica::{Replica, Settings, Status};
 pub use crate::raft::state::is_engine_of;
 use crate::raft::types::{GroupId, NodeName, ReplicaId, spawn};
-use crate::storage::Environment;
+use crate::storage::{self, Environment};
 use crate::types::ShardId;
 use crate::util::fs::FileSystem;
 
@@ -314,6 +314,7 @@ impl Node {
             run(Box::pin(Arc::clone(self).react_to_crash_hints())),
             run(Box::pin(Arc::clone(self).measure_workload())),
             run(Box::pin(Arc::clone(self).maintain_retired_logs())),
+            run(Box::pin(Arc::clone(self).scrub_suspected_replicas())),
         ]
     }
 
@@ -388,7 +389,8 @@ impl Node {
     pub fn failure(&self) -> Option<String> {
         let replicas = self.replicas.load();
         let why = |replica: &Arc<Replica>| match replica.state().engine().damage() {
-            None => replica.failure(),
+            // A restart may get past a read error, which can be temporary.
+            None | Some(storage::Error::Io { .. }) => replica.failure(),
             // Request a restart, because at startup the node replaces a corrupt replica of the meta
             // group with a new replica from its peers. A replica that still votes first waits for an
             // intact source (`corruption/repair.rs`).

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::copy_space::CopyAdmission;
 use super::disk_reservation::Reservations;
+use super::reserve_guard::ReserveGuard;
 use super::types::NodeName;
 use crate::error::{Error, Reason, Result};
 use crate::telemetry::Episode;
@@ -247,6 +248,12 @@ pub impl DiskSpace {
     /// [`DiskPressure::Low`], which shortens the change logs.
     fn admit_temporary(&self, bytes: u64) -> bool {
         self.take_space(bytes, self.free_min.saturating_add(self.free_min.min(AMPLE_BYTES)))
+    }
+
+    /// Returns the admission control for files in other directories, such as backups.
+    fn reserve_guard(&self) -> ReserveGuard {
+        let fs = Arc::clone(&self.fs);
+        ReserveGuard { fs, data: self.directory.clone(), free_min: self.free_min }
     }
 
     /// True if a lack of space has just stopped a write, or would stop that write again. The free

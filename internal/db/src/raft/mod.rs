@@ -36,6 +36,7 @@ pub mod prefetch;
 pub mod process;
 pub(crate) mod queued;
 pub mod replica;
+mod reserve_guard;
 mod responder;
 mod snapshot_transfers;
 #[cfg(any(test, feature = "simulation"))]
@@ -56,3 +57,4 @@ pub use self::replica::catch_up::CatchUp;
 pub use self::replica::confirm_all;
 pub(crate) use self::replica::{FollowerRead, confirm_followers};
 pub use self::replica::{Leadership, Replica, Settings, Status};
+pub use self::reserve_guard::ReserveGuard;

@@ -9,7 +9,7 @@
 //! already have sent the entries.
 
 use std::future::{Future, ready};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -26,7 +26,7 @@ use openraft::raft::{
     TransferLeaderResponse,
 };
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::blocking::blocking;
@@ -55,6 +55,10 @@ const WINDOW: usize = 16;
 /// If a replication stream's first request has at least this many bytes, the leader first sends an
 /// empty AppendEntries request to check that the follower's log matches.
 const PROBE_FIRST_BYTES: usize = 64 << 10;
+
+/// A leader with corrupt files waits this long before each snapshot, which will probably be rejected.
+/// It still tries, because a compaction may have dropped the corrupt table.
+const CORRUPT_SNAPSHOT_DELAY: Duration = Duration::from_secs(30);
 
 type CallError = RPCError<TypeConfig>;
 pub(super) type AppendResult = Result<StreamAppendResult<TypeConfig>, CallError>;
@@ -255,6 +259,49 @@ impl Peer {
         latency.min(self.network.append_timeout * 2) * 2
     }
 
+    /// Sends a checkpoint of `snapshot` through `directory`, and returns the follower's vote.
+    ///
+    /// The files are sent without decoding them, and the follower verifies them. Any failure except an
+    /// unreachable follower can therefore mean that a local file is corrupt.
+    async fn send_snapshot(
+        &self,
+        vote: Vote,
+        snapshot: &SnapshotData,
+        directory: &Path,
+    ) -> Result<Vote, String> {
+        let suspicion = &snapshot.state().suspicion;
+        if suspicion.is_confirmed() {
+            sleep(CORRUPT_SNAPSHOT_DELAY).await;
+        }
+
+        blocking(|| remove_files(&*self.network.fs, directory)).map_err(|it| it.to_string())?;
+        if let Err(error) = blocking(|| snapshot.checkpoint(directory)) {
+            suspicion.raise();
+            return Err(error.to_string());
+        }
+
+        let header = Request::Snapshot(vote).encode(&self.envelope);
+        let copy = SnapshotTransfer::begin(&self.network.copies, self.envelope.to);
+        let progress = Arc::clone(&copy.progress);
+        let transport = &self.network.transport;
+        let sent = transport.send_files(&self.node, header, directory.to_owned(), progress).await;
+
+        let is_reachable = !matches!(sent, Err(Failure::Unreachable(_)));
+        match reply(sent) {
+            Ok(Reply::Installed(vote)) => {
+                self.network.copies.arrived.iter().for_each(prometheus::IntCounter::inc);
+                Ok(vote)
+            }
+            Ok(other) => Err(format!("{other:?}")),
+            Err(error) => {
+                if is_reachable {
+                    suspicion.raise();
+                }
+                Err(error.to_string())
+            }
+        }
+    }
+
     async fn ask(&self, request: Request, option: &RPCOption) -> Result<Reply, CallError> {
         reply(self.call(Lane::Control, &request, option.soft_ttl()).await)
     }
@@ -333,39 +380,18 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let directory =
             self.network.outbox.join(format!("{}-{}", self.envelope.group.0, self.envelope.to));
-        let failed = |error: &dyn std::fmt::Display| {
-            Unreachable::<TypeConfig>::from_string(format!("the snapshot was not sent: {error}"))
-        };
-
-        blocking(|| {
-            remove_files(&*self.network.fs, &directory)?;
-            snapshot.snapshot.checkpoint(&directory).map_err(std::io::Error::other)
-        })
-        .map_err(|error| failed(&error))?;
-
-        let header = Request::Snapshot(vote).encode(&self.envelope);
-        let copy = SnapshotTransfer::begin(&self.network.copies, self.envelope.to);
-        let progress = Arc::clone(&copy.progress);
-        let sending =
-            self.network.transport.send_files(&self.node, header, directory.clone(), progress);
         let sent = tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = sending => match reply(sent) {
-                Ok(Reply::Installed(vote)) => {
-                    if let Some(arrived) = &self.network.copies.arrived {
-                        arrived.inc();
-                    }
-                    Ok(SnapshotResponse::new(vote))
-                }
-                Ok(other) => Err(failed(&format!("{other:?}")).into()),
-                Err(error) => Err(failed(&error).into()),
-            },
+            sent = self.send_snapshot(vote, &snapshot.snapshot, &directory) => sent.map_err(|why| {
+                let message = format!("the snapshot was not sent: {why}");
+                Unreachable::<TypeConfig>::from_string(message).into()
+            }),
         };
 
         // If the removal fails, it is retried before the next checkpoint is created.
         let _ = blocking(|| remove_files(&*self.network.fs, &directory));
-        sent
+        sent.map(SnapshotResponse::new)
     }
 
     async fn transfer_leader(

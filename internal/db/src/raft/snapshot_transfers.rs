@@ -54,6 +54,11 @@ impl SnapshotTransfers {
         has_raised
     }
 
+    /// True if a snapshot is being sent to any follower.
+    pub(super) fn is_sending(&self) -> bool {
+        !self.running.lock().is_empty()
+    }
+
     /// Returns the progress of each transfer.
     pub(super) fn copied(&self) -> BTreeMap<ReplicaId, TransferStatus> {
         let copies = self.running.lock();

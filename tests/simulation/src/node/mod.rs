@@ -4,6 +4,7 @@ mod batched_reads;
 mod check;
 mod copy_space;
 mod copy_stalls;
+mod corrupt_transfers;
 mod corruption;
 mod disk_cost;
 mod disk_space;

@@ -40,9 +40,6 @@ const RATE_DEFAULT: u64 = 32 << 20;
 /// Minimum sleep between two read steps, so that the task yields however high the rate limit is.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// The operating system's error number for a sector that cannot be read.
-const EIO: i32 = 5;
-
 /// A node's running consistency check jobs, and the limit on their read rate.
 pub(super) struct Worker {
     jobs: Mutex<BTreeMap<u64, JobStatus>>,
@@ -83,16 +80,8 @@ enum JobError {
 
 impl From<storage::Error> for JobError {
     fn from(error: storage::Error) -> Self {
-        let is_corrupt = match &error {
-            storage::Error::Corruption { .. } => true,
-            // An unreadable sector or a missing table file counts as corruption, because it loses
-            // data just as a checksum mismatch does.
-            storage::Error::Io { source, .. } => {
-                source.raw_os_error() == Some(EIO) || source.kind() == std::io::ErrorKind::NotFound
-            }
-            _ => false,
-        };
-        if is_corrupt { Self::Corrupt(error.to_string()) } else { Self::Aborted(error.to_string()) }
+        let detail = error.to_string();
+        if error.is_data_loss() { Self::Corrupt(detail) } else { Self::Aborted(detail) }
     }
 }
 
@@ -273,17 +262,27 @@ impl Node {
             let started = Instant::now();
             let Some(bytes) = blocking(&mut step)? else { return Ok(total) };
             total += bytes;
-            self.settings.metrics.checks.read_bytes.inc_by(bytes);
             if let Some(status) = worker.jobs.lock().get_mut(&job.id) {
                 status.progress.steps += 1;
             }
 
-            let next_step = match job.depth {
-                Depth::Full => worker.reserve(started, bytes),
-                Depth::HashOnly => started + self.resharder.time_to_move(bytes),
-            };
-            sleep_until(next_step.max(Instant::now() + PAUSE_MIN)).await;
+            match job.depth {
+                Depth::Full => self.pace_check(started, bytes).await,
+                Depth::HashOnly => {
+                    self.finish_step(bytes, started + self.resharder.time_to_move(bytes)).await;
+                }
+            }
         }
+    }
+
+    /// Sleeps after a step that began at `started` and read `bytes`, to keep the node's check rate.
+    pub(in crate::node) async fn pace_check(&self, started: Instant, bytes: u64) {
+        self.finish_step(bytes, self.checks.worker.reserve(started, bytes)).await;
+    }
+
+    async fn finish_step(&self, bytes: u64, next_step: Instant) {
+        self.settings.metrics.checks.read_bytes.inc_by(bytes);
+        sleep_until(next_step.max(Instant::now() + PAUSE_MIN)).await;
     }
 
     /// Fails if the job was released, its lease has expired, or its replica was erased. The job of

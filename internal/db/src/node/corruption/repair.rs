@@ -49,7 +49,7 @@ struct Backoff {
 /// The next step for a corrupt replica.
 enum Repair {
     Retire(CorruptReplica),
-    /// The replica leads, so the replacement of another replica cannot get an intact snapshot.
+    /// The replica leads, so a lagging or new replica cannot get an intact snapshot.
     TransferLeadership,
 }
 
@@ -89,7 +89,9 @@ impl Node {
         for replica in self.replicas() {
             let shard = state.shard(ShardId(replica.group().0));
             let is_replacing = shard.is_some_and(|shard| !shard.void.is_empty());
-            if is_replacing && replica.is_leader() && self.has_known_corruption(&replica) {
+            let blocks_copy = is_replacing && self.has_known_corruption(&replica)
+                || replica.state().suspicion.is_confirmed();
+            if blocks_copy && replica.is_leader() {
                 repairs.insert(replica.group(), Repair::TransferLeadership);
             }
         }

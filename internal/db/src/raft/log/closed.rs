@@ -31,6 +31,8 @@ pub struct ClosedLog {
     directory: PathBuf,
     groups: BTreeMap<GroupId, ClosedGroup>,
     torn: Option<TornTail>,
+    /// The corruption at which [`Self::open_prefix`] has stopped.
+    corruption: Option<Error>,
     _lock: Option<DirLock>,
 }
 
@@ -56,6 +58,15 @@ impl ClosedLog {
     /// [`Error::Locked`] if a process has the log open; [`Error::Corruption`] with the file and
     /// offset.
     pub fn open(fs: Arc<dyn FileSystem>, directory: PathBuf) -> storage::Result<Self> {
+        let mut log = Self::open_prefix(fs, directory)?;
+        log.corruption.take().map_or(Ok(log), Err)
+    }
+
+    /// Like [`Self::open`], but keeps the records before a corrupt one, if they are consistent.
+    pub(in crate::raft) fn open_prefix(
+        fs: Arc<dyn FileSystem>,
+        directory: PathBuf,
+    ) -> storage::Result<Self> {
         let lock = fs.lock_to_read(&directory).map_err(|error| match error.kind() {
             std::io::ErrorKind::WouldBlock => Error::Locked { path: directory.clone() },
             _ => Error::io(Operation::Lock, &directory, error),
@@ -67,13 +78,20 @@ impl ClosedLog {
             replay(&directory, &mut replays, record, |group, record| {
                 note_memberships(memberships.entry(group).or_default(), record);
             })
-        })?;
+        });
+        let (torn, corruption) = match recovery {
+            Ok(recovery) => (recovery.torn, None),
+            Err(error @ wal::Error::Corruption { .. }) => (None, Some(Error::from(error))),
+            Err(error) => return Err(error.into()),
+        };
 
         let mut groups = BTreeMap::new();
         for (id, mut replay) in replays {
             let at = replay.last.unwrap_or_default();
-            let index =
-                replay.finish().map_err(|detail| corruption_error(&directory, at, id, &detail))?;
+            let index = replay.finish().map_err(|detail| {
+                let incomplete = || corruption_error(&directory, at, id, &detail).into();
+                corruption.clone().unwrap_or_else(incomplete)
+            })?;
             let group = ClosedGroup {
                 generation: replay.hard.generation,
                 committed_end: replay.hard.committed.map_or(0, |last| last.index + 1),
@@ -83,7 +101,11 @@ impl ClosedLog {
             groups.insert(id, group);
         }
 
-        Ok(Self { fs, directory, groups, torn: recovery.torn, _lock: lock })
+        Ok(Self { fs, directory, groups, torn, corruption, _lock: lock })
+    }
+
+    pub(in crate::raft) const fn corruption(&self) -> Option<&Error> {
+        self.corruption.as_ref()
     }
 
     /// The directory of the log.
@@ -121,7 +143,7 @@ impl ClosedLog {
             return Ok(());
         }
 
-        Wal::inspect(&*self.fs, &self.directory, |record: RecordRef<'_>| {
+        let read = Wal::inspect(&*self.fs, &self.directory, |record: RecordRef<'_>| {
             let Some((id, spans)) = spans.get_mut(&record.owner) else { return Ok(()) };
             let here = spans.next_if(|(span, _)| span.position == record.position);
             let Some((_, range)) = here else { return Ok(()) };
@@ -133,8 +155,11 @@ impl ClosedLog {
             })?;
             entries.retain(|entry| range.contains(&entry.log_id.index));
             visit(*id, &entries)
-        })?;
-        Ok(())
+        });
+
+        // The wanted entries of a prefix precede its corruption.
+        let is_complete = spans.values_mut().all(|(_, spans)| spans.peek().is_none());
+        if self.corruption.is_some() && is_complete { Ok(()) } else { read.map(drop) }
     }
 }
 

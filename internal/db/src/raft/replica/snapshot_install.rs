@@ -14,6 +14,7 @@ use std::path::Path;
 use openraft::errors::RaftError;
 
 use super::{OpenRaft, Replica};
+use crate::error::Reason;
 use crate::injected_bugs::{self, Bug};
 use crate::raft::blocking::blocking;
 use crate::raft::message::{Rejection, Reply};
@@ -26,7 +27,12 @@ impl Replica {
         let staged = blocking(|| self.state.stage(directory));
         let (meta, snapshot) = match staged {
             Ok(staged) => staged,
-            Err(error) => return Reply::Refused(Rejection::NotHere(error.to_string())),
+            Err(error) => {
+                if error.reason() == Reason::Corruption {
+                    logging::warn!(group = %self.group, %error, "rejected a corrupt snapshot; the leader will verify its own files");
+                }
+                return Reply::Refused(Rejection::NotHere(error.to_string()));
+            }
         };
         let raft = match self.raft() {
             Ok(raft) => raft,

@@ -84,6 +84,11 @@ impl Replica {
         }
     }
 
+    /// True if this replica is sending a snapshot, which a change of leader would abort.
+    pub(crate) fn is_sending_snapshot(&self) -> bool {
+        self.copies.is_sending()
+    }
+
     /// Returns the error that made the group fail on this node. A normal stop does not count.
     pub fn failure(&self) -> Option<String> {
         let why = match &self.consensus {

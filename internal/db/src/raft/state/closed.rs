@@ -30,6 +30,21 @@ pub struct CatchUpReport {
     pub uncertain: BTreeMap<String, u64>,
 }
 
+impl CatchUpReport {
+    /// Records the entries of `group` that follow the `committed` ones.
+    pub(super) fn note_uncertain(
+        &mut self,
+        name: String,
+        group: &ClosedGroup,
+        committed: &Range<u64>,
+    ) {
+        let uncertain = group.entries().end.saturating_sub(committed.end);
+        if uncertain > 0 {
+            self.uncertain.insert(name, uncertain);
+        }
+    }
+}
+
 /// An engine, and the committed log entries that it has not applied.
 struct LaggingEngine<'a> {
     engine: &'a mut ClosedEngine,
@@ -48,16 +63,7 @@ pub fn catch_up(
 ) -> Result<CatchUpReport> {
     let nothing = BTreeMap::new();
     let groups = log.map_or(&nothing, ClosedLog::groups);
-    let is_other = |name: &&str| match held {
-        // A group can have several engines after installing a snapshot, and only the log records
-        // which engine is current. Without the log, treat all of the group's engines as current.
-        Some(held) if log.is_none() => {
-            is_engine_of(GroupId::META, name) || !held.keys().any(|id| is_engine_of(*id, name))
-        }
-        held => is_other(name, groups, held),
-    };
-    let others = engines.iter().map(ClosedEngine::name).filter(is_other).map(str::to_owned);
-    let mut found = CatchUpReport { others: others.collect(), ..CatchUpReport::default() };
+    let mut found = classify(log, held, engines);
 
     let mut engines: BTreeMap<_, _> =
         engines.iter_mut().map(|engine| (engine.name().to_owned(), engine)).collect();
@@ -75,10 +81,7 @@ pub fn catch_up(
 
         let replica = held.and_then(|held| held.get(&id).copied());
         let lacks = missing_entries(id, replica, group, engine)?;
-        let uncertain = group.entries().end.saturating_sub(lacks.end);
-        if uncertain > 0 {
-            found.uncertain.insert(name, uncertain);
-        }
+        found.note_uncertain(name, group, &lacks);
         behind.insert(id, LaggingEngine { engine, lacks });
     }
 
@@ -91,6 +94,27 @@ pub fn catch_up(
         })?;
     }
     Ok(found)
+}
+
+/// Returns a report that lists the engines which hold no documents of this node's shards.
+pub(super) fn classify(
+    log: Option<&ClosedLog>,
+    held: Option<&LocalReplicas>,
+    engines: &[ClosedEngine],
+) -> CatchUpReport {
+    let nothing = BTreeMap::new();
+    let groups = log.map_or(&nothing, ClosedLog::groups);
+    let is_other = |name: &&str| match held {
+        // A group can have several engines after installing a snapshot, and only the log records
+        // which engine is current. Without the log, treat all of the group's engines as current.
+        Some(held) if log.is_none() => {
+            is_engine_of(GroupId::META, name) || !held.keys().any(|id| is_engine_of(*id, name))
+        }
+        held => is_other(name, groups, held),
+    };
+
+    let others = engines.iter().map(ClosedEngine::name).filter(is_other).map(str::to_owned);
+    CatchUpReport { others: others.collect(), ..CatchUpReport::default() }
 }
 
 /// Returns true if the engine `name` holds no documents of this node's shards.

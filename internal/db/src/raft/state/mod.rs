@@ -46,9 +46,11 @@ mod lock_flag;
 pub(crate) mod long_entries;
 mod lookahead;
 mod rows;
+mod salvage;
 mod snapshot;
 mod stored_replicas;
 mod streamed_keys;
+mod suspicion;
 #[cfg(test)]
 mod tests;
 mod upcoming;
@@ -80,8 +82,10 @@ use self::hash::PendingChecks;
 pub(crate) use self::hash::StateHasher;
 pub use self::hash::state_hash;
 use self::lock_flag::LockFlag;
+pub use self::salvage::SalvagedNode;
 pub use self::snapshot::{ReceivedSnapshot, SnapshotBuilder, SnapshotData};
 pub use self::stored_replicas::{StoredReplica, StoredReplicas};
+use self::suspicion::Suspicion;
 use self::upcoming::UpcomingEntries;
 pub use self::version_floor::{revision_floor, version_floor};
 use self::views::Views;
@@ -157,6 +161,7 @@ pub struct ReplicaState {
     /// Kept here so that it survives a switch between standalone and replicated mode.
     clock: GroupClock,
     checks: PendingChecks,
+    pub(crate) suspicion: Suspicion,
     /// Publishes the next change log sequence number to watchers, or 0 if there is no change log.
     next_change: watch::Sender<u64>,
     /// Notified when `next_change` changes. The watch channel wakes its own receivers in random
@@ -218,6 +223,7 @@ impl ReplicaState {
             upcoming: UpcomingEntries::default(),
             clock: GroupClock::default(),
             checks: PendingChecks::default(),
+            suspicion: Suspicion::default(),
             next_change: watch::Sender::new(next_change(&head)),
             change_logged: Notify::new(),
             retired: Mutex::default(),

@@ -51,6 +51,13 @@ impl SnapshotData {
             Self::Received(received) => Ok(received.generation().engine.checkpoint(directory)?),
         }
     }
+
+    /// Returns the state of the local replica that sends or receives the snapshot.
+    pub(in crate::raft) fn state(&self) -> &ReplicaState {
+        match self {
+            Self::Current(state) | Self::Received(ReceivedSnapshot { state, .. }) => state,
+        }
+    }
 }
 
 /// Another replica's checkpoint, opened as a local engine. Dropping it before it is installed
