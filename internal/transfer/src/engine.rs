@@ -1,7 +1,8 @@
 //! `engine`: offline, read-only inspection of a stopped node's files.
 
+mod dump;
+
 use std::collections::BTreeMap;
-use std::fmt::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -9,24 +10,18 @@ use clap::Subcommand;
 use encryption::Keyring;
 use serde_json::{Value, json};
 
+use self::dump::dump;
 use super::args::OutputArgs;
 use super::error::{Error, Result};
-use super::output::{Content, Item, Output, count, print_message, size};
-use crate::node::stored_layout::engines_of_other_layouts;
-use crate::node::{held, is_engine_of};
+use super::output::{Output, count, print_message, size};
+use crate::node::held;
 use crate::raft::log::ClosedLog;
-use crate::raft::state::{CatchUpReport, catch_up, finish_committed};
+use crate::raft::state::{CatchUpReport, catch_up};
 use crate::raft::types::{GroupId, ReplicaId};
 use crate::server::{encrypted_paths, open_offline};
-use crate::state_machine::StoredRow;
-use crate::state_machine::record::StoredDocument;
-use crate::storage::lsm::{
-    ClosedEngine, EngineStats, Inspection, LevelStats, RawEntry, Verification,
-};
-use crate::storage::{self, EntryRef, Reader as _};
-use crate::types;
+use crate::storage;
+use crate::storage::lsm::{ClosedEngine, EngineStats, Inspection, LevelStats, Verification};
 use crate::util::fs::FileSystem;
-use crate::util::time::Timestamp;
 use kvstore_internal_core::error::Reason;
 
 /// The subdirectory of a data directory that holds the storage engines.
@@ -95,8 +90,8 @@ pub fn decrypt(key_files: &[String], paths: &[PathBuf]) -> Result<Arc<dyn FileSy
 const DUMP_HELP: &str =
     "Includes recent writes that are only in the log. On a member of a multi-node cluster,
 writes that are not known to be committed are skipped and reported on standard error. TTLs are
-relative to the last write to the key's shard. Corrupt data is skipped and reported, and the command
-then exits with code 1.";
+relative to the last write to the key's shard. Corrupt blocks are skipped. The command then lists
+the lost key ranges and the exported keys that may be outdated, and exits with code 1.";
 
 impl Command {
     pub fn run(self, output: &mut Output) -> Result<()> {
@@ -135,11 +130,14 @@ impl Files {
         Ok(Self { fs, inspection, data })
     }
 
-    /// Opens the shared Raft log. Data directories that predate Raft groups have none.
+    /// Returns the directory of the shared Raft log. Data directories that predate Raft groups have
+    /// none.
+    fn log_directory(&self) -> Option<PathBuf> {
+        self.data.as_ref().map(|data| data.join(LOG)).filter(|directory| directory.is_dir())
+    }
+
     fn log(&self) -> storage::Result<Option<ClosedLog>> {
-        let directory = self.data.as_ref().map(|data| data.join(LOG));
-        let directory = directory.filter(|directory| directory.is_dir());
-        directory.map(|found| ClosedLog::open(Arc::clone(&self.fs), found)).transpose()
+        self.log_directory().map(|found| ClosedLog::open(Arc::clone(&self.fs), found)).transpose()
     }
 
     /// Opens the engines and replays the writes that are only in `log`.
@@ -160,33 +158,6 @@ impl Files {
         held.map(Option::flatten).map_err(|error| {
             kvstore_internal_core::error::Error::new(Reason::Corruption, error.to_string())
         })
-    }
-
-    /// Like [`Self::engines`], but skips and reports corrupt engines or a corrupt log. The flag is
-    /// true if anything was skipped.
-    fn intact_engines(&self) -> Result<(Vec<ClosedEngine>, CatchUpReport, bool)> {
-        let mut is_damaged = false;
-        let mut tell = |what: &str, damage: &dyn fmt::Display| {
-            is_damaged = true;
-            print_message(&format!("CORRUPTION: skipped {what}: {damage}"));
-        };
-        let log = match self.log() {
-            Err(damage @ storage::Error::Corruption { .. }) => {
-                tell("the writes that are only in the log", &damage);
-                None
-            }
-            log => log?,
-        };
-        let (mut engines, damaged) = self.inspection.engines_left()?;
-        let mut held = self.held()?;
-        for (name, damage) in damaged {
-            tell(&name, &damage);
-            if let Some(held) = &mut held {
-                held.retain(|group, _| !is_engine_of(*group, &name));
-            }
-        }
-        let found = catch_up(log.as_ref(), held.as_ref(), &mut engines)?;
-        Ok((engines, found, is_damaged))
     }
 }
 
@@ -300,101 +271,6 @@ fn engine_object(engine: &EngineStats) -> Value {
     })
 }
 
-fn dump(files: &Files, only: Option<&str>, raw: bool, output: &mut Output) -> Result<()> {
-    let (mut engines, mut found, mut is_damaged) = files.intact_engines()?;
-    if let Some(name) = only.filter(|name| !engines.iter().any(|engine| engine.name() == *name)) {
-        let names: Vec<_> = engines.iter().map(ClosedEngine::name).collect();
-        let message = format!("there is no engine {name}; available engines: {}", names.join(", "));
-        return Err(Error::Failed(message));
-    }
-
-    if only.is_none() && !raw {
-        for name in engines_of_other_layouts(&engines, &found) {
-            print_message(&format!(
-                "{name}: skipped, because it is a split's second copy of the keys; to dump it, add --engine {name}"
-            ));
-            found.others.insert(name);
-        }
-    }
-
-    let is_wanted =
-        |name: &str| only.map_or_else(|| raw || !found.others.contains(name), |only| only == name);
-    report_uncommitted(&found, is_wanted);
-
-    for position in 0..engines.len() {
-        if !raw && is_wanted(engines[position].name()) {
-            is_damaged |= !finish_transactions(&mut engines, position, &found)?;
-        }
-    }
-
-    for engine in engines.iter().filter(|engine| is_wanted(engine.name())) {
-        let (name, clock) = (engine.name(), engine.clock());
-        let dumped = if raw {
-            engine.dump_raw(|entry| Ok(output.json(&raw_line(name, &entry))?))
-        } else {
-            engine.dump(|entry| Ok(document(name, clock, entry, output)?))
-        };
-        match dumped {
-            Ok(()) => {}
-            Err(End::Unread(damage @ storage::Error::Corruption { .. })) => {
-                is_damaged = true;
-                output.finish()?;
-                print_message(&format!("CORRUPTION: skipped the rest of engine {name}: {damage}"));
-            }
-            Err(End::Unread(error)) => return Err(error.into()),
-            Err(End::Unwritten(error)) => return Err(error),
-        }
-    }
-    if is_damaged { Err(Error::AlreadyReported) } else { Ok(()) }
-}
-
-/// Adds the writes of committed cross-shard transactions to the engine at `position`, and reports
-/// the transactions that it skips. Returns false if it found corruption.
-fn finish_transactions(
-    engines: &mut [ClosedEngine],
-    position: usize,
-    found: &CatchUpReport,
-) -> Result<bool> {
-    let undecided = finish_committed(engines, position, found);
-    let name = engines[position].name();
-    match undecided {
-        Ok(0) => {}
-        Ok(undecided) => print_message(&format!(
-            "{name}: skipped {}, because this node has no commit decision",
-            count(undecided, "cross-shard transaction", "cross-shard transactions")
-        )),
-        Err(error) if error.reason() == Reason::Corruption => {
-            let damage = error.message();
-            print_message(&format!(
-                "CORRUPTION: skipped the pending transactions of engine {name}: {damage}"
-            ));
-            return Ok(false);
-        }
-        Err(error) => return Err(error.into()),
-    }
-    Ok(true)
-}
-
-/// The reason why a dump of an engine ends early.
-enum End {
-    /// The engine cannot be read further.
-    Unread(storage::Error),
-    /// The output cannot be written, or an entry is not a document.
-    Unwritten(Error),
-}
-
-impl From<storage::Error> for End {
-    fn from(error: storage::Error) -> Self {
-        Self::Unread(error)
-    }
-}
-
-impl From<Error> for End {
-    fn from(error: Error) -> Self {
-        Self::Unwritten(error)
-    }
-}
-
 /// Reports how many log entries were skipped because they may be uncommitted.
 fn report_uncommitted(found: &CatchUpReport, is_wanted: impl Fn(&str) -> bool) {
     for (name, &entries) in found.uncertain.iter().filter(|(name, _)| is_wanted(name)) {
@@ -408,55 +284,4 @@ fn report_uncommitted(found: &CatchUpReport, is_wanted: impl Fn(&str) -> bool) {
 /// Formats an engine key for display, escaping bytes other than printable ASCII as `\xNN`.
 fn readable(key: &[u8]) -> String {
     key.escape_ascii().to_string()
-}
-
-fn document(name: &str, clock: Timestamp, entry: EntryRef<'_>, output: &mut Output) -> Result<()> {
-    let (key, document) = match StoredRow::read(entry.key, entry.value) {
-        Some(StoredRow::Document { key, value, version }) => (key, (value, version)),
-        Some(StoredRow::Bookkeeping) => return Ok(()),
-        None => {
-            let key = readable(entry.key);
-            let message = format!(
-                "engine {name} contains key {key}, which is not a document; use --raw to print the record"
-            );
-            return Err(Error::Failed(message));
-        }
-    };
-
-    let (value, version) = document;
-    let content = match value {
-        types::Value::Json(text) => {
-            let no_text =
-                |_| Error::Failed(format!("{name}: the value of {key:?} is not valid UTF-8"));
-            Content::Json(String::from_utf8(text.to_vec()).map_err(no_text)?)
-        }
-        types::Value::Raw(bytes) => Content::Raw(bytes.to_vec()),
-    };
-
-    let left = |at: Timestamp| at.as_millis().saturating_sub(clock.as_millis()).div_ceil(1000);
-    let ttl = entry.expires_at.map(|at| u32::try_from(left(at)).unwrap_or(u32::MAX));
-    let lease = StoredDocument::decode(entry.value).and_then(|stored| stored.lease).map(u64::from);
-    let item = Item { key: key.to_owned(), content: Some(content), version: version.0, ttl, lease };
-    output.line(&item.to_json())
-}
-
-fn raw_line(name: &str, entry: &RawEntry<'_>) -> Value {
-    let RawEntry { key, seqno, kind, value, expires_at } = *entry;
-    let mut line = json!({ "engine": name, "write": seqno.0, "kind": kind, "key": hex(key) });
-    match kind {
-        "put" => line["value"] = hex(value).into(),
-        "delete-range" => line["end"] = hex(value).into(),
-        _ => {}
-    }
-    if let Some(at) = expires_at {
-        line["expiresAt"] = at.as_millis().into();
-    }
-    line
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }

@@ -7,8 +7,11 @@ use std::time::{Instant, SystemTime};
 
 use kvstore::proto::v1::DeleteRequest;
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
+use rand::SeedableRng as _;
+use rand::distr::{Alphanumeric, SampleString as _};
+use rand::rngs::StdRng;
 use rustix::process::Signal;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::compatibility::released_data::{RELEASES, stored, unpacked};
 use crate::support::cli::{Ended, kvstore, program, run};
@@ -303,6 +306,51 @@ async fn a_changed_byte_in_any_kind_of_file_is_found_with_the_files_name() {
     std::fs::remove_file(scratch.path().join(name)).expect("removable");
     let ended = engine(&["verify", scratch.path().to_str().expect("text")]);
     assert!(ended.code == 1 && ended.err.contains("is missing"), "{}", ended.err);
+}
+
+#[test]
+#[ignore = "long"]
+fn dump_skips_a_corrupt_block_and_names_the_lost_and_doubtful_keys() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let node = Program::start(directory.path(), &[]);
+    let cli = |args: &[&str], input: &str| {
+        run(program().args(args).args(["--endpoint", &node.grpc]), input.as_bytes())
+    };
+    let load = |step, text: &dyn Fn(u64) -> String| {
+        let line = |number| json!({ "key": format!("k/{number:04}"), "value": text(number) });
+        let lines: Vec<_> = (0..1_500).step_by(step).map(|it| line(it).to_string()).collect();
+        assert_eq!(cli(&["batch"], &lines.join("\n")).code, 0);
+    };
+
+    // The newer and larger table overwrites every second key.
+    load(1, &|_| "old".to_owned());
+    cli(&["compact"], "").done();
+    load(2, &|seed| Alphanumeric.sample_string(&mut StdRng::seed_from_u64(seed), 1_000));
+    cli(&["flush"], "").done();
+    let stored = served(&node.grpc);
+    node.stop();
+
+    let data = directory.path().join("data");
+    let tables = listing(&data).into_iter().filter(|it| it.0.extension() == Some("sst".as_ref()));
+    let (table, ..) = tables.max_by_key(|it| it.1).expect("a table");
+    let mut content = std::fs::read(&table).expect("readable");
+    let position = content.len() * 3 / 4;
+    content[position] ^= 1;
+    std::fs::write(&table, content).expect("writable");
+
+    let ended = engine(&["dump", data.to_str().expect("text")]);
+    assert_eq!(ended.code, 1, "{}", ended.err);
+    assert!(ended.err.contains("lost keys after \"k/"), "{}", ended.err);
+    assert!(ended.err.contains(&*table.to_string_lossy()), "{}", ended.err);
+
+    let dump = sorted(&String::from_utf8_lossy(&ended.out));
+    assert_eq!(dump.len(), stored.len());
+    let outdated: Vec<_> = dump.into_iter().filter(|line| !stored.contains(line)).collect();
+    assert!((1..50).contains(&outdated.len()), "{outdated:?}");
+    for key in versions(&outdated).keys() {
+        let warning = format!("exported {key:?}, but a lost block may have had a newer value");
+        assert!(ended.err.contains(&warning), "{key}: {}", ended.err);
+    }
 }
 
 #[test]
