@@ -134,15 +134,16 @@ impl AdminApi {
         };
 
         let users = self.cluster().users()?;
-        let made = copy::create_on(
-            self.operations.agent.file_system(),
-            directory,
-            name,
-            self.node_id(),
-            self.api.node().environment.kind(),
-            self.api.router(granted).shards(),
-            &users,
-        )?;
+        let agent = &self.operations.agent;
+        let source = copy::CopySource {
+            fs: agent.file_system(),
+            local: agent.local_node(),
+            node: self.node_id(),
+            engine: self.api.node().environment.kind(),
+            shards: self.api.router(granted).shards(),
+            users: &users,
+        };
+        let made = copy::create_from(&source, directory, name)?;
         Ok(CreateBackupResponse {
             path: made.path.display().to_string(),
             bytes: made.bytes as f64,

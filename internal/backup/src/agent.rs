@@ -202,7 +202,11 @@ impl Agent {
 
     pub(super) fn target_settings(&self) -> Result<TargetSettings> {
         let settings = self.0.target.get().cloned();
-        settings.ok_or_else(|| Error::new(Reason::NotServing, "the node is starting"))
+        let settings =
+            settings.ok_or_else(|| Error::new(Reason::NotServing, "the node is starting"))?;
+
+        let reserve = self.node().ok().map(|node| node.settings().room.reserve_guard());
+        Ok(TargetSettings { reserve, ..settings })
     }
 
     pub(super) fn catalog(&self) -> SharedCatalog {
@@ -459,7 +463,11 @@ impl Agent {
                 wait_while(|| self.holds_any(run), PAUSE_MAX);
             }
         };
-        blocking(|| engine.checkpoint_at(&directory, taken))?;
+        let local = self.node()?;
+        let guard = local.settings().room.reserve_guard();
+        let fits = |bytes| guard.admits_bulk(&self.0.directory, bytes);
+        blocking(|| engine.checkpoint_within(&directory, taken, &fits))
+            .inspect_err(|_| local.suspect_corruption(&|group| group == replica.group()))?;
         if !in_time {
             let message = "the backup's write pause ended before the shard's checkpoint was taken";
             return Err(Error::new(Reason::NoQuorum, message));
@@ -516,7 +524,12 @@ impl Agent {
         };
         blocking(read).map(Bytes::from).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => run_ended_error(),
-            _ => Error::new(Reason::Internal, format!("cannot read {}: {error}", path.display())),
+            _ => {
+                if let Ok(local) = self.node() {
+                    local.suspect_corruption(&|group| group == GroupId(shard));
+                }
+                Error::new(Reason::Internal, format!("cannot read {}: {error}", path.display()))
+            }
         })
     }
 
@@ -587,6 +600,11 @@ impl Agent {
 
 #[easy_ext::ext(AgentExt)]
 pub impl Agent {
+    /// Returns the node, or `None` until it has joined its cluster.
+    fn local_node(&self) -> Option<&Node> {
+        self.0.node.get().map(Arc::as_ref)
+    }
+
     /// Returns the file system through which the engines write their checkpoints.
     fn file_system(&self) -> &Arc<dyn FileSystem> {
         &self.0.fs

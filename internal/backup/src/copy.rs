@@ -10,7 +10,8 @@
 //! both. Across file systems the files are copied.
 //!
 //! On an encrypting node, all files of a copy, including its manifest, have the active key. The
-//! manifest's sizes and checksums describe the encrypted files.
+//! manifest's sizes and checksums describe the encrypted files. Tables with another key are copied
+//! instead of linked, so a copy fails if it would come close to the node's disk reserve.
 //!
 //! # On disk
 //!
@@ -38,6 +39,7 @@
 //! The admin service creates copies, and the command line verifies and restores them (`server`).
 
 pub(crate) mod requirements;
+mod unfinished;
 
 #[cfg(test)]
 mod tests;
@@ -52,22 +54,25 @@ use encryption::{Inventory, Keyring};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use self::unfinished::{UnfinishedCopy, foreign_entry};
+pub use self::unfinished::{is_unfinished_copy, remove_unfinished_copies};
 use super::manifest::{MAGIC, seal, unseal};
 use super::target::{check_name, free_name};
 use crate::access::Document;
 use crate::cluster::{Capability, IndexPatternExt as _, KeyGroups, ShardGroups};
 use crate::config::Engine;
-use crate::error::{Error, Reason, Result};
-use crate::node::RESTORE;
+use crate::error::{Error, Kind, Reason, Result};
 use crate::node::stored_layout::ReplicaProgress;
+use crate::node::{Node, RESTORE};
 use crate::prelude::*;
+use crate::raft::types::GroupId;
 use crate::shard::Shard;
 use crate::state_machine::indexes::rows::ShardCatalog;
 use crate::state_machine::key_history::rows::read_catalog;
 use crate::state_machine::quotas;
 use crate::state_machine::{ChangeLogBounds, copied_leases};
-use crate::storage::{self, Checkpoint};
-use crate::util::fs::{FileSystem, RealFileSystem, private, read_file, replace_file};
+use crate::storage::{self, Checkpoint, StorageEngine};
+use crate::util::fs::{FileSystem, RealFileSystem, read_file, replace_file};
 use crate::util::time::{Clock as _, SystemClock};
 
 const VERSION: u32 = 1;
@@ -200,18 +205,30 @@ pub fn create(
     shards: &[Shard],
     users: &Document,
 ) -> Result<CopySummary> {
-    create_on(&plain_file_system(), directory, name, node, engine, shards, users)
+    let fs = &plain_file_system();
+    create_from(&CopySource { fs, local: None, node, engine, shards, users }, directory, name)
 }
 
-/// Like [`create`], for engines that write through `fs`.
-pub fn create_on(
-    fs: &Arc<dyn FileSystem>,
+/// The data that a copy contains.
+#[derive(Clone, Copy)]
+pub struct CopySource<'a> {
+    /// The file system through which the engines write.
+    pub fs: &'a Arc<dyn FileSystem>,
+    /// The running node, whose disk reserve the copy respects, and which repairs corrupt shards.
+    pub local: Option<&'a Node>,
+    /// The node's id.
+    pub node: &'a str,
+    /// The kind of storage engine.
+    pub engine: &'a str,
+    pub shards: &'a [Shard],
+    pub users: &'a Document,
+}
+
+/// Like [`create`]. Also fails with DISK_FULL if the copy would come close to the disk reserve.
+pub fn create_from(
+    source: &CopySource<'_>,
     directory: &Path,
     name: Option<String>,
-    node: &str,
-    engine: &str,
-    shards: &[Shard],
-    users: &Document,
 ) -> Result<CopySummary> {
     name.as_deref().map_or(Ok(()), check_name)?;
     let _making = MAKING.lock();
@@ -221,48 +238,56 @@ pub fn create_on(
     let name =
         name.unwrap_or_else(|| free_name(SystemClock.now(), |name| directory.join(name).exists()));
     let path = directory.join(&name);
-    let unfinished = directory.join(format!(".{name}.unfinished"));
     if path.exists() {
         let message = format!("there is a backup {name:?} already");
         return Err(Error::new(Reason::FailedPrecondition, message));
     }
 
-    check_leftover(&unfinished)?;
-    remove_all(&unfinished)
-        .and_then(|()| private::create_dir_all(&unfinished))
-        .map_err(|error| unwritable(directory, &error))?;
-
-    let made = write(fs, &unfinished, node, engine, shards, users).and_then(|mut made| {
-        let failed = |error| failed("rename", &unfinished, error);
-        RealFileSystem.rename(&unfinished, &path).map_err(failed)?;
-        RealFileSystem.sync_dir(directory).map_err(failed)?;
-        made.path.clone_from(&path);
-        Ok(made)
-    });
-    if made.is_err() {
-        // Ignore a cleanup error, so that the original failure is reported. The next backup with
-        // this name tries to remove the files again.
-        let _ = remove_all(&unfinished);
+    remove_unfinished_copies(directory);
+    let unfinished = UnfinishedCopy::path_of(directory, &name);
+    if let Some(foreign) = foreign_entry(&unfinished) {
+        let message = format!(
+            "the backup would remove {}, which kvstore did not write; choose another name",
+            foreign.display()
+        );
+        return Err(Error::new(Reason::FailedPrecondition, message));
     }
-    made
+    let unfinished = UnfinishedCopy::create(unfinished).map_err(|it| unwritable(directory, &it))?;
+
+    let made = write(source, &unfinished.path).inspect_err(|error| source.report(error))?;
+    let failed = |error| failed("rename", &unfinished.path, error);
+    RealFileSystem.rename(&unfinished.path, &path).map_err(failed)?;
+    RealFileSystem.sync_dir(directory).map_err(failed)?;
+    Ok(CopySummary { path, ..made })
 }
 
-/// Checks that the directory `unfinished` either does not exist or contains only entries that an
-/// interrupted backup leaves behind.
-fn check_leftover(unfinished: &Path) -> Result<()> {
-    let is_own = |name: &str| {
-        let shard = name.strip_prefix("shard-").is_some_and(|number| number.parse::<u32>().is_ok());
-        shard || name.strip_suffix(".tmp").unwrap_or(name) == MANIFEST
-    };
-    // Ignore a failure to list the directory, because the later attempt to remove it reports the
-    // error.
-    let names = RealFileSystem.list(unfinished).unwrap_or_default();
-    let Some(foreign) = names.iter().find(|name| !is_own(name)) else { return Ok(()) };
-    let message = format!(
-        "the backup would remove {}, which kvstore did not write; choose another name",
-        unfinished.join(foreign).display()
-    );
-    Err(Error::new(Reason::FailedPrecondition, message))
+impl CopySource<'_> {
+    /// Makes the node verify its shards if `error` may come from one of their files.
+    fn report(&self, error: &Error) {
+        let is_suspect = matches!(error.kind(), Kind::Corruption | Kind::Internal);
+        if let Some(local) = self.local.filter(|_| is_suspect) {
+            local.suspect_corruption(&|group| group != GroupId::META);
+        }
+    }
+
+    /// Writes the checkpoint of `shard` into the existing directory `parent`.
+    fn checkpoint(&self, engine: &dyn StorageEngine, parent: &Path, shard: u32) -> Result<()> {
+        let directory = parent.join(shard_directory(shard));
+        let Some(local) = self.local else { return Ok(engine.checkpoint(&directory)?) };
+
+        let guard = local.settings().room.reserve_guard();
+        let fits = |bytes| guard.admits_bulk(parent, bytes);
+        engine.checkpoint_within(&directory, &mut || {}, &fits).map_err(|error| match error {
+            storage::Error::DiskFull { .. } => {
+                let message = format!(
+                    "no copy was created, because it must leave {} bytes free for writes (see kvstore.storage.disk-free-min); free disk space, set kvstore.backup.dir to another volume, or wait until a key conversion has finished, after which a copy shares the node's files",
+                    guard.bulk_floor()
+                );
+                Error::new(Reason::DiskFull, message)
+            }
+            error => error.into(),
+        })
+    }
 }
 
 fn unwritable(directory: &Path, error: &io::Error) -> Error {
@@ -293,14 +318,8 @@ fn check_all_here(shards: &[Shard]) -> Result<()> {
     Err(Error::new(Reason::FailedPrecondition, message))
 }
 
-fn write(
-    fs: &Arc<dyn FileSystem>,
-    path: &Path,
-    node: &str,
-    engine: &str,
-    shards: &[Shard],
-    users: &Document,
-) -> Result<CopySummary> {
+fn write(source: &CopySource<'_>, path: &Path) -> Result<CopySummary> {
+    let CopySource { fs, node, engine, shards, users, .. } = *source;
     check_all_here(shards)?;
     let groups = shards.first().and_then(|shard| shard.route().current_groups());
     if groups.is_some_and(|groups| !groups.contains(shards[0].id())) {
@@ -325,7 +344,7 @@ fn write(
         // Check before and after, because a lease or an index may be added or removed in between.
         has_leases |= copied_leases::has_leases(&*engine)?;
         index_version = index_version.max(version_of_indexes(&*engine)?);
-        engine.checkpoint(&path.join(shard_directory(number)))?;
+        source.checkpoint(&*engine, path, number)?;
         has_leases |= copied_leases::has_leases(&*engine)?;
         index_version = index_version.max(version_of_indexes(&*engine)?);
         has_key_history |= read_catalog(&*engine)?.is_some();
@@ -382,7 +401,7 @@ fn check_shards(fs: &Arc<dyn FileSystem>, path: &Path, manifest: &Manifest) -> s
 fn source_error(path: &Path, node: &str, error: storage::Error) -> Error {
     let storage::Error::Corruption { file, offset, detail } = error else { return error.into() };
     let message = format!(
-        "no copy was created, because {} from {node} is corrupt at offset {offset}: {detail}; run `kvstore cluster check`, which replaces a corrupt replica; on a single node, {RESTORE}",
+        "no copy was created, because {} from {node} is corrupt at offset {offset}: {detail}; in a cluster, retry once `kvstore status` shows that the replica was replaced; on a single node, {RESTORE}",
         file.strip_prefix(path).unwrap_or(&file).display()
     );
     Error::new(Reason::Corruption, message)
@@ -549,13 +568,6 @@ fn checksum(path: &Path) -> io::Result<(u64, u32)> {
         }
         bytes += read as u64;
         crc = crc32c::crc32c_append(crc, &buffer[..read]);
-    }
-}
-
-fn remove_all(path: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
     }
 }
 

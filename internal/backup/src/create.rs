@@ -350,6 +350,7 @@ async fn transfer_file(
     let panicked = |error: JoinError| Error::new(Reason::Internal, error.to_string());
     let (mut bytes, mut unsynced) = (0, 0);
     while let Some(part) = read.next().await.map_err(AttemptError::Unreadable)? {
+        place.check_staging_space(to, part.len() as u64)?;
         written.write_at(&part, bytes).map_err(broken)?;
         bytes += part.len() as u64;
         progress.advance(part.len() as u64);

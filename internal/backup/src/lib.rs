@@ -104,8 +104,8 @@ pub use self::aging::Aging;
 pub use self::cipher::Key;
 pub use self::consistent_cut::ConsistentCut;
 pub use self::copy::{
-    Manifest, create as create_copy, is_copy, is_encrypted_copy, shard_directory, verify,
-    verify_copy,
+    Manifest, create as create_copy, is_copy, is_encrypted_copy, is_unfinished_copy,
+    remove_unfinished_copies, shard_directory, verify, verify_copy,
 };
 pub use self::create::{BackupSummary, create};
 pub use self::create::{Consistency, create_with};

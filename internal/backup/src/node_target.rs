@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 use super::cipher::Key;
 use super::target::BackupTarget;
 use crate::error::{Error, Reason, Result};
+use crate::raft::ReserveGuard;
 use crate::tasks::{ErasedResult, downcast};
 
 /// A node's `kvstore.backup.url` and `kvstore.backup.key-file`.
@@ -16,6 +17,8 @@ use crate::tasks::{ErasedResult, downcast};
 pub(super) struct TargetSettings {
     pub(super) url: Option<String>,
     pub(super) key_file: Option<PathBuf>,
+    /// Protects the node's disk reserve, in case the target shares the node's volume.
+    pub(super) reserve: Option<ReserveGuard>,
 }
 
 impl TargetSettings {
@@ -34,7 +37,7 @@ impl TargetSettings {
                 "kvstore.backup.url contains credentials; pass them in environment variables",
             ));
         }
-        BackupTarget::open(url, self.key()?).await
+        Ok(BackupTarget::open(url, self.key()?).await?.guarded_by(self.reserve.clone()))
     }
 }
 

@@ -74,7 +74,11 @@ impl AttemptOutcome {
 impl Scheduler {
     /// Runs until `stopping` is cancelled.
     pub async fn run(self, stopping: CancellationToken) {
-        let target = TargetSettings { url: self.place.clone(), key_file: self.key_file.clone() };
+        let target = TargetSettings {
+            url: self.place.clone(),
+            key_file: self.key_file.clone(),
+            reserve: None,
+        };
         self.agent.target().get_or_init(|| target);
         let scheduler = Arc::new(self);
         let (mut failed, mut unreachable) = (None::<Instant>, None);

@@ -27,6 +27,7 @@ use self::bucket::Bucket;
 use self::directory::Directory;
 use super::cipher::{self, Key, contents_bytes};
 use crate::error::{Error, Reason, Result};
+use crate::raft::ReserveGuard;
 use crate::raft::blocking::blocking;
 use crate::util::fs::{File, FileSystem as _, RealFileSystem, private};
 use crate::util::time::Timestamp;
@@ -47,6 +48,8 @@ pub struct BackupTarget {
     key: Option<Key>,
     /// The path prefix of all files: empty, or ending in `/`.
     folder: String,
+    /// `None` unless a node writes to the target.
+    reserve: Option<ReserveGuard>,
 }
 
 #[derive(Debug, Clone)]
@@ -107,10 +110,10 @@ impl BackupTarget {
             Some(_) if is_plain => "are not encrypted; omit the key file, or use another target",
             _ => {
                 let folder = folder.map_or_else(String::new, |folder| format!("{folder}/"));
-                return Ok(Self { kind, key, folder });
+                return Ok(Self { kind, key, folder, reserve: None });
             }
         };
-        let place = Self { kind, key: None, folder: String::new() };
+        let place = Self { kind, key: None, folder: String::new(), reserve: None };
         let message = format!("the backups in {} {trouble}", place.show(""));
         Err(Error::new(Reason::FailedPrecondition, message))
     }
@@ -127,7 +130,19 @@ impl BackupTarget {
 
     /// Returns a view of the target's root, in which files are not encrypted.
     pub(super) fn without_key(&self) -> Self {
-        Self { kind: self.kind.clone(), key: None, folder: String::new() }
+        Self { key: None, folder: String::new(), ..self.clone() }
+    }
+
+    /// Makes the target's local files respect a node's disk reserve.
+    pub(super) fn guarded_by(self, reserve: Option<ReserveGuard>) -> Self {
+        Self { reserve, ..self }
+    }
+
+    /// Fails with DISK_FULL if the staged `file` must not grow by `bytes`.
+    pub(super) fn check_staging_space(&self, file: &Path, bytes: u64) -> Result<()> {
+        let directory = file.parent().expect("a staged file is in a directory");
+        let fits = self.reserve.as_ref().is_none_or(|it| it.admits_bulk(directory, bytes));
+        if fits { Ok(()) } else { Err(reserve_error(file)) }
     }
 
     /// Formats a path within the target for display.
@@ -207,7 +222,14 @@ impl BackupTarget {
         }
         let path = self.path(path);
         match &self.kind {
-            Kind::Directory(directory) => blocking(|| directory.write(&path, &content)),
+            Kind::Directory(directory) => blocking(|| {
+                let bytes = content.len() as u64;
+                if self.reserve.as_ref().is_some_and(|it| !it.admits_small(directory.root(), bytes))
+                {
+                    return Err(reserve_error(directory.root()));
+                }
+                directory.write(&path, &content)
+            }),
             Kind::Bucket(bucket) => bucket.write(&path, content).await,
         }
     }
@@ -241,6 +263,8 @@ impl BackupTarget {
     pub(super) async fn store(&self, path: &str, file: &Path) -> Result<()> {
         if let Some(key) = &self.key {
             let sealed = file.with_extension("sealed");
+            self.check_staging_space(&sealed, file.metadata().map_or(0, |it| it.len()))?;
+
             let seal = || {
                 let to = private::create_file(&sealed)?;
                 key.seal(path, read_scratch(file)?, &to)?;
@@ -359,6 +383,14 @@ pub(super) fn describe_io(error: &io::Error) -> String {
     format!(
         "{error}; under systemd, add the backup directory to ReadWritePaths= with `systemctl edit kvstore`, and in a container, mount a volume there"
     )
+}
+
+fn reserve_error(path: &Path) -> Error {
+    let message = format!(
+        "cannot write to {}, because the backup would use the disk space that the node needs for writes (see kvstore.storage.disk-free-min); free disk space, or set kvstore.backup.url to another volume",
+        path.display()
+    );
+    Error::new(Reason::DiskFull, message)
 }
 
 fn is_missing(shown: &str) -> Error {

@@ -123,12 +123,7 @@ impl Converter {
         let temporary = self.temporary_for(path);
         self.remove_leftover(&temporary)?;
 
-        let available = self.fs.space(parent(&temporary))?.available;
-        let needed = size.saturating_add(self.free_bytes_min);
-        if available < needed {
-            let message = format!("{needed} bytes must be free, but only {available} are");
-            return Err(io::Error::new(io::ErrorKind::StorageFull, message));
-        }
+        self.check_space(&temporary, size)?;
 
         let target = self.fs.create(&temporary)?;
         self.copy = Some(FileCopy { path: path.to_owned(), source, target, offset: 0, size });
@@ -136,6 +131,10 @@ impl Converter {
     }
 
     fn advance(&mut self, mut copy: FileCopy) -> io::Result<u64> {
+        // Check again, because clients may have used the space since the copy began.
+        let temporary = self.temporary_for(&copy.path);
+        self.check_space(&temporary, copy.size - copy.offset)?;
+
         let count = STEP_BYTES.min(copy.size - copy.offset);
         let mut buffer = vec![0; usize::try_from(count).expect("a step is small")];
         copy.source.read_exact_at(&mut buffer, copy.offset)?;
@@ -148,13 +147,22 @@ impl Converter {
             return Ok(count);
         }
 
-        let temporary = self.temporary_for(&copy.path);
         if self.fs.replace_stale(&copy.path, &copy.source, &temporary)? {
             self.check_sync(self.fs.sync_dir(parent(&copy.path)))?;
         } else {
             self.fs.remove(&temporary)?;
         }
         Ok(count)
+    }
+
+    fn check_space(&self, temporary: &Path, bytes: u64) -> io::Result<()> {
+        let available = self.fs.space(parent(temporary))?.available;
+        let needed = bytes.saturating_add(self.free_bytes_min);
+        if available < needed {
+            let message = format!("{needed} bytes must be free, but only {available} are");
+            return Err(io::Error::new(io::ErrorKind::StorageFull, message));
+        }
+        Ok(())
     }
 
     /// Returns the path of the unfinished copy of `path`. It is directly within the root, because

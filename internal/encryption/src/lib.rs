@@ -21,7 +21,7 @@ use kvstore_storage::util::fs::{DirLock, File, FileSystem, Space};
 pub use self::converter::Converter;
 pub use self::fs::{
     EncryptedFileSystem, Exemptions, Header, KEY_BYTES, KeyId, Keyring, KeystreamAudit, PLAINTEXT,
-    read_key_file,
+    key_file_weakness, read_key_file,
 };
 pub use self::inventory::Inventory;
 pub use self::scratch::{FileCursor, UnnamedFile, scratch_file_system};

@@ -1,15 +1,18 @@
 //! Corruption tests: flips a bit in each kind of file of a stopped node and restarts the node, both
-//! in a three-node cluster and standalone.
+//! in a three-node cluster and standalone. Also corrupts tables that a running node must send or copy.
 //!
 //! `KVSTORE_TEST_CLUSTER_SEED` selects the bits and the nodes.
 
+use std::fs::File;
 use std::net::SocketAddr;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use kvstore::proto::admin::{FlushRequest, StatusRequest};
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
 use kvstore::proto::v1::{Consistency, GetRequest, PutRequest, get_response, put_request};
+use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use tonic::transport::Channel;
@@ -17,6 +20,7 @@ use tonic::{Code, Request, Status};
 
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::process::{admin, channel};
+use crate::support::scenario::TURN;
 use crate::{WAIT_TIMEOUT, seed};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -201,6 +205,90 @@ async fn member_recovers_from_a_flipped_bit_through_its_peers() {
         cluster.start_node(node);
         cluster.ready().await;
     }
+}
+
+/// Flips a bit in the middle of the node's largest table, and returns the table's name.
+async fn corrupt_largest_table(cluster: &Cluster, node: usize) -> String {
+    let node = &cluster.nodes[node];
+    let endpoint = format!("--endpoint=http://{}", node.grpc);
+    cluster.kvstore_until_ok(&["compact", &endpoint]).await;
+
+    let mut tables = files(&node.path("data/lsm"));
+    tables.retain(|path| path.extension().is_some_and(|it| it == "sst"));
+    let size = |path: &PathBuf| path.metadata().map_or(0, |it| it.len());
+    let table = tables.into_iter().max_by_key(size).expect("a table");
+
+    let (mut byte, middle) = ([0], size(&table) / 2);
+    let file = File::options().read(true).write(true).open(&table).expect("writable");
+    file.read_exact_at(&mut byte, middle).expect("readable");
+    file.write_all_at(&[byte[0] ^ 1], middle).expect("writable");
+    table.file_name().expect("a file").to_string_lossy().into_owned()
+}
+
+/// Waits until the node has replaced a replica by itself, and checks that its log names `table`.
+async fn replaces_replica(cluster: &Cluster, node: usize, table: &str) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while set_aside(&cluster.nodes[node].path("data")).is_empty() {
+        assert!(Instant::now() < deadline, "nothing is replaced\n{}", cluster.tails());
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+
+    let log = cluster.nodes[node].log_text();
+    assert!(log.lines().any(|line| line.contains("corrupt") && line.contains(table)), "{log}");
+}
+
+/// Returns a large document that does not compress.
+fn noise() -> String {
+    format!("{:?}", Alphanumeric.sample_string(&mut SmallRng::seed_from_u64(0), 20_000))
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn follower_catches_up_although_the_leader_has_a_corrupt_table() {
+    const NO_LOG: [(&str, &str); 2] =
+        [("KVSTORE_RAFT_LOGKEEP", "0"), ("KVSTORE_RAFT_SNAPSHOTLOGSIZE", "64KB")];
+    let _turn = TURN.lock().await;
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, rand::random::<[u8; 32]>()).expect("writable");
+    let key_file = file.path().to_str().expect("text").to_owned().leak();
+
+    for encryption in [&[][..], &[("KVSTORE_STORAGE_ENCRYPTION_KEYFILES", &*key_file)]] {
+        let setup = Setup::of(3).whole().with(&QUICK).with(&NO_LOG).with(encryption);
+        let mut cluster = Cluster::start(&setup).await;
+        cluster.stop_node(2).await;
+
+        // No API reports the start of the log, so outlast several passes of its compaction.
+        let value = noise();
+        for number in (0..DOCUMENTS).cycle().take(2 * DOCUMENTS) {
+            cluster.kvstore_until_ok(&["put", &key(number), &value]).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let leader = cluster.leaders().await.into_values().next().expect("a leader");
+        let table = corrupt_largest_table(&cluster, leader).await;
+
+        cluster.start_node(2);
+        replaces_replica(&cluster, leader, &table).await;
+        for node in 0..3 {
+            heals(&cluster, node, &value).await;
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn node_copy_reports_a_corrupt_table_to_the_repair() {
+    let _turn = TURN.lock().await;
+    let cluster = Cluster::start(&Setup::of(3).whole().with(&QUICK)).await;
+    fill(&cluster, &noise()).await;
+    let table = corrupt_largest_table(&cluster, 0).await;
+
+    let copy = ["backup", "create", &format!("--endpoint=http://{}", cluster.nodes[0].grpc)];
+    let error = cluster.kvstore(&copy).await.expect_err("a table is corrupt");
+    assert!(error.contains("CORRUPTION"), "{error}");
+
+    replaces_replica(&cluster, 0, &table).await;
+    heals(&cluster, 0, &noise()).await;
+    cluster.kvstore_until_ok(&copy).await;
 }
 
 #[tokio::test]

@@ -33,6 +33,10 @@ impl Directory {
         Self(std::path::absolute(text).unwrap_or_else(|_| text.into()))
     }
 
+    pub(super) fn root(&self) -> &Path {
+        &self.0
+    }
+
     pub(super) fn show(&self, path: &str) -> String {
         self.0.join(path).display().to_string()
     }

@@ -58,6 +58,10 @@ impl File for EncryptedFile {
         self.stored.allocate(stored_offset(len))
     }
 
+    fn deallocate(&self, offset: u64) -> io::Result<()> {
+        self.stored.deallocate(stored_offset(offset))
+    }
+
     fn truncate(&self, len: u64) -> io::Result<()> {
         self.stored.truncate(stored_offset(len))
     }

@@ -1,5 +1,6 @@
 //! Master keys, and the derivation of key ids and file keys with HKDF-SHA256.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::Read as _;
 use std::path::Path;
@@ -17,6 +18,9 @@ pub const PLAINTEXT: &str = "plaintext";
 
 /// The maximum length of a list of key files.
 const KEY_FILES_MAX: usize = 16;
+
+/// A random key has fewer distinct bytes with a probability below 2^-40.
+const DISTINCT_BYTES_MIN: usize = 16;
 
 const HKDF_LENGTH: &str = "HKDF can derive 32 bytes";
 
@@ -36,6 +40,23 @@ pub fn read_key_file(file: &Path) -> Result<[u8; KEY_BYTES], String> {
         };
         format!("the key file {shown} must be exactly {KEY_BYTES} bytes long, but {actual}")
     })
+}
+
+/// Describes the key in `file` if it is evidently not random. An unreadable file is reported by
+/// [`read_key_file`] instead.
+pub fn key_file_weakness(file: &Path) -> Option<String> {
+    // A pipe can be read only once.
+    let key = file.is_file().then(|| read_key_file(file))?.ok()?;
+    let distinct: BTreeSet<u8> = key.into();
+
+    let defect = if distinct.len() < DISTINCT_BYTES_MIN {
+        "repeats a few byte values"
+    } else if key.is_ascii() {
+        "is text"
+    } else {
+        return None;
+    };
+    Some(format!("the key in {} {defect}, but should be 32 random bytes", file.display()))
 }
 
 /// Returns bytes from the cryptographic random number generator.

@@ -22,7 +22,7 @@ use parking_lot::{Mutex, MutexGuard};
 pub use self::audit::KeystreamAudit;
 use self::file::EncryptedFile;
 pub use self::header::Header;
-pub use self::keys::{KEY_BYTES, KeyId, Keyring, PLAINTEXT, read_key_file};
+pub use self::keys::{KEY_BYTES, KeyId, Keyring, PLAINTEXT, key_file_weakness, read_key_file};
 pub(crate) use self::keystream::Keystream;
 pub(crate) use self::stale::StaleFile;
 use super::{DirLock, File, FileSystem, Space};

@@ -55,6 +55,10 @@ impl File for StaleFile {
         self.0.load().allocate(len)
     }
 
+    fn deallocate(&self, offset: u64) -> io::Result<()> {
+        self.0.load().deallocate(offset)
+    }
+
     fn truncate(&self, len: u64) -> io::Result<()> {
         self.0.load().truncate(len)
     }
