@@ -7,14 +7,19 @@
 //! * The key `initial-state` of the ConfigMap `NAME-state`, which it sets to `existing` once a pod
 //!   has been ready. Pods read the key when they start, so they never bootstrap a second cluster.
 //!
+//! The two are independent, because a cluster's policy may deny the controller the right to scale.
+//!
 //! The nodes do not use the Kubernetes API, and keep serving without the controller.
 
-use std::path::Path;
+#[cfg(test)]
+mod tests;
+
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Method, Uri, header};
+use http::{HeaderMap, Method, Uri, header};
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
@@ -32,7 +37,10 @@ const EXISTING: &str = "existing";
 /// The interval between reconciliations. It is shorter than the time that a pod needs to stop.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
-const RECONCILE_TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The longest `Retry-After` that the controller honors.
+const RETRY_AFTER_MAX: Duration = Duration::from_mins(5);
 
 /// The controller exits after this many consecutive failures, so that its pod shows the problem.
 const FAILURES_MAX: u32 = 20;
@@ -47,25 +55,17 @@ const RESPONSE_BYTES_MAX: usize = 4 << 20;
 ///
 /// When the process does not run in a pod, or requests to the API server keep failing.
 pub async fn run_controller(name: &str, min_replicas: u64, report: fn(&str)) -> Result<(), String> {
-    let api = ApiServer::of_pod()?;
+    let controller = Controller { api: ApiServer::of_pod()?, name, min_replicas, report };
     let mut terminate = signal(SignalKind::terminate())
         .map_err(|error| format!("cannot handle SIGTERM: {error}"))?;
 
     let mut failures = 0;
     while failures < FAILURES_MAX {
-        let reconciled = Box::pin(reconcile(&api, name, min_replicas, report));
-        let result = timeout(RECONCILE_TIMEOUT, reconciled).await;
-        match result.unwrap_or_else(|_| Err(format!("{} did not respond", api.endpoint))) {
-            Ok(()) => failures = 0,
-            Err(why) => {
-                report(&why);
-                failures += 1;
-            }
-        }
-
+        let round = Box::pin(controller.run_round(&mut failures));
+        let pause = async { sleep(round.await).await };
         tokio::select! {
             _ = terminate.recv() => return Ok(()),
-            () = sleep(POLL_INTERVAL) => {}
+            () = pause => {}
         }
     }
 
@@ -74,27 +74,80 @@ pub async fn run_controller(name: &str, min_replicas: u64, report: fn(&str)) -> 
     ))
 }
 
-async fn reconcile(
-    api: &ApiServer,
-    name: &str,
+struct Controller<'a> {
+    api: ApiServer,
+    /// The name of the StatefulSet.
+    name: &'a str,
     min_replicas: u64,
     report: fn(&str),
-) -> Result<(), String> {
-    let set_path = format!("/apis/apps/v1/namespaces/{}/statefulsets/{name}", api.namespace);
-    let state_path = format!("/api/v1/namespaces/{}/configmaps/{name}-state", api.namespace);
-    let set = api.request(&set_path, None).await?;
+}
 
-    if let Some(patch) = scale_patch(&set, min_replicas) {
-        api.request(&format!("{set_path}/scale"), Some(patch)).await?;
-        report(&format!("scaled StatefulSet {name} to {min_replicas} pods"));
+/// A failed request.
+struct RequestError {
+    message: String,
+    /// The delay that an overloaded API server has asked for.
+    retry_after: Option<Duration>,
+}
+
+impl Controller<'_> {
+    /// Reconciles once, updates the count of consecutive `failures`, and returns the time until the
+    /// next round. Throttling is not a failure, because a restart would not wait for its end.
+    async fn run_round(&self, failures: &mut u32) -> Duration {
+        let Err(error) = self.reconcile().await else {
+            *failures = 0;
+            return POLL_INTERVAL;
+        };
+
+        (self.report)(&error.message);
+        *failures += u32::from(error.retry_after.is_none());
+        error.retry_after.unwrap_or_default().clamp(POLL_INTERVAL, RETRY_AFTER_MAX)
     }
 
-    let is_formed = set["status"]["readyReplicas"].as_u64().is_some_and(|ready| ready > 0);
-    if is_formed && api.request(&state_path, None).await?["data"][STATE_KEY] != EXISTING {
-        api.request(&state_path, Some(json!({ "data": { STATE_KEY: EXISTING } }))).await?;
-        report(&format!("recorded in ConfigMap {name}-state that the cluster exists"));
+    async fn reconcile(&self) -> Result<(), RequestError> {
+        let Self { api, name, report, .. } = self;
+        let path = format!("/apis/apps/v1/namespaces/{}/statefulsets/{name}", api.namespace);
+        let set = api.request(&path, None).await?;
+
+        let is_formed = set["status"]["readyReplicas"].as_u64().is_some_and(|ready| ready > 0);
+        let recorded = if is_formed { self.record_existence().await } else { Ok(()) };
+        if recorded.as_ref().is_err_and(|error| error.retry_after.is_some()) {
+            return recorded;
+        }
+
+        match self.scale(&path, &set).await {
+            // Do not exit yet, because the first ready pod must not wait for a restart's backoff.
+            Err(error) if !is_formed && error.retry_after.is_none() => {
+                report(&error.message);
+                Ok(())
+            }
+            Err(error) => {
+                recorded.unwrap_or_else(|other| report(&other.message));
+                Err(error)
+            }
+            Ok(()) => recorded,
+        }
     }
-    Ok(())
+
+    async fn record_existence(&self) -> Result<(), RequestError> {
+        let Self { api, name, report, .. } = self;
+        let path = format!("/api/v1/namespaces/{}/configmaps/{name}-state", api.namespace);
+
+        if api.request(&path, None).await?["data"][STATE_KEY] != EXISTING {
+            api.request(&path, Some(json!({ "data": { STATE_KEY: EXISTING } }))).await?;
+            report(&format!("recorded in ConfigMap {name}-state that the cluster exists"));
+        }
+        Ok(())
+    }
+
+    /// Raises the replicas of the StatefulSet `set`, which is at `path`, if it has too few.
+    async fn scale(&self, path: &str, set: &Value) -> Result<(), RequestError> {
+        let Self { api, name, min_replicas, report } = self;
+        if let Some(patch) = scale_patch(set, *min_replicas) {
+            api.request(&format!("{path}/scale"), Some(patch)).await?;
+            report(&format!("scaled StatefulSet {name} to {min_replicas} pods"));
+        }
+        Ok(())
+    }
 }
 
 /// Returns the patch that raises the StatefulSet `set` to `min_replicas`, if it needs one. Zero
@@ -115,6 +168,8 @@ fn scale_patch(set: &Value, min_replicas: u64) -> Option<Value> {
 struct ApiServer {
     endpoint: Endpoint,
     namespace: String,
+    /// The security directory with the CA and the token.
+    credentials: PathBuf,
 }
 
 impl ApiServer {
@@ -131,22 +186,42 @@ impl ApiServer {
         let path = format!("{SERVICE_ACCOUNT}/namespace");
         let namespace = std::fs::read_to_string(&path)
             .map_err(|error| format!("cannot read {path}: {error}"))?;
-        Ok(Self { endpoint, namespace: namespace.trim().to_owned() })
+        Ok(Self {
+            endpoint,
+            namespace: namespace.trim().to_owned(),
+            credentials: SERVICE_ACCOUNT.into(),
+        })
     }
 
     /// Returns the object at `path`, after applying the JSON merge `patch` if there is one.
-    async fn request(&self, path: &str, patch: Option<Value>) -> Result<Value, String> {
+    async fn request(&self, path: &str, patch: Option<Value>) -> Result<Value, RequestError> {
         let url = format!("{}{path}", self.endpoint.url());
-        self.send(&url, patch).await.map_err(|error| format!("{url}: {}", root(&*error)))
+        let failed = |cause: &dyn std::fmt::Display, retry_after| RequestError {
+            message: format!("{url}: {cause}"),
+            retry_after,
+        };
+
+        let response = timeout(REQUEST_TIMEOUT, self.send(&url, patch)).await;
+        let response = response.map_err(|_| failed(&"the API server did not respond", None))?;
+        let response = response.map_err(|error| failed(&root(&*error), None))?;
+
+        let object = serde_json::from_slice::<Value>(response.body());
+        if !response.status().is_success() {
+            let failure = object.unwrap_or_default();
+            let message = failure["message"].as_str().unwrap_or("the response gives no reason");
+            let cause = format!("{}: {message}", response.status());
+            return Err(failed(&cause, retry_after(response.headers())));
+        }
+        object.map_err(|error| failed(&error, None))
     }
 
     async fn send(
         &self,
         url: &str,
         patch: Option<Value>,
-    ) -> Result<Value, Box<dyn std::error::Error + Send + Sync>> {
+    ) -> Result<http::Response<Bytes>, Box<dyn std::error::Error + Send + Sync>> {
         // Read the files for each request, because the kubelet renews the token.
-        let security = CallerSecurity::read(Path::new(SERVICE_ACCOUNT))?;
+        let security = CallerSecurity::read(&self.credentials)?;
         let token = security.authorization(&self.endpoint, None).ok_or("the pod has no token")?;
         let mut tls = rustls::ClientConfig::clone(security.client());
         tls.alpn_protocols.clear();
@@ -157,35 +232,17 @@ impl ApiServer {
             .header(header::CONTENT_TYPE, "application/merge-patch+json")
             .body(patch.map_or_else(Bytes::new, |patch| patch.to_string().into()))?;
 
-        let stream = http_client::dial(&self.endpoint, Some(Arc::new(tls))).await?;
+        let tls = self.endpoint.is_secure().then(|| Arc::new(tls));
+        let stream = http_client::dial(&self.endpoint, tls).await?;
         let mut connection = HttpConnection::open(stream).await?;
-        let response = connection.send(request).await?;
-        let status = response.status();
-        let body = http_client::read_body(response.into_body(), RESPONSE_BYTES_MAX).await?;
-
-        let object = serde_json::from_slice::<Value>(&body);
-        if !status.is_success() {
-            let failure = object.unwrap_or_default();
-            let message = failure["message"].as_str().unwrap_or("the response gives no reason");
-            return Err(format!("{status}: {message}").into());
-        }
-        Ok(object?)
+        let (head, body) = connection.send(request).await?.into_parts();
+        let body = http_client::read_body(body, RESPONSE_BYTES_MAX).await?;
+        Ok(http::Response::from_parts(head, body))
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_running_set_below_the_minimum_is_scaled() {
-        let set = |replicas: u64| json!({ "metadata": { "resourceVersion": "7" }, "spec": { "replicas": replicas } });
-
-        for replicas in [1, 4] {
-            assert_eq!(scale_patch(&set(replicas), 5), Some(set(5)));
-        }
-        for (replicas, min_replicas) in [(0, 5), (5, 5), (6, 5), (1, 0)] {
-            assert_eq!(scale_patch(&set(replicas), min_replicas), None);
-        }
-    }
+/// Returns the delay in a response's `Retry-After` header. Kubernetes always gives it in seconds.
+fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let seconds = headers.get(header::RETRY_AFTER)?.to_str().ok()?.trim().parse().ok()?;
+    Some(Duration::from_secs(seconds))
 }
