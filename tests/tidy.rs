@@ -128,14 +128,16 @@ const BYPASSES_ENCRYPTION: [&str; 6] = [
 ];
 
 /// The paths in `internal/` that may bypass it.
-const MAY_BYPASS_ENCRYPTION: [&str; 9] = [
+const MAY_BYPASS_ENCRYPTION: [&str; 11] = [
     // The encryption itself.
     "encryption/",
     "server/src/server/encryption",
     // Backup targets have their own encryption, and the released functions for copies take no key.
     "backup/src/target",
     "backup/src/copy.rs",
-    // These read `identity.json` and the cluster secret.
+    // These read `identity.json`, the cluster secret and `security.state`, or only list files.
+    "connections/src/tls/saved_state.rs",
+    "server/src/server/full_disk.rs",
     "server/src/server/etcd.rs",
     "server/src/server/secret_file.rs",
     // These write the user's own input, and logs.

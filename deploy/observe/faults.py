@@ -511,7 +511,7 @@ def old_certificate(stage: Stage) -> None:
 
 
 def neglected_authority(stage: Stage) -> None:
-    """Lets a second CA and its revocation list expire, and then removes the CA before its list."""
+    """Lets a second CA and its revocation list expire, removes the CA, and empties and then removes its list."""
     node = Node(stage, "n1")
     node.run("cert", "create", "n1=127.0.0.1")
     directory = node.home / "security/n1"
@@ -530,10 +530,12 @@ def neglected_authority(stage: Stage) -> None:
     node.raises("stale_crl")
     node.raises("unfit_issuer")
     (directory / "ca.crt").write_bytes(own)
+    node.raises("crl_mismatch")
+    (directory / "ca.crl").write_bytes(b"")
     node.raises("security_reload_failed")
 
     (directory / "ca.crl").unlink()
-    for alarm in ("stale_crl", "unfit_issuer", "security_reload_failed"):
+    for alarm in ("stale_crl", "unfit_issuer", "crl_mismatch", "security_reload_failed"):
         node.clears(alarm)
 
 
@@ -553,11 +555,14 @@ def few_files(stage: Stage) -> None:
 
 
 def open_address(stage: Stage) -> None:
-    """Listens on all addresses, first without a secret."""
+    """Listens on all addresses, first without a secret and then with a weak one."""
     node = stage.one(SERVER_ADDRESS="0.0.0.0")
     node.raises("no_secret")
     node.kill()
-    node.start(KVSTORE_CLUSTER_SECRET=os.urandom(24).hex()).ready().clears("no_secret")
+    node.start(KVSTORE_CLUSTER_SECRET="changeme").ready().clears("no_secret")
+    node.raises("weak_secret")
+    node.kill()
+    node.start(KVSTORE_CLUSTER_SECRET=os.urandom(24).hex()).ready().clears("weak_secret")
 
 
 def large_key_group(stage: Stage) -> None:

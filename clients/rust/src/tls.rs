@@ -17,6 +17,8 @@ pub mod caller;
 pub mod dial;
 #[doc(hidden)]
 pub mod files;
+#[doc(hidden)]
+pub mod secrets;
 mod source;
 mod validity;
 

@@ -21,7 +21,8 @@ use crate::access::{
     TokenHash, allow, make_proof,
 };
 use crate::net::tls::{
-    common_name, count_revocation_lists, describe_certificate, facts, is_version1,
+    ClusterSecrets, InheritedSecurity, common_name, count_revocation_lists, describe_certificate,
+    facts, is_version1, read_password,
 };
 use crate::util::time::{Clock as _, SystemClock};
 
@@ -53,13 +54,16 @@ pub fn access_document(data: &[u8]) {
     );
 }
 
-/// Fuzzes the parser of a client certificate's names and validity period.
+/// Fuzzes the parsers of certificates, revocation lists and the saved security state.
 pub fn certificate(data: &[u8]) {
     let certificate = CertificateDer::from(data);
     assert!(common_name(&certificate).is_none_or(|name| name.len() < data.len()));
     let is_version1 = is_version1(&certificate);
     assert!(!describe_certificate(&certificate).contains(char::is_control), "safe to log");
     assert_ne!(count_revocation_lists(data), Ok(0), "a file without a list is an error");
+    if let Some(saved) = InheritedSecurity::decode(data).map(|state| state.encode()) {
+        assert_eq!(InheritedSecurity::decode(&saved).map(|state| state.encode()), Some(saved));
+    }
 
     let Ok(facts) = facts(&certificate) else { return };
     assert!(!is_version1 || facts.names.is_empty(), "version 1 has no extensions");
@@ -69,8 +73,16 @@ pub fn certificate(data: &[u8]) {
     assert!(facts.names.iter().all(|name| name.contains(':')));
 }
 
-/// Fuzzes the `authorization` header, on a node with one token and one secret.
+/// Fuzzes the files with secrets, and the `authorization` header on a node with one token and one
+/// secret.
 pub fn credential(data: &[u8]) {
+    let secrets = ClusterSecrets::parse(data, &[]).ok().flatten();
+    for secret in secrets.iter().flat_map(|it| &it.accepted) {
+        let has_decoration = secret.contains(['\n', '\u{feff}']) || secret.contains(" #");
+        assert!(!secret.is_empty() && !secret.starts_with('#') && !has_decoration, "{secret:?}");
+    }
+    assert!(!read_password(data).is_ok_and(|password| password.starts_with("# ")));
+
     let Ok(value) = HeaderValue::from_bytes(data) else { return };
     let headers = HeaderMap::from_iter([(header::AUTHORIZATION, value)]);
     let shown = secret(&headers).expect("there is a header");

@@ -6,11 +6,16 @@ use std::io::Read as _;
 use std::net::IpAddr;
 use std::path::Path;
 
+use kvstore_client::tls::secrets::secret_lines;
+
 use super::settings::{Config, Engine};
 use super::{InitialState, NodeSettings, value};
 
 /// Maximum length of the secret, in bytes.
 const SECRET_BYTES_MAX: usize = 1_024;
+
+/// Maximum size of the secret's file, in bytes.
+const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// A violated constraint: the key that the error is reported for, and the message.
 pub(super) type Conflict = (&'static str, String);
@@ -207,25 +212,23 @@ pub(super) fn conflicts(settings: &NodeSettings, is_bad: &dyn Fn(&str) -> bool) 
 /// file's contents.
 pub(super) fn read_secret(config: &mut Config, working_dir: &Path) -> Result<(), Conflict> {
     let Some(file) = &config.cluster.secret_file else { return Ok(()) };
-    let fail = |why: String| Err(("kvstore.cluster.secret-file", why));
+    let secret = first_secret(&working_dir.join(file));
+    config.cluster.secret = secret
+        .map_err(|why| ("kvstore.cluster.secret-file", format!("{} {why}", file.display())))?;
+    Ok(())
+}
+
+fn first_secret(path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
-    let most = SECRET_BYTES_MAX as u64 + 2;
     let read =
-        File::open(working_dir.join(file)).and_then(|open| open.take(most).read_to_end(&mut bytes));
-    if let Err(error) = read {
-        return fail(format!("{} cannot be read: {error}", file.display()));
+        File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+    if read.map_err(|error| format!("cannot be read: {error}"))? as u64 > FILE_BYTES_MAX {
+        return Err(format!("has more than {FILE_BYTES_MAX} bytes"));
     }
-    let line = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    match std::str::from_utf8(line).map(str::trim) {
-        Ok("") => fail(format!("{} has an empty first line", file.display())),
-        Ok(secret) if secret.len() <= SECRET_BYTES_MAX => {
-            secret.clone_into(&mut config.cluster.secret);
-            Ok(())
-        }
-        Ok(_) => fail(format!(
-            "the first line of {} is longer than {SECRET_BYTES_MAX} bytes",
-            file.display()
-        )),
-        Err(_) => fail(format!("{} is not UTF-8", file.display())),
+
+    let (_, secret) = secret_lines(&bytes)?.into_iter().next().ok_or("is empty")?;
+    if secret.len() > SECRET_BYTES_MAX {
+        return Err(format!("has a secret of more than {SECRET_BYTES_MAX} bytes"));
     }
+    Ok(secret)
 }

@@ -413,7 +413,7 @@ pub struct Cluster {
     pub members: Vec<Member>,
     /// `join`: `host:port` of nodes of an existing cluster.
     pub join: Vec<String>,
-    /// `secret`, or the first line of `secret-file`: the shared secret with which peers
+    /// `secret`, or the first secret in `secret-file`: the shared secret with which peers
     /// authenticate each other; empty if there is none.
     pub secret: String,
     /// `secret-file`: where the secret was read from.

@@ -422,12 +422,15 @@ fn secrets_are_never_shown() {
     assert_eq!(shown(&loaded, "kvstore.cluster.secret").0, MASK);
     assert!(!format!("{loaded:?}").contains("hunter2"));
 
-    let world = World::with("kvstore.cluster.secret-file: key\n").file("key", "hunter2\nmore\n");
+    let world = World::with("kvstore.cluster.secret-file: key\n")
+        .file("key", "\u{feff}# prod\r\nhunter2\nmore\n");
     let loaded = world.load();
     assert_eq!(loaded.config.cluster.secret, "hunter2");
     assert!(!format!("{loaded:?}").contains("hunter2"));
 
-    for (text, why) in [(&b"\nhunter2"[..], "empty first line"), (b"hunter2\xff", "not UTF-8")] {
+    for (text, why) in
+        [(&b"\n#hunter2"[..], "only comments"), (b"\n", "is empty"), (b"hunter2\xff", "not UTF-8")]
+    {
         let refusal = World::with("kvstore.cluster.secret-file: key\n").file("key", text).refusal();
         assert!(refusal.contains(why) && !refusal.contains("hunter2"), "{refusal}");
     }

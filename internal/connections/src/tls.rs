@@ -6,6 +6,8 @@
 //! * Peers negotiate the ALPN protocol `kvstore-peer`, which gives access only to the peer service.
 //! * The directory is reloaded every few seconds and on SIGHUP. Changed files are validated
 //!   together and then used for new connections. If any file is invalid, the old ones stay in use.
+//! * A file that goes missing or is truncated never widens access, not even after a restart: see
+//!   [`InheritedSecurity`].
 //! * Removing a CA or revoking a certificate also closes the open connections that depend on it.
 //!
 //! Readiness does not depend on certificates, because their expiry would take all nodes out of
@@ -20,6 +22,7 @@ mod node_tests;
 mod rejections;
 #[cfg(test)]
 mod reload_tests;
+mod saved_state;
 #[cfg(test)]
 mod tests;
 
@@ -50,6 +53,7 @@ use self::issuers::IssuerPolicy;
 use self::jwks::KeyFetcher;
 use self::key_source::KeySource;
 use self::rejections::RejectionLog;
+use self::saved_state::SavedState;
 use super::connection::close_lingering;
 use crate::access::{
     Access, COMMON_NAME_PREFIX, Certificate, Connection, ConnectionExt as _, LastToken, Secrets,
@@ -57,9 +61,9 @@ use crate::access::{
 use crate::api::{CertificateExpiry, ClientCertificate, certificate_id};
 use crate::config::{ClientCertificates, NodeSettings};
 use crate::net::tls::{
-    CA, CERTIFICATE, ClientVerifier, Files, ISSUER_KEYS, KEY, NodeFiles, NodeRequirements,
-    NodeSecurity, PEER_PROTOCOL, Revocable, SECRET, SecurityDirError, Trust, TrustWatch,
-    channel_key, common_name, facts,
+    CA, CERTIFICATE, ClientVerifier, ClusterSecrets, Files, ISSUER_CA, ISSUER_KEYS,
+    InheritedSecurity, KEY, NodeFiles, NodeRequirements, NodeSecurity, PEER_PROTOCOL, Revocable,
+    SECRET, SecurityDirError, Trust, TrustWatch, channel_key, common_name, facts,
 };
 use crate::peers::TlsInfo;
 use crate::tasks::spawn_blocking;
@@ -165,7 +169,9 @@ struct DirectoryWatch {
     was_emptied: bool,
     /// The last expiry warning for each file.
     warned: BTreeMap<&'static str, ExpiryNotice>,
-    has_warned_of_secret: bool,
+    /// The defects of the secrets and the lists that have been logged.
+    logged_defects: Vec<String>,
+    saved: SavedState,
 }
 
 struct Gauges {
@@ -227,9 +233,12 @@ impl Tls {
         let refuse = |why: String| format!("kvstore.security.dir: {why}");
         let opened = NodeSecurity::open(&directory, expected);
         let (security, used) = opened.map_err(|unfit| refuse(unfit.to_string()))?;
-        let ports = Ports::new(&security.current()).map_err(refuse)?;
-
         let key_source = KeySource::new(config)?;
+
+        let (saved, inherited) = SavedState::open(config)?;
+        let checked = check_successor(&used, &inherited, &security, &key_source);
+        security.exchange(checked.map_err(|unfit| refuse(format!("{unfit}; {}", saved.remedy())))?);
+        let ports = Ports::new(&security.current()).map_err(refuse)?;
         key_source
             .check(&security.current())
             .map_err(|why| refuse(format!("{}: {why}", directory.join(ISSUER_KEYS).display())))?;
@@ -240,7 +249,8 @@ impl Tls {
             is_reported: false,
             was_emptied: false,
             warned: BTreeMap::default(),
-            has_warned_of_secret: false,
+            logged_defects: Vec::new(),
+            saved,
         };
         let tls = Self {
             security: Arc::new(security),
@@ -264,7 +274,15 @@ impl Tls {
 
         tls.warn_world_readable();
         tls.report_expiry(SystemClock.now());
+        tls.record_files();
         Ok(Some(Arc::new(tls)))
+    }
+
+    /// Starts to save what a restart must know of the security files. The process must have locked the
+    /// data directory. Performs blocking I/O.
+    pub fn start_saving(&self) {
+        self.watched.lock().saved.is_writable = true;
+        self.record_files();
     }
 
     /// Returns the credentials used for connections to peers.
@@ -512,6 +530,7 @@ impl Tls {
         drop(watched);
 
         self.report_expiry(now);
+        self.record_files();
         is_settled
     }
 
@@ -526,7 +545,8 @@ impl Tls {
             return Ok(());
         }
 
-        let checked = NodeFiles::check(files, self.security.expected())?;
+        let inherited = InheritedSecurity::of(&self.security.current());
+        let checked = check_successor(files, &inherited, &self.security, &self.key_source)?;
         let facts = checked.facts();
         let issuer = self.key_source.read(&checked);
         issuer.map_err(|why| SecurityDirError { path: self.directory.join(ISSUER_KEYS), why })?;
@@ -588,15 +608,21 @@ impl Tls {
                 ),
             }
         }
+    }
 
-        if files.is_guessable() && !watched.has_warned_of_secret {
-            watched.has_warned_of_secret = true;
-            let path = self.directory.join(SECRET);
-            logging::warn!(
-                "the cluster secret in {} is short and could be guessed",
-                path.display()
-            );
+    /// Saves the state of the files in use, and logs their new defects.
+    fn record_files(&self) {
+        let files = self.security.current();
+        let mut watched = self.watched.lock();
+        watched.saved.save(&InheritedSecurity::of(&files));
+
+        let mut defects = ClusterSecrets::of(&files).defects(SECRET);
+        let lists = Trust::of(&files).mismatched_lists();
+        defects.extend(lists.into_iter().map(|mismatch| format!("{mismatch}, and still applies")));
+        for defect in defects.iter().filter(|defect| !watched.logged_defects.contains(defect)) {
+            logging::warn!("{}: {defect}", self.directory.display());
         }
+        watched.logged_defects = defects;
     }
 
     /// Warns about world-readable secret files.
@@ -608,6 +634,24 @@ impl Tls {
             }
         }
     }
+}
+
+/// Validates `files` as the successors of those that have left the state `inherited`.
+fn check_successor(
+    files: &Files,
+    inherited: &InheritedSecurity,
+    security: &NodeSecurity,
+    key_source: &KeySource,
+) -> Result<NodeFiles, SecurityDirError> {
+    let checked = inherited.check(files, security.expected())?;
+
+    let has_lost_issuer_ca =
+        inherited.has_issuer_ca && !InheritedSecurity::of(&checked).has_issuer_ca;
+    if has_lost_issuer_ca && matches!(key_source, KeySource::Url(..)) {
+        let why = "is missing, so the node would trust every public CA for the JWKS URL; put the issuer's CA there";
+        return Err(SecurityDirError { path: ISSUER_CA.into(), why: why.to_owned() });
+    }
+    Ok(checked)
 }
 
 /// True if every user can read the file at `path`.

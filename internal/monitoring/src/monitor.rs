@@ -61,11 +61,15 @@ const STARTUP_GRACE: Duration = Duration::from_secs(45);
 /// Number of samples over which rates are computed. The oldest and newest are ten seconds apart.
 const RATE_SAMPLES: usize = 6;
 
+/// Adds the observations of a higher layer to the alarms' inputs.
+pub type SignalSource = Box<dyn Fn(&mut AlarmSignals) + Send + Sync>;
+
 /// The background task that samples the node and raises its alarms.
 pub struct Monitor {
     components: Arc<Components>,
     metrics: Arc<Metrics>,
     tls: Option<Arc<Tls>>,
+    secrets: SignalSource,
     disk_reserve: u64,
     is_open: bool,
     started: Instant,
@@ -88,6 +92,7 @@ impl Monitor {
         config: &Config,
         components: &Arc<Components>,
         tls: Option<&Arc<Tls>>,
+        secrets: SignalSource,
         health: &Health,
         metrics: &Arc<Metrics>,
     ) -> Self {
@@ -101,6 +106,7 @@ impl Monitor {
             components: Arc::clone(components),
             metrics: Arc::clone(metrics),
             tls: tls.cloned(),
+            secrets,
             disk_reserve: config.storage.disk_free_min,
             is_open: !config.server.address.is_loopback()
                 && !config.security.keeps_out()
@@ -245,6 +251,7 @@ impl Monitor {
         if let Some(tls) = &self.tls {
             tls.describe(&mut signals);
         }
+        (self.secrets)(&mut signals);
 
         let Some(node) = self.components.node() else { return (signals, 0) };
         signals.damaged = node.damage();

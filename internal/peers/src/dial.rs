@@ -18,6 +18,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
 use super::handshake::{ClientHandshake, Peer};
+use super::legacy_secret::SecretForm;
 use super::local::LocalPeer;
 use super::rejection::{PeerRejection, Reason, describe};
 use super::tls_info::TlsInfo;
@@ -133,6 +134,29 @@ async fn dial_with(
     endpoint: &Endpoint,
     keep_alive: KeepAlive,
 ) -> Result<PeerConnection, DialError> {
+    with_either_secret(local, |form| dial_once(local, node, endpoint, keep_alive, form)).await
+}
+
+/// Runs `attempt` with this node's secret, and again with the legacy secret if the peer may need that.
+async fn with_either_secret<T, F: Future<Output = Result<T, DialError>>>(
+    local: &LocalPeer,
+    attempt: impl Fn(SecretForm) -> F,
+) -> Result<T, DialError> {
+    match attempt(SecretForm::Current).await {
+        Err(DialError::Refused(rejection))
+            if local.retries_with_legacy_secret(rejection.reason) => {}
+        result => return result,
+    }
+    attempt(SecretForm::Legacy).await.inspect(|_| local.legacy_policy.note_older_peer())
+}
+
+async fn dial_once(
+    local: &LocalPeer,
+    node: Option<&NodeName>,
+    endpoint: &Endpoint,
+    keep_alive: KeepAlive,
+    form: SecretForm,
+) -> Result<PeerConnection, DialError> {
     with_dial_timeout(async {
         let Socket { io, secured, address, ends } =
             open(local, endpoint).await.map_err(DialError::Unreachable)?;
@@ -143,7 +167,7 @@ async fn dial_with(
                 .max_encoding_message_size(bytes_max)
         };
         let mut steps = GrpcSteps::new(client(HANDSHAKE_BYTES_MAX));
-        let peer = handshake(local, node, endpoint, secured.as_ref(), &mut steps).await?;
+        let peer = handshake(local, node, endpoint, secured.as_ref(), form, &mut steps).await?;
         let peer = limit_stream_age(peer, ends);
         Ok(PeerConnection { client: client(MESSAGE_BYTES_MAX), peer, address })
     })
@@ -157,6 +181,15 @@ pub(super) async fn dial_direct(
     node: &NodeName,
     endpoint: &Endpoint,
 ) -> Result<Option<DirectStream>, DialError> {
+    with_either_secret(local, |form| dial_direct_once(local, node, endpoint, form)).await
+}
+
+async fn dial_direct_once(
+    local: &LocalPeer,
+    node: &NodeName,
+    endpoint: &Endpoint,
+    form: SecretForm,
+) -> Result<Option<DirectStream>, DialError> {
     let greeted = with_dial_timeout(async {
         let Socket { io, secured, address, ends } =
             open(local, endpoint).await.map_err(DialError::Unreachable)?;
@@ -164,7 +197,8 @@ pub(super) async fn dial_direct(
     });
     let (Some(mut halves), secured, address, ends) = greeted.await? else { return Ok(None) };
     with_dial_timeout(async move {
-        let peer = handshake(local, Some(node), endpoint, secured.as_ref(), &mut halves).await?;
+        let peer =
+            handshake(local, Some(node), endpoint, secured.as_ref(), form, &mut halves).await?;
         let peer = limit_stream_age(peer, ends);
         let (mut reader, writer) = halves;
         reader.mark_authenticated();
@@ -295,12 +329,14 @@ async fn handshake(
     node: Option<&NodeName>,
     endpoint: &Endpoint,
     secured: Option<&TlsInfo>,
+    form: SecretForm,
     steps: &mut impl Steps,
 ) -> Result<Peer, DialError> {
     let standing = local.standing();
     let calling = ClientHandshake::new(&local.who, &standing, node).in_mode(local.etcd_mode());
     let calling = if secured.is_some() { calling.over_tls() } else { calling };
-    let secret = &local.secrets(secured)[0];
+    let legacy = local.legacy_secret(secured).filter(|_| form == SecretForm::Legacy);
+    let secret = &legacy.unwrap_or_else(|| local.secrets(secured).swap_remove(0));
     let request = |step| HandshakeRequest { step: Some(step) };
     let step = |answer: Result<Option<HandshakeResponse>, Status>| {
         answer.map(|answer| answer?.step).map_err(|status| match refused(local, endpoint, status) {

@@ -20,12 +20,13 @@ use tokio::time::Instant;
 
 use super::crash_detector::CrashDetector;
 use super::handshake::{PeerIdentity, Secret};
+use super::legacy_secret::LegacyPolicy;
 use super::other_cluster::ClusterEvidence;
 use super::rejection::{PeerRejection, Reason};
 use super::tls_info::TlsInfo;
 use crate::cluster::{ClusterIdentity, Incarnation, MembershipState, NodeName};
 use crate::net::Endpoint;
-use crate::net::tls::NodeSecurity;
+use crate::net::tls::{ClusterSecrets, NodeSecurity};
 
 /// How long the source address of a peer's connection is tried. Later, another host may have it.
 const SOURCE_LIFETIME: Duration = Duration::from_mins(2);
@@ -87,6 +88,8 @@ pub struct LocalPeer {
     pub(super) who: PeerIdentity,
     /// The secrets for connections without TLS. There is at least one.
     plaintext_secrets: Mutex<Vec<Secret>>,
+    legacy_plaintext_secret: Mutex<Option<Secret>>,
+    pub(super) legacy_policy: LegacyPolicy,
     /// If set, the reason why this node does not admit joining nodes.
     pub(super) closed: Option<String>,
     /// Notified when a peer opens a stream to this node.
@@ -124,6 +127,8 @@ impl LocalPeer {
         Arc::new(Self {
             who,
             plaintext_secrets: Mutex::new(vec![secret]),
+            legacy_plaintext_secret: Mutex::default(),
+            legacy_policy: LegacyPolicy::default(),
             closed,
             peer_connected: Notify::new(),
             crash_detector: Arc::default(),
@@ -186,6 +191,27 @@ impl LocalPeer {
             }
             _ => self.plaintext_secrets.lock().clone(),
         }
+    }
+
+    /// Returns the secret with which release 0.6.0 authenticates on a connection, if that differs from
+    /// this node's (`legacy_secret.rs`).
+    pub(super) fn legacy_secret(&self, secured: Option<&TlsInfo>) -> Option<Secret> {
+        match (self.security.get(), secured) {
+            (Some(security), Some(secured)) => {
+                let text = ClusterSecrets::of(&security.current()).legacy.clone()?;
+                Some(Secret::new(text).over(secured.key))
+            }
+            _ => self.legacy_plaintext_secret.lock().clone(),
+        }
+    }
+
+    /// True if a dial that has failed with `reason` should be repeated with the legacy secret.
+    pub(super) fn retries_with_legacy_secret(&self, reason: Reason) -> bool {
+        let is_secured =
+            |it: &Arc<NodeSecurity>| ClusterSecrets::of(&it.current()).legacy.is_some();
+        let exists =
+            self.security.get().is_some_and(is_secured) || self.legacy_secret(None).is_some();
+        reason == Reason::SecretsDiffer && exists && self.legacy_policy.may_dial()
     }
 
     /// Checks the certificate that `node` presented, if peer certificates are required.
@@ -384,9 +410,15 @@ impl LocalPeer {
 }
 
 /// Replaces the secrets for new connections without TLS. The node authenticates with the first.
-pub fn set_plaintext_secrets(local: &LocalPeer, secrets: &[String]) {
-    assert!(!secrets.is_empty(), "a node needs a secret to authenticate with");
-    *local.plaintext_secrets.lock() = secrets.iter().map(|it| Secret::new(it.as_str())).collect();
+pub fn set_plaintext_secrets(local: &LocalPeer, secrets: &ClusterSecrets) {
+    assert!(!secrets.accepted.is_empty(), "a node needs a secret to authenticate with");
+    *local.plaintext_secrets.lock() = secrets.accepted.iter().map(Secret::new).collect();
+    *local.legacy_plaintext_secret.lock() = secrets.legacy.as_ref().map(Secret::new);
+}
+
+/// Records the cluster version, which decides whether peers may use the legacy secret.
+pub fn set_cluster_version(local: &LocalPeer, version: u32) {
+    local.legacy_policy.set_cluster_version(version);
 }
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
-//! Rotation of the cluster secret in a cluster without TLS.
+//! Rotates the cluster secret of a cluster without TLS, and upgrades one whose file has comments.
 
+use std::path::PathBuf;
 use std::time::Instant;
 
+use super::upgrade::{PREVIOUS, at_version, swap_binary, upgrade_test};
 use crate::WAIT_TIMEOUT;
 use crate::support::cluster::{Cluster, Setup};
 use crate::support::operator::POLL_INTERVAL;
@@ -32,18 +34,23 @@ fn restart(cluster: &mut Cluster, node: usize, secrets: &[&str]) {
     cluster.start_node(node);
 }
 
+/// Restarts the whole cluster with a secret file.
+async fn restart_all(cluster: &mut Cluster, lines: &[&str]) {
+    cluster.kill_all();
+    for node in 0..cluster.nodes.len() {
+        write_secrets(cluster, node, lines);
+        let path = cluster.nodes[node].path("secret");
+        cluster.nodes[node].set("KVSTORE_CLUSTER_SECRETFILE", path.to_str().expect("text"));
+    }
+    cluster.heal().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn node_rejoins_in_every_step_and_the_old_secret_is_revoked() {
     let _turn = TURN.lock().await;
     let mut cluster = Cluster::start(&Setup::of(3).whole()).await;
-    cluster.kill_all();
-    for node in 0..3 {
-        write_secrets(&cluster, node, &[OLD]);
-        let path = cluster.nodes[node].path("secret");
-        cluster.nodes[node].set("KVSTORE_CLUSTER_SECRETFILE", path.to_str().expect("text"));
-    }
-    cluster.heal().await;
+    restart_all(&mut cluster, &[OLD]).await;
 
     // The restarted node is one step ahead of the two nodes that keep running.
     for secrets in [&[OLD, NEW][..], &[NEW, OLD], &[NEW]] {
@@ -55,3 +62,23 @@ async fn node_rejoins_in_every_step_and_the_old_secret_is_revoked() {
     restart(&mut cluster, 2, &[OLD]);
     cluster.logs(2, "the cluster secrets differ").await;
 }
+
+/// Release 0.6.0 authenticates with the whole first line, even if that is a comment.
+async fn comment_in_the_secret_file_does_not_split_an_upgrade(older: PathBuf) {
+    let _turn = TURN.lock().await;
+    let comment = "\u{feff}# production";
+    let mut cluster = Cluster::start(&at_version(older, PREVIOUS).whole()).await;
+    restart_all(&mut cluster, &[comment, OLD]).await;
+
+    for node in 0..3 {
+        swap_binary(&mut cluster, node, None).await;
+        cluster.settles(&["n1", "n2", "n3"]).await;
+    }
+    cluster.kvstore_until_ok(&["cluster", "upgrade", "--now"]).await;
+    cluster.settles(&["n1", "n2", "n3"]).await;
+
+    // From now on, the comment admits nobody.
+    restart(&mut cluster, 2, &[comment, NEW]);
+    cluster.logs(2, "the cluster secrets differ").await;
+}
+upgrade_test!(comment_in_the_secret_file_does_not_split_an_upgrade);

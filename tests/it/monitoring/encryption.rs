@@ -5,6 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -17,8 +19,8 @@ use crate::support::process::Program;
 const OLD_KEY: &str = "kvstore.storage.encryption.key-files=old";
 const BOTH_KEYS: &str = "kvstore.storage.encryption.key-files=new,old";
 
-fn write_key(path: &Path, byte: u8, mode: u32) {
-    fs::write(path, [byte; 32]).expect("written");
+fn write_key(path: &Path, seed: u64, mode: u32) {
+    fs::write(path, StdRng::seed_from_u64(seed).random::<[u8; 32]>()).expect("written");
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("it exists");
 }
 
@@ -109,6 +111,41 @@ fn key_is_removable_only_if_no_node_needs_it_and_none_is_silent() {
     assert_eq!(state["keys"][0]["nodes"], json!(["n1"]));
     assert_eq!(state["keys"][1]["state"], "unknown");
     assert_eq!(state["silent"][0]["node"], "n2");
+}
+
+#[test]
+fn interrupted_copy_is_removed_or_reported() {
+    let directory = directory_with_keys();
+    let root = directory.path();
+    let node = Program::start(root, &[]);
+    cli(&node, root, &["put", "a", "1"]).done();
+    for name in ["own", "edited"] {
+        cli(&node, root, &["backup", "create", "--name", name]).done();
+    }
+    node.stop();
+
+    // This is what a kill before the final rename leaves. The node never deletes a foreign file.
+    let leftovers = ["own", "edited"].map(|name| {
+        let leftover = root.join(format!("backups/.{name}.unfinished"));
+        fs::rename(root.join("backups").join(name), &leftover).expect("renamed");
+        leftover
+    });
+    fs::write(leftovers[1].join("notes"), "").expect("written");
+
+    let node = Program::start(root, &[OLD_KEY]);
+    assert_eq!(leftovers.map(|it| it.exists()), [false, true]);
+    wait_for_status(&node, root, "plaintext", "in use by node copies");
+}
+
+#[test]
+fn key_that_is_not_random_is_reported() {
+    let directory = directory_with_keys();
+    let root = directory.path();
+    fs::write(root.join("old"), [0; 32]).expect("written");
+
+    let node = Program::start(root, &[OLD_KEY]);
+    assert!(node.log().contains("old repeats a few byte values"), "{}", node.log());
+    wait_for_status(&node, root, "alarm", "should be 32 random bytes");
 }
 
 /// The chart checks new settings with this command before it restarts a pod.

@@ -32,7 +32,7 @@ use crate::support::cli::{Ended, program, run};
 use crate::support::node::{WAIT_TIMEOUT, eventually, get, put};
 use crate::support::process::Program;
 
-const JWT_SETTINGS: [&str; 3] = [
+pub(super) const JWT_SETTINGS: [&str; 3] = [
     "kvstore.security.jwt.issuer=https://id.example",
     "kvstore.security.jwt.audience=kv",
     "kvstore.security.jwt.roles-claim=kubernetes.io.namespace",
@@ -144,14 +144,14 @@ async fn recreated_user_does_not_get_its_old_certificates_back() {
 }
 
 /// An issuer's ES512 key.
-struct Signer(&'static str, EcdsaKeyPair);
+pub(super) struct Signer(&'static str, EcdsaKeyPair);
 
 impl Signer {
-    fn new(kid: &'static str) -> Self {
+    pub(super) fn new(kid: &'static str) -> Self {
         Self(kid, EcdsaKeyPair::generate(&ECDSA_P521_SHA512_FIXED_SIGNING).expect("a key"))
     }
 
-    fn key_set(&self) -> String {
+    pub(super) fn key_set(&self) -> String {
         let (x, y) = self.1.public_key().as_ref()[1..].split_at(66);
         let [x, y] = [x, y].map(|coordinate| URL_SAFE_NO_PAD.encode(coordinate));
         let key =
@@ -160,7 +160,7 @@ impl Signer {
     }
 
     /// Returns a token in the form of a Kubernetes service account token.
-    fn sign(&self, subject: &str, namespace: &str) -> String {
+    pub(super) fn sign(&self, subject: &str, namespace: &str) -> String {
         let claims = json!({
             "iss": "https://id.example", "aud": ["kv"], "sub": subject,
             "exp": jsonwebtoken::get_current_timestamp() + 600,

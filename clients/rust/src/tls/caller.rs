@@ -22,6 +22,7 @@ use tokio_util::either::Either;
 use super::dial::{Stream, key_of, secure};
 use super::files::{CA, CERTIFICATE, CommonFiles, SecurityDirError, TOKEN};
 use super::provider;
+use super::secrets::parse_token;
 use super::validity::Validity;
 use crate::endpoint::{Endpoint, connect};
 
@@ -103,15 +104,15 @@ impl CallerSecurity {
             Some(roots) => roots,
             None => system_authorities().map_err(|why| files.file_error(CA, why))?,
         };
-        let token = files.text(TOKEN, files.token.as_deref())?.trim();
-        if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(files
-                .file_error(TOKEN, "must contain a single token of printable ASCII characters"));
-        }
-        let credential = if token.is_empty() {
-            files.secrets()?.into_iter().next().map(Credential::Operator)
-        } else {
-            Some(Credential::Token(token.to_owned()))
+        let token = files.token.as_deref().map(parse_token).transpose();
+        let credential = match token.map_err(|why| files.file_error(TOKEN, why))? {
+            Some(Some(token)) => Some(Credential::Token(token)),
+            // A user whose token was lost must not become the operator.
+            Some(None) if !files.secrets()?.is_empty() => {
+                let why = "is empty; delete it to authenticate as the operator with cluster-secret";
+                return Err(files.file_error(TOKEN, why));
+            }
+            Some(None) | None => files.secrets()?.into_iter().next().map(Credential::Operator),
         };
 
         // The certificate accompanies another credential only on request, because a node

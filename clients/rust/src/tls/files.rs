@@ -11,6 +11,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::provider;
+use super::secrets::{secret_lines, without_byte_order_marks};
 
 /// Name of the file with the CA certificates.
 pub const CA: &str = "ca.crt";
@@ -111,7 +112,9 @@ impl CommonFiles {
         name: &str,
         pem: &[u8],
     ) -> Result<Vec<CertificateDer<'static>>, SecurityDirError> {
-        let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+        // The PEM parser would skip a certificate that follows a byte order mark.
+        let pem = without_byte_order_marks(pem).map_err(|why| self.file_error(name, why))?;
+        let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
         match read {
             Ok(all) if all.is_empty() => Err(self.file_error(name, "has no certificate in PEM")),
             Ok(all) => Ok(all),
@@ -131,6 +134,7 @@ impl CommonFiles {
             (Some(certificate), Some(key)) => (certificate, key),
         };
         let chain = self.certificates(CERTIFICATE, certificate)?;
+        let key = &without_byte_order_marks(key).map_err(|why| self.file_error(KEY, why))?;
         let unusable = |why| self.file_error(KEY, if is_encrypted(key) { ENCRYPTED } else { why });
         let key = PrivateKeyDer::from_pem_slice(key)
             .map_err(|_| unusable("has no private key in PEM"))?;
@@ -146,24 +150,20 @@ impl CommonFiles {
         Ok(Some(KeyPair { chain, key }))
     }
 
-    /// Returns the non-empty lines of `cluster-secret`.
+    /// Returns the lines of `cluster-secret`, without blank lines and comments.
     pub fn secrets(&self) -> Result<Vec<String>, SecurityDirError> {
-        let text = self.text(SECRET, self.secret.as_deref())?;
-        let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
-        Ok(lines.map(str::to_owned).collect())
+        let lines = secret_lines(self.secret_file()).map_err(|why| self.file_error(SECRET, why))?;
+        Ok(lines.into_iter().map(|(_, secret)| secret).collect())
     }
 
-    pub(super) fn text<'a>(
-        &self,
-        name: &str,
-        bytes: Option<&'a [u8]>,
-    ) -> Result<&'a str, SecurityDirError> {
-        std::str::from_utf8(bytes.unwrap_or_default())
-            .map_err(|_| self.file_error(name, "is not UTF-8"))
+    /// Returns the content of `cluster-secret`, which is empty if the file is missing.
+    pub fn secret_file(&self) -> &[u8] {
+        self.secret.as_deref().unwrap_or_default()
     }
 }
 
-/// Reads one file of a security directory. Returns `None` if the file is missing.
+/// Reads one file of a security directory. Returns `None` only if the directory has no such entry,
+/// because treating an unreadable file as absent could widen access.
 pub fn read_file(directory: &Path, name: &str) -> Result<Option<Vec<u8>>, SecurityDirError> {
     let path = directory.join(name);
     let mut bytes = Vec::new();
@@ -172,6 +172,9 @@ pub fn read_file(directory: &Path, name: &str) -> Result<Option<Vec<u8>>, Securi
             Err(SecurityDirError { path, why: format!("has more than {FILE_BYTES_MAX} bytes") })
         }
         Ok(_) => Ok(Some(bytes)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound && path.is_symlink() => {
+            Err(SecurityDirError { path, why: "is a link whose target is missing".to_owned() })
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(SecurityDirError { path, why: error.to_string() }),
     }

@@ -106,6 +106,10 @@ pub(super) struct KeyArgs {
 impl KeyArgs {
     async fn open(&self, place: &str) -> Result<BackupTarget> {
         let key = self.key_file.as_deref().map(Key::read).transpose()?;
+        if let Some(weakness) = self.key_file.as_deref().and_then(encryption::key_file_weakness) {
+            print_message(&format!("warning: {weakness}"));
+        }
+
         Ok(BackupTarget::open(place, key).await?)
     }
 

@@ -162,7 +162,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "kvstore.cluster.secret-file",
         "",
-        "file whose first line is the cluster secret; an alternative to kvstore.cluster.secret that the node reloads, so that the secret can be rotated online",
+        "file with the cluster secret, in which # starts a comment; an alternative to kvstore.cluster.secret that the node reloads, so that the secret can be rotated online",
         Kind::Path(false, |s, v| s.base.cluster.secret_file = v),
     ),
     key(

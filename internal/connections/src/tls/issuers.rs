@@ -15,7 +15,7 @@ use super::rejections::RateLimit;
 use crate::access::Connection;
 use crate::cluster::InitialVersionExt as _;
 use crate::config::UnfitIssuers;
-use crate::net::tls::{CA, ClientVerifier, Trust, describe_certificate};
+use crate::net::tls::{CA, ClientVerifier, ClusterSecrets, SECRET, Trust, describe_certificate};
 use crate::node::Node;
 use crate::telemetry::alarms::AlarmSignals;
 
@@ -121,6 +121,8 @@ impl Tls {
         signals.certificates = files.overdue(now);
         signals.certificates.extend(trust.expiring_issuers(now).map(|ends| (CA, ends)));
         signals.stale_lists = trust.stale_lists(now);
+        signals.mismatched_lists = trust.mismatched_lists();
+        signals.weak_secrets.extend(ClusterSecrets::of(&files).defects(SECRET));
 
         let in_use = self.issuers.defect_in_use();
         if let Some(rejects) = self.apply_issuer_policy() {

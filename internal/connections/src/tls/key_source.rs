@@ -3,7 +3,7 @@
 use super::jwks::JwksUrl;
 use crate::access::{Access, Issuer, IssuerKeys};
 use crate::config::{Config, Jwt};
-use crate::net::tls::{ISSUER_KEYS, NodeFiles};
+use crate::net::tls::{ISSUER_KEYS, NodeFiles, without_byte_order_marks};
 
 /// Where the JWT issuer's public keys come from.
 #[derive(Clone)]
@@ -35,7 +35,8 @@ impl KeySource {
     /// empty file has no keys, so it revokes all JWTs.
     pub(super) fn read(&self, files: &NodeFiles) -> Result<Option<IssuerKeys>, String> {
         let Self::File(issuer) = self else { return Ok(None) };
-        let keys = files.issuer_keys().filter(|keys| !keys.trim_ascii().is_empty());
+        let text = without_byte_order_marks(files.issuer_keys().unwrap_or_default())?;
+        let keys = Some(text.trim_ascii()).filter(|keys| !keys.is_empty());
         IssuerKeys::parse(issuer.clone(), keys.unwrap_or(br#"{"keys": []}"#)).map(Some)
     }
 

@@ -20,11 +20,13 @@ mod certificate;
 mod crl;
 mod handshake;
 mod identifier;
+mod inherited;
 mod issue;
 mod node;
 mod path;
 mod renewal;
 mod revocable;
+mod secrets;
 mod signed;
 mod trust;
 mod version1;
@@ -41,20 +43,21 @@ pub use kvstore_client::tls::dial::{
 pub use kvstore_client::tls::files::{CA, CERTIFICATE, KEY, SECRET, SecurityDirError, TOKEN};
 use kvstore_client::tls::files::{CommonFiles, ENCRYPTED, KeyPair, is_encrypted, read_file};
 pub use kvstore_client::tls::provider;
+pub use kvstore_client::tls::secrets::{secret_lines, without_byte_order_marks};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 
 pub use self::certificate::{CertificateInfo, common_name, facts};
 pub use self::crl::count_revocation_lists;
 pub use self::handshake::ClientVerifier;
 pub use self::identifier::SignedContent;
+pub use self::inherited::InheritedSecurity;
 pub use self::issue::{Authority, IssuedCertificate, Subject};
-pub use self::node::{
-    NodeFiles, NodeRequirements, NodeSecurity, PEER_PROTOCOL, SECRETS_MAX, is_of_node,
-};
+pub use self::node::{NodeFiles, NodeRequirements, NodeSecurity, PEER_PROTOCOL, is_of_node};
 pub use self::path::describe_certificate;
 pub use self::renewal::drain_lead;
 #[doc(hidden)]
 pub use self::revocable::{Certified, Revocable, TrustWatch};
+pub use self::secrets::{ClusterSecrets, SECRETS_MAX, read_password, weakness};
 pub use self::trust::{Rejection, Trust, VerifiedChain};
 pub use self::version1::is_version1;
 
@@ -140,9 +143,10 @@ impl Files {
     }
 }
 
-/// Returns the bytes of a file, or `None` if it is missing or has only whitespace.
+/// Returns the bytes of a file, or `None` if it is missing or has only whitespace and a byte order mark.
 fn content(file: Option<&[u8]>) -> Option<&[u8]> {
-    file.filter(|bytes| !bytes.trim_ascii().is_empty())
+    let text = file.map(|bytes| bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes));
+    text.filter(|bytes| !bytes.trim_ascii().is_empty())
 }
 
 /// True if `host` is a valid DNS name or IP address for a certificate.

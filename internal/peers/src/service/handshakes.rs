@@ -145,7 +145,11 @@ impl Handshake {
     ) -> Result<handshake_response::Step, PeerRejection> {
         let service = &self.service;
         let (local, standing) = (&service.local, service.local.standing());
-        let secrets = local.secrets(self.secured.as_ref());
+        let mut secrets = local.secrets(self.secured.as_ref());
+        if local.legacy_policy.may_accept() {
+            secrets.extend(local.legacy_secret(self.secured.as_ref()));
+        }
+
         // Several secrets may be valid, so respond with the one that the client used.
         let secret = secrets.iter().find(|secret| called.proves(secret, proof));
         let secret = secret.unwrap_or(&secrets[0]);

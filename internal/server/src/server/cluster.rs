@@ -25,7 +25,7 @@ use super::bootstrap;
 use super::identity::{self, DataDirectory};
 use super::log;
 use super::membership::{Admission, Membership, first_state};
-use super::secret_file;
+use super::secret_file::SecretFile;
 use super::sharding::{cpu_meter, initial_layout, split_policy};
 use super::staging;
 use crate::access::Access;
@@ -122,6 +122,9 @@ pub(super) const SNAPSHOTS: &str = "snapshots";
 /// transfers.
 const COPIES: &str = "backup";
 
+/// The directories below [`SNAPSHOTS`] that the node uses.
+pub(super) const STAGING_DIRECTORIES: [&str; 3] = ["in", "out", COPIES];
+
 impl Cluster {
     /// Opens the Raft log of the member whose data directory is `directory`. Performs blocking I/O.
     /// Must be called on the runtime that will run the member's tasks.
@@ -150,7 +153,7 @@ impl Cluster {
             ),
             Engine::Lsm | Engine::Sled => (Arc::clone(&fs), snapshots(data, COPIES)),
         };
-        for name in ["in", "out", COPIES] {
+        for name in STAGING_DIRECTORIES {
             let path = snapshots(data, name);
             staging::reset(&*fs, &path).map_err(|source| Error::file("clear", &path, source))?;
         }
@@ -220,16 +223,14 @@ impl Cluster {
         self.local.secure_with(security);
     }
 
-    /// Starts the task that reloads `kvstore.cluster.secret-file`, if that is set.
-    pub(super) fn watch_secret_file(&self) -> Option<JoinHandle<()>> {
+    /// Loads `kvstore.cluster.secret-file`, if that is set. Performs blocking I/O.
+    pub(super) fn open_secret_file(&self) -> Option<Arc<SecretFile>> {
         let cluster = &self.config.cluster;
-        let path = cluster.secret_file.clone()?;
-        let watch = secret_file::watch(path, cluster.secret.clone(), Arc::clone(&self.local));
-        let stopping = self.stopping.clone();
-
-        Some(spawn(async move {
-            stopping.run_until_cancelled(watch).await;
-        }))
+        SecretFile::open(
+            cluster.secret_file.clone()?,
+            cluster.secret.clone(),
+            Arc::clone(&self.local),
+        )
     }
 
     /// Returns the node's backup agent.
@@ -639,6 +640,6 @@ fn convert_to_cluster(
     Ok(directory)
 }
 
-fn snapshots(data: &Path, direction: &str) -> PathBuf {
+pub(super) fn snapshots(data: &Path, direction: &str) -> PathBuf {
     data.join(SNAPSHOTS).join(direction)
 }

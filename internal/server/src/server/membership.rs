@@ -229,6 +229,10 @@ impl Membership {
             self.local.set_addresses(addresses);
         }
 
+        // The state of a restarted node may be older than the version that it has saved.
+        let version = state.version.max(directory.identity.cluster_version);
+        crate::peers::set_cluster_version(&self.local, version);
+
         let is_newer = match self.local.standing() {
             MembershipState::Formed(known) => known.revision < formed.revision,
             MembershipState::Forming(_) | MembershipState::Joining => true,
@@ -240,7 +244,6 @@ impl Membership {
         if is_newer || is_new_layout || is_new_version || is_new_mode {
             let durable = is_newer.then(|| formed.clone());
             let fs = Arc::clone(&self.fs);
-            let version = state.version;
             let stored = spawn_blocking(move || {
                 let stored = if is_new_mode { directory.set_etcd_mode(&*fs) } else { Ok(()) };
                 let stored = stored.and_then(|()| directory.set_version(&*fs, version));

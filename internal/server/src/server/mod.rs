@@ -13,6 +13,7 @@ mod checks;
 mod cluster;
 mod encryption;
 mod etcd;
+mod full_disk;
 mod identity;
 mod kubernetes;
 mod log;
@@ -29,6 +30,7 @@ mod shutdown;
 mod staging;
 mod storage;
 mod unused;
+mod weak_secrets;
 
 use std::io;
 use std::net::SocketAddr;
@@ -176,10 +178,12 @@ impl Server {
         let stopped = stopping.clone();
         let mut storage = spawn_blocking(move || Storage::open(&opened, &stopped))
             .await
-            .unwrap_or_else(|error| Err(Error::Storage(error.to_string())))?;
+            .unwrap_or_else(|error| Err(Error::Storage(error.to_string())))
+            .map_err(|error| full_disk::explain(error, &config))?;
         if let Some(tls) = &tls {
             secure(&storage, tls, &metrics);
         }
+        let secret_file = storage.cluster.open_secret_file();
         storage.cluster.service().trace_with(tracer.clone());
         let traced = TraceLayer(tracer);
 
@@ -193,7 +197,8 @@ impl Server {
             InFlight::new(most.in_flight_requests, most.in_flight_size, stopping.clone());
         let components = storage.cluster.components(storage.data.clone());
         resource_metrics::watch(&metrics, &health, &components, &in_flight, &config);
-        let monitor = Monitor::new(&config, &components, tls.as_ref(), &health, &metrics);
+        let secrets = weak_secrets::check(settings, secret_file.clone());
+        let monitor = Monitor::new(&config, &components, tls.as_ref(), secrets, &health, &metrics);
         metrics::watch(&metrics, &health, &components);
 
         let grpc_port = grpc.as_ref().map_or(http.address.port(), |grpc| grpc.address.port());
@@ -249,7 +254,7 @@ impl Server {
         tasks.push(spawn(monitor.run(stopping.clone())));
         tasks.push(spawn(api.clone().follow_node_health()));
         tasks.extend(tls.map(|tls| spawn(tls.watch(stopping.clone()))));
-        tasks.extend(storage.cluster.watch_secret_file());
+        tasks.extend(secret_file.map(|file| spawn(file.watch(stopping.clone()))));
 
         let joining = spawn(Arc::clone(&storage.cluster).join(grpc_port));
         let is_standalone = storage.cluster.is_standalone();
@@ -287,7 +292,8 @@ impl Server {
         // Clear the task handle even on failure, because `stop` must not await a finished task
         // again.
         self.joining = None;
-        joined.unwrap_or_else(|error| Err(Error::Storage(error.to_string())))?;
+        let joined = joined.unwrap_or_else(|error| Err(Error::Storage(error.to_string())));
+        joined.map_err(|error| full_disk::explain(error, &self.config))?;
         if let Some(node) = self.storage.cluster.node() {
             if self.storage.cluster.is_standalone() {
                 // A standalone node needs no quorum, so its first client can already list it.
@@ -356,6 +362,7 @@ fn start_workers(storage: &Storage) -> Result<Arc<Workers>, Error> {
 
 /// Configures peer TLS and client authentication from the security directory, including reloads.
 fn secure(storage: &Storage, tls: &Tls, metrics: &Metrics) {
+    tls.start_saving();
     storage.cluster.secure_with(Arc::clone(tls.security()));
     let access = storage.cluster.access();
     resource_metrics::watch_users(metrics, Arc::clone(&access));

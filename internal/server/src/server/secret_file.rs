@@ -1,117 +1,110 @@
 //! Reloads `kvstore.cluster.secret-file`, so that a cluster without TLS can rotate its secret online.
 //!
-//! As with `cluster-secret` in a security directory, the node authenticates with the first line and
-//! also accepts the other lines. Open connections are not affected.
+//! The file has the same format as `cluster-secret` in a security directory. Open connections are not
+//! affected by a reload.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
-use crate::net::tls::SECRETS_MAX;
+use crate::net::tls::{ClusterSecrets, weakness};
 use crate::peers::{LocalPeer, set_plaintext_secrets};
 use crate::tasks::spawn_blocking;
+use crate::telemetry::alarms::AlarmSignals;
 use crate::util::fs::{RealFileSystem, read_file};
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// The limit that the configuration applies to the first line.
-const SECRET_BYTES_MAX: usize = 1_024;
+/// A secret file, and the outcome of its last reload.
+pub(super) struct SecretFile {
+    path: PathBuf,
+    local: Arc<LocalPeer>,
+    state: Mutex<State>,
+}
 
-/// Existing files may have a comment, or the end of a wrapped secret, after their first line. Such
-/// text could be guessed, so a further line counts only if it is a single word of this length.
-const FURTHER_SECRET_BYTES_MIN: usize = 32;
+struct State {
+    /// The accepted secrets, of which there is at least one.
+    in_use: Vec<String>,
+    defects: Vec<String>,
+    error: Option<String>,
+    /// True if two reloads in a row have failed. One can fail while the file is being written.
+    is_failing: bool,
+}
 
-/// Keeps the secrets of `local` equal to those in the file at `path`, from which the configuration
-/// has read `initial`.
-pub(super) async fn watch(path: PathBuf, initial: String, local: Arc<LocalPeer>) {
-    // A pipe can be read only once.
-    if !path.is_file() {
-        return;
+impl SecretFile {
+    /// Loads the file at `path`, from which the configuration has read the secret `initial`, and
+    /// passes its secrets to `local`. Returns `None` for a pipe, which can be read only once.
+    pub(super) fn open(path: PathBuf, initial: String, local: Arc<LocalPeer>) -> Option<Arc<Self>> {
+        let state =
+            State { in_use: vec![initial], defects: Vec::new(), error: None, is_failing: false };
+        let file = path.is_file().then(|| Self { path, local, state: Mutex::new(state) })?;
+        file.reload();
+        Some(Arc::new(file))
     }
 
-    let mut current = vec![initial];
-    let mut last_problem = None;
-    loop {
-        let loaded = read(&path).await.and_then(|bytes| parse(&bytes, &current));
-        match &loaded {
-            Ok(secrets) if *secrets != current => {
-                set_plaintext_secrets(&local, secrets);
-                current.clone_from(secrets);
-                logging::info!(
-                    accepted = secrets.len(),
-                    "new connections use the cluster secrets in {}",
-                    path.display()
-                );
+    /// Reloads the file periodically, until `stopping` is cancelled.
+    pub(super) async fn watch(self: Arc<Self>, stopping: CancellationToken) {
+        while stopping.run_until_cancelled(sleep(RELOAD_INTERVAL)).await.is_some() {
+            let file = Arc::clone(&self);
+            if spawn_blocking(move || file.reload()).await.is_err() {
+                return;
             }
-            Err(why) if last_problem.as_ref() != Some(why) => logging::warn!(
-                "cannot reload {}: {why}; the node keeps using the previous cluster secrets",
-                path.display()
-            ),
-            Ok(_) | Err(_) => {}
+        }
+    }
+
+    pub(super) fn describe(&self, signals: &mut AlarmSignals) {
+        let state = self.state.lock();
+        signals.weak_secrets.extend_from_slice(&state.defects);
+        if state.is_failing && signals.security_reload_error.is_none() {
+            signals.security_reload_error.clone_from(&state.error);
+        }
+    }
+
+    /// Performs blocking I/O.
+    fn reload(&self) {
+        let in_use = self.state.lock().in_use.clone();
+        let loaded = self.read(&in_use);
+        let path = self.path.display().to_string();
+
+        let mut state = self.state.lock();
+        state.is_failing = loaded.is_err() && state.error.is_some();
+        let secrets = match loaded {
+            Ok(secrets) => secrets,
+            Err(why) => {
+                let error = format!("cannot reload {path}: {why}");
+                if state.error.as_ref() != Some(&error) {
+                    logging::warn!("{error}; the node keeps using the previous cluster secrets");
+                }
+                state.error = Some(error);
+                return;
+            }
+        };
+
+        set_plaintext_secrets(&self.local, &secrets);
+        if secrets.accepted != in_use {
+            let accepted = secrets.accepted.len();
+            logging::info!(accepted, "new connections use the cluster secrets in {path}");
         }
 
-        last_problem = loaded.err();
-        sleep(RELOAD_INTERVAL).await;
-    }
-}
-
-async fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let path = path.to_owned();
-    let read = move || read_file(&RealFileSystem, &path, FILE_BYTES_MAX);
-    let bytes = spawn_blocking(read).await.map_err(|error| error.to_string())?;
-    bytes.map_err(|error| error.to_string())
-}
-
-/// Returns the secrets in a file. A `current` secret counts in any line, however short it is, so
-/// that a weak secret can be rotated out. Errors never include the file's contents.
-fn parse(bytes: &[u8], current: &[String]) -> Result<Vec<String>, String> {
-    let lines = bytes.split(|byte| *byte == b'\n');
-    let mut lines = lines.map(|line| str::from_utf8(line).unwrap_or_default().trim());
-    let first = lines.next().filter(|line| (1..=SECRET_BYTES_MAX).contains(&line.len()));
-    let first = first
-        .ok_or_else(|| format!("the first line must be 1 to {SECRET_BYTES_MAX} bytes of UTF-8"))?;
-
-    let is_secret = |line: &&str| {
-        let is_word = !line.contains(char::is_whitespace) && !line.starts_with('#');
-        let is_long_word = is_word && line.len() >= FURTHER_SECRET_BYTES_MIN;
-        is_long_word || !line.is_empty() && current.iter().any(|secret| secret == line)
-    };
-    let secrets = std::iter::once(first).chain(lines.filter(is_secret));
-    let secrets: Vec<_> = secrets.map(str::to_owned).collect();
-    if secrets.len() > SECRETS_MAX {
-        return Err(format!("the file has more than {SECRETS_MAX} secrets"));
-    }
-    Ok(secrets)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const NEW: &str = "0123456789abcdef0123456789abcdef";
-
-    fn parsed(text: &str) -> Result<Vec<String>, String> {
-        parse(text.as_bytes(), &["old".to_owned()])
-    }
-
-    #[test]
-    fn further_lines_count_if_they_are_long_or_in_use() {
-        assert_eq!(parsed(&format!("old\r\n\r\n{NEW}\r\n")).expect("valid"), ["old", NEW]);
-        assert_eq!(parsed(&format!("{NEW}\nold")).expect("valid"), [NEW, "old"]);
-
-        let notes = format!("old\nQQ==\n#{NEW}\nthis is the secret of the production cluster\n");
-        assert_eq!(parsed(&notes).expect("valid"), ["old"]);
-    }
-
-    #[test]
-    fn invalid_files_are_rejected_without_their_contents() {
-        let too_many = format!("{NEW}\n").repeat(SECRETS_MAX + 1);
-        for text in [String::new(), format!("\n{NEW}"), NEW.repeat(33), too_many] {
-            assert!(!parsed(&text).expect_err("invalid").contains(NEW));
+        let defects = secrets.defects(&path);
+        for defect in defects.iter().filter(|defect| !state.defects.contains(defect)) {
+            logging::warn!("{defect}");
         }
+        *state = State { in_use: secrets.accepted, defects, error: None, is_failing: false };
+    }
+
+    fn read(&self, in_use: &[String]) -> Result<ClusterSecrets, String> {
+        let bytes = read_file(&RealFileSystem, &self.path, FILE_BYTES_MAX);
+        let bytes = bytes.map_err(|error| error.to_string())?;
+
+        let secrets = ClusterSecrets::parse(&bytes, in_use)?.ok_or("is empty")?;
+        secrets.check_successor(in_use, weakness(&in_use[0]).is_none())?;
+        Ok(secrets)
     }
 }

@@ -12,8 +12,8 @@ use super::Error;
 use super::cluster::{Cluster, engine_reserve};
 use super::encryption::DataFiles;
 use super::identity::DataDirectory;
-use crate::backup::Scheduler;
 use crate::backup::points::Archiver;
+use crate::backup::{Scheduler, remove_unfinished_copies};
 use crate::config::{Config, Engine, NodeSettings, SyncMode};
 use crate::error::Reason;
 use crate::prelude::*;
@@ -55,6 +55,11 @@ impl Storage {
             DataFiles::open(settings)?
         };
 
+        // This comes before the first write, which may need the space.
+        if let Some(copies) = &config.backup.dir {
+            remove_unfinished_copies(copies);
+        }
+
         let directory = DataDirectory::open(&*fs, settings)?;
         let environment = open_environment(config, &fs)?;
         let shared = Arc::clone(&environment);
@@ -79,8 +84,8 @@ impl Storage {
         stopping: &CancellationToken,
     ) -> Vec<JoinHandle<()>> {
         let converter = self.converter.take();
-        let observer = self.cluster.observer();
-        let mut tasks = super::encryption::start(converter, settings, observer, &metrics, stopping);
+        let mut tasks =
+            super::encryption::start(converter, settings, &self.cluster, &metrics, stopping);
 
         let config = &settings.base;
         let usual = (config.watch.history_time, config.watch.history_size);

@@ -1,7 +1,8 @@
 //! Opens connections to etcd, with its TLS and its password authentication.
 
 use std::env;
-use std::fs;
+use std::fs::File;
+use std::io::BufReader;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use tonic::{Request, Status};
 
 use super::tls::{SourceTls, TlsFiles, unusable};
 use crate::error::{Error, Result};
-use crate::net::tls::{connect_secured, plaintext_hint};
+use crate::net::tls::{connect_secured, plaintext_hint, read_password};
 use crate::net::{self, Endpoint, KeepAlive};
 use crate::proto::etcd::etcdserverpb::AuthenticateRequest;
 use crate::proto::etcd::etcdserverpb::auth_client::AuthClient;
@@ -90,8 +91,8 @@ impl SourceArgs {
     fn login(&self, user: &str) -> Result<AuthenticateRequest> {
         let password = match &self.password_file {
             Some(file) => {
-                let text = fs::read_to_string(file).map_err(|error| unusable(file, error))?;
-                text.trim_end_matches(['\r', '\n']).to_owned()
+                let opened = File::open(file).map_err(|error| unusable(file, error))?;
+                read_password(BufReader::new(opened)).map_err(|why| unusable(file, why))?
             }
             None => env::var(PASSWORD_VARIABLE).unwrap_or_default(),
         };

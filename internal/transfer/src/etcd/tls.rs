@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::error::{Error, Result};
-use crate::net::tls::{CallerSecurity, provider};
+use crate::net::tls::{CallerSecurity, provider, without_byte_order_marks};
 use crate::output::print_message;
 
 /// The files of `--from-cacert`, `--from-cert` and `--from-key`.
@@ -107,7 +107,7 @@ impl PemFile {
         }
 
         let bytes = fs::read(&self.path).map_err(|error| unusable(&self.path, error))?;
-        Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
+        without_byte_order_marks(&bytes).map_err(|why| unusable(&self.path, why))
     }
 
     fn certificates(&self) -> Result<Vec<CertificateDer<'static>>> {

@@ -1,6 +1,7 @@
 //! The life of a certificate: its expiry, revocation lists, and the fitness of its issuer.
 
 mod expiry;
+mod file_states;
 mod issuers;
 mod peers;
 mod pki;

@@ -6,6 +6,8 @@ use kvstore_internal_net::net::tls::count_revocation_lists;
 use rand::prelude::*;
 use rcgen::{DnType, DnValue};
 use rustix::process::Signal;
+use rustls::pki_types::CertificateRevocationListDer;
+use rustls::pki_types::pem::PemObject as _;
 
 use super::pki::{Holder, admin, authority};
 use super::site::{Site, await_log, can_write, reload};
@@ -26,6 +28,8 @@ const OPENSSL: &str = r"
     $ca -gencrl | openssl crl -text -out version2.pem
     openssl crl -in version2.pem -outform DER -out version2.der
     openssl base64 -A -in version2.der -out version2.base64
+    printf '[scope]\nissuingDistributionPoint=critical,@point\n[point]\nonlyuser=TRUE\n' >>config
+    $ca -gencrl -crlexts scope -out users.pem
 ";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -46,8 +50,8 @@ async fn lists_work_as_tools_and_editors_write_them() {
 
     let edited = format!("\u{feff}{}\u{feff}{}", text("none.pem"), text("version1.pem"))
         .replace('\n', "\r\n");
-    let files = ["version1.pem", "version2.pem", "version2.der", "version2.base64"].map(bytes);
-    for file in files.into_iter().chain([edited.into_bytes()]) {
+    let files = ["version1.pem", "version2.pem", "version2.der", "version2.base64", "users.pem"];
+    for file in files.map(bytes).into_iter().chain([edited.into_bytes()]) {
         site.install("ca.crl", bytes("none.pem")).await;
         let channel = site.open(&site.server.grpc, &holder).await;
         assert!(can_write(&channel).await);
@@ -74,20 +78,87 @@ async fn lists_cover_intermediates_and_apply_only_to_their_own_ca() {
     assert!(!site.accepts(&second).await);
 
     let lower = middle.issue(authority("lower"));
-    let mut namesake = Holder::self_signed(authority("root"));
-    site.trust(&[&lower.pem, &middle.pem, &namesake.pem]).await;
+    let mut other = Holder::self_signed(authority("other"));
+    site.trust(&[&lower.pem, &middle.pem, &other.pem]).await;
     assert!(!site.accepts(&middle.issue(admin())).await);
     assert!(!site.accepts(&lower.issue(admin())).await);
     let mut same_serial = admin();
     same_serial.serial_number.clone_from(&middle.parameters.serial_number);
-    let third = namesake.issue(same_serial);
+    let third = other.issue(same_serial);
     assert!(site.accepts(&third).await);
 
     // cfssl encodes the name as a PrintableString, although the certificate has a UTF8String.
-    let name = DnValue::PrintableString("root".try_into().expect("printable"));
-    namesake.parameters.distinguished_name.push(DnType::CommonName, name);
-    site.install("ca.crl", namesake.revoke(&[&third], 3000)).await;
+    let name = DnValue::PrintableString("other".try_into().expect("printable"));
+    other.parameters.distinguished_name.push(DnType::CommonName, name);
+    site.install("ca.crl", other.revoke(&[&third], 3000)).await;
     assert!(!site.accepts(&third).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn key_and_list_of_a_ca_change_in_either_order() {
+    for is_list_first in [true, false] {
+        let mut site = Site::start(&[]);
+        let [old_key, new_key] = [(); 2].map(|()| Holder::self_signed(authority("clients")));
+        let [first, second, valid] = [(); 3].map(|()| old_key.issue(admin()));
+        site.trust(&[&old_key.pem]).await;
+        site.install("ca.crl", old_key.revoke(&[&first], 3000)).await;
+
+        let mut steps = [
+            ("ca.crl", new_key.revoke(&[&first, &second], 3000)),
+            ("ca.crt", [&*old_key.pem, &new_key.pem, &site.ca.pem].concat()),
+        ];
+        steps.rotate_left(usize::from(!is_list_first));
+        for (step, (file, text)) in steps.into_iter().enumerate() {
+            site.install(file, text).await;
+            site = site.restart();
+
+            let has_new_list = is_list_first || step == 1;
+            assert!(!site.accepts(&first).await && site.accepts(&valid).await);
+            assert_eq!(site.accepts(&second).await, !has_new_list);
+            site.await_alarm("crl_mismatch", is_list_first && step == 0).await;
+        }
+
+        // The old key leaves before its list is renewed.
+        site.install("ca.crl", old_key.revoke(&[&first, &second], 3000)).await;
+        site.trust(&[&new_key.pem]).await;
+        site = site.restart();
+        assert!(site.accepts(&new_key.issue(admin())).await);
+        site.await_alarm("crl_mismatch", true).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn only_a_list_of_the_ca_or_the_operator_lifts_a_revocation() {
+    let mut site = Site::start(&[]);
+    let holder = site.ca.issue(admin());
+    site.install("ca.crl", site.ca.revoke(&[&holder], 3000)).await;
+
+    for name in ["other", "root"] {
+        site.install("ca.crl", Holder::self_signed(authority(name)).revoke(&[], 3000)).await;
+        assert!(!site.accepts(&holder).await, "{name}");
+    }
+    let path = site.directory.path().join("ca.crl");
+    reload(&site.server, || std::fs::remove_file(&path).expect("removed")).await;
+    site.await_alarm("crl_mismatch", true).await;
+
+    // The mirror replaces a corrupt state file.
+    let state = site.directory.path().join("data/security.state");
+    std::fs::write(&state, "corrupt").expect("written");
+    site = site.restart();
+    assert!(!site.accepts(&holder).await);
+
+    site.install("ca.crl", site.ca.revoke(&[], 3000)).await;
+    assert!(site.accepts(&holder).await);
+    site.await_alarm("crl_mismatch", false).await;
+
+    // Follow the manual to start without any list.
+    site.install("ca.crl", site.ca.revoke(&[&holder], 3000)).await;
+    site.server.stop();
+    [path, state].iter().try_for_each(std::fs::remove_file).expect("removed");
+    let site = Site::try_start(site.ca, site.directory, &[]).expect("the node starts");
+    assert!(site.accepts(&holder).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -100,12 +171,13 @@ async fn stale_list_still_applies_and_an_unusable_one_is_an_error() {
     site.await_alarm("stale_crl", true).await;
     assert!(site.accepts(&site.ca.issue(admin())).await);
 
-    let foreign = |name| Holder::self_signed(authority(name)).revoke(&[], 3000);
+    let mut forged =
+        CertificateRevocationListDer::from_pem_slice(list.as_bytes()).expect("PEM").to_vec();
+    *forged.last_mut().expect("a signature") ^= 1;
     for (file, cause) in [
-        (String::new(), "is empty"),
-        (list.clone() + &list[..90], "is not a complete revocation list"),
-        (foreign("other"), "which is not in ca.crt"),
-        (foreign("root"), "invalid signature"),
+        (Vec::new(), "is empty"),
+        ((list.clone() + &list[..90]).into_bytes(), "is not a complete revocation list"),
+        (forged, "invalid signature"),
     ] {
         site.write("ca.crl", file);
         site.server.signal(Signal::HUP);
@@ -117,8 +189,7 @@ async fn stale_list_still_applies_and_an_unusable_one_is_an_error() {
     }
     site.await_alarm("security_reload_failed", true).await;
 
-    let path = site.directory.path().join("ca.crl");
-    reload(&site.server, || std::fs::remove_file(path).expect("removed")).await;
+    site.install("ca.crl", site.ca.revoke(&[], 3000)).await;
     assert!(site.accepts(&holder).await);
     site.await_alarm("security_reload_failed", false).await;
     site.await_alarm("stale_crl", false).await;

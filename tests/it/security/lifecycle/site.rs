@@ -79,12 +79,26 @@ impl Site {
     pub(super) fn start(settings: &[&str]) -> Self {
         let ca = Holder::self_signed(authority("root"));
         let directory = security_directory(&ca, "node1");
+        Self::try_start(ca, directory, settings).expect("the node starts")
+    }
 
+    /// Starts a node in `directory`. If it exits instead, returns its log.
+    pub(super) fn try_start(
+        ca: Holder,
+        directory: TempDir,
+        settings: &[&str],
+    ) -> Result<Self, String> {
         let port = free_port();
         let port_setting = format!("kvstore.etcd.port={port}");
         let own = ["kvstore.security.dir=.", "kvstore.etcd.enabled=true", &port_setting];
-        let server = Program::start(directory.path(), &[&own, settings].concat());
-        Self { server, etcd: format!("http://127.0.0.1:{port}"), ca, directory }
+        let server = Program::try_start(directory.path(), &[&own, settings].concat())?;
+        Ok(Self { server, etcd: format!("http://127.0.0.1:{port}"), ca, directory })
+    }
+
+    /// Restarts a node that has the default settings.
+    pub(super) fn restart(self) -> Self {
+        self.server.stop();
+        Self::try_start(self.ca, self.directory, &[]).expect("the node starts again")
     }
 
     /// Replaces a file atomically.

@@ -172,7 +172,8 @@ export type Alarm = Message<"kvstore.admin.v1.Alarm"> & {
    * certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded,
    * many_leases, restore_point_late, index_mismatch, commits_stalled, replica_stalled, bad_link,
    * backup_target_shared, other_cluster, unfit_issuer, stale_crl, security_reload_failed,
-   * resharding_stalled, quota_filling or quota_reached. Later releases may add more.
+   * resharding_stalled, quota_filling, quota_reached, crl_mismatch or weak_secret. Later releases
+   * may add more.
    *
    * @generated from field: string name = 1;
    */

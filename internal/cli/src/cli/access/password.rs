@@ -1,7 +1,7 @@
 //! `kvstore user password`. The password is hashed locally, so that the request contains only the hash.
 
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, Read};
+use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -13,17 +13,15 @@ use crate::cli::admin::InspectArgs;
 use crate::cli::error::{Error, Result};
 use crate::cli::output::Output;
 use crate::net::Client;
+use crate::net::tls::read_password;
 use crate::proto::admin::{DeletePasswordRequest, ListPasswordsRequest, SetPasswordRequest};
-
-/// Maximum number of bytes that are read from a password file.
-const LINE_BYTES_MAX: u64 = 4_096;
 
 /// The arguments of `kvstore user password`.
 #[derive(Args)]
 pub(in crate::cli) struct PasswordArgs {
     /// Name of the user
     name: String,
-    /// Read the new password from the first line of this file; `-` is stdin
+    /// Read the new password from the first line of this file that is not a comment; `-` is stdin
     #[arg(long, value_name = "FILE", required_unless_present = "remove")]
     file: Option<PathBuf>,
     /// Remove the password
@@ -48,7 +46,7 @@ impl PasswordArgs {
     }
 
     async fn set(&self, file: &Path) -> Result<Vec<String>> {
-        let password = first_line(file)
+        let password = password_in(file)
             .map_err(|error| Error::Failed(format!("cannot read {}: {error}", file.display())))?;
 
         let mut request = SetPasswordRequest::default();
@@ -73,11 +71,11 @@ impl PasswordArgs {
     }
 }
 
-fn first_line(path: &Path) -> io::Result<String> {
-    let input: Box<dyn Read> =
-        if path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
-    let line = BufReader::new(input.take(LINE_BYTES_MAX)).lines().next();
-    Ok(line.transpose()?.unwrap_or_default())
+fn password_in(path: &Path) -> Result<String, String> {
+    if path == Path::new("-") {
+        return read_password(io::stdin().lock());
+    }
+    read_password(BufReader::new(File::open(path).map_err(|error| error.to_string())?))
 }
 
 /// Returns the users who have a password. A cluster with a node of release 0.4.0 has none.

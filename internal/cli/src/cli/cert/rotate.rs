@@ -17,7 +17,7 @@ use super::{
     CA_KEY, OPEN_MODE, Result, SECRET_MODE, directories, failed, file_error, issue, kind_and_name,
     new_secret, read, subjects, write,
 };
-use crate::net::tls::{Authority, CA, SECRET, SECRETS_MAX};
+use crate::net::tls::{Authority, CA, ClusterSecrets, SECRET, SECRETS_MAX};
 use crate::util::time::Timestamp;
 
 const NEXT_SECRET: &str = "next-cluster-secret";
@@ -34,13 +34,13 @@ const PEM_END: &str = "-----END CERTIFICATE-----";
 /// Performs the next step of a secret rotation. Returns the lines to print.
 pub(super) fn secret(out: &Path) -> Result<Vec<String>> {
     let path = out.join(SECRET);
-    let known = read(&path)?
+    let known = read_secrets(&path)?
         .ok_or_else(|| file_error(&path, "is missing; there is no secret to rotate"))?;
-    let known: Vec<&str> = known.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    let known: Vec<&str> = known.iter().map(String::as_str).collect();
 
     let next = out.join(NEXT_SECRET);
-    let new = match read(&next)? {
-        Some(new) => new.trim().to_owned(),
+    let new = match read_secrets(&next)? {
+        Some(mut new) => new.swap_remove(0),
         None if known.len() >= SECRETS_MAX => {
             let why = format!(
                 "has {SECRETS_MAX} secrets, the maximum that nodes accept; remove old ones"
@@ -71,6 +71,14 @@ pub(super) fn secret(out: &Path) -> Result<Vec<String>> {
         remove(&next)?;
     }
     Ok(step_report(step, summary, "cluster-secret to each node", "--new-secret"))
+}
+
+/// Returns the secrets that a node would accept from a file, or `None` if it is missing or empty.
+fn read_secrets(path: &Path) -> Result<Option<Vec<String>>> {
+    let text = read(path)?.unwrap_or_default();
+    let parsed =
+        ClusterSecrets::parse(text.as_bytes(), &[]).map_err(|why| file_error(path, &why))?;
+    Ok(parsed.map(|secrets| secrets.accepted))
 }
 
 /// Performs the next step of a CA rotation. Returns the lines to print.

@@ -109,7 +109,11 @@ pub struct AlarmSignals {
     pub rejects_unfit_issuers: bool,
     /// The CAs whose revocation lists are past their next update.
     pub stale_lists: Vec<String>,
-    /// The reason why the files in the security directory cannot be loaded.
+    /// Descriptions of the revocation lists that are missing from `ca.crl` or cannot be verified.
+    pub mismatched_lists: Vec<String>,
+    /// Descriptions of the cluster secrets and keys that could be guessed, and of ignored secrets.
+    pub weak_secrets: Vec<String>,
+    /// The reason why the security directory or the secret file cannot be loaded.
     pub security_reload_error: Option<String>,
     /// The reason why the running resharding is stalled.
     pub resharding_stall: Option<String>,
@@ -499,7 +503,7 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
     },
     AlarmDefinition {
         name: "security_reload_failed",
-        description: "The security directory has an invalid file, so renewals and revocations do not take effect.",
+        description: "The security directory has an invalid or unreadable file, or kvstore.cluster.secret-file is such a file, so renewals and revocations do not take effect.",
         severity: Warn,
         after: Duration::ZERO,
         condition: |inputs, _| inputs.security_reload_error.clone(),
@@ -538,6 +542,22 @@ pub const DEFINITIONS: &[AlarmDefinition] = &[
             ))
         },
         remedy: "find the tenant with kvstore doctor or kvstore quota tenants; its writes resume after a delete, or after kvstore quota set raises its limit",
+    },
+    AlarmDefinition {
+        name: "crl_mismatch",
+        description: "A revocation list has disappeared from ca.crl, or is not signed by a key in ca.crt. It still applies.",
+        severity: Warn,
+        after: Duration::ZERO,
+        condition: |inputs, _| list_names(&inputs.mismatched_lists),
+        remedy: "put the CA's current list into ca.crl, and append the CA's certificate unless it is in ca.crt; remove the list of a CA that is not trusted; see docs/security.md, Revocation lists",
+    },
+    AlarmDefinition {
+        name: "weak_secret",
+        description: "A cluster secret or an encryption key could be guessed, or a secret file has a line that is ignored.",
+        severity: Warn,
+        after: Duration::ZERO,
+        condition: |inputs, _| list_names(&inputs.weak_secrets),
+        remedy: "rotate to a random secret (docs/security.md) or key (docs/encryption.md), and start each note in a secret file with #",
     },
 ];
 

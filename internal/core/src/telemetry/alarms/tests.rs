@@ -184,6 +184,8 @@ fn alarm_cases() -> Vec<(&'static str, &'static str, AlarmSignals)> {
         ),
         ("quota_filling", "2 tenants have", healthy_except(|it| it.filling_tenants = 2)),
         ("quota_reached", "1 tenant has", healthy_except(|it| it.full_tenants = 1)),
+        ("crl_mismatch", "missing", healthy_except(|it| it.mismatched_lists = some(&["missing"]))),
+        ("weak_secret", "is text", healthy_except(|it| it.weak_secrets = some(&["is text"]))),
     ]
 }
 

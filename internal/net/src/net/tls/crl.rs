@@ -1,137 +1,258 @@
-//! Reads the certificate revocation lists (RFC 5280, section 5) in `ca.crl`.
+//! Reads the certificate revocation lists (RFC 5280, section 5) in `ca.crl`, and decides which of the
+//! node's earlier lists still apply.
 //!
-//! rustls's webpki validates and searches each list, except for lists without extensions, which it
-//! cannot parse. `trust` does the lookups instead of passing the lists to rustls's verifier. That
-//! verifier uses only the first list with the issuer's name, confuses CAs that share a name,
-//! ignores a list that encodes the name differently, and checks neither version 1
-//! certificates nor the intermediates in `ca.crt`.
+//! As in RFC 5280, a list covers every certificate that was issued under its CA's name, with any of the
+//! CA's keys. rustls's verifier is not used, because it takes only the first list with the issuer's
+//! name, rejects some complete lists, and checks neither version 1 certificates nor the intermediates
+//! in `ca.crt`.
 //!
-//! Signatures are verified when the file is loaded, so a list that applies to no CA is an error.
+//! A list only ever denies access, so it applies even if its signer is unknown, as it does in etcd.
+//! That lets `ca.crt` and `ca.crl` change in either order. The signature shows that a list is intact,
+//! and that it may replace an earlier one.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
-use webpki::{CertRevocationList, OwnedCertRevocationList};
 use x509_parser::asn1_rs::{Any, FromDer as _};
+use x509_parser::extensions::{ParsedExtension, X509Extension};
+use x509_parser::oid_registry::OID_X509_EXT_DELTA_CRL_INDICATOR;
 use x509_parser::revocation_list::CertificateRevocationList;
 
-use super::path::{PathCertificate, quote, timestamp};
+use super::path::{PathCertificate, comparable, quote, timestamp};
 use super::signed::{SEQUENCE, SignedData};
+use super::without_byte_order_marks;
 use crate::util::time::Timestamp;
 
 const MALFORMED: &str = "is not a complete revocation list in PEM, DER or Base64; check it with `openssl crl -noout -text`";
 
-/// A revocation list whose signature has been verified.
-#[derive(Debug)]
+/// A revocation list that applies. Cheap to clone.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct RevocationList {
-    pub(super) signer: PathCertificate,
-    pub(super) next_update: Timestamp,
-    serials: Serials,
+    content: Arc<Content>,
+    /// The certificate whose key has signed the list, if the node has it.
+    signer: Option<Arc<PathCertificate>>,
+    /// True if the list has belonged to a CA in `ca.crt`, its issuer or its direct subordinate.
+    was_anchored: bool,
+    /// True if the list is from an earlier load, and is missing from `ca.crl`.
+    is_retained: bool,
 }
 
-#[derive(Debug)]
-enum Serials {
-    Extended(Box<CertRevocationList<'static>>),
-    /// The entries of a list without extensions, such as `openssl ca -gencrl` writes by default.
-    Plain(HashSet<Vec<u8>>),
+#[derive(Debug, PartialEq, Eq)]
+struct Content {
+    der: Vec<u8>,
+    /// The issuer's name, for messages.
+    label: String,
+    issuer_name: String,
+    /// The authority key identifier.
+    key_id: Option<Vec<u8>>,
+    next_update: Timestamp,
+    serials: HashSet<Vec<u8>>,
+}
+
+/// The stored form of a list, in protobuf. Its tags never change.
+#[derive(prost::Message)]
+pub(super) struct SavedList {
+    #[prost(bytes = "vec", tag = "1")]
+    der: Vec<u8>,
+    #[prost(bytes = "vec", optional, tag = "2")]
+    signer: Option<Vec<u8>>,
+    #[prost(bool, tag = "3")]
+    was_anchored: bool,
 }
 
 impl RevocationList {
-    /// Parses `file`. Each list must be signed by one of `authorities` or by a certificate in the
-    /// file. Such a certificate gains no trust, because its list applies only to what it has issued.
+    /// Parses `file`, and finds each list's signer among `authorities` and the certificates in the file.
+    /// Such a certificate gains no trust.
     pub(super) fn parse_all(
         file: &[u8],
         authorities: &[PathCertificate],
     ) -> Result<Vec<Self>, String> {
         let (lists, mut signers) = decode(file)?;
         signers.extend_from_slice(authorities);
-        lists.iter().map(|der| Self::parse(der, &signers)).collect()
+
+        let parse = |der: &Vec<u8>| {
+            let content = Arc::new(Content::parse(der)?);
+            let signer = content.find_signer(&signers)?.cloned().map(Arc::new);
+            let list = Self { content, signer, was_anchored: false, is_retained: false };
+            Ok(Self { was_anchored: list.is_anchored(authorities), ..list })
+        };
+        lists.iter().map(parse).collect()
     }
 
-    fn parse(der: &[u8], signers: &[PathCertificate]) -> Result<Self, String> {
-        let signed = SignedData::parse(der).ok_or(MALFORMED)?;
+    /// Returns the `earlier` lists whose revocations would be lost with only the `current` lists.
+    pub(super) fn retain(
+        earlier: &[Self],
+        current: &[Self],
+        authorities: &[PathCertificate],
+    ) -> Vec<Self> {
+        let is_needed = |list: &&Self| {
+            // Whether the CA of a deeper intermediate is still trusted shows only in a client's chain.
+            let is_trusted = authorities.is_empty()
+                || list.is_anchored(authorities)
+                || list.signer.is_some() && !list.was_anchored;
+            let is_replaced = current.iter().any(|new| new.replaces(list, authorities));
+            is_trusted && !is_replaced && !list.content.serials.is_empty()
+        };
+        let needed = earlier.iter().filter(is_needed);
+        needed.map(|list| Self { is_retained: true, ..list.clone() }).collect()
+    }
+
+    /// True if the list revokes `certificate`.
+    pub(super) fn revokes(&self, certificate: &PathCertificate) -> bool {
+        self.has_name(&certificate.issuer_name)
+            && self.content.serials.contains(&certificate.serial)
+    }
+
+    pub(super) fn is_signed_by(&self, authority: &PathCertificate) -> bool {
+        self.signer.as_ref().is_some_and(|signer| signer.is_same_authority(authority))
+    }
+
+    /// Names the list's CA if the list is past its next update.
+    pub(super) fn staleness(&self, now: Timestamp) -> Option<String> {
+        let name = || self.signer.as_ref().map_or(self.content.label.clone(), ToString::to_string);
+        (self.content.next_update <= now).then(name)
+    }
+
+    /// Describes why the list applies although it does not match the files, if that is so.
+    pub(super) fn mismatch(&self) -> Option<String> {
+        let issuer = &self.content.label;
+        if self.is_retained {
+            Some(format!("the list of {issuer} is missing from ca.crl"))
+        } else if self.signer.is_none() {
+            Some(format!("the list of {issuer} is not signed by a key in ca.crt"))
+        } else {
+            None
+        }
+    }
+
+    pub(super) fn to_saved(&self) -> SavedList {
+        let signer = self.signer.as_ref().map(|signer| signer.der.clone());
+        SavedList { der: self.content.der.clone(), signer, was_anchored: self.was_anchored }
+    }
+
+    pub(super) fn from_saved(saved: &SavedList) -> Option<Self> {
+        let content = Arc::new(Content::parse(&saved.der).ok()?);
+        let signer = match &saved.signer {
+            Some(der) => Some(Arc::new(PathCertificate::parse(der)?)),
+            None => None,
+        };
+        Some(Self { content, signer, was_anchored: saved.was_anchored, is_retained: false })
+    }
+
+    fn has_name(&self, name: &str) -> bool {
+        self.content.issuer_name == name
+            || self.signer.as_ref().is_some_and(|signer| signer.subject_name == name)
+    }
+
+    fn is_anchored(&self, authorities: &[PathCertificate]) -> bool {
+        authorities.iter().any(|authority| {
+            self.has_name(&authority.subject_name)
+                || self.has_name(&authority.issuer_name)
+                || self.signer.as_ref().is_some_and(|it| it.issuer_name == authority.subject_name)
+        })
+    }
+
+    /// True if this list makes `earlier` obsolete. Lifting a revocation takes a verified list of the
+    /// same key, or of another key once the earlier key has left `ca.crt`.
+    fn replaces(&self, earlier: &Self, authorities: &[PathCertificate]) -> bool {
+        let may_lift = earlier.signer.as_ref().is_none_or(|signer| {
+            let is_retired = !authorities.iter().any(|it| it.is_same_authority(signer));
+            self.is_signed_by(signer) || self.signer.is_some() && is_retired
+        });
+
+        let has_same_name = self.has_name(&earlier.content.issuer_name)
+            || earlier.has_name(&self.content.issuer_name);
+        has_same_name && (may_lift || self.content.serials.is_superset(&earlier.content.serials))
+    }
+}
+
+impl Content {
+    fn parse(der: &[u8]) -> Result<Self, String> {
         let (_, parsed) = CertificateRevocationList::from_der(der).map_err(|_| MALFORMED)?;
-        let issuer = quote(parsed.issuer());
-        let serials = Serials::parse(der, &parsed).map_err(|error| {
-            format!("has an unsupported list of {issuer} ({error}); use a complete list that the CA itself has issued")
-        })?;
+        let label = quote(parsed.issuer());
 
-        let authority = find_signer(&signed, parsed.issuer().as_raw(), signers)
-            .map_err(|why| format!("has a list of {issuer}, {why}"))?;
-        let next_update = parsed.next_update().map_or(Timestamp::NEVER, timestamp);
-        Ok(Self { signer: authority.clone(), next_update, serials })
+        let of_entries = parsed.iter_revoked_certificates().flat_map(|entry| entry.extensions());
+        if let Some(defect) = parsed.extensions().iter().chain(of_entries).find_map(unsupported) {
+            return Err(format!(
+                "has an unsupported list of {label} ({defect}); use a complete list that the CA itself has issued"
+            ));
+        }
+
+        let key_id = parsed.extensions().iter().find_map(|it| match it.parsed_extension() {
+            ParsedExtension::AuthorityKeyIdentifier(id) => {
+                Some(id.key_identifier.as_ref()?.0.to_vec())
+            }
+            _ => None,
+        });
+        let serials = parsed.iter_revoked_certificates().map(|entry| entry.raw_serial().to_vec());
+        Ok(Self {
+            der: der.to_vec(),
+            label,
+            issuer_name: comparable(parsed.issuer()),
+            key_id,
+            next_update: parsed.next_update().map_or(Timestamp::NEVER, timestamp),
+            serials: serials.collect(),
+        })
     }
 
-    /// True if the list has the serial number of `certificate`. The caller checks the issuer.
-    pub(super) fn contains(&self, certificate: &PathCertificate) -> bool {
-        match &self.serials {
-            Serials::Extended(list) => !matches!(list.find_serial(&certificate.serial), Ok(None)),
-            Serials::Plain(serials) => serials.contains(&certificate.serial),
+    /// Returns the certificate whose key has signed the list, preferring one with the issuer's name.
+    /// Fails if the list names one of the keys but does not verify, because it is then corrupt.
+    fn find_signer<'a>(
+        &self,
+        signers: &'a [PathCertificate],
+    ) -> Result<Option<&'a PathCertificate>, String> {
+        let signed = SignedData::parse(&self.der).ok_or(MALFORMED)?;
+        let verified = signers.iter().filter(|it| signed.is_signed_by(&it.key_info));
+        let signer = verified.min_by_key(|it| it.subject_name != self.issuer_name);
+
+        let is_named = |it: &PathCertificate| it.key_id.is_some() && it.key_id == self.key_id;
+        if signer.is_none() && signers.iter().any(is_named) {
+            return Err(format!(
+                "has a list of {} with an invalid signature; copy it again, or sign it with SHA-256 or better",
+                self.label
+            ));
         }
+        Ok(signer)
     }
 }
 
-impl Serials {
-    fn parse(der: &[u8], parsed: &CertificateRevocationList<'_>) -> Result<Self, webpki::Error> {
-        if !parsed.extensions().is_empty() {
-            return Ok(Self::Extended(Box::new(OwnedCertRevocationList::from_der(der)?.into())));
+/// Returns why a list with this extension cannot be applied. A limited scope, such as only user
+/// certificates, is no obstacle, because the list's entries are revoked all the same.
+fn unsupported(extension: &X509Extension<'_>) -> Option<String> {
+    match extension.parsed_extension() {
+        _ if extension.oid == OID_X509_EXT_DELTA_CRL_INDICATOR => Some("a delta list".to_owned()),
+        ParsedExtension::IssuingDistributionPoint(scope) if scope.indirect_crl => {
+            Some("an indirect list".to_owned())
         }
-
-        let entries = || parsed.iter_revoked_certificates();
-        if entries().any(|entry| entry.extensions().iter().any(|it| it.critical)) {
-            return Err(webpki::Error::UnsupportedCriticalExtension);
+        ParsedExtension::IssuingDistributionPoint(scope) if scope.only_contains_attribute_certs => {
+            Some("a list of attribute certificates".to_owned())
         }
-        Ok(Self::Plain(entries().map(|entry| entry.raw_serial().to_vec()).collect()))
-    }
-}
-
-/// Returns the CA that has signed `list`. The name `issuer` only selects among CAs that share a key,
-/// because cfssl and other Go programs encode that name differently from the CA's certificate.
-fn find_signer<'a>(
-    list: &SignedData<'_>,
-    issuer: &[u8],
-    signers: &'a [PathCertificate],
-) -> Result<&'a PathCertificate, &'static str> {
-    let has_name = |it: &&PathCertificate| it.subject == issuer;
-    let has_signed = |it: &&PathCertificate| list.is_signed_by(&it.key_info);
-    if let Some(signer) = signers.iter().filter(has_name).find(has_signed) {
-        return Ok(signer);
-    }
-
-    let candidates: Vec<_> = signers.iter().filter(has_signed).collect();
-    match candidates.first() {
-        Some(first) if candidates.iter().all(|it| it.is_same_authority(first)) => Ok(first),
-        Some(_) => Err(
-            "whose key belongs to several CAs; issue the list with the exact name of one of them",
-        ),
-        None if signers.iter().any(|it| has_name(&it)) => Err(
-            "with an invalid signature; sign it with the key of that CA in ca.crt, and with SHA-256 or better",
-        ),
-        None => Err(
-            "which is not in ca.crt; remove the list, or append that CA's certificate to this file in PEM",
-        ),
+        ParsedExtension::UnsupportedExtension { .. } | ParsedExtension::ParseError { .. }
+            if extension.critical =>
+        {
+            Some(format!("the critical extension {}", extension.oid))
+        }
+        _ => None,
     }
 }
 
 /// Splits a file into its lists, of which there is at least one, and its certificates.
-fn decode(file: &[u8]) -> Result<(Vec<Vec<u8>>, Vec<PathCertificate>), &'static str> {
+fn decode(file: &[u8]) -> Result<(Vec<Vec<u8>>, Vec<PathCertificate>), String> {
     if file.first() == Some(&SEQUENCE) {
         return Ok((split_der(file).ok_or(MALFORMED)?, Vec::new()));
     }
-    if file.starts_with(b"\xff\xfe") || file.starts_with(b"\xfe\xff") {
-        return Err("is encoded in UTF-16; save it as UTF-8");
-    }
 
-    // Concatenated files can have a byte order mark before each list.
-    let mut text = String::from_utf8_lossy(file).replace('\u{feff}', "");
+    let mut text = String::from_utf8_lossy(&without_byte_order_marks(file)?).into_owned();
     if text.trim().is_empty() {
-        return Err("is empty; delete the file if no certificate is revoked");
+        return Err("is empty; use a list without entries if no certificate is revoked".to_owned());
     }
     // The PEM parser would skip a DER list that was appended to the text.
     if text.chars().any(|it| it.is_ascii_control() && !it.is_ascii_whitespace()) {
         return Err(
-            "mixes text and binary data; convert each list to PEM with `openssl crl -inform DER`",
+            "mixes text and binary data; convert each list to PEM with `openssl crl -inform DER`"
+                .to_owned(),
         );
     }
     if !text.contains("-----") {
@@ -149,7 +270,7 @@ fn decode(file: &[u8]) -> Result<(Vec<Vec<u8>>, Vec<PathCertificate>), &'static 
     }
 
     if lists.is_empty() || has_skipped_data(&text, lists.len() + signers.len()) {
-        return Err(MALFORMED);
+        return Err(MALFORMED.to_owned());
     }
     Ok((lists, signers))
 }
@@ -175,5 +296,6 @@ fn split_der(mut file: &[u8]) -> Option<Vec<Vec<u8>>> {
 
 /// Returns the number of lists in a `ca.crl` that contains their signers. For the fuzzer.
 pub fn count_revocation_lists(file: &[u8]) -> Result<usize, String> {
-    RevocationList::parse_all(file, &[]).map(|lists| lists.len())
+    let lists = RevocationList::parse_all(file, &[])?;
+    lists.iter().find_map(RevocationList::mismatch).map_or(Ok(lists.len()), Err)
 }

@@ -29,6 +29,8 @@ use rustls::{
 use tokio_util::sync::CancellationToken;
 
 use super::certificate::usages;
+use super::inherited::InheritedSecurity;
+use super::secrets::{ClusterSecrets, weakness};
 use super::trust::{Trust, Usage};
 use super::{
     CA, CERTIFICATE, CertificateInfo, ClientVerifier, Files, ISSUER_CA, Identity, SECRET,
@@ -39,14 +41,7 @@ use crate::util::time::Timestamp;
 /// The ALPN protocol id of node-to-node connections.
 pub const PEER_PROTOCOL: &[u8] = b"kvstore-peer";
 
-/// Maximum number of secrets in `cluster-secret`.
-pub const SECRETS_MAX: usize = 4;
-
-/// Maximum length of a secret, in bytes.
-const SECRET_BYTES_MAX: usize = 1_024;
-
-/// Minimum length of a secret that is considered unguessable: 128 bits in Base64.
-const SECRET_LENGTH_SAFE: usize = 22;
+const NO_SECRET: &str = "is missing or empty; copy it from another node, or see `kvstore cert create`; on Kubernetes, add it to the TLS secret with a projected volume";
 
 /// The node settings that a security directory is validated against.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,9 +61,9 @@ pub struct NodeFiles {
     pub(super) identity: Identity,
     pub(super) trust: Arc<Trust>,
     authorities: Option<Arc<RootCertStore>>,
-    secrets: Vec<String>,
+    pub(super) secrets: ClusterSecrets,
     issuer_keys: Option<Vec<u8>>,
-    issuer_authorities: Option<Arc<RootCertStore>>,
+    pub(super) issuer_authorities: Option<Arc<RootCertStore>>,
     peer_client: Arc<ClientConfig>,
     /// Each certificate file with the certificate in it that expires first.
     earliest: Vec<(&'static str, CertificateInfo)>,
@@ -86,6 +81,14 @@ impl NodeFiles {
     /// Validates a node's files. An expired certificate is accepted, because peers do not depend on
     /// it and clients verify it themselves.
     pub fn check(files: &Files, expected: &NodeRequirements) -> Result<Self, SecurityDirError> {
+        Self::check_after(files, expected, &InheritedSecurity::default())
+    }
+
+    pub(super) fn check_after(
+        files: &Files,
+        expected: &NodeRequirements,
+        inherited: &InheritedSecurity,
+    ) -> Result<Self, SecurityDirError> {
         let identity = files.identity()?.ok_or_else(|| {
             let node = &expected.node;
             let advice = format!(
@@ -129,8 +132,8 @@ impl NodeFiles {
                 return Err(files.file_error(CERTIFICATE, why));
             }
         }
-        let secrets = files.common.secrets()?;
-        check_secrets(&secrets).map_err(|why| files.file_error(SECRET, why))?;
+        let secrets =
+            read_secrets(files, inherited).map_err(|why| files.file_error(SECRET, why))?;
         let mut earliest = vec![(CERTIFICATE, facts.clone())];
         if let Some(pem) = ca {
             let all = files.common.certificates(CA, pem)?;
@@ -141,7 +144,7 @@ impl NodeFiles {
         let issuer_ca = files.issuer_ca.as_deref();
         let issuer_authorities =
             issuer_ca.map(|pem| files.common.roots(ISSUER_CA, pem)).transpose()?;
-        let trust = Arc::new(Trust::read(files)?);
+        let trust = Arc::new(Trust::read(files, &inherited.lists)?);
         let peer_client =
             peer_client(&identity, expected.peer_certificates.then(|| Arc::clone(&trust)));
         let peer_client = peer_client.map_err(|error| files.file_error(CERTIFICATE, error))?;
@@ -210,7 +213,7 @@ impl NodeFiles {
     /// The secrets accepted from other nodes. This node authenticates itself with the first secret
     /// in the list.
     pub fn secrets(&self) -> &[String] {
-        &self.secrets
+        &self.secrets.accepted
     }
 
     /// The unvalidated contents of `jwks.json`, or `None` if the file is missing.
@@ -218,9 +221,9 @@ impl NodeFiles {
         self.issuer_keys.as_deref()
     }
 
-    /// True if the secret that this node authenticates with is short enough to be guessed.
+    /// True if the secret that this node authenticates with could be guessed.
     pub fn is_guessable(&self) -> bool {
-        self.secrets[0].chars().count() < SECRET_LENGTH_SAFE
+        weakness(&self.secrets()[0]).is_some()
     }
 
     /// Creates the TLS configuration of a port that offers the ALPN `protocols`. Each configuration
@@ -278,18 +281,11 @@ fn verify_peer(
     verify_server_cert_signed_by_trust_anchor(&certificate, roots, intermediates, now, algorithms)
 }
 
-fn check_secrets(secrets: &[String]) -> Result<(), String> {
-    match secrets.len() {
-        0 => Err(
-            "is missing or empty; copy it from another node, or see `kvstore cert create`; on Kubernetes, add it to the TLS secret with a projected volume",
-        )?,
-        1..=SECRETS_MAX => {}
-        more => Err(format!("has {more} secrets, at most {SECRETS_MAX} are allowed"))?,
-    }
-    if secrets.iter().any(|secret| secret.len() > SECRET_BYTES_MAX) {
-        Err(format!("has a secret of more than {SECRET_BYTES_MAX} bytes"))?;
-    }
-    Ok(())
+fn read_secrets(files: &Files, inherited: &InheritedSecurity) -> Result<ClusterSecrets, String> {
+    let secrets = ClusterSecrets::parse(files.common.secret_file(), &inherited.secrets)?;
+    let secrets = secrets.ok_or(NO_SECRET)?;
+    secrets.check_successor(&inherited.secrets, inherited.has_strong_secret)?;
+    Ok(secrets)
 }
 
 /// Creates the TLS configuration for connections to other nodes. Peer certificates are verified

@@ -6,7 +6,9 @@
 use std::fmt;
 
 use rustls::pki_types::CertificateDer;
-use x509_parser::prelude::{ASN1Time, FromDer as _, X509Certificate, X509Name, X509Version};
+use x509_parser::prelude::{
+    ASN1Time, FromDer as _, ParsedExtension, X509Certificate, X509Name, X509Version,
+};
 
 use super::signed::{SEQUENCE, SignedData, elements};
 use crate::util::time::Timestamp;
@@ -25,6 +27,11 @@ pub(super) struct PathCertificate {
     pub(super) key_info: Vec<u8>,
     pub(super) begins: Timestamp,
     pub(super) ends: Timestamp,
+    /// The subject's and the issuer's name, as [`comparable`] returns them.
+    pub(super) subject_name: String,
+    pub(super) issuer_name: String,
+    /// The subject key identifier.
+    pub(super) key_id: Option<Vec<u8>>,
     issuer: Vec<u8>,
     is_ca: bool,
     may_sign: bool,
@@ -38,6 +45,10 @@ impl PathCertificate {
         let [key_info] = elements(parsed.public_key().raw, [SEQUENCE])?;
         let constraints = parsed.basic_constraints().ok().flatten().map(|it| it.value);
         let usage = parsed.key_usage();
+        let key_id = parsed.iter_extensions().find_map(|it| match it.parsed_extension() {
+            ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
+            _ => None,
+        });
 
         Some(Self {
             label: format!(
@@ -51,6 +62,9 @@ impl PathCertificate {
             key_info: key_info.content.to_vec(),
             begins: timestamp(parsed.validity().not_before),
             ends: timestamp(parsed.validity().not_after),
+            subject_name: comparable(parsed.subject()),
+            issuer_name: comparable(parsed.issuer()),
+            key_id,
             issuer: parsed.issuer().as_raw().to_vec(),
             // Earlier versions have no extension with which a CA could identify itself.
             is_ca: constraints.map_or(parsed.version() != X509Version::V3, |it| it.ca),
@@ -83,7 +97,11 @@ impl PathCertificate {
 
     /// True for the self-signed certificate of a node or a client, which is not meant to be a CA.
     pub(super) fn is_self_signed_leaf(&self) -> bool {
-        !self.is_ca && self.has_alternative_names && self.subject == self.issuer
+        !self.is_ca && self.has_alternative_names && self.is_self_issued()
+    }
+
+    pub(super) fn is_self_issued(&self) -> bool {
+        self.subject == self.issuer
     }
 
     /// True if `other` has the same name and key, as a renewed certificate of the same CA does.
@@ -106,6 +124,12 @@ impl fmt::Display for PathCertificate {
 /// Returns the subject and the serial number of `certificate`, in a form that is safe to log.
 pub fn describe_certificate(certificate: &CertificateDer<'_>) -> String {
     PathCertificate::parse(certificate).map_or_else(|| "(malformed)".to_owned(), |it| it.label)
+}
+
+/// Returns a form of `name` that does not depend on its case or its string types, because cfssl and
+/// other Go programs encode a CA's name differently in its revocation lists.
+pub(super) fn comparable(name: &X509Name<'_>) -> String {
+    name.to_string().to_lowercase()
 }
 
 pub(super) fn quote(name: &X509Name<'_>) -> String {

@@ -82,14 +82,17 @@ pub struct Trust {
     subjects: Vec<DistinguishedName>,
     /// The authorities that are revoked, or descend from a revoked one.
     revoked: Vec<PathCertificate>,
-    lists: Vec<RevocationList>,
-    list_file: Option<Vec<u8>>,
+    pub(super) lists: Vec<RevocationList>,
     rejects_unfit: AtomicBool,
 }
 
 impl Trust {
-    /// Parses `ca.crt` and `ca.crl`, both of which may be missing.
-    pub(super) fn read(files: &Files) -> Result<Self, SecurityDirError> {
+    /// Parses `ca.crt` and `ca.crl`, both of which may be missing. Keeps the `earlier` lists that
+    /// `ca.crl` does not replace.
+    pub(super) fn read(
+        files: &Files,
+        earlier: &[RevocationList],
+    ) -> Result<Self, SecurityDirError> {
         let mut trust = Self::default();
         if let Some(pem) = content(files.common.ca.as_deref()) {
             let roots = files.common.roots(CA, pem)?;
@@ -106,10 +109,12 @@ impl Trust {
         if let Some(file) = &files.revocations {
             let lists = RevocationList::parse_all(file, &trust.authorities);
             trust.lists = lists.map_err(|why| files.file_error(REVOCATIONS, why))?;
-            trust.list_file = Some(file.clone());
-            while let Some(authority) = trust.next_revoked_authority() {
-                trust.revoked.push(authority);
-            }
+        }
+        let retained = RevocationList::retain(earlier, &trust.lists, &trust.authorities);
+        trust.lists.extend(retained);
+
+        while let Some(authority) = trust.next_revoked_authority() {
+            trust.revoked.push(authority);
         }
         Ok(trust)
     }
@@ -117,7 +122,9 @@ impl Trust {
     /// Finds a revoked intermediate in `ca.crt`. Paths end there, so they omit the revoking CA.
     fn next_revoked_authority(&self) -> Option<PathCertificate> {
         let is_revoked = |it: &&PathCertificate| {
-            self.lists.iter().any(|list| list.contains(it) && it.is_issued_by(&list.signer))
+            // Roots often have a fixed serial number, which another key of the CA may have reused.
+            let applies = |list: &&RevocationList| !it.is_self_issued() || list.is_signed_by(it);
+            self.lists.iter().filter(applies).any(|list| list.revokes(it))
                 || self.revoked.iter().any(|parent| it.is_issued_by(parent))
         };
         self.authorities.iter().filter(|it| !self.revoked.contains(it)).find(is_revoked).cloned()
@@ -143,7 +150,7 @@ impl Trust {
     /// Adopts the policy of `before`. Returns true if the CAs or the lists have changed.
     pub(super) fn succeed(&self, before: &Self) -> bool {
         self.rejects_unfit.store(before.rejects_unfit(), Ordering::Release);
-        self.authorities != before.authorities || self.list_file != before.list_file
+        self.authorities != before.authorities || self.lists != before.lists
     }
 
     /// True if no CA is trusted.
@@ -174,7 +181,7 @@ impl Trust {
     pub fn unfit_issuers_in(pem: &[u8], now: Timestamp) -> Result<Vec<String>, SecurityDirError> {
         let mut files = Files::default();
         files.common.ca = Some(pem.to_vec());
-        Ok(Self::read(&files)?.unfit_issuers(now))
+        Ok(Self::read(&files, &[])?.unfit_issuers(now))
     }
 
     /// Returns the expiry times of the CAs that are in the last sixth of their lifetime.
@@ -189,8 +196,12 @@ impl Trust {
 
     /// Names the CAs whose lists are past their next update. Such lists still apply.
     pub fn stale_lists(&self, now: Timestamp) -> Vec<String> {
-        let stale = self.lists.iter().filter(|list| list.next_update <= now);
-        stale.map(|list| list.signer.to_string()).collect()
+        self.lists.iter().filter_map(|list| list.staleness(now)).collect()
+    }
+
+    /// Describes the lists that are missing from `ca.crl` or cannot be verified. They still apply.
+    pub fn mismatched_lists(&self) -> Vec<String> {
+        self.lists.iter().filter_map(RevocationList::mismatch).collect()
     }
 
     /// Verifies the node's own certificate, as peers with the same files would.
@@ -322,8 +333,7 @@ impl Trust {
         let mut chain = VerifiedChain { ends: leaf.ends, unfit_issuer: None };
         let mut subject = leaf;
         for (depth, issuer) in issuers.iter().enumerate() {
-            let mut lists = self.lists.iter().filter(|list| list.signer.is_same_authority(issuer));
-            if lists.any(|list| list.contains(subject)) {
+            if self.lists.iter().any(|list| list.revokes(subject)) {
                 return Err(revoked(subject));
             }
             if self.revoked.contains(issuer) {

@@ -1,5 +1,7 @@
 //! The background task that converts a node's files to the active key, at a limited rate.
 
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use encryption::Converter;
@@ -9,9 +11,9 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::report::{Progress, Reporter, without_keys};
-use crate::admin::Observer;
 use crate::config::NodeSettings;
 use crate::prelude::*;
+use crate::server::cluster::Cluster;
 use crate::tasks::{spawn, spawn_blocking};
 use crate::telemetry::Metrics;
 
@@ -25,10 +27,11 @@ const LOG_INTERVAL: Duration = Duration::from_mins(1);
 pub(in crate::server) fn start(
     converter: Option<Converter>,
     settings: &NodeSettings,
-    observer: Observer,
+    cluster: &Arc<Cluster>,
     metrics: &Metrics,
     stopping: &CancellationToken,
 ) -> Vec<JoinHandle<()>> {
+    let observer = cluster.observer();
     let Some(converter) = converter else {
         observer.note_encryption(without_keys(settings));
         return Vec::new();
@@ -39,13 +42,20 @@ pub(in crate::server) fn start(
     let reporting = stopping.clone().run_until_cancelled_owned(reporter.run(updates));
 
     vec![
-        spawn(convert(converter, settings.encryption_rate, progress, stopping.clone())),
+        spawn(convert(
+            converter,
+            Arc::clone(cluster),
+            settings.encryption_rate,
+            progress,
+            stopping.clone(),
+        )),
         spawn(async move { reporting.await.unwrap_or_default() }),
     ]
 }
 
 async fn convert(
     mut converter: Converter,
+    cluster: Arc<Cluster>,
     bytes_per_second: u64,
     progress: watch::Sender<Progress>,
     stopping: CancellationToken,
@@ -76,6 +86,12 @@ async fn convert(
                 if started >= next_log {
                     logging::warn!(%error, "converting files to the active key failed; retrying");
                     next_log = started + LOG_INTERVAL;
+
+                    // A file with an unreadable sector blocks the conversion until it is replaced.
+                    let is_suspect = error.kind() != io::ErrorKind::StorageFull;
+                    if let Some(node) = cluster.node().filter(|_| is_suspect) {
+                        node.suspect_corruption(&|_| true);
+                    }
                 }
                 progress.send_replace(Progress::Failing(error.to_string()));
                 RETRY_DELAY

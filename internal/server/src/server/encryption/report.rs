@@ -13,10 +13,11 @@ use tokio::time::{Instant, sleep};
 
 use super::encrypted_paths;
 use crate::admin::Observer;
-use crate::backup::is_copy;
+use crate::backup::{is_copy, is_unfinished_copy};
 use crate::config::NodeSettings;
 use crate::prelude::*;
 use crate::proto::admin::{KeyUsage, NodeEncryption};
+use crate::server::cluster::{STAGING_DIRECTORIES, snapshots};
 use crate::tasks::spawn_blocking;
 use crate::telemetry::Metrics;
 use crate::telemetry::registration::int_gauges;
@@ -67,9 +68,14 @@ impl Reporter {
         observer: Observer,
         metrics: &Metrics,
     ) -> Arc<Self> {
+        // A staged checkpoint keeps its tables in the old key until its transfer ends.
+        let data = &settings.base.storage.data_dir;
+        let mut data_paths = encrypted_paths(data);
+        data_paths.extend(STAGING_DIRECTORIES.map(|name| snapshots(data, name)));
+
         let reporter = Self {
             keyring,
-            data_paths: encrypted_paths(&settings.base.storage.data_dir),
+            data_paths,
             backup_directory: settings.base.backup.dir.clone(),
             observer,
             latest: Arc::new(ArcSwap::from_pointee(without_keys(settings))),
@@ -145,11 +151,11 @@ impl Reporter {
     }
 }
 
-/// Scans the node copies in `directory`.
+/// Scans the node copies in `directory`, including unfinished ones.
 fn scan_copies(directory: &Path) -> Inventory {
     let names = RealFileSystem.list(directory);
     let paths = names.iter().flatten().map(|name| directory.join(name));
-    let copies: Vec<_> = paths.filter(|path| is_copy(path)).collect();
+    let copies: Vec<_> = paths.filter(|path| is_copy(path) || is_unfinished_copy(path)).collect();
 
     let mut inventory = Inventory::scan(&RealFileSystem, &copies);
     if let Err(error) = names

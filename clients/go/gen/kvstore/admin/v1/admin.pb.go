@@ -254,7 +254,8 @@ type Alarm struct {
 	// certificate_ends, few_files, no_secret, diverged, inconsistent, shard_skew, degraded,
 	// many_leases, restore_point_late, index_mismatch, commits_stalled, replica_stalled, bad_link,
 	// backup_target_shared, other_cluster, unfit_issuer, stale_crl, security_reload_failed,
-	// resharding_stalled, quota_filling or quota_reached. Later releases may add more.
+	// resharding_stalled, quota_filling, quota_reached, crl_mismatch or weak_secret. Later releases
+	// may add more.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// "page" (act now) or "warn" (act within days).
 	Severity string `protobuf:"bytes,2,opt,name=severity,proto3" json:"severity,omitempty"`
