@@ -1,6 +1,7 @@
 package kvstore
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -10,6 +11,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"time"
@@ -29,6 +31,9 @@ const (
 	// How often calls check for a renewed certificate.
 	certificateKept = 500 * time.Millisecond
 )
+
+// comment matches a `#` at the start of a line or after whitespace, and the rest of that line.
+var comment = regexp.MustCompile(`(?m)(^|\s)#.*`)
 
 // security is a client's security directory. Error messages never include the contents of a key or token.
 //
@@ -222,19 +227,28 @@ func (s *security) readToken() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	token := strings.TrimSpace(string(content))
+
+	token := string(bytes.TrimSpace(comment.ReplaceAll(content, nil)))
+	if token == "" && comment.Match(content) {
+		return "", s.unfit(tokenFile, "has only comments; a secret must not start with #")
+	}
 	if strings.ContainsFunc(token, func(r rune) bool { return r < '!' || r > '~' }) {
 		return "", s.unfit(tokenFile, "must contain exactly one token")
 	}
 	return token, nil
 }
 
-// read returns a file's contents, or nil if the file does not exist.
+// read returns a file's contents without byte order marks, or nil if the directory has no such entry.
 func (s *security) read(name string) ([]byte, error) {
-	file, err := os.Open(filepath.Join(s.directory, name))
+	path := filepath.Join(s.directory, name)
+	file, err := os.Open(path)
 	if errors.Is(err, os.ErrNotExist) {
+		if _, err := os.Readlink(path); err == nil {
+			return nil, s.unfit(name, "is a link whose target is missing")
+		}
 		return nil, nil
 	}
+
 	var content []byte
 	if err == nil {
 		defer file.Close()
@@ -250,7 +264,12 @@ func (s *security) read(name string) ([]byte, error) {
 	if len(content) > securityFileMax {
 		return nil, s.unfit(name, fmt.Sprintf("has more than %d bytes", securityFileMax))
 	}
-	return content, nil
+
+	if bytes.HasPrefix(content, []byte("\xff\xfe")) || bytes.HasPrefix(content, []byte("\xfe\xff")) {
+		return nil, s.unfit(name, "is encoded in UTF-16; save it as UTF-8")
+	}
+	// The conversion of a string is never nil, so an empty file still counts as present.
+	return []byte(strings.ReplaceAll(string(content), "\ufeff", "")), nil
 }
 
 func (s *security) unfit(name, why string) *Error {

@@ -8,6 +8,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
+	"encoding/json"
 	"encoding/pem"
 	"fmt"
 	"math/big"
@@ -257,5 +258,53 @@ func TestUnfitFileIsNamedWithoutItsContent(t *testing.T) {
 	}
 	if _, err := New(Config{Security: directory}); err == nil || !strings.Contains(err.Error(), "token cannot be read: is a directory") {
 		t.Error(err)
+	}
+}
+
+func TestTokenFilesMatchTheSharedExamples(t *testing.T) {
+	text, err := os.ReadFile("../../tests/data/token_files.json")
+	var examples []struct{ Name, File, Token, Error string }
+	if err != nil || json.Unmarshal(text, &examples) != nil || len(examples) == 0 {
+		t.Fatal("cannot read the examples:", err)
+	}
+
+	for _, example := range examples {
+		var latin1 []byte
+		for _, character := range example.File {
+			latin1 = append(latin1, byte(character))
+		}
+		loaded, err := securityOf(Config{Security: fill(t, t.TempDir(), map[string]string{"token": string(latin1)})})
+
+		if (err != nil) != (example.Error != "") || err != nil && !strings.Contains(err.Error(), example.Error) {
+			t.Errorf("%s: got the error %v, want %q", example.Name, err, example.Error)
+		}
+		if token := loaded.currentToken(); token != example.Token {
+			t.Errorf("%s: got the token %q, want %q", example.Name, token, example.Token)
+		}
+	}
+}
+
+func TestCertificatesSavedOnWindowsAreLoaded(t *testing.T) {
+	mine := validPair(t)
+	saved := func(text string) string { return "\ufeff" + strings.ReplaceAll(text, "\n", "\r\n") }
+	files := map[string]string{"ca.crt": saved(mine.certificate), "tls.crt": saved(mine.certificate), "tls.key": saved(mine.key)}
+
+	loaded, err := securityOf(Config{Security: fill(t, t.TempDir(), files)})
+	if err != nil || loaded.leaf == nil {
+		t.Fatal("no certificate was loaded:", err)
+	}
+}
+
+func TestDanglingLinkIsNotAMissingFile(t *testing.T) {
+	for _, name := range []string{caFile, certificateFile, keyFile, tokenFile, presentFile} {
+		directory := t.TempDir()
+		if err := os.Symlink("gone", filepath.Join(directory, name)); err != nil {
+			t.Fatal(err)
+		}
+
+		_, err := securityOf(Config{Security: directory})
+		if err == nil || !strings.Contains(err.Error(), name+" is a link whose target is missing") {
+			t.Errorf("%s: got %v", name, err)
+		}
 	}
 }

@@ -1,5 +1,6 @@
 """Security directories: tokens, certificates and error messages."""
 
+import json
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -132,6 +133,34 @@ def test_unfit_file_is_named_without_its_content(tmp_path: Path, files: dict[str
     with pytest.raises(ValueError, match=re.escape(f"{tmp_path}/{message}")) as refused:
         Security(fill(tmp_path, files))
     assert "marked" not in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    "example",
+    json.loads((Path(__file__).parents[3] / "tests/data/token_files.json").read_text()),
+    ids=lambda example: example["name"],
+)
+def test_token_file_matches_the_shared_example(tmp_path: Path, example: dict[str, str]) -> None:
+    fill(tmp_path, {"token": example["file"].encode("latin-1")})
+
+    if "error" in example:
+        with pytest.raises(ValueError, match=example["error"]):
+            Security(tmp_path)
+    else:
+        assert Security(tmp_path).token() == example["token"]
+
+
+def test_certificates_saved_on_windows_are_used(open_client: Open, serve: Serve, tmp_path: Path) -> None:
+    saved = b"\xef\xbb\xbf" + PEM.replace(b"\n", b"\r\n")
+    fill(tmp_path, {"ca.crt": saved, "tls.crt": saved, "tls.key": saved})
+    assert open_client(secured(serve, asks=True), security=tmp_path, route=False).put("a", 1) == 7
+
+
+@pytest.mark.parametrize("name", ["ca.crt", "tls.crt", "tls.key", "token", "present-certificate"])
+def test_dangling_link_is_not_a_missing_file(tmp_path: Path, name: str) -> None:
+    (tmp_path / name).symlink_to("gone")
+    with pytest.raises(ValueError, match=f"{name} is a link whose target is missing"):
+        Security(tmp_path)
 
 
 def test_unreadable_file_and_directory_are_named(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@
 // `kvstore cert create` creates such directories. Error messages never include the contents of a key or token.
 
 import { createPrivateKey, type KeyObject, X509Certificate } from "node:crypto";
-import { readFileSync, statSync } from "node:fs";
+import { lstatSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 
@@ -20,6 +20,8 @@ import { invalid, type KvError } from "./errors.js";
 export const IGNORE_ENVIRONMENT = Symbol("ignoreEnvironment");
 
 const FILE_BYTES_MAX = 1 << 20;
+/** A `#` at the start of a line or after whitespace, and the rest of that line. */
+const COMMENT = /(?<!\S)#[^\n]*/g;
 /** How long a token is cached before its file is read again. */
 const TOKEN_KEPT_MS = 1_000;
 /** How often requests check for a renewed certificate. */
@@ -155,27 +157,47 @@ export class Security {
   }
 
   #readToken(): string | undefined {
-    const token = this.#read("token")?.toString("latin1").trim() ?? "";
+    const text = this.#read("token")?.toString("utf8") ?? "";
+    const token = text.replace(COMMENT, "").trim();
+
+    if (token === "" && text.includes("#")) {
+      throw this.#unfit("token", "has only comments; a secret must not start with #");
+    }
     if (!/^[!-~]*$/.test(token)) {
       throw this.#unfit("token", "must contain exactly one token");
     }
     return token === "" ? undefined : token;
   }
 
-  /** Returns the content of a file; `undefined` if it is absent. */
+  /** Returns the content of a file without byte order marks; `undefined` if the directory has no such entry. */
   #read(name: string): Buffer | undefined {
+    const bytes = this.#readBytes(name)?.toString("latin1");
+    if (bytes === undefined) {
+      return undefined;
+    }
+
+    if (bytes.startsWith("\xff\xfe") || bytes.startsWith("\xfe\xff")) {
+      throw this.#unfit(name, "is encoded in UTF-16; save it as UTF-8");
+    }
+    return Buffer.from(bytes.replaceAll("\xef\xbb\xbf", ""), "latin1");
+  }
+
+  #readBytes(name: string): Buffer | undefined {
+    const path = join(this.#directory, name);
     try {
-      const path = join(this.#directory, name);
       const size = statSync(path).size;
       if (size <= FILE_BYTES_MAX) {
         return readFileSync(path);
       }
     } catch (error) {
       const { code } = error as NodeJS.ErrnoException;
-      if (code === "ENOENT") {
-        return undefined;
+      if (code !== "ENOENT") {
+        throw this.#unfit(name, `cannot be read: ${code}`);
       }
-      throw this.#unfit(name, `cannot be read: ${code}`);
+      if (lstatSync(path, { throwIfNoEntry: false })?.isSymbolicLink()) {
+        throw this.#unfit(name, "is a link whose target is missing");
+      }
+      return undefined;
     }
     throw this.#unfit(name, `has more than ${FILE_BYTES_MAX} bytes`);
   }

@@ -1,7 +1,7 @@
 // Tests security directories and tokens: which credentials are sent where, and the error messages.
 
 import assert from "node:assert/strict";
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -225,4 +225,35 @@ test("unfit file is named without its content", (t) => {
   assert.throws(() => new Client({ security: unreadable }), /token cannot be read: EISDIR/);
   assert.throws(() => new Client({ security: join(unreadable, "missing") }), /missing is not a directory; create it with kvstore cert create/);
   assert.throws(() => new Client({ token: "marked secret" }), ({ message }: KvError) => !message.includes("marked"));
+});
+
+test("token files match the shared examples", (t) => {
+  const text = readFileSync(new URL("../../../../tests/data/token_files.json", import.meta.url), "utf8");
+  const examples = JSON.parse(text) as { name: string; file: string; token?: string; error?: string }[];
+  assert.ok(examples.length > 0);
+
+  for (const { name, file, token, error } of examples) {
+    const security = directory(t);
+    writeFileSync(join(security, "token"), file, "latin1");
+    if (error === undefined) {
+      assert.equal(new Security(security).token() ?? "", token, name);
+    } else {
+      assert.throws(() => new Security(security), new RegExp(error), name);
+    }
+  }
+});
+
+test("certificates saved on Windows are loaded", (t) => {
+  const lines = VALID.replaceAll("\n", "\r\n");
+  const saved = `\ufeff${lines}`;
+  const { ca, cert, key } = new Security(directory(t, { "ca.crt": saved, "tls.crt": saved, "tls.key": saved })).certificates();
+  assert.deepEqual([ca, cert, key].map(String), [lines, lines, lines]);
+});
+
+test("dangling link is not a missing file", (t) => {
+  for (const name of ["ca.crt", "tls.crt", "tls.key", "token", "present-certificate"]) {
+    const security = directory(t);
+    symlinkSync("gone", join(security, name));
+    assert.throws(() => new Security(security), new RegExp(`${name} is a link whose target is missing`));
+  }
 });

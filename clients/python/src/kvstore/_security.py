@@ -13,8 +13,10 @@
 from __future__ import annotations
 
 import binascii
+import codecs
 import ipaddress
 import os
+import re
 import ssl
 import time
 from collections.abc import Callable, Sequence
@@ -39,6 +41,8 @@ TOKEN_KEPT_SECONDS = 1.0
 CERTIFICATES_KEPT_SECONDS = 0.5
 
 _BEGIN, _END = "-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"
+#: A `#` at the start of a line or after whitespace, and the rest of that line.
+_COMMENT = re.compile(rb"(?<!\S)#.*")
 
 
 class TlsFiles(NamedTuple):
@@ -175,23 +179,33 @@ class Security:
             raise self._unfit(KEY, why) from None
 
     def _read_token(self) -> str:
-        token = (self._read(TOKEN) or b"").strip()
+        content = self._read(TOKEN) or b""
+        token = _COMMENT.sub(b"", content).strip()
+
+        if not token and b"#" in content:
+            raise self._unfit(TOKEN, "has only comments; a secret must not start with #")
         if not all(0x21 <= byte <= 0x7E for byte in token):
             raise self._unfit(TOKEN, "must contain exactly one token")
         return token.decode("ascii")
 
     def _read(self, name: str) -> bytes | None:
-        """Returns the content of a file; `None` if it is absent."""
+        """Returns the content of a file without byte order marks; `None` if the directory has no such entry."""
+        path = self.directory / name
         try:
-            with (self.directory / name).open("rb") as file:
+            with path.open("rb") as file:
                 content = file.read(FILE_BYTES_MAX + 1)
         except FileNotFoundError:
+            if path.is_symlink():
+                raise self._unfit(name, "is a link whose target is missing") from None
             return None
         except OSError as error:
             raise self._unfit(name, f"cannot be read: {error.strerror}") from error
+
         if len(content) > FILE_BYTES_MAX:
             raise self._unfit(name, f"has more than {FILE_BYTES_MAX} bytes")
-        return content
+        if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+            raise self._unfit(name, "is encoded in UTF-16; save it as UTF-8")
+        return content.replace(codecs.BOM_UTF8, b"")
 
     def _unfit(self, name: str, why: str) -> ValueError:
         return ValueError(f"security: {self.directory / name} {why}")

@@ -1,5 +1,7 @@
 package io.github.kvstore.client;
 
+import static java.nio.charset.StandardCharsets.ISO_8859_1;
+
 import com.google.protobuf.ByteString;
 import io.grpc.ChannelCredentials;
 import io.grpc.TlsChannelCredentials;
@@ -13,6 +15,7 @@ import java.time.Instant;
 import java.util.Objects;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.regex.Pattern;
 
 /**
  * The reloading view of a security directory. If a file becomes invalid, the last valid version
@@ -23,6 +26,9 @@ final class SecurityDirectory {
   private static final int MAX_FILE_BYTES = 1 << 20;
   private static final long TOKEN_MAX_AGE = TimeUnit.SECONDS.toNanos(1);
   private static final long CERTIFICATES_MAX_AGE = TimeUnit.MILLISECONDS.toNanos(500);
+
+  /** A number sign at the start of a line or after whitespace, and the rest of that line. */
+  private static final Pattern COMMENT = Pattern.compile("(?<!\\S)#[^\\n]*");
 
   private final Path directory; // null without security
   private final AtomicLong tokenReadAt = new AtomicLong(System.nanoTime());
@@ -111,7 +117,13 @@ final class SecurityDirectory {
 
   private void loadToken() {
     ByteString content = read("token");
-    String text = content == null ? "" : content.toStringUtf8().strip();
+    String lines = content == null ? "" : content.toStringUtf8();
+    String text = COMMENT.matcher(lines).replaceAll("").strip();
+
+    if (text.isEmpty() && lines.contains("#")) {
+      throw invalid(
+          directory.resolve("token"), "has only comments; a secret must not start with #");
+    }
     if (text.chars().anyMatch(c -> c < '!' || c > '~')) {
       throw invalid(directory.resolve("token"), "must contain exactly one token");
     }
@@ -162,7 +174,7 @@ final class SecurityDirectory {
     return next.getNotBefore().toInstant().isBefore(Instant.now()) || expiry() != null;
   }
 
-  /** Returns null if the file does not exist. */
+  /** Returns a file without byte order marks, or null if the directory has no such entry. */
   private ByteString read(String name) {
     Path file = directory.resolve(name);
     try (InputStream in = Files.newInputStream(file)) {
@@ -170,8 +182,16 @@ final class SecurityDirectory {
       if (content.length > MAX_FILE_BYTES) {
         throw invalid(file, "has more than " + MAX_FILE_BYTES + " bytes");
       }
-      return ByteString.copyFrom(content);
+
+      String bytes = new String(content, ISO_8859_1);
+      if (bytes.startsWith("\377\376") || bytes.startsWith("\376\377")) {
+        throw invalid(file, "is encoded in UTF-16; save it as UTF-8");
+      }
+      return ByteString.copyFrom(bytes.replace("\357\273\277", ""), ISO_8859_1);
     } catch (NoSuchFileException e) {
+      if (Files.isSymbolicLink(file)) {
+        throw invalid(file, "is a link whose target is missing");
+      }
       return null;
     } catch (IOException e) {
       throw invalid(file, "cannot be read: " + e);
