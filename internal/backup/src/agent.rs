@@ -522,14 +522,15 @@ impl Agent {
             part[..4].copy_from_slice(&crc.to_le_bytes());
             Ok::<_, io::Error>(part)
         };
-        blocking(read).map(Bytes::from).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => run_ended_error(),
-            _ => {
-                if let Ok(local) = self.node() {
-                    local.suspect_corruption(&|group| group == GroupId(shard));
-                }
-                Error::new(Reason::Internal, format!("cannot read {}: {error}", path.display()))
+        blocking(read).map(Bytes::from).map_err(|error| {
+            if error.kind() == io::ErrorKind::NotFound {
+                return run_ended_error();
             }
+
+            if let Ok(local) = self.node() {
+                local.suspect_corruption(&|group| group == GroupId(shard));
+            }
+            Error::new(Reason::Internal, format!("cannot read {}: {error}", path.display()))
         })
     }
 

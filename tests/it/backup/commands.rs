@@ -247,7 +247,7 @@ async fn encrypted_backup_needs_its_key_and_shares_files() {
     let directory = place.path().join("backups").to_str().expect("a text").to_owned();
     let [key, other] = [1_u8, 2].map(|number| {
         let file = place.path().join(number.to_string());
-        std::fs::write(&file, [number; 32]).expect("writable");
+        std::fs::write(&file, rand::random::<[u8; 32]>()).expect("writable");
         file.to_str().expect("a text").to_owned()
     });
     let node = TestNode::start().await;

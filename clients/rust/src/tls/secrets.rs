@@ -83,7 +83,7 @@ mod tests {
             let file: Vec<u8> = file.map(|it| u8::try_from(it).expect("Latin-1")).collect();
             match parse_token(&file) {
                 Ok(token) => {
-                    assert_eq!(Some(&*token.unwrap_or_default()), example["token"].as_str())
+                    assert_eq!(Some(&*token.unwrap_or_default()), example["token"].as_str());
                 }
                 Err(why) => assert!(why.contains(example["error"].as_str().expect(&why)), "{why}"),
             }

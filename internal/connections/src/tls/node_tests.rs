@@ -212,8 +212,11 @@ async fn peers_stay_connected_during_secret_rotation() {
         ("old", "new", false),
     ] {
         let n1 = Node::start("n1", &authority, REQUIRED).await;
-        n1.set_secrets(ours);
-        n2.set_secrets(theirs);
+        // Short secrets could not replace the strong one that the nodes start with.
+        let lengthen =
+            |names: &str| format!("{names}\n").replace('\n', "-0123456789abcdef0123456789abcdef\n");
+        n1.set_secrets(&lengthen(ours));
+        n2.set_secrets(&lengthen(theirs));
         let reached = n1.call(&n2.endpoint).await;
         assert_eq!(reached.is_ok(), is_reached, "{ours:?} {theirs:?}: {reached:?}");
     }

@@ -174,12 +174,7 @@ impl Server {
         let (tracer, exporter) = traces::start(&config, &metrics).map_err(Error::Unsupported)?;
 
         let stopping = CancellationToken::new();
-        let opened = Arc::clone(settings);
-        let stopped = stopping.clone();
-        let mut storage = spawn_blocking(move || Storage::open(&opened, &stopped))
-            .await
-            .unwrap_or_else(|error| Err(Error::Storage(error.to_string())))
-            .map_err(|error| full_disk::explain(error, &config))?;
+        let mut storage = open_storage(Arc::clone(settings), stopping.clone()).await?;
         if let Some(tls) = &tls {
             secure(&storage, tls, &metrics);
         }
@@ -358,6 +353,18 @@ fn start_workers(storage: &Storage) -> Result<Arc<Workers>, Error> {
         workers.share(Threads::new().serving_in_cluster());
     }
     Ok(Arc::new(workers))
+}
+
+/// Opens the data directory on a blocking thread.
+async fn open_storage(
+    settings: Arc<NodeSettings>,
+    stopping: CancellationToken,
+) -> Result<Storage, Error> {
+    let open = move || {
+        Storage::open(&settings, &stopping)
+            .map_err(|error| full_disk::explain(error, &settings.base))
+    };
+    spawn_blocking(open).await.unwrap_or_else(|error| Err(Error::Storage(error.to_string())))
 }
 
 /// Configures peer TLS and client authentication from the security directory, including reloads.

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::resharding::{begin, owner, state};
 use super::scenarios::{PATIENCE, shape, wait};
+use crate::access::Role;
 use crate::db::node::{CLOCKS, Node, TABLE};
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
@@ -34,9 +35,12 @@ const SPARE: NodeIndex = 3;
 /// A repair takes several elections, backoffs and snapshots.
 const HEALING_MAX: Duration = Duration::from_mins(5);
 
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// A kind of stored file: its directory, the end of its name, and the range of bytes in use.
 type FileKind = (&'static str, &'static str, u64, u64);
 
+const META_ENGINE: &str = "/node/data/engine-1";
 const SHARD_ENGINE: &str = "/node/data/engine-2";
 const SHARD_TABLE: FileKind = (SHARD_ENGINE, ".sst", 0, 20);
 
@@ -44,8 +48,8 @@ const FILE_KINDS: [FileKind; 9] = [
     SHARD_TABLE,
     (SHARD_ENGINE, ".manifest", 0, 41),
     (SHARD_ENGINE, "CURRENT", 0, 10),
-    ("/node/data/engine-1", ".sst", 0, 20),
-    ("/node/data/engine-1", ".manifest", 0, 41),
+    (META_ENGINE, ".sst", 0, 20),
+    (META_ENGINE, ".manifest", 0, 41),
     ("/node/data", "catalogue", 0, 30),
     ("/node/log", ".wal", 32, 28),
     ("/node", TABLE, 0, 30),
@@ -99,21 +103,37 @@ impl Scenario {
         self.cluster.leader(self.group_of("k00")).expect("a leader")
     }
 
+    /// Retries like a client, because a repair moves the leadership.
     async fn put_all(&self, value: u64) {
         let (index, _) = self.cluster.all_running()[0];
+        let deadline = Instant::now() + 3 * PATIENCE;
         for key in keys() {
-            let put = access::put(&key, value, VALUE_BYTES, None);
             let id = format!("{key}-{value}");
-            let stored = self.cluster.propose(index, self.group_of(&key), put, Some(&id), PATIENCE);
-            stored.await.expect("a majority is up");
+            let put = || access::put(&key, value, VALUE_BYTES, None);
+            let propose =
+                || self.cluster.propose(index, self.group_of(&key), put(), Some(&id), PATIENCE);
+            while let Err(error) = propose().await {
+                assert!(Instant::now() < deadline, "a majority is up: {error}");
+                sleep(POLL_INTERVAL).await;
+            }
         }
     }
 
-    /// Stops a follower, and writes until it needs a snapshot.
+    /// Stops a follower, and writes until it needs snapshots of the shard and of the meta group.
     async fn outrun_follower(&self) {
         self.cluster.crash(LAGGING, true);
         self.put_all(2).await;
+
+        let node = self.node(0);
+        for name in keys() {
+            let change = node.change_users(|users| users.set_role(&name, Role::default()));
+            Box::pin(change).await.expect("a majority is up");
+        }
         sleep(PATIENCE).await;
+    }
+
+    fn meta_index(&self, index: NodeIndex) -> u64 {
+        self.node(index).replica(GroupId::META).expect("a replica").status().applied_index
     }
 
     /// Moves all of the node's rows into new tables.
@@ -155,7 +175,7 @@ impl Scenario {
         let deadline = Instant::now() + HEALING_MAX;
         while let Err(why) = condition() {
             assert!(Instant::now() < deadline, "not within {HEALING_MAX:?}: {why}");
-            sleep(Duration::from_millis(100)).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -200,11 +220,16 @@ fn lagging_node_catches_up_whichever_file_is_corrupt(seed_count: u64) {
         for is_leader in [true, false] {
             run(seed_count, &shape(), async |it| {
                 it.outrun_follower().await;
-                let victim = if is_leader { it.leader() } else { 1 - it.leader() };
+                let group = if kind.0 == META_ENGINE { GroupId::META } else { it.group_of("k00") };
+                let leader = it.cluster.leader(group).expect("a leader");
+                let victim = if is_leader { leader } else { 1 - leader };
                 let file = it.corrupt(victim, kind);
+                let meta_index = it.meta_index(leader);
 
                 it.cluster.start(LAGGING).await.expect("its files are intact");
                 it.until(|| it.has_all(LAGGING, 2)).await;
+                let has_users = || it.meta_index(LAGGING) >= meta_index;
+                it.until(|| has_users().then_some(()).ok_or("the meta group lags".into())).await;
 
                 // Some files are read only at a start.
                 it.until(|| it.cluster.check_converged()).await;
@@ -214,7 +239,6 @@ fn lagging_node_catches_up_whichever_file_is_corrupt(seed_count: u64) {
                     Err(error) => {
                         let name = file.file_name().expect("a file").to_string_lossy();
                         assert!(error.to_string().contains(&*name), "{error}");
-                        sleep(PATIENCE).await;
                         it.put_all(3).await;
                     }
                 }
@@ -247,7 +271,7 @@ fn sender_is_replaced_if_its_table_goes_bad_during_a_snapshot(seed_count: u64) {
         it.cluster.network.slow_down_transfers(Duration::from_secs(5));
         it.cluster.start(LAGGING).await.expect("its files are intact");
         sleep(Duration::from_secs(2)).await;
-        assert!(it.has_all(LAGGING, 2).is_err(), "the snapshot is on its way");
+        assert!(it.has_all(LAGGING, 2).is_err(), "the snapshot is in transit");
         it.flip_bit(sender, SHARD_TABLE);
 
         it.await_quarantine(sender).await;
