@@ -239,6 +239,9 @@ fn lagging_node_catches_up_whichever_file_is_corrupt(seed_count: u64) {
                     Err(error) => {
                         let name = file.file_name().expect("a file").to_string_lossy();
                         assert!(error.to_string().contains(&*name), "{error}");
+
+                        // A real process exits, but the simulated one keeps the replicas that it opened.
+                        it.cluster.network.isolate(victim);
                         it.put_all(3).await;
                     }
                 }
