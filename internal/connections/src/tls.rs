@@ -636,7 +636,7 @@ impl Tls {
     }
 }
 
-/// Validates `files` as the successors of those that have left the state `inherited`.
+/// Validates `files`, and compares them with the state `inherited` from the previous load.
 fn check_successor(
     files: &Files,
     inherited: &InheritedSecurity,

@@ -1,7 +1,7 @@
 //! Explains a startup that has failed on a full disk.
 //!
 //! By then the node has removed its leftovers, and has freed its log's preallocated space. The rest
-//! of its files are either needed or kept for the operator, who must know which may be removed.
+//! of its files are either needed or kept for the operator, so the error lists the removable files.
 
 use std::path::PathBuf;
 

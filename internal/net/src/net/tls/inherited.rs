@@ -1,6 +1,6 @@
 //! What a node remembers of its previous security files, so that losing a file never widens access.
 //!
-//! A missing or truncated file is often valid by itself: no `ca.crl` revokes nothing, no `jwks-ca.crt`
+//! A missing or truncated file often passes validation: no `ca.crl` revokes nothing, no `jwks-ca.crt`
 //! selects the system's CAs, and half a secret is a shorter secret. Each load of the directory is
 //! therefore compared with the previous one. The node saves this state, without its secrets, so that
 //! the comparison also works after a restart.
