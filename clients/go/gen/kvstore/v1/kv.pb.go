@@ -6818,7 +6818,7 @@ func (x *DropIndexResponse) GetDropped() bool {
 // The limits and the state of the history of a prefix.
 type HistoryPolicy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The prefix of the covered keys.
+	// The prefix of the covered keys, or the text of `pattern` if the policy has one.
 	Prefix string `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	// The number of versions that each key keeps, including the newest.
 	Versions uint32 `protobuf:"varint,2,opt,name=versions,proto3" json:"versions,omitempty"`
@@ -6831,9 +6831,20 @@ type HistoryPolicy struct {
 	EarliestMs *uint64 `protobuf:"varint,5,opt,name=earliest_ms,json=earliestMs,proto3,oneof" json:"earliest_ms,omitempty"`
 	// The estimated size of one replica of the history. Absent if a shard did not respond, or if the
 	// user is no administrator and may not read the entire prefix.
-	SizeBytes     *uint64 `protobuf:"varint,6,opt,name=size_bytes,json=sizeBytes,proto3,oneof" json:"size_bytes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	SizeBytes *uint64 `protobuf:"varint,6,opt,name=size_bytes,json=sizeBytes,proto3,oneof" json:"size_bytes,omitempty"`
+	// The pattern of the covered keys. Empty if the policy has a prefix.
+	Pattern string `protobuf:"bytes,7,opt,name=pattern,proto3" json:"pattern,omitempty"`
+	// The character that ends a segment of the pattern.
+	Delimiter string `protobuf:"bytes,8,opt,name=delimiter,proto3" json:"delimiter,omitempty"`
+	// The time until which earlier, higher limits still apply, in milliseconds since 1970. Absent
+	// outside a grace period.
+	GraceUntilMs *uint64 `protobuf:"varint,9,opt,name=grace_until_ms,json=graceUntilMs,proto3,oneof" json:"grace_until_ms,omitempty"`
+	// The earliest time that ReadAt accepts, in milliseconds since 1970. It is later than `earliest_ms`
+	// if the history has versions from cluster version 6. Absent until the policy is ready, and below
+	// cluster version 7.
+	ConsistentSinceMs *uint64 `protobuf:"varint,10,opt,name=consistent_since_ms,json=consistentSinceMs,proto3,oneof" json:"consistent_since_ms,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *HistoryPolicy) Reset() {
@@ -6908,17 +6919,53 @@ func (x *HistoryPolicy) GetSizeBytes() uint64 {
 	return 0
 }
 
+func (x *HistoryPolicy) GetPattern() string {
+	if x != nil {
+		return x.Pattern
+	}
+	return ""
+}
+
+func (x *HistoryPolicy) GetDelimiter() string {
+	if x != nil {
+		return x.Delimiter
+	}
+	return ""
+}
+
+func (x *HistoryPolicy) GetGraceUntilMs() uint64 {
+	if x != nil && x.GraceUntilMs != nil {
+		return *x.GraceUntilMs
+	}
+	return 0
+}
+
+func (x *HistoryPolicy) GetConsistentSinceMs() uint64 {
+	if x != nil && x.ConsistentSinceMs != nil {
+		return *x.ConsistentSinceMs
+	}
+	return 0
+}
+
 // Creates or changes a history policy.
 type EnableHistoryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The prefix of the keys to cover. Required; the empty prefix covers all keys.
+	// The prefix of the keys to cover. Required without `pattern`; the empty prefix covers all keys.
 	Prefix *string `protobuf:"bytes,1,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
 	// The number of versions to keep for each key, from 2 to 250. Defaults to the policy's current
 	// value, or to 20.
 	Versions *uint32 `protobuf:"varint,2,opt,name=versions,proto3,oneof" json:"versions,omitempty"`
 	// How long to keep a replaced or deleted version, in seconds, at least 1. Defaults to the policy's
 	// current value, or to 90 days.
-	KeepSeconds   *uint32 `protobuf:"varint,3,opt,name=keep_seconds,json=keepSeconds,proto3,oneof" json:"keep_seconds,omitempty"`
+	KeepSeconds *uint32 `protobuf:"varint,3,opt,name=keep_seconds,json=keepSeconds,proto3,oneof" json:"keep_seconds,omitempty"`
+	// Covers the keys that match this pattern. A segment `*` stands for any one segment, as in
+	// `tenants/*/config/`. Needs cluster version 7.
+	Pattern string `protobuf:"bytes,4,opt,name=pattern,proto3" json:"pattern,omitempty"`
+	// The ASCII punctuation character that ends a segment. Defaults to `/`. Needs `pattern`.
+	Delimiter string `protobuf:"bytes,5,opt,name=delimiter,proto3" json:"delimiter,omitempty"`
+	// Delays the effect of a lower limit by this many seconds, during which another call can raise the
+	// limit again without a loss. Needs cluster version 7.
+	GraceSeconds  uint32 `protobuf:"varint,6,opt,name=grace_seconds,json=graceSeconds,proto3" json:"grace_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6974,13 +7021,36 @@ func (x *EnableHistoryRequest) GetKeepSeconds() uint32 {
 	return 0
 }
 
+func (x *EnableHistoryRequest) GetPattern() string {
+	if x != nil {
+		return x.Pattern
+	}
+	return ""
+}
+
+func (x *EnableHistoryRequest) GetDelimiter() string {
+	if x != nil {
+		return x.Delimiter
+	}
+	return ""
+}
+
+func (x *EnableHistoryRequest) GetGraceSeconds() uint32 {
+	if x != nil {
+		return x.GraceSeconds
+	}
+	return 0
+}
+
 // The outcome of an EnableHistory.
 type EnableHistoryResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The policy.
 	Policy *HistoryPolicy `protobuf:"bytes,1,opt,name=policy,proto3" json:"policy,omitempty"`
-	// False if the prefix already had a policy.
-	Created       bool `protobuf:"varint,2,opt,name=created,proto3" json:"created,omitempty"`
+	// False if the policy already existed.
+	Created bool `protobuf:"varint,2,opt,name=created,proto3" json:"created,omitempty"`
+	// Describes a probable mistake in the definition, such as a `*` in `prefix`. Usually empty.
+	Warning       string `protobuf:"bytes,3,opt,name=warning,proto3" json:"warning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7029,11 +7099,20 @@ func (x *EnableHistoryResponse) GetCreated() bool {
 	return false
 }
 
+func (x *EnableHistoryResponse) GetWarning() string {
+	if x != nil {
+		return x.Warning
+	}
+	return ""
+}
+
 // Removes a history policy.
 type DisableHistoryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The policy's prefix. Required.
-	Prefix        *string `protobuf:"bytes,1,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
+	// The policy's prefix. Required without `pattern`.
+	Prefix *string `protobuf:"bytes,1,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
+	// The policy's pattern.
+	Pattern       string `protobuf:"bytes,2,opt,name=pattern,proto3" json:"pattern,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7075,10 +7154,17 @@ func (x *DisableHistoryRequest) GetPrefix() string {
 	return ""
 }
 
+func (x *DisableHistoryRequest) GetPattern() string {
+	if x != nil {
+		return x.Pattern
+	}
+	return ""
+}
+
 // The outcome of a DisableHistory.
 type DisableHistoryResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// False if no policy had this prefix.
+	// False if there was no such policy.
 	Disabled      bool `protobuf:"varint,1,opt,name=disabled,proto3" json:"disabled,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7226,7 +7312,8 @@ type KeyVersion struct {
 	Deleted bool `protobuf:"varint,7,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	// The operation.
 	Operation HistoryOperation `protobuf:"varint,8,opt,name=operation,proto3,enum=kvstore.v1.HistoryOperation" json:"operation,omitempty"`
-	// The time of the change, in milliseconds since 1970, by the clock of the node that received it.
+	// The time of the change, in milliseconds since 1970. From cluster version 7, all changes of a
+	// transaction have one time, which is not before that of any version that it read or replaced.
 	TimeMs uint64 `protobuf:"varint,9,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	// The authenticated user. Empty without authentication, and if no user made the change.
 	User string `protobuf:"bytes,10,opt,name=user,proto3" json:"user,omitempty"`
@@ -7238,8 +7325,11 @@ type KeyVersion struct {
 	Truncated bool `protobuf:"varint,13,opt,name=truncated,proto3" json:"truncated,omitempty"`
 	// The version that a rollback of one key has restored.
 	RestoredVersion *uint64 `protobuf:"varint,14,opt,name=restored_version,json=restoredVersion,proto3,oneof" json:"restored_version,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The TTL that the last Touch gave the value, in place of `ttl` and `lease`; 0 means that the value
+	// became permanent. Absent if the value was not touched. In ReadAt, only touches until that time count.
+	TouchedTtl    *uint32 `protobuf:"varint,15,opt,name=touched_ttl,json=touchedTtl,proto3,oneof" json:"touched_ttl,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KeyVersion) Reset() {
@@ -7377,6 +7467,13 @@ func (x *KeyVersion) GetTruncated() bool {
 func (x *KeyVersion) GetRestoredVersion() uint64 {
 	if x != nil && x.RestoredVersion != nil {
 		return *x.RestoredVersion
+	}
+	return 0
+}
+
+func (x *KeyVersion) GetTouchedTtl() uint32 {
+	if x != nil && x.TouchedTtl != nil {
+		return *x.TouchedTtl
 	}
 	return 0
 }
@@ -7655,6 +7752,327 @@ func (x *GetVersionResponse) GetVersion() *KeyVersion {
 	return nil
 }
 
+// Reads the state of a past time. Exactly one of `key` and `prefix` must be set.
+type ReadAtRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key.
+	Key *string `protobuf:"bytes,1,opt,name=key,proto3,oneof" json:"key,omitempty"`
+	// The prefix of the keys. One policy must cover all of them.
+	Prefix *string `protobuf:"bytes,2,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
+	// The time, in milliseconds since 1970. The state includes the changes at exactly that time.
+	TimeMs uint64 `protobuf:"varint,3,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	// Omits the keys of the prefix that sort before this key.
+	StartKey string `protobuf:"bytes,4,opt,name=start_key,json=startKey,proto3" json:"start_key,omitempty"`
+	// Omits this key and the later keys of the prefix. If empty, the range has no upper bound.
+	EndKey string `protobuf:"bytes,5,opt,name=end_key,json=endKey,proto3" json:"end_key,omitempty"`
+	// Omits the values.
+	OmitValues bool `protobuf:"varint,6,opt,name=omit_values,json=omitValues,proto3" json:"omit_values,omitempty"`
+	// The maximum number of keys in the page, from 1 to 1,000. Defaults to 100.
+	Limit *uint32 `protobuf:"varint,7,opt,name=limit,proto3,oneof" json:"limit,omitempty"`
+	// The `next_page_token` of the previous page.
+	PageToken     string `protobuf:"bytes,8,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadAtRequest) Reset() {
+	*x = ReadAtRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[86]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadAtRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadAtRequest) ProtoMessage() {}
+
+func (x *ReadAtRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[86]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadAtRequest.ProtoReflect.Descriptor instead.
+func (*ReadAtRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{86}
+}
+
+func (x *ReadAtRequest) GetKey() string {
+	if x != nil && x.Key != nil {
+		return *x.Key
+	}
+	return ""
+}
+
+func (x *ReadAtRequest) GetPrefix() string {
+	if x != nil && x.Prefix != nil {
+		return *x.Prefix
+	}
+	return ""
+}
+
+func (x *ReadAtRequest) GetTimeMs() uint64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
+func (x *ReadAtRequest) GetStartKey() string {
+	if x != nil {
+		return x.StartKey
+	}
+	return ""
+}
+
+func (x *ReadAtRequest) GetEndKey() string {
+	if x != nil {
+		return x.EndKey
+	}
+	return ""
+}
+
+func (x *ReadAtRequest) GetOmitValues() bool {
+	if x != nil {
+		return x.OmitValues
+	}
+	return false
+}
+
+func (x *ReadAtRequest) GetLimit() uint32 {
+	if x != nil && x.Limit != nil {
+		return *x.Limit
+	}
+	return 0
+}
+
+func (x *ReadAtRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+// One page of a past state.
+type ReadAtResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The version that each existing key had, in key order. A page can be short or empty although more
+	// pages follow.
+	Versions []*KeyVersion `protobuf:"bytes,1,rep,name=versions,proto3" json:"versions,omitempty"`
+	// Empty on the last page.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadAtResponse) Reset() {
+	*x = ReadAtResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[87]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadAtResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadAtResponse) ProtoMessage() {}
+
+func (x *ReadAtResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[87]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadAtResponse.ProtoReflect.Descriptor instead.
+func (*ReadAtResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{87}
+}
+
+func (x *ReadAtResponse) GetVersions() []*KeyVersion {
+	if x != nil {
+		return x.Versions
+	}
+	return nil
+}
+
+func (x *ReadAtResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+// Selects past versions. Exactly one of `key`, `prefix` and `pattern` must be set. Without a limit,
+// the call counts every version except the newest of each key.
+type CountVersionsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key.
+	Key *string `protobuf:"bytes,1,opt,name=key,proto3,oneof" json:"key,omitempty"`
+	// The prefix of the keys.
+	Prefix *string `protobuf:"bytes,2,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
+	// The pattern of a policy.
+	Pattern string `protobuf:"bytes,3,opt,name=pattern,proto3" json:"pattern,omitempty"`
+	// Counts the versions that are beyond this limit; see EnableHistoryRequest.
+	Versions *uint32 `protobuf:"varint,4,opt,name=versions,proto3,oneof" json:"versions,omitempty"`
+	// Counts the versions that are beyond this limit; see EnableHistoryRequest.
+	KeepSeconds *uint32 `protobuf:"varint,5,opt,name=keep_seconds,json=keepSeconds,proto3,oneof" json:"keep_seconds,omitempty"`
+	// The `next_page_token` of the previous page.
+	PageToken     string `protobuf:"bytes,6,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CountVersionsRequest) Reset() {
+	*x = CountVersionsRequest{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[88]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CountVersionsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CountVersionsRequest) ProtoMessage() {}
+
+func (x *CountVersionsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[88]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CountVersionsRequest.ProtoReflect.Descriptor instead.
+func (*CountVersionsRequest) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{88}
+}
+
+func (x *CountVersionsRequest) GetKey() string {
+	if x != nil && x.Key != nil {
+		return *x.Key
+	}
+	return ""
+}
+
+func (x *CountVersionsRequest) GetPrefix() string {
+	if x != nil && x.Prefix != nil {
+		return *x.Prefix
+	}
+	return ""
+}
+
+func (x *CountVersionsRequest) GetPattern() string {
+	if x != nil {
+		return x.Pattern
+	}
+	return ""
+}
+
+func (x *CountVersionsRequest) GetVersions() uint32 {
+	if x != nil && x.Versions != nil {
+		return *x.Versions
+	}
+	return 0
+}
+
+func (x *CountVersionsRequest) GetKeepSeconds() uint32 {
+	if x != nil && x.KeepSeconds != nil {
+		return *x.KeepSeconds
+	}
+	return 0
+}
+
+func (x *CountVersionsRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+// The counts of one page.
+type CountVersionsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of versions.
+	Versions uint32 `protobuf:"varint,1,opt,name=versions,proto3" json:"versions,omitempty"`
+	// The number of keys that have such a version, or that a purge would remove because they are deleted.
+	Keys uint32 `protobuf:"varint,2,opt,name=keys,proto3" json:"keys,omitempty"`
+	// Empty on the last page.
+	NextPageToken string `protobuf:"bytes,3,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CountVersionsResponse) Reset() {
+	*x = CountVersionsResponse{}
+	mi := &file_kvstore_v1_kv_proto_msgTypes[89]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CountVersionsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CountVersionsResponse) ProtoMessage() {}
+
+func (x *CountVersionsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_kvstore_v1_kv_proto_msgTypes[89]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CountVersionsResponse.ProtoReflect.Descriptor instead.
+func (*CountVersionsResponse) Descriptor() ([]byte, []int) {
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{89}
+}
+
+func (x *CountVersionsResponse) GetVersions() uint32 {
+	if x != nil {
+		return x.Versions
+	}
+	return 0
+}
+
+func (x *CountVersionsResponse) GetKeys() uint32 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
+func (x *CountVersionsResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
 // Returns one key to a past version.
 type RollbackStep struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -7665,8 +8083,9 @@ type RollbackStep struct {
 	ToVersion *uint64 `protobuf:"varint,2,opt,name=to_version,json=toVersion,proto3,oneof" json:"to_version,omitempty"`
 	// The version that the key must have now; 0 means that the key must not exist. Required.
 	IfVersion *uint64 `protobuf:"varint,3,opt,name=if_version,json=ifVersion,proto3,oneof" json:"if_version,omitempty"`
-	// Seconds until the restored value expires; 0 means never. If absent, the version's own TTL starts
-	// again. A version with a lease needs this field, unless the key is still attached to that lease.
+	// Seconds until the restored value expires; 0 means never. If absent, the TTL that the version had
+	// last starts again. A version with a lease needs this field, unless the key is still attached to
+	// that lease.
 	Ttl           *uint32 `protobuf:"varint,4,opt,name=ttl,proto3,oneof" json:"ttl,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7674,7 +8093,7 @@ type RollbackStep struct {
 
 func (x *RollbackStep) Reset() {
 	*x = RollbackStep{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[86]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7686,7 +8105,7 @@ func (x *RollbackStep) String() string {
 func (*RollbackStep) ProtoMessage() {}
 
 func (x *RollbackStep) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[86]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7699,7 +8118,7 @@ func (x *RollbackStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackStep.ProtoReflect.Descriptor instead.
 func (*RollbackStep) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{86}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *RollbackStep) GetKey() string {
@@ -7745,7 +8164,7 @@ type PlanRollbackRequest struct {
 
 func (x *PlanRollbackRequest) Reset() {
 	*x = PlanRollbackRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[87]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7757,7 +8176,7 @@ func (x *PlanRollbackRequest) String() string {
 func (*PlanRollbackRequest) ProtoMessage() {}
 
 func (x *PlanRollbackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[87]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7770,7 +8189,7 @@ func (x *PlanRollbackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRollbackRequest.ProtoReflect.Descriptor instead.
 func (*PlanRollbackRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{87}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *PlanRollbackRequest) GetPrefix() string {
@@ -7794,24 +8213,30 @@ func (x *PlanRollbackRequest) GetPageToken() string {
 	return ""
 }
 
-// One page of a rollback plan. It omits the keys that already have the value of that time.
+// One page of a rollback plan. It omits the keys that already have the value and the lifetime of
+// that time.
 type PlanRollbackResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The steps, in key order. `to_version` is 0 for a key that did not exist.
+	// The steps, in key order. `to_version` is 0 for a key that did not exist. `ttl` is the TTL that the
+	// key had at that time, and is absent or 0 if the key was permanent. Pass it on to Rollback.
 	Steps []*RollbackStep `protobuf:"bytes,1,rep,name=steps,proto3" json:"steps,omitempty"`
-	// The keys whose history does not reach that time, because versions were trimmed or purged.
+	// The keys whose history does not reach that time, because versions were trimmed or purged. Deleted
+	// keys that a purge has removed entirely are represented by the purged prefix.
 	UnreachableKeys []string `protobuf:"bytes,2,rep,name=unreachable_keys,json=unreachableKeys,proto3" json:"unreachable_keys,omitempty"`
 	// The changed keys that the plan leaves alone, because they had a lease then or have one now.
 	LeasedKeys []string `protobuf:"bytes,3,rep,name=leased_keys,json=leasedKeys,proto3" json:"leased_keys,omitempty"`
 	// Empty on the last page.
 	NextPageToken string `protobuf:"bytes,4,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	// True if the time is before the policy's `consistent_since_ms`. The plan may then include only a
+	// part of a transaction that ran at about that time.
+	Approximate   bool `protobuf:"varint,5,opt,name=approximate,proto3" json:"approximate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PlanRollbackResponse) Reset() {
 	*x = PlanRollbackResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[88]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7823,7 +8248,7 @@ func (x *PlanRollbackResponse) String() string {
 func (*PlanRollbackResponse) ProtoMessage() {}
 
 func (x *PlanRollbackResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[88]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7836,7 +8261,7 @@ func (x *PlanRollbackResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRollbackResponse.ProtoReflect.Descriptor instead.
 func (*PlanRollbackResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{88}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *PlanRollbackResponse) GetSteps() []*RollbackStep {
@@ -7867,6 +8292,13 @@ func (x *PlanRollbackResponse) GetNextPageToken() string {
 	return ""
 }
 
+func (x *PlanRollbackResponse) GetApproximate() bool {
+	if x != nil {
+		return x.Approximate
+	}
+	return false
+}
+
 // Rolls keys back atomically.
 type RollbackRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -7882,7 +8314,7 @@ type RollbackRequest struct {
 
 func (x *RollbackRequest) Reset() {
 	*x = RollbackRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[89]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7894,7 +8326,7 @@ func (x *RollbackRequest) String() string {
 func (*RollbackRequest) ProtoMessage() {}
 
 func (x *RollbackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[89]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7907,7 +8339,7 @@ func (x *RollbackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackRequest.ProtoReflect.Descriptor instead.
 func (*RollbackRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{89}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *RollbackRequest) GetSteps() []*RollbackStep {
@@ -7942,7 +8374,7 @@ type RollbackResponse struct {
 
 func (x *RollbackResponse) Reset() {
 	*x = RollbackResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[90]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7954,7 +8386,7 @@ func (x *RollbackResponse) String() string {
 func (*RollbackResponse) ProtoMessage() {}
 
 func (x *RollbackResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[90]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7967,7 +8399,7 @@ func (x *RollbackResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RollbackResponse.ProtoReflect.Descriptor instead.
 func (*RollbackResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{90}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *RollbackResponse) GetVersions() []uint64 {
@@ -7977,18 +8409,23 @@ func (x *RollbackResponse) GetVersions() []uint64 {
 	return nil
 }
 
-// Purges the history of a key.
+// Purges history. Exactly one of `key` and `prefix` must be set.
 type PurgeHistoryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The key.
-	Key           string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// The prefix of the keys. One call purges a bounded number of keys, so repeat it until
+	// `next_page_token` is empty. Needs cluster version 7.
+	Prefix *string `protobuf:"bytes,2,opt,name=prefix,proto3,oneof" json:"prefix,omitempty"`
+	// The `next_page_token` of the previous call.
+	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PurgeHistoryRequest) Reset() {
 	*x = PurgeHistoryRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[91]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8000,7 +8437,7 @@ func (x *PurgeHistoryRequest) String() string {
 func (*PurgeHistoryRequest) ProtoMessage() {}
 
 func (x *PurgeHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[91]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8013,7 +8450,7 @@ func (x *PurgeHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeHistoryRequest.ProtoReflect.Descriptor instead.
 func (*PurgeHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{91}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *PurgeHistoryRequest) GetKey() string {
@@ -8023,18 +8460,34 @@ func (x *PurgeHistoryRequest) GetKey() string {
 	return ""
 }
 
+func (x *PurgeHistoryRequest) GetPrefix() string {
+	if x != nil && x.Prefix != nil {
+		return *x.Prefix
+	}
+	return ""
+}
+
+func (x *PurgeHistoryRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
 // The outcome of a PurgeHistory.
 type PurgeHistoryResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The number of versions that were deleted.
-	Purged        uint32 `protobuf:"varint,1,opt,name=purged,proto3" json:"purged,omitempty"`
+	// The number of past versions that were deleted.
+	Purged uint32 `protobuf:"varint,1,opt,name=purged,proto3" json:"purged,omitempty"`
+	// Empty once the entire prefix is purged.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PurgeHistoryResponse) Reset() {
 	*x = PurgeHistoryResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[92]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8046,7 +8499,7 @@ func (x *PurgeHistoryResponse) String() string {
 func (*PurgeHistoryResponse) ProtoMessage() {}
 
 func (x *PurgeHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[92]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8059,7 +8512,7 @@ func (x *PurgeHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeHistoryResponse.ProtoReflect.Descriptor instead.
 func (*PurgeHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{92}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *PurgeHistoryResponse) GetPurged() uint32 {
@@ -8067,6 +8520,13 @@ func (x *PurgeHistoryResponse) GetPurged() uint32 {
 		return x.Purged
 	}
 	return 0
+}
+
+func (x *PurgeHistoryResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
 }
 
 // Selects documents as QueryRequest does, and names the fields to total.
@@ -8107,7 +8567,7 @@ type AggregateRequest struct {
 
 func (x *AggregateRequest) Reset() {
 	*x = AggregateRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[93]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8119,7 +8579,7 @@ func (x *AggregateRequest) String() string {
 func (*AggregateRequest) ProtoMessage() {}
 
 func (x *AggregateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[93]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8132,7 +8592,7 @@ func (x *AggregateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AggregateRequest.ProtoReflect.Descriptor instead.
 func (*AggregateRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{93}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *AggregateRequest) GetStartKey() string {
@@ -8242,7 +8702,7 @@ type AggregateResponse struct {
 
 func (x *AggregateResponse) Reset() {
 	*x = AggregateResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[94]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8254,7 +8714,7 @@ func (x *AggregateResponse) String() string {
 func (*AggregateResponse) ProtoMessage() {}
 
 func (x *AggregateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[94]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8267,7 +8727,7 @@ func (x *AggregateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AggregateResponse.ProtoReflect.Descriptor instead.
 func (*AggregateResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{94}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *AggregateResponse) GetGroups() []*AggregateGroup {
@@ -8307,7 +8767,7 @@ type AggregateGroup struct {
 
 func (x *AggregateGroup) Reset() {
 	*x = AggregateGroup{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[95]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8319,7 +8779,7 @@ func (x *AggregateGroup) String() string {
 func (*AggregateGroup) ProtoMessage() {}
 
 func (x *AggregateGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[95]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8332,7 +8792,7 @@ func (x *AggregateGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AggregateGroup.ProtoReflect.Descriptor instead.
 func (*AggregateGroup) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{95}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *AggregateGroup) GetValue() string {
@@ -8381,7 +8841,7 @@ type FieldTotals struct {
 
 func (x *FieldTotals) Reset() {
 	*x = FieldTotals{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[96]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8393,7 +8853,7 @@ func (x *FieldTotals) String() string {
 func (*FieldTotals) ProtoMessage() {}
 
 func (x *FieldTotals) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[96]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8406,7 +8866,7 @@ func (x *FieldTotals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FieldTotals.ProtoReflect.Descriptor instead.
 func (*FieldTotals) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{96}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *FieldTotals) GetPointer() string {
@@ -8473,7 +8933,7 @@ type GetUsageRequest struct {
 
 func (x *GetUsageRequest) Reset() {
 	*x = GetUsageRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[97]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8485,7 +8945,7 @@ func (x *GetUsageRequest) String() string {
 func (*GetUsageRequest) ProtoMessage() {}
 
 func (x *GetUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[97]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8498,7 +8958,7 @@ func (x *GetUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUsageRequest.ProtoReflect.Descriptor instead.
 func (*GetUsageRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{97}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *GetUsageRequest) GetPrefix() string {
@@ -8540,7 +9000,7 @@ type GetUsageResponse struct {
 
 func (x *GetUsageResponse) Reset() {
 	*x = GetUsageResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[98]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8552,7 +9012,7 @@ func (x *GetUsageResponse) String() string {
 func (*GetUsageResponse) ProtoMessage() {}
 
 func (x *GetUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[98]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8565,7 +9025,7 @@ func (x *GetUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUsageResponse.ProtoReflect.Descriptor instead.
 func (*GetUsageResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{98}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *GetUsageResponse) GetTotal() *FolderUsage {
@@ -8614,7 +9074,7 @@ type FolderUsage struct {
 
 func (x *FolderUsage) Reset() {
 	*x = FolderUsage{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[99]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8626,7 +9086,7 @@ func (x *FolderUsage) String() string {
 func (*FolderUsage) ProtoMessage() {}
 
 func (x *FolderUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[99]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8639,7 +9099,7 @@ func (x *FolderUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FolderUsage.ProtoReflect.Descriptor instead.
 func (*FolderUsage) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{99}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *FolderUsage) GetPrefix() string {
@@ -8683,7 +9143,7 @@ type GetActivityRequest struct {
 
 func (x *GetActivityRequest) Reset() {
 	*x = GetActivityRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[100]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8695,7 +9155,7 @@ func (x *GetActivityRequest) String() string {
 func (*GetActivityRequest) ProtoMessage() {}
 
 func (x *GetActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[100]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8708,7 +9168,7 @@ func (x *GetActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetActivityRequest.ProtoReflect.Descriptor instead.
 func (*GetActivityRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{100}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *GetActivityRequest) GetLimit() uint32 {
@@ -8743,7 +9203,7 @@ type GetActivityResponse struct {
 
 func (x *GetActivityResponse) Reset() {
 	*x = GetActivityResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[101]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8755,7 +9215,7 @@ func (x *GetActivityResponse) String() string {
 func (*GetActivityResponse) ProtoMessage() {}
 
 func (x *GetActivityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[101]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8768,7 +9228,7 @@ func (x *GetActivityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetActivityResponse.ProtoReflect.Descriptor instead.
 func (*GetActivityResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{101}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *GetActivityResponse) GetKeys() []*Activity {
@@ -8818,7 +9278,7 @@ type Activity struct {
 
 func (x *Activity) Reset() {
 	*x = Activity{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[102]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8830,7 +9290,7 @@ func (x *Activity) String() string {
 func (*Activity) ProtoMessage() {}
 
 func (x *Activity) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[102]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8843,7 +9303,7 @@ func (x *Activity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Activity.ProtoReflect.Descriptor instead.
 func (*Activity) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{102}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *Activity) GetName() string {
@@ -8904,7 +9364,7 @@ type SetQuotaRequest struct {
 
 func (x *SetQuotaRequest) Reset() {
 	*x = SetQuotaRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[103]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8916,7 +9376,7 @@ func (x *SetQuotaRequest) String() string {
 func (*SetQuotaRequest) ProtoMessage() {}
 
 func (x *SetQuotaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[103]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8929,7 +9389,7 @@ func (x *SetQuotaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuotaRequest.ProtoReflect.Descriptor instead.
 func (*SetQuotaRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{103}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *SetQuotaRequest) GetPrefix() string {
@@ -8982,7 +9442,7 @@ type SetQuotaResponse struct {
 
 func (x *SetQuotaResponse) Reset() {
 	*x = SetQuotaResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[104]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8994,7 +9454,7 @@ func (x *SetQuotaResponse) String() string {
 func (*SetQuotaResponse) ProtoMessage() {}
 
 func (x *SetQuotaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[104]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9007,7 +9467,7 @@ func (x *SetQuotaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuotaResponse.ProtoReflect.Descriptor instead.
 func (*SetQuotaResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{104}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *SetQuotaResponse) GetQuota() *Quota {
@@ -9052,7 +9512,7 @@ type Quota struct {
 
 func (x *Quota) Reset() {
 	*x = Quota{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[105]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9064,7 +9524,7 @@ func (x *Quota) String() string {
 func (*Quota) ProtoMessage() {}
 
 func (x *Quota) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[105]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9077,7 +9537,7 @@ func (x *Quota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quota.ProtoReflect.Descriptor instead.
 func (*Quota) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{105}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *Quota) GetPrefix() string {
@@ -9135,7 +9595,7 @@ type DeleteQuotaRequest struct {
 
 func (x *DeleteQuotaRequest) Reset() {
 	*x = DeleteQuotaRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[106]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9147,7 +9607,7 @@ func (x *DeleteQuotaRequest) String() string {
 func (*DeleteQuotaRequest) ProtoMessage() {}
 
 func (x *DeleteQuotaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[106]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9160,7 +9620,7 @@ func (x *DeleteQuotaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteQuotaRequest.ProtoReflect.Descriptor instead.
 func (*DeleteQuotaRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{106}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *DeleteQuotaRequest) GetPrefix() string {
@@ -9188,7 +9648,7 @@ type DeleteQuotaResponse struct {
 
 func (x *DeleteQuotaResponse) Reset() {
 	*x = DeleteQuotaResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[107]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9200,7 +9660,7 @@ func (x *DeleteQuotaResponse) String() string {
 func (*DeleteQuotaResponse) ProtoMessage() {}
 
 func (x *DeleteQuotaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[107]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9213,7 +9673,7 @@ func (x *DeleteQuotaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteQuotaResponse.ProtoReflect.Descriptor instead.
 func (*DeleteQuotaResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{107}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *DeleteQuotaResponse) GetDeleted() bool {
@@ -9232,7 +9692,7 @@ type ListQuotasRequest struct {
 
 func (x *ListQuotasRequest) Reset() {
 	*x = ListQuotasRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[108]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9244,7 +9704,7 @@ func (x *ListQuotasRequest) String() string {
 func (*ListQuotasRequest) ProtoMessage() {}
 
 func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[108]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9257,7 +9717,7 @@ func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQuotasRequest.ProtoReflect.Descriptor instead.
 func (*ListQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{108}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{112}
 }
 
 // The quotas.
@@ -9271,7 +9731,7 @@ type ListQuotasResponse struct {
 
 func (x *ListQuotasResponse) Reset() {
 	*x = ListQuotasResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[109]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9283,7 +9743,7 @@ func (x *ListQuotasResponse) String() string {
 func (*ListQuotasResponse) ProtoMessage() {}
 
 func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[109]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9296,7 +9756,7 @@ func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQuotasResponse.ProtoReflect.Descriptor instead.
 func (*ListQuotasResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{109}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *ListQuotasResponse) GetQuotas() []*Quota {
@@ -9321,7 +9781,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[110]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9333,7 +9793,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[110]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9346,7 +9806,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{110}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *ListTenantsRequest) GetPrefix() string {
@@ -9383,7 +9843,7 @@ type ListTenantsResponse struct {
 
 func (x *ListTenantsResponse) Reset() {
 	*x = ListTenantsResponse{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[111]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9395,7 +9855,7 @@ func (x *ListTenantsResponse) String() string {
 func (*ListTenantsResponse) ProtoMessage() {}
 
 func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[111]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9408,7 +9868,7 @@ func (x *ListTenantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsResponse.ProtoReflect.Descriptor instead.
 func (*ListTenantsResponse) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{111}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *ListTenantsResponse) GetTenants() []*TenantUsage {
@@ -9448,7 +9908,7 @@ type TenantUsage struct {
 
 func (x *TenantUsage) Reset() {
 	*x = TenantUsage{}
-	mi := &file_kvstore_v1_kv_proto_msgTypes[112]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9460,7 +9920,7 @@ func (x *TenantUsage) String() string {
 func (*TenantUsage) ProtoMessage() {}
 
 func (x *TenantUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_kvstore_v1_kv_proto_msgTypes[112]
+	mi := &file_kvstore_v1_kv_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9473,7 +9933,7 @@ func (x *TenantUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantUsage.ProtoReflect.Descriptor instead.
 func (*TenantUsage) Descriptor() ([]byte, []int) {
-	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{112}
+	return file_kvstore_v1_kv_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *TenantUsage) GetPrefix() string {
@@ -10059,7 +10519,7 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x10DropIndexRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"-\n" +
 	"\x11DropIndexResponse\x12\x18\n" +
-	"\adropped\x18\x01 \x01(\bR\adropped\"\xe5\x01\n" +
+	"\adropped\x18\x01 \x01(\bR\adropped\"\xa8\x03\n" +
 	"\rHistoryPolicy\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1a\n" +
 	"\bversions\x18\x02 \x01(\rR\bversions\x12!\n" +
@@ -10068,27 +10528,39 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\vearliest_ms\x18\x05 \x01(\x04H\x00R\n" +
 	"earliestMs\x88\x01\x01\x12\"\n" +
 	"\n" +
-	"size_bytes\x18\x06 \x01(\x04H\x01R\tsizeBytes\x88\x01\x01B\x0e\n" +
+	"size_bytes\x18\x06 \x01(\x04H\x01R\tsizeBytes\x88\x01\x01\x12\x18\n" +
+	"\apattern\x18\a \x01(\tR\apattern\x12\x1c\n" +
+	"\tdelimiter\x18\b \x01(\tR\tdelimiter\x12)\n" +
+	"\x0egrace_until_ms\x18\t \x01(\x04H\x02R\fgraceUntilMs\x88\x01\x01\x123\n" +
+	"\x13consistent_since_ms\x18\n" +
+	" \x01(\x04H\x03R\x11consistentSinceMs\x88\x01\x01B\x0e\n" +
 	"\f_earliest_msB\r\n" +
-	"\v_size_bytes\"\xa5\x01\n" +
+	"\v_size_bytesB\x11\n" +
+	"\x0f_grace_until_msB\x16\n" +
+	"\x14_consistent_since_ms\"\x82\x02\n" +
 	"\x14EnableHistoryRequest\x12\x1b\n" +
 	"\x06prefix\x18\x01 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x1f\n" +
 	"\bversions\x18\x02 \x01(\rH\x01R\bversions\x88\x01\x01\x12&\n" +
-	"\fkeep_seconds\x18\x03 \x01(\rH\x02R\vkeepSeconds\x88\x01\x01B\t\n" +
+	"\fkeep_seconds\x18\x03 \x01(\rH\x02R\vkeepSeconds\x88\x01\x01\x12\x18\n" +
+	"\apattern\x18\x04 \x01(\tR\apattern\x12\x1c\n" +
+	"\tdelimiter\x18\x05 \x01(\tR\tdelimiter\x12#\n" +
+	"\rgrace_seconds\x18\x06 \x01(\rR\fgraceSecondsB\t\n" +
 	"\a_prefixB\v\n" +
 	"\t_versionsB\x0f\n" +
-	"\r_keep_seconds\"d\n" +
+	"\r_keep_seconds\"~\n" +
 	"\x15EnableHistoryResponse\x121\n" +
 	"\x06policy\x18\x01 \x01(\v2\x19.kvstore.v1.HistoryPolicyR\x06policy\x12\x18\n" +
-	"\acreated\x18\x02 \x01(\bR\acreated\"?\n" +
+	"\acreated\x18\x02 \x01(\bR\acreated\x12\x18\n" +
+	"\awarning\x18\x03 \x01(\tR\awarning\"Y\n" +
 	"\x15DisableHistoryRequest\x12\x1b\n" +
-	"\x06prefix\x18\x01 \x01(\tH\x00R\x06prefix\x88\x01\x01B\t\n" +
+	"\x06prefix\x18\x01 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x18\n" +
+	"\apattern\x18\x02 \x01(\tR\apatternB\t\n" +
 	"\a_prefix\"4\n" +
 	"\x16DisableHistoryResponse\x12\x1a\n" +
 	"\bdisabled\x18\x01 \x01(\bR\bdisabled\"\x1c\n" +
 	"\x1aListHistoryPoliciesRequest\"T\n" +
 	"\x1bListHistoryPoliciesResponse\x125\n" +
-	"\bpolicies\x18\x01 \x03(\v2\x19.kvstore.v1.HistoryPolicyR\bpolicies\"\xf8\x03\n" +
+	"\bpolicies\x18\x01 \x03(\v2\x19.kvstore.v1.HistoryPolicyR\bpolicies\"\xae\x04\n" +
 	"\n" +
 	"KeyVersion\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
@@ -10105,12 +10577,15 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\acomment\x18\v \x01(\tR\acomment\x12.\n" +
 	"\x10previous_version\x18\f \x01(\x04H\x03R\x0fpreviousVersion\x88\x01\x01\x12\x1c\n" +
 	"\ttruncated\x18\r \x01(\bR\ttruncated\x12.\n" +
-	"\x10restored_version\x18\x0e \x01(\x04H\x04R\x0frestoredVersion\x88\x01\x01B\t\n" +
+	"\x10restored_version\x18\x0e \x01(\x04H\x04R\x0frestoredVersion\x88\x01\x01\x12$\n" +
+	"\vtouched_ttl\x18\x0f \x01(\rH\x05R\n" +
+	"touchedTtl\x88\x01\x01B\t\n" +
 	"\acontentB\x06\n" +
 	"\x04_ttlB\b\n" +
 	"\x06_leaseB\x13\n" +
 	"\x11_previous_versionB\x13\n" +
-	"\x11_restored_version\"\x91\x02\n" +
+	"\x11_restored_versionB\x0e\n" +
+	"\f_touched_ttl\"\x91\x02\n" +
 	"\x13ListVersionsRequest\x12\x15\n" +
 	"\x03key\x18\x01 \x01(\tH\x00R\x03key\x88\x01\x01\x12\x1b\n" +
 	"\x06prefix\x18\x02 \x01(\tH\x01R\x06prefix\x88\x01\x01\x12\x1e\n" +
@@ -10132,7 +10607,40 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\"F\n" +
 	"\x12GetVersionResponse\x120\n" +
-	"\aversion\x18\x01 \x01(\v2\x16.kvstore.v1.KeyVersionR\aversion\"\xa5\x01\n" +
+	"\aversion\x18\x01 \x01(\v2\x16.kvstore.v1.KeyVersionR\aversion\"\x8a\x02\n" +
+	"\rReadAtRequest\x12\x15\n" +
+	"\x03key\x18\x01 \x01(\tH\x00R\x03key\x88\x01\x01\x12\x1b\n" +
+	"\x06prefix\x18\x02 \x01(\tH\x01R\x06prefix\x88\x01\x01\x12\x17\n" +
+	"\atime_ms\x18\x03 \x01(\x04R\x06timeMs\x12\x1b\n" +
+	"\tstart_key\x18\x04 \x01(\tR\bstartKey\x12\x17\n" +
+	"\aend_key\x18\x05 \x01(\tR\x06endKey\x12\x1f\n" +
+	"\vomit_values\x18\x06 \x01(\bR\n" +
+	"omitValues\x12\x19\n" +
+	"\x05limit\x18\a \x01(\rH\x02R\x05limit\x88\x01\x01\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\b \x01(\tR\tpageTokenB\x06\n" +
+	"\x04_keyB\t\n" +
+	"\a_prefixB\b\n" +
+	"\x06_limit\"l\n" +
+	"\x0eReadAtResponse\x122\n" +
+	"\bversions\x18\x01 \x03(\v2\x16.kvstore.v1.KeyVersionR\bversions\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xfd\x01\n" +
+	"\x14CountVersionsRequest\x12\x15\n" +
+	"\x03key\x18\x01 \x01(\tH\x00R\x03key\x88\x01\x01\x12\x1b\n" +
+	"\x06prefix\x18\x02 \x01(\tH\x01R\x06prefix\x88\x01\x01\x12\x18\n" +
+	"\apattern\x18\x03 \x01(\tR\apattern\x12\x1f\n" +
+	"\bversions\x18\x04 \x01(\rH\x02R\bversions\x88\x01\x01\x12&\n" +
+	"\fkeep_seconds\x18\x05 \x01(\rH\x03R\vkeepSeconds\x88\x01\x01\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x06 \x01(\tR\tpageTokenB\x06\n" +
+	"\x04_keyB\t\n" +
+	"\a_prefixB\v\n" +
+	"\t_versionsB\x0f\n" +
+	"\r_keep_seconds\"o\n" +
+	"\x15CountVersionsResponse\x12\x1a\n" +
+	"\bversions\x18\x01 \x01(\rR\bversions\x12\x12\n" +
+	"\x04keys\x18\x02 \x01(\rR\x04keys\x12&\n" +
+	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"\xa5\x01\n" +
 	"\fRollbackStep\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\"\n" +
 	"\n" +
@@ -10148,13 +10656,14 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\atime_ms\x18\x02 \x01(\x04R\x06timeMs\x12\x1d\n" +
 	"\n" +
 	"page_token\x18\x03 \x01(\tR\tpageTokenB\t\n" +
-	"\a_prefix\"\xba\x01\n" +
+	"\a_prefix\"\xdc\x01\n" +
 	"\x14PlanRollbackResponse\x12.\n" +
 	"\x05steps\x18\x01 \x03(\v2\x18.kvstore.v1.RollbackStepR\x05steps\x12)\n" +
 	"\x10unreachable_keys\x18\x02 \x03(\tR\x0funreachableKeys\x12\x1f\n" +
 	"\vleased_keys\x18\x03 \x03(\tR\n" +
 	"leasedKeys\x12&\n" +
-	"\x0fnext_page_token\x18\x04 \x01(\tR\rnextPageToken\"\x9f\x01\n" +
+	"\x0fnext_page_token\x18\x04 \x01(\tR\rnextPageToken\x12 \n" +
+	"\vapproximate\x18\x05 \x01(\bR\vapproximate\"\x9f\x01\n" +
 	"\x0fRollbackRequest\x12.\n" +
 	"\x05steps\x18\x01 \x03(\v2\x18.kvstore.v1.RollbackStepR\x05steps\x12\x1d\n" +
 	"\acomment\x18\x02 \x01(\tH\x00R\acomment\x88\x01\x01\x12\"\n" +
@@ -10164,11 +10673,16 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\b_commentB\r\n" +
 	"\v_request_id\".\n" +
 	"\x10RollbackResponse\x12\x1a\n" +
-	"\bversions\x18\x01 \x03(\x04R\bversions\"'\n" +
+	"\bversions\x18\x01 \x03(\x04R\bversions\"n\n" +
 	"\x13PurgeHistoryRequest\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\".\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x1b\n" +
+	"\x06prefix\x18\x02 \x01(\tH\x00R\x06prefix\x88\x01\x01\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x03 \x01(\tR\tpageTokenB\t\n" +
+	"\a_prefix\"V\n" +
 	"\x14PurgeHistoryResponse\x12\x16\n" +
-	"\x06purged\x18\x01 \x01(\rR\x06purged\"\xd4\x03\n" +
+	"\x06purged\x18\x01 \x01(\rR\x06purged\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xd4\x03\n" +
 	"\x10AggregateRequest\x12\x1b\n" +
 	"\tstart_key\x18\x01 \x01(\tR\bstartKey\x12\x17\n" +
 	"\aend_key\x18\x02 \x01(\tR\x06endKey\x12\x16\n" +
@@ -10344,14 +10858,16 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x05Query\x12\x18.kvstore.v1.QueryRequest\x1a\x19.kvstore.v1.QueryResponse\")\x82\xd3\xe4\x93\x02#Z\x12:\x01*\"\r/api/v1/query\x12\r/api/v1/query\x12j\n" +
 	"\vCreateIndex\x12\x1e.kvstore.v1.CreateIndexRequest\x1a\x1f.kvstore.v1.CreateIndexResponse\"\x1a\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/api/v1/indexes\x12g\n" +
 	"\vListIndexes\x12\x1e.kvstore.v1.ListIndexesRequest\x1a\x1f.kvstore.v1.ListIndexesResponse\"\x17\x82\xd3\xe4\x93\x02\x11\x12\x0f/api/v1/indexes\x12h\n" +
-	"\tDropIndex\x12\x1c.kvstore.v1.DropIndexRequest\x1a\x1d.kvstore.v1.DropIndexResponse\"\x1e\x82\xd3\xe4\x93\x02\x18*\x16/api/v1/indexes/{name}2\xc6\a\n" +
+	"\tDropIndex\x12\x1c.kvstore.v1.DropIndexRequest\x1a\x1d.kvstore.v1.DropIndexResponse\"\x1e\x82\xd3\xe4\x93\x02\x18*\x16/api/v1/indexes/{name}2\x98\t\n" +
 	"\x0eHistoryService\x12w\n" +
 	"\rEnableHistory\x12 .kvstore.v1.EnableHistoryRequest\x1a!.kvstore.v1.EnableHistoryResponse\"!\x82\xd3\xe4\x93\x02\x1b:\x01*\"\x16/api/v1/history/enable\x12{\n" +
 	"\x0eDisableHistory\x12!.kvstore.v1.DisableHistoryRequest\x1a\".kvstore.v1.DisableHistoryResponse\"\"\x82\xd3\xe4\x93\x02\x1c:\x01*\"\x17/api/v1/history/disable\x12\x88\x01\n" +
 	"\x13ListHistoryPolicies\x12&.kvstore.v1.ListHistoryPoliciesRequest\x1a'.kvstore.v1.ListHistoryPoliciesResponse\" \x82\xd3\xe4\x93\x02\x1a\x12\x18/api/v1/history/policies\x12j\n" +
 	"\fListVersions\x12\x1f.kvstore.v1.ListVersionsRequest\x1a .kvstore.v1.ListVersionsResponse\"\x17\x82\xd3\xe4\x93\x02\x11\x12\x0f/api/v1/history\x12l\n" +
 	"\n" +
-	"GetVersion\x12\x1d.kvstore.v1.GetVersionRequest\x1a\x1e.kvstore.v1.GetVersionResponse\"\x1f\x82\xd3\xe4\x93\x02\x19\x12\x17/api/v1/history/version\x12x\n" +
+	"GetVersion\x12\x1d.kvstore.v1.GetVersionRequest\x1a\x1e.kvstore.v1.GetVersionResponse\"\x1f\x82\xd3\xe4\x93\x02\x19\x12\x17/api/v1/history/version\x12[\n" +
+	"\x06ReadAt\x12\x19.kvstore.v1.ReadAtRequest\x1a\x1a.kvstore.v1.ReadAtResponse\"\x1a\x82\xd3\xe4\x93\x02\x14\x12\x12/api/v1/history/at\x12s\n" +
+	"\rCountVersions\x12 .kvstore.v1.CountVersionsRequest\x1a!.kvstore.v1.CountVersionsResponse\"\x1d\x82\xd3\xe4\x93\x02\x17\x12\x15/api/v1/history/count\x12x\n" +
 	"\fPlanRollback\x12\x1f.kvstore.v1.PlanRollbackRequest\x1a .kvstore.v1.PlanRollbackResponse\"%\x82\xd3\xe4\x93\x02\x1f\x12\x1d/api/v1/history/rollback-plan\x12j\n" +
 	"\bRollback\x12\x1b.kvstore.v1.RollbackRequest\x1a\x1c.kvstore.v1.RollbackResponse\"#\x82\xd3\xe4\x93\x02\x1d:\x01*\"\x18/api/v1/history/rollback\x12s\n" +
 	"\fPurgeHistory\x12\x1f.kvstore.v1.PurgeHistoryRequest\x1a .kvstore.v1.PurgeHistoryResponse\" \x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/api/v1/history/purge2\x91\x01\n" +
@@ -10380,7 +10896,7 @@ func file_kvstore_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_kvstore_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_kvstore_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 115)
+var file_kvstore_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 119)
 var file_kvstore_v1_kv_proto_goTypes = []any{
 	(Consistency)(0),                    // 0: kvstore.v1.Consistency
 	(EventKind)(0),                      // 1: kvstore.v1.EventKind
@@ -10471,40 +10987,44 @@ var file_kvstore_v1_kv_proto_goTypes = []any{
 	(*ListVersionsResponse)(nil),        // 86: kvstore.v1.ListVersionsResponse
 	(*GetVersionRequest)(nil),           // 87: kvstore.v1.GetVersionRequest
 	(*GetVersionResponse)(nil),          // 88: kvstore.v1.GetVersionResponse
-	(*RollbackStep)(nil),                // 89: kvstore.v1.RollbackStep
-	(*PlanRollbackRequest)(nil),         // 90: kvstore.v1.PlanRollbackRequest
-	(*PlanRollbackResponse)(nil),        // 91: kvstore.v1.PlanRollbackResponse
-	(*RollbackRequest)(nil),             // 92: kvstore.v1.RollbackRequest
-	(*RollbackResponse)(nil),            // 93: kvstore.v1.RollbackResponse
-	(*PurgeHistoryRequest)(nil),         // 94: kvstore.v1.PurgeHistoryRequest
-	(*PurgeHistoryResponse)(nil),        // 95: kvstore.v1.PurgeHistoryResponse
-	(*AggregateRequest)(nil),            // 96: kvstore.v1.AggregateRequest
-	(*AggregateResponse)(nil),           // 97: kvstore.v1.AggregateResponse
-	(*AggregateGroup)(nil),              // 98: kvstore.v1.AggregateGroup
-	(*FieldTotals)(nil),                 // 99: kvstore.v1.FieldTotals
-	(*GetUsageRequest)(nil),             // 100: kvstore.v1.GetUsageRequest
-	(*GetUsageResponse)(nil),            // 101: kvstore.v1.GetUsageResponse
-	(*FolderUsage)(nil),                 // 102: kvstore.v1.FolderUsage
-	(*GetActivityRequest)(nil),          // 103: kvstore.v1.GetActivityRequest
-	(*GetActivityResponse)(nil),         // 104: kvstore.v1.GetActivityResponse
-	(*Activity)(nil),                    // 105: kvstore.v1.Activity
-	(*SetQuotaRequest)(nil),             // 106: kvstore.v1.SetQuotaRequest
-	(*SetQuotaResponse)(nil),            // 107: kvstore.v1.SetQuotaResponse
-	(*Quota)(nil),                       // 108: kvstore.v1.Quota
-	(*DeleteQuotaRequest)(nil),          // 109: kvstore.v1.DeleteQuotaRequest
-	(*DeleteQuotaResponse)(nil),         // 110: kvstore.v1.DeleteQuotaResponse
-	(*ListQuotasRequest)(nil),           // 111: kvstore.v1.ListQuotasRequest
-	(*ListQuotasResponse)(nil),          // 112: kvstore.v1.ListQuotasResponse
-	(*ListTenantsRequest)(nil),          // 113: kvstore.v1.ListTenantsRequest
-	(*ListTenantsResponse)(nil),         // 114: kvstore.v1.ListTenantsResponse
-	(*TenantUsage)(nil),                 // 115: kvstore.v1.TenantUsage
-	nil,                                 // 116: kvstore.v1.BatchPutRequest.EntriesEntry
-	nil,                                 // 117: kvstore.v1.StatsResponse.OperationsEntry
-	(*status.Status)(nil),               // 118: google.rpc.Status
+	(*ReadAtRequest)(nil),               // 89: kvstore.v1.ReadAtRequest
+	(*ReadAtResponse)(nil),              // 90: kvstore.v1.ReadAtResponse
+	(*CountVersionsRequest)(nil),        // 91: kvstore.v1.CountVersionsRequest
+	(*CountVersionsResponse)(nil),       // 92: kvstore.v1.CountVersionsResponse
+	(*RollbackStep)(nil),                // 93: kvstore.v1.RollbackStep
+	(*PlanRollbackRequest)(nil),         // 94: kvstore.v1.PlanRollbackRequest
+	(*PlanRollbackResponse)(nil),        // 95: kvstore.v1.PlanRollbackResponse
+	(*RollbackRequest)(nil),             // 96: kvstore.v1.RollbackRequest
+	(*RollbackResponse)(nil),            // 97: kvstore.v1.RollbackResponse
+	(*PurgeHistoryRequest)(nil),         // 98: kvstore.v1.PurgeHistoryRequest
+	(*PurgeHistoryResponse)(nil),        // 99: kvstore.v1.PurgeHistoryResponse
+	(*AggregateRequest)(nil),            // 100: kvstore.v1.AggregateRequest
+	(*AggregateResponse)(nil),           // 101: kvstore.v1.AggregateResponse
+	(*AggregateGroup)(nil),              // 102: kvstore.v1.AggregateGroup
+	(*FieldTotals)(nil),                 // 103: kvstore.v1.FieldTotals
+	(*GetUsageRequest)(nil),             // 104: kvstore.v1.GetUsageRequest
+	(*GetUsageResponse)(nil),            // 105: kvstore.v1.GetUsageResponse
+	(*FolderUsage)(nil),                 // 106: kvstore.v1.FolderUsage
+	(*GetActivityRequest)(nil),          // 107: kvstore.v1.GetActivityRequest
+	(*GetActivityResponse)(nil),         // 108: kvstore.v1.GetActivityResponse
+	(*Activity)(nil),                    // 109: kvstore.v1.Activity
+	(*SetQuotaRequest)(nil),             // 110: kvstore.v1.SetQuotaRequest
+	(*SetQuotaResponse)(nil),            // 111: kvstore.v1.SetQuotaResponse
+	(*Quota)(nil),                       // 112: kvstore.v1.Quota
+	(*DeleteQuotaRequest)(nil),          // 113: kvstore.v1.DeleteQuotaRequest
+	(*DeleteQuotaResponse)(nil),         // 114: kvstore.v1.DeleteQuotaResponse
+	(*ListQuotasRequest)(nil),           // 115: kvstore.v1.ListQuotasRequest
+	(*ListQuotasResponse)(nil),          // 116: kvstore.v1.ListQuotasResponse
+	(*ListTenantsRequest)(nil),          // 117: kvstore.v1.ListTenantsRequest
+	(*ListTenantsResponse)(nil),         // 118: kvstore.v1.ListTenantsResponse
+	(*TenantUsage)(nil),                 // 119: kvstore.v1.TenantUsage
+	nil,                                 // 120: kvstore.v1.BatchPutRequest.EntriesEntry
+	nil,                                 // 121: kvstore.v1.StatsResponse.OperationsEntry
+	(*status.Status)(nil),               // 122: google.rpc.Status
 }
 var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	0,   // 0: kvstore.v1.GetRequest.consistency:type_name -> kvstore.v1.Consistency
-	116, // 1: kvstore.v1.BatchPutRequest.entries:type_name -> kvstore.v1.BatchPutRequest.EntriesEntry
+	120, // 1: kvstore.v1.BatchPutRequest.entries:type_name -> kvstore.v1.BatchPutRequest.EntriesEntry
 	0,   // 2: kvstore.v1.BatchGetRequest.consistency:type_name -> kvstore.v1.Consistency
 	33,  // 3: kvstore.v1.BatchGetResponse.items:type_name -> kvstore.v1.Item
 	18,  // 4: kvstore.v1.TxnRequest.conditions:type_name -> kvstore.v1.Condition
@@ -10560,7 +11080,7 @@ var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	14,  // 54: kvstore.v1.SessionResponse.batch_put:type_name -> kvstore.v1.BatchPutResponse
 	16,  // 55: kvstore.v1.SessionResponse.batch_get:type_name -> kvstore.v1.BatchGetResponse
 	35,  // 56: kvstore.v1.SessionResponse.range:type_name -> kvstore.v1.RangeResponse
-	118, // 57: kvstore.v1.SessionResponse.status:type_name -> google.rpc.Status
+	122, // 57: kvstore.v1.SessionResponse.status:type_name -> google.rpc.Status
 	27,  // 58: kvstore.v1.SessionResponse.txn:type_name -> kvstore.v1.TxnResponse
 	12,  // 59: kvstore.v1.SessionResponse.patch:type_name -> kvstore.v1.PatchResponse
 	10,  // 60: kvstore.v1.SessionResponse.touch:type_name -> kvstore.v1.TouchResponse
@@ -10570,7 +11090,7 @@ var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	50,  // 64: kvstore.v1.SessionResponse.revoke_lease:type_name -> kvstore.v1.RevokeLeaseResponse
 	52,  // 65: kvstore.v1.SessionResponse.get_lease:type_name -> kvstore.v1.GetLeaseResponse
 	54,  // 66: kvstore.v1.SessionResponse.list_leases:type_name -> kvstore.v1.ListLeasesResponse
-	117, // 67: kvstore.v1.StatsResponse.operations:type_name -> kvstore.v1.StatsResponse.OperationsEntry
+	121, // 67: kvstore.v1.StatsResponse.operations:type_name -> kvstore.v1.StatsResponse.OperationsEntry
 	60,  // 68: kvstore.v1.StatsResponse.shards:type_name -> kvstore.v1.ShardStats
 	64,  // 69: kvstore.v1.GetRingResponse.nodes:type_name -> kvstore.v1.RingNode
 	65,  // 70: kvstore.v1.GetRingResponse.placements:type_name -> kvstore.v1.RingShard
@@ -10587,111 +11107,116 @@ var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	2,   // 81: kvstore.v1.KeyVersion.operation:type_name -> kvstore.v1.HistoryOperation
 	84,  // 82: kvstore.v1.ListVersionsResponse.versions:type_name -> kvstore.v1.KeyVersion
 	84,  // 83: kvstore.v1.GetVersionResponse.version:type_name -> kvstore.v1.KeyVersion
-	89,  // 84: kvstore.v1.PlanRollbackResponse.steps:type_name -> kvstore.v1.RollbackStep
-	89,  // 85: kvstore.v1.RollbackRequest.steps:type_name -> kvstore.v1.RollbackStep
-	19,  // 86: kvstore.v1.AggregateRequest.filter:type_name -> kvstore.v1.FieldTest
-	66,  // 87: kvstore.v1.AggregateRequest.membership:type_name -> kvstore.v1.MembershipTest
-	0,   // 88: kvstore.v1.AggregateRequest.consistency:type_name -> kvstore.v1.Consistency
-	98,  // 89: kvstore.v1.AggregateResponse.groups:type_name -> kvstore.v1.AggregateGroup
-	69,  // 90: kvstore.v1.AggregateResponse.plan:type_name -> kvstore.v1.QueryPlan
-	99,  // 91: kvstore.v1.AggregateGroup.fields:type_name -> kvstore.v1.FieldTotals
-	102, // 92: kvstore.v1.GetUsageResponse.total:type_name -> kvstore.v1.FolderUsage
-	102, // 93: kvstore.v1.GetUsageResponse.folders:type_name -> kvstore.v1.FolderUsage
-	102, // 94: kvstore.v1.GetUsageResponse.direct:type_name -> kvstore.v1.FolderUsage
-	102, // 95: kvstore.v1.GetUsageResponse.other:type_name -> kvstore.v1.FolderUsage
-	105, // 96: kvstore.v1.GetActivityResponse.keys:type_name -> kvstore.v1.Activity
-	105, // 97: kvstore.v1.GetActivityResponse.users:type_name -> kvstore.v1.Activity
-	108, // 98: kvstore.v1.SetQuotaResponse.quota:type_name -> kvstore.v1.Quota
-	108, // 99: kvstore.v1.ListQuotasResponse.quotas:type_name -> kvstore.v1.Quota
-	115, // 100: kvstore.v1.ListTenantsResponse.tenants:type_name -> kvstore.v1.TenantUsage
-	108, // 101: kvstore.v1.TenantUsage.quota:type_name -> kvstore.v1.Quota
-	3,   // 102: kvstore.v1.KvService.Put:input_type -> kvstore.v1.PutRequest
-	5,   // 103: kvstore.v1.KvService.Get:input_type -> kvstore.v1.GetRequest
-	7,   // 104: kvstore.v1.KvService.Delete:input_type -> kvstore.v1.DeleteRequest
-	9,   // 105: kvstore.v1.KvService.Touch:input_type -> kvstore.v1.TouchRequest
-	11,  // 106: kvstore.v1.KvService.Patch:input_type -> kvstore.v1.PatchRequest
-	13,  // 107: kvstore.v1.KvService.BatchPut:input_type -> kvstore.v1.BatchPutRequest
-	15,  // 108: kvstore.v1.KvService.BatchGet:input_type -> kvstore.v1.BatchGetRequest
-	17,  // 109: kvstore.v1.KvService.Txn:input_type -> kvstore.v1.TxnRequest
-	31,  // 110: kvstore.v1.KvService.DeleteRange:input_type -> kvstore.v1.DeleteRangeRequest
-	34,  // 111: kvstore.v1.KvService.Range:input_type -> kvstore.v1.RangeRequest
-	36,  // 112: kvstore.v1.KvService.Scan:input_type -> kvstore.v1.ScanRequest
-	38,  // 113: kvstore.v1.KvService.Count:input_type -> kvstore.v1.CountRequest
-	40,  // 114: kvstore.v1.KvService.Watch:input_type -> kvstore.v1.WatchRequest
-	43,  // 115: kvstore.v1.KvService.Poll:input_type -> kvstore.v1.PollRequest
-	45,  // 116: kvstore.v1.KvService.GrantLease:input_type -> kvstore.v1.GrantLeaseRequest
-	47,  // 117: kvstore.v1.KvService.RenewLeases:input_type -> kvstore.v1.RenewLeasesRequest
-	49,  // 118: kvstore.v1.KvService.RevokeLease:input_type -> kvstore.v1.RevokeLeaseRequest
-	51,  // 119: kvstore.v1.KvService.GetLease:input_type -> kvstore.v1.GetLeaseRequest
-	53,  // 120: kvstore.v1.KvService.ListLeases:input_type -> kvstore.v1.ListLeasesRequest
-	56,  // 121: kvstore.v1.KvService.Session:input_type -> kvstore.v1.SessionRequest
-	58,  // 122: kvstore.v1.KvService.Stats:input_type -> kvstore.v1.StatsRequest
-	61,  // 123: kvstore.v1.KvService.GetRing:input_type -> kvstore.v1.GetRingRequest
-	67,  // 124: kvstore.v1.QueryService.Query:input_type -> kvstore.v1.QueryRequest
-	70,  // 125: kvstore.v1.QueryService.CreateIndex:input_type -> kvstore.v1.CreateIndexRequest
-	73,  // 126: kvstore.v1.QueryService.ListIndexes:input_type -> kvstore.v1.ListIndexesRequest
-	75,  // 127: kvstore.v1.QueryService.DropIndex:input_type -> kvstore.v1.DropIndexRequest
-	78,  // 128: kvstore.v1.HistoryService.EnableHistory:input_type -> kvstore.v1.EnableHistoryRequest
-	80,  // 129: kvstore.v1.HistoryService.DisableHistory:input_type -> kvstore.v1.DisableHistoryRequest
-	82,  // 130: kvstore.v1.HistoryService.ListHistoryPolicies:input_type -> kvstore.v1.ListHistoryPoliciesRequest
-	85,  // 131: kvstore.v1.HistoryService.ListVersions:input_type -> kvstore.v1.ListVersionsRequest
-	87,  // 132: kvstore.v1.HistoryService.GetVersion:input_type -> kvstore.v1.GetVersionRequest
-	90,  // 133: kvstore.v1.HistoryService.PlanRollback:input_type -> kvstore.v1.PlanRollbackRequest
-	92,  // 134: kvstore.v1.HistoryService.Rollback:input_type -> kvstore.v1.RollbackRequest
-	94,  // 135: kvstore.v1.HistoryService.PurgeHistory:input_type -> kvstore.v1.PurgeHistoryRequest
-	96,  // 136: kvstore.v1.AggregationService.Aggregate:input_type -> kvstore.v1.AggregateRequest
-	100, // 137: kvstore.v1.UsageService.GetUsage:input_type -> kvstore.v1.GetUsageRequest
-	103, // 138: kvstore.v1.UsageService.GetActivity:input_type -> kvstore.v1.GetActivityRequest
-	106, // 139: kvstore.v1.UsageService.SetQuota:input_type -> kvstore.v1.SetQuotaRequest
-	109, // 140: kvstore.v1.UsageService.DeleteQuota:input_type -> kvstore.v1.DeleteQuotaRequest
-	111, // 141: kvstore.v1.UsageService.ListQuotas:input_type -> kvstore.v1.ListQuotasRequest
-	113, // 142: kvstore.v1.UsageService.ListTenants:input_type -> kvstore.v1.ListTenantsRequest
-	4,   // 143: kvstore.v1.KvService.Put:output_type -> kvstore.v1.PutResponse
-	6,   // 144: kvstore.v1.KvService.Get:output_type -> kvstore.v1.GetResponse
-	8,   // 145: kvstore.v1.KvService.Delete:output_type -> kvstore.v1.DeleteResponse
-	10,  // 146: kvstore.v1.KvService.Touch:output_type -> kvstore.v1.TouchResponse
-	12,  // 147: kvstore.v1.KvService.Patch:output_type -> kvstore.v1.PatchResponse
-	14,  // 148: kvstore.v1.KvService.BatchPut:output_type -> kvstore.v1.BatchPutResponse
-	16,  // 149: kvstore.v1.KvService.BatchGet:output_type -> kvstore.v1.BatchGetResponse
-	27,  // 150: kvstore.v1.KvService.Txn:output_type -> kvstore.v1.TxnResponse
-	32,  // 151: kvstore.v1.KvService.DeleteRange:output_type -> kvstore.v1.DeleteRangeResponse
-	35,  // 152: kvstore.v1.KvService.Range:output_type -> kvstore.v1.RangeResponse
-	37,  // 153: kvstore.v1.KvService.Scan:output_type -> kvstore.v1.ScanResponse
-	39,  // 154: kvstore.v1.KvService.Count:output_type -> kvstore.v1.CountResponse
-	41,  // 155: kvstore.v1.KvService.Watch:output_type -> kvstore.v1.WatchResponse
-	44,  // 156: kvstore.v1.KvService.Poll:output_type -> kvstore.v1.PollResponse
-	46,  // 157: kvstore.v1.KvService.GrantLease:output_type -> kvstore.v1.GrantLeaseResponse
-	48,  // 158: kvstore.v1.KvService.RenewLeases:output_type -> kvstore.v1.RenewLeasesResponse
-	50,  // 159: kvstore.v1.KvService.RevokeLease:output_type -> kvstore.v1.RevokeLeaseResponse
-	52,  // 160: kvstore.v1.KvService.GetLease:output_type -> kvstore.v1.GetLeaseResponse
-	54,  // 161: kvstore.v1.KvService.ListLeases:output_type -> kvstore.v1.ListLeasesResponse
-	57,  // 162: kvstore.v1.KvService.Session:output_type -> kvstore.v1.SessionResponse
-	59,  // 163: kvstore.v1.KvService.Stats:output_type -> kvstore.v1.StatsResponse
-	62,  // 164: kvstore.v1.KvService.GetRing:output_type -> kvstore.v1.GetRingResponse
-	68,  // 165: kvstore.v1.QueryService.Query:output_type -> kvstore.v1.QueryResponse
-	71,  // 166: kvstore.v1.QueryService.CreateIndex:output_type -> kvstore.v1.CreateIndexResponse
-	74,  // 167: kvstore.v1.QueryService.ListIndexes:output_type -> kvstore.v1.ListIndexesResponse
-	76,  // 168: kvstore.v1.QueryService.DropIndex:output_type -> kvstore.v1.DropIndexResponse
-	79,  // 169: kvstore.v1.HistoryService.EnableHistory:output_type -> kvstore.v1.EnableHistoryResponse
-	81,  // 170: kvstore.v1.HistoryService.DisableHistory:output_type -> kvstore.v1.DisableHistoryResponse
-	83,  // 171: kvstore.v1.HistoryService.ListHistoryPolicies:output_type -> kvstore.v1.ListHistoryPoliciesResponse
-	86,  // 172: kvstore.v1.HistoryService.ListVersions:output_type -> kvstore.v1.ListVersionsResponse
-	88,  // 173: kvstore.v1.HistoryService.GetVersion:output_type -> kvstore.v1.GetVersionResponse
-	91,  // 174: kvstore.v1.HistoryService.PlanRollback:output_type -> kvstore.v1.PlanRollbackResponse
-	93,  // 175: kvstore.v1.HistoryService.Rollback:output_type -> kvstore.v1.RollbackResponse
-	95,  // 176: kvstore.v1.HistoryService.PurgeHistory:output_type -> kvstore.v1.PurgeHistoryResponse
-	97,  // 177: kvstore.v1.AggregationService.Aggregate:output_type -> kvstore.v1.AggregateResponse
-	101, // 178: kvstore.v1.UsageService.GetUsage:output_type -> kvstore.v1.GetUsageResponse
-	104, // 179: kvstore.v1.UsageService.GetActivity:output_type -> kvstore.v1.GetActivityResponse
-	107, // 180: kvstore.v1.UsageService.SetQuota:output_type -> kvstore.v1.SetQuotaResponse
-	110, // 181: kvstore.v1.UsageService.DeleteQuota:output_type -> kvstore.v1.DeleteQuotaResponse
-	112, // 182: kvstore.v1.UsageService.ListQuotas:output_type -> kvstore.v1.ListQuotasResponse
-	114, // 183: kvstore.v1.UsageService.ListTenants:output_type -> kvstore.v1.ListTenantsResponse
-	143, // [143:184] is the sub-list for method output_type
-	102, // [102:143] is the sub-list for method input_type
-	102, // [102:102] is the sub-list for extension type_name
-	102, // [102:102] is the sub-list for extension extendee
-	0,   // [0:102] is the sub-list for field type_name
+	84,  // 84: kvstore.v1.ReadAtResponse.versions:type_name -> kvstore.v1.KeyVersion
+	93,  // 85: kvstore.v1.PlanRollbackResponse.steps:type_name -> kvstore.v1.RollbackStep
+	93,  // 86: kvstore.v1.RollbackRequest.steps:type_name -> kvstore.v1.RollbackStep
+	19,  // 87: kvstore.v1.AggregateRequest.filter:type_name -> kvstore.v1.FieldTest
+	66,  // 88: kvstore.v1.AggregateRequest.membership:type_name -> kvstore.v1.MembershipTest
+	0,   // 89: kvstore.v1.AggregateRequest.consistency:type_name -> kvstore.v1.Consistency
+	102, // 90: kvstore.v1.AggregateResponse.groups:type_name -> kvstore.v1.AggregateGroup
+	69,  // 91: kvstore.v1.AggregateResponse.plan:type_name -> kvstore.v1.QueryPlan
+	103, // 92: kvstore.v1.AggregateGroup.fields:type_name -> kvstore.v1.FieldTotals
+	106, // 93: kvstore.v1.GetUsageResponse.total:type_name -> kvstore.v1.FolderUsage
+	106, // 94: kvstore.v1.GetUsageResponse.folders:type_name -> kvstore.v1.FolderUsage
+	106, // 95: kvstore.v1.GetUsageResponse.direct:type_name -> kvstore.v1.FolderUsage
+	106, // 96: kvstore.v1.GetUsageResponse.other:type_name -> kvstore.v1.FolderUsage
+	109, // 97: kvstore.v1.GetActivityResponse.keys:type_name -> kvstore.v1.Activity
+	109, // 98: kvstore.v1.GetActivityResponse.users:type_name -> kvstore.v1.Activity
+	112, // 99: kvstore.v1.SetQuotaResponse.quota:type_name -> kvstore.v1.Quota
+	112, // 100: kvstore.v1.ListQuotasResponse.quotas:type_name -> kvstore.v1.Quota
+	119, // 101: kvstore.v1.ListTenantsResponse.tenants:type_name -> kvstore.v1.TenantUsage
+	112, // 102: kvstore.v1.TenantUsage.quota:type_name -> kvstore.v1.Quota
+	3,   // 103: kvstore.v1.KvService.Put:input_type -> kvstore.v1.PutRequest
+	5,   // 104: kvstore.v1.KvService.Get:input_type -> kvstore.v1.GetRequest
+	7,   // 105: kvstore.v1.KvService.Delete:input_type -> kvstore.v1.DeleteRequest
+	9,   // 106: kvstore.v1.KvService.Touch:input_type -> kvstore.v1.TouchRequest
+	11,  // 107: kvstore.v1.KvService.Patch:input_type -> kvstore.v1.PatchRequest
+	13,  // 108: kvstore.v1.KvService.BatchPut:input_type -> kvstore.v1.BatchPutRequest
+	15,  // 109: kvstore.v1.KvService.BatchGet:input_type -> kvstore.v1.BatchGetRequest
+	17,  // 110: kvstore.v1.KvService.Txn:input_type -> kvstore.v1.TxnRequest
+	31,  // 111: kvstore.v1.KvService.DeleteRange:input_type -> kvstore.v1.DeleteRangeRequest
+	34,  // 112: kvstore.v1.KvService.Range:input_type -> kvstore.v1.RangeRequest
+	36,  // 113: kvstore.v1.KvService.Scan:input_type -> kvstore.v1.ScanRequest
+	38,  // 114: kvstore.v1.KvService.Count:input_type -> kvstore.v1.CountRequest
+	40,  // 115: kvstore.v1.KvService.Watch:input_type -> kvstore.v1.WatchRequest
+	43,  // 116: kvstore.v1.KvService.Poll:input_type -> kvstore.v1.PollRequest
+	45,  // 117: kvstore.v1.KvService.GrantLease:input_type -> kvstore.v1.GrantLeaseRequest
+	47,  // 118: kvstore.v1.KvService.RenewLeases:input_type -> kvstore.v1.RenewLeasesRequest
+	49,  // 119: kvstore.v1.KvService.RevokeLease:input_type -> kvstore.v1.RevokeLeaseRequest
+	51,  // 120: kvstore.v1.KvService.GetLease:input_type -> kvstore.v1.GetLeaseRequest
+	53,  // 121: kvstore.v1.KvService.ListLeases:input_type -> kvstore.v1.ListLeasesRequest
+	56,  // 122: kvstore.v1.KvService.Session:input_type -> kvstore.v1.SessionRequest
+	58,  // 123: kvstore.v1.KvService.Stats:input_type -> kvstore.v1.StatsRequest
+	61,  // 124: kvstore.v1.KvService.GetRing:input_type -> kvstore.v1.GetRingRequest
+	67,  // 125: kvstore.v1.QueryService.Query:input_type -> kvstore.v1.QueryRequest
+	70,  // 126: kvstore.v1.QueryService.CreateIndex:input_type -> kvstore.v1.CreateIndexRequest
+	73,  // 127: kvstore.v1.QueryService.ListIndexes:input_type -> kvstore.v1.ListIndexesRequest
+	75,  // 128: kvstore.v1.QueryService.DropIndex:input_type -> kvstore.v1.DropIndexRequest
+	78,  // 129: kvstore.v1.HistoryService.EnableHistory:input_type -> kvstore.v1.EnableHistoryRequest
+	80,  // 130: kvstore.v1.HistoryService.DisableHistory:input_type -> kvstore.v1.DisableHistoryRequest
+	82,  // 131: kvstore.v1.HistoryService.ListHistoryPolicies:input_type -> kvstore.v1.ListHistoryPoliciesRequest
+	85,  // 132: kvstore.v1.HistoryService.ListVersions:input_type -> kvstore.v1.ListVersionsRequest
+	87,  // 133: kvstore.v1.HistoryService.GetVersion:input_type -> kvstore.v1.GetVersionRequest
+	89,  // 134: kvstore.v1.HistoryService.ReadAt:input_type -> kvstore.v1.ReadAtRequest
+	91,  // 135: kvstore.v1.HistoryService.CountVersions:input_type -> kvstore.v1.CountVersionsRequest
+	94,  // 136: kvstore.v1.HistoryService.PlanRollback:input_type -> kvstore.v1.PlanRollbackRequest
+	96,  // 137: kvstore.v1.HistoryService.Rollback:input_type -> kvstore.v1.RollbackRequest
+	98,  // 138: kvstore.v1.HistoryService.PurgeHistory:input_type -> kvstore.v1.PurgeHistoryRequest
+	100, // 139: kvstore.v1.AggregationService.Aggregate:input_type -> kvstore.v1.AggregateRequest
+	104, // 140: kvstore.v1.UsageService.GetUsage:input_type -> kvstore.v1.GetUsageRequest
+	107, // 141: kvstore.v1.UsageService.GetActivity:input_type -> kvstore.v1.GetActivityRequest
+	110, // 142: kvstore.v1.UsageService.SetQuota:input_type -> kvstore.v1.SetQuotaRequest
+	113, // 143: kvstore.v1.UsageService.DeleteQuota:input_type -> kvstore.v1.DeleteQuotaRequest
+	115, // 144: kvstore.v1.UsageService.ListQuotas:input_type -> kvstore.v1.ListQuotasRequest
+	117, // 145: kvstore.v1.UsageService.ListTenants:input_type -> kvstore.v1.ListTenantsRequest
+	4,   // 146: kvstore.v1.KvService.Put:output_type -> kvstore.v1.PutResponse
+	6,   // 147: kvstore.v1.KvService.Get:output_type -> kvstore.v1.GetResponse
+	8,   // 148: kvstore.v1.KvService.Delete:output_type -> kvstore.v1.DeleteResponse
+	10,  // 149: kvstore.v1.KvService.Touch:output_type -> kvstore.v1.TouchResponse
+	12,  // 150: kvstore.v1.KvService.Patch:output_type -> kvstore.v1.PatchResponse
+	14,  // 151: kvstore.v1.KvService.BatchPut:output_type -> kvstore.v1.BatchPutResponse
+	16,  // 152: kvstore.v1.KvService.BatchGet:output_type -> kvstore.v1.BatchGetResponse
+	27,  // 153: kvstore.v1.KvService.Txn:output_type -> kvstore.v1.TxnResponse
+	32,  // 154: kvstore.v1.KvService.DeleteRange:output_type -> kvstore.v1.DeleteRangeResponse
+	35,  // 155: kvstore.v1.KvService.Range:output_type -> kvstore.v1.RangeResponse
+	37,  // 156: kvstore.v1.KvService.Scan:output_type -> kvstore.v1.ScanResponse
+	39,  // 157: kvstore.v1.KvService.Count:output_type -> kvstore.v1.CountResponse
+	41,  // 158: kvstore.v1.KvService.Watch:output_type -> kvstore.v1.WatchResponse
+	44,  // 159: kvstore.v1.KvService.Poll:output_type -> kvstore.v1.PollResponse
+	46,  // 160: kvstore.v1.KvService.GrantLease:output_type -> kvstore.v1.GrantLeaseResponse
+	48,  // 161: kvstore.v1.KvService.RenewLeases:output_type -> kvstore.v1.RenewLeasesResponse
+	50,  // 162: kvstore.v1.KvService.RevokeLease:output_type -> kvstore.v1.RevokeLeaseResponse
+	52,  // 163: kvstore.v1.KvService.GetLease:output_type -> kvstore.v1.GetLeaseResponse
+	54,  // 164: kvstore.v1.KvService.ListLeases:output_type -> kvstore.v1.ListLeasesResponse
+	57,  // 165: kvstore.v1.KvService.Session:output_type -> kvstore.v1.SessionResponse
+	59,  // 166: kvstore.v1.KvService.Stats:output_type -> kvstore.v1.StatsResponse
+	62,  // 167: kvstore.v1.KvService.GetRing:output_type -> kvstore.v1.GetRingResponse
+	68,  // 168: kvstore.v1.QueryService.Query:output_type -> kvstore.v1.QueryResponse
+	71,  // 169: kvstore.v1.QueryService.CreateIndex:output_type -> kvstore.v1.CreateIndexResponse
+	74,  // 170: kvstore.v1.QueryService.ListIndexes:output_type -> kvstore.v1.ListIndexesResponse
+	76,  // 171: kvstore.v1.QueryService.DropIndex:output_type -> kvstore.v1.DropIndexResponse
+	79,  // 172: kvstore.v1.HistoryService.EnableHistory:output_type -> kvstore.v1.EnableHistoryResponse
+	81,  // 173: kvstore.v1.HistoryService.DisableHistory:output_type -> kvstore.v1.DisableHistoryResponse
+	83,  // 174: kvstore.v1.HistoryService.ListHistoryPolicies:output_type -> kvstore.v1.ListHistoryPoliciesResponse
+	86,  // 175: kvstore.v1.HistoryService.ListVersions:output_type -> kvstore.v1.ListVersionsResponse
+	88,  // 176: kvstore.v1.HistoryService.GetVersion:output_type -> kvstore.v1.GetVersionResponse
+	90,  // 177: kvstore.v1.HistoryService.ReadAt:output_type -> kvstore.v1.ReadAtResponse
+	92,  // 178: kvstore.v1.HistoryService.CountVersions:output_type -> kvstore.v1.CountVersionsResponse
+	95,  // 179: kvstore.v1.HistoryService.PlanRollback:output_type -> kvstore.v1.PlanRollbackResponse
+	97,  // 180: kvstore.v1.HistoryService.Rollback:output_type -> kvstore.v1.RollbackResponse
+	99,  // 181: kvstore.v1.HistoryService.PurgeHistory:output_type -> kvstore.v1.PurgeHistoryResponse
+	101, // 182: kvstore.v1.AggregationService.Aggregate:output_type -> kvstore.v1.AggregateResponse
+	105, // 183: kvstore.v1.UsageService.GetUsage:output_type -> kvstore.v1.GetUsageResponse
+	108, // 184: kvstore.v1.UsageService.GetActivity:output_type -> kvstore.v1.GetActivityResponse
+	111, // 185: kvstore.v1.UsageService.SetQuota:output_type -> kvstore.v1.SetQuotaResponse
+	114, // 186: kvstore.v1.UsageService.DeleteQuota:output_type -> kvstore.v1.DeleteQuotaResponse
+	116, // 187: kvstore.v1.UsageService.ListQuotas:output_type -> kvstore.v1.ListQuotasResponse
+	118, // 188: kvstore.v1.UsageService.ListTenants:output_type -> kvstore.v1.ListTenantsResponse
+	146, // [146:189] is the sub-list for method output_type
+	103, // [103:146] is the sub-list for method input_type
+	103, // [103:103] is the sub-list for extension type_name
+	103, // [103:103] is the sub-list for extension extendee
+	0,   // [0:103] is the sub-list for field type_name
 }
 
 func init() { file_kvstore_v1_kv_proto_init() }
@@ -10827,24 +11352,27 @@ func file_kvstore_v1_kv_proto_init() {
 	}
 	file_kvstore_v1_kv_proto_msgTypes[82].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[86].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[87].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[89].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[88].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[90].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[91].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[93].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[95].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[96].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[97].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[99].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[100].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[103].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[105].OneofWrappers = []any{}
-	file_kvstore_v1_kv_proto_msgTypes[106].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[101].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[104].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[107].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[109].OneofWrappers = []any{}
 	file_kvstore_v1_kv_proto_msgTypes[110].OneofWrappers = []any{}
+	file_kvstore_v1_kv_proto_msgTypes[114].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kvstore_v1_kv_proto_rawDesc), len(file_kvstore_v1_kv_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   115,
+			NumMessages:   119,
 			NumExtensions: 0,
 			NumServices:   5,
 		},

@@ -1369,6 +1369,8 @@ const (
 	HistoryService_ListHistoryPolicies_FullMethodName = "/kvstore.v1.HistoryService/ListHistoryPolicies"
 	HistoryService_ListVersions_FullMethodName        = "/kvstore.v1.HistoryService/ListVersions"
 	HistoryService_GetVersion_FullMethodName          = "/kvstore.v1.HistoryService/GetVersion"
+	HistoryService_ReadAt_FullMethodName              = "/kvstore.v1.HistoryService/ReadAt"
+	HistoryService_CountVersions_FullMethodName       = "/kvstore.v1.HistoryService/CountVersions"
 	HistoryService_PlanRollback_FullMethodName        = "/kvstore.v1.HistoryService/PlanRollback"
 	HistoryService_Rollback_FullMethodName            = "/kvstore.v1.HistoryService/Rollback"
 	HistoryService_PurgeHistory_FullMethodName        = "/kvstore.v1.HistoryService/PurgeHistory"
@@ -1381,10 +1383,10 @@ const (
 // Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
 // Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
 type HistoryServiceClient interface {
-	// Creates the history policy of a prefix, or changes its limits. The shards first record the
-	// current values, and ListHistoryPolicies reports when the policy is ready. The call waits up to
-	// two seconds for that. Needs the admin permission. A prefix that overlaps the prefix of another
-	// policy returns FAILED_PRECONDITION.
+	// Creates the history policy of a prefix or a pattern, or changes its limits. The shards first
+	// record the current values, and ListHistoryPolicies reports when the policy is ready. The call
+	// waits up to two seconds for that. Needs the admin permission. Returns FAILED_PRECONDITION if
+	// another policy covers some of the keys.
 	EnableHistory(ctx context.Context, in *EnableHistoryRequest, opts ...grpc.CallOption) (*EnableHistoryResponse, error)
 	// Removes a policy, and deletes its history. Current values stay. Needs the admin permission.
 	DisableHistory(ctx context.Context, in *DisableHistoryRequest, opts ...grpc.CallOption) (*DisableHistoryResponse, error)
@@ -1397,6 +1399,15 @@ type HistoryServiceClient interface {
 	ListVersions(ctx context.Context, in *ListVersionsRequest, opts ...grpc.CallOption) (*ListVersionsResponse, error)
 	// Reads one version of a key. Returns NOT_FOUND if the history does not have that version.
 	GetVersion(ctx context.Context, in *GetVersionRequest, opts ...grpc.CallOption) (*GetVersionResponse, error)
+	// Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
+	// same state, which has each transaction whole or not at all. Needs cluster version 7. Returns
+	// FAILED_PRECONDITION if no policy covers all of the keys, or if their history does not reach that
+	// time, and INVALID_ARGUMENT if the time is in the future.
+	ReadAt(ctx context.Context, in *ReadAtRequest, opts ...grpc.CallOption) (*ReadAtResponse, error)
+	// Counts the past versions that a purge, or lower limits, would delete. One call examines a bounded
+	// number of keys, so add up the counts until `next_page_token` is empty. Needs cluster version 7,
+	// and the permission to read the keys.
+	CountVersions(ctx context.Context, in *CountVersionsRequest, opts ...grpc.CallOption) (*CountVersionsResponse, error)
 	// Computes one page of the steps that would return a prefix to its state at a time, and changes
 	// nothing. The steps of a page fit into one Rollback. Returns FAILED_PRECONDITION if no policy
 	// covers the entire prefix, or if the policy's history starts after that time.
@@ -1405,8 +1416,8 @@ type HistoryServiceClient interface {
 	// nothing changes, and the call returns ABORTED with reason VERSION_MISMATCH. Needs the permissions
 	// to read and to write the keys.
 	Rollback(ctx context.Context, in *RollbackRequest, opts ...grpc.CallOption) (*RollbackResponse, error)
-	// Deletes all versions of a key except the newest, and the comment of the newest. Needs the admin
-	// permission.
+	// Deletes the past versions of a key or a prefix, and the comments of the current versions. From
+	// cluster version 7, a deleted key loses its entire history. Needs the admin permission.
 	PurgeHistory(ctx context.Context, in *PurgeHistoryRequest, opts ...grpc.CallOption) (*PurgeHistoryResponse, error)
 }
 
@@ -1468,6 +1479,26 @@ func (c *historyServiceClient) GetVersion(ctx context.Context, in *GetVersionReq
 	return out, nil
 }
 
+func (c *historyServiceClient) ReadAt(ctx context.Context, in *ReadAtRequest, opts ...grpc.CallOption) (*ReadAtResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReadAtResponse)
+	err := c.cc.Invoke(ctx, HistoryService_ReadAt_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *historyServiceClient) CountVersions(ctx context.Context, in *CountVersionsRequest, opts ...grpc.CallOption) (*CountVersionsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CountVersionsResponse)
+	err := c.cc.Invoke(ctx, HistoryService_CountVersions_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *historyServiceClient) PlanRollback(ctx context.Context, in *PlanRollbackRequest, opts ...grpc.CallOption) (*PlanRollbackResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(PlanRollbackResponse)
@@ -1505,10 +1536,10 @@ func (c *historyServiceClient) PurgeHistory(ctx context.Context, in *PurgeHistor
 // Keeps the past versions of the keys under chosen prefixes, with their authors, and rolls keys back.
 // Needs cluster version 6, and is not available in etcd mode, which has revisions instead.
 type HistoryServiceServer interface {
-	// Creates the history policy of a prefix, or changes its limits. The shards first record the
-	// current values, and ListHistoryPolicies reports when the policy is ready. The call waits up to
-	// two seconds for that. Needs the admin permission. A prefix that overlaps the prefix of another
-	// policy returns FAILED_PRECONDITION.
+	// Creates the history policy of a prefix or a pattern, or changes its limits. The shards first
+	// record the current values, and ListHistoryPolicies reports when the policy is ready. The call
+	// waits up to two seconds for that. Needs the admin permission. Returns FAILED_PRECONDITION if
+	// another policy covers some of the keys.
 	EnableHistory(context.Context, *EnableHistoryRequest) (*EnableHistoryResponse, error)
 	// Removes a policy, and deletes its history. Current values stay. Needs the admin permission.
 	DisableHistory(context.Context, *DisableHistoryRequest) (*DisableHistoryResponse, error)
@@ -1521,6 +1552,15 @@ type HistoryServiceServer interface {
 	ListVersions(context.Context, *ListVersionsRequest) (*ListVersionsResponse, error)
 	// Reads one version of a key. Returns NOT_FOUND if the history does not have that version.
 	GetVersion(context.Context, *GetVersionRequest) (*GetVersionResponse, error)
+	// Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
+	// same state, which has each transaction whole or not at all. Needs cluster version 7. Returns
+	// FAILED_PRECONDITION if no policy covers all of the keys, or if their history does not reach that
+	// time, and INVALID_ARGUMENT if the time is in the future.
+	ReadAt(context.Context, *ReadAtRequest) (*ReadAtResponse, error)
+	// Counts the past versions that a purge, or lower limits, would delete. One call examines a bounded
+	// number of keys, so add up the counts until `next_page_token` is empty. Needs cluster version 7,
+	// and the permission to read the keys.
+	CountVersions(context.Context, *CountVersionsRequest) (*CountVersionsResponse, error)
 	// Computes one page of the steps that would return a prefix to its state at a time, and changes
 	// nothing. The steps of a page fit into one Rollback. Returns FAILED_PRECONDITION if no policy
 	// covers the entire prefix, or if the policy's history starts after that time.
@@ -1529,8 +1569,8 @@ type HistoryServiceServer interface {
 	// nothing changes, and the call returns ABORTED with reason VERSION_MISMATCH. Needs the permissions
 	// to read and to write the keys.
 	Rollback(context.Context, *RollbackRequest) (*RollbackResponse, error)
-	// Deletes all versions of a key except the newest, and the comment of the newest. Needs the admin
-	// permission.
+	// Deletes the past versions of a key or a prefix, and the comments of the current versions. From
+	// cluster version 7, a deleted key loses its entire history. Needs the admin permission.
 	PurgeHistory(context.Context, *PurgeHistoryRequest) (*PurgeHistoryResponse, error)
 	mustEmbedUnimplementedHistoryServiceServer()
 }
@@ -1556,6 +1596,12 @@ func (UnimplementedHistoryServiceServer) ListVersions(context.Context, *ListVers
 }
 func (UnimplementedHistoryServiceServer) GetVersion(context.Context, *GetVersionRequest) (*GetVersionResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method GetVersion not implemented")
+}
+func (UnimplementedHistoryServiceServer) ReadAt(context.Context, *ReadAtRequest) (*ReadAtResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ReadAt not implemented")
+}
+func (UnimplementedHistoryServiceServer) CountVersions(context.Context, *CountVersionsRequest) (*CountVersionsResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method CountVersions not implemented")
 }
 func (UnimplementedHistoryServiceServer) PlanRollback(context.Context, *PlanRollbackRequest) (*PlanRollbackResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method PlanRollback not implemented")
@@ -1677,6 +1723,42 @@ func _HistoryService_GetVersion_Handler(srv interface{}, ctx context.Context, de
 	return interceptor(ctx, in, info, handler)
 }
 
+func _HistoryService_ReadAt_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReadAtRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HistoryServiceServer).ReadAt(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HistoryService_ReadAt_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HistoryServiceServer).ReadAt(ctx, req.(*ReadAtRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _HistoryService_CountVersions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CountVersionsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(HistoryServiceServer).CountVersions(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: HistoryService_CountVersions_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(HistoryServiceServer).CountVersions(ctx, req.(*CountVersionsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _HistoryService_PlanRollback_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(PlanRollbackRequest)
 	if err := dec(in); err != nil {
@@ -1757,6 +1839,14 @@ var HistoryService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetVersion",
 			Handler:    _HistoryService_GetVersion_Handler,
+		},
+		{
+			MethodName: "ReadAt",
+			Handler:    _HistoryService_ReadAt_Handler,
+		},
+		{
+			MethodName: "CountVersions",
+			Handler:    _HistoryService_CountVersions_Handler,
 		},
 		{
 			MethodName: "PlanRollback",

@@ -3057,8 +3057,12 @@ class HistoryPolicy(google.protobuf.message.Message):
     READY_FIELD_NUMBER: builtins.int
     EARLIEST_MS_FIELD_NUMBER: builtins.int
     SIZE_BYTES_FIELD_NUMBER: builtins.int
+    PATTERN_FIELD_NUMBER: builtins.int
+    DELIMITER_FIELD_NUMBER: builtins.int
+    GRACE_UNTIL_MS_FIELD_NUMBER: builtins.int
+    CONSISTENT_SINCE_MS_FIELD_NUMBER: builtins.int
     prefix: builtins.str
-    """The prefix of the covered keys."""
+    """The prefix of the covered keys, or the text of `pattern` if the policy has one."""
     versions: builtins.int
     """The number of versions that each key keeps, including the newest."""
     keep_seconds: builtins.int
@@ -3073,6 +3077,19 @@ class HistoryPolicy(google.protobuf.message.Message):
     """The estimated size of one replica of the history. Absent if a shard did not respond, or if the
     user is no administrator and may not read the entire prefix.
     """
+    pattern: builtins.str
+    """The pattern of the covered keys. Empty if the policy has a prefix."""
+    delimiter: builtins.str
+    """The character that ends a segment of the pattern."""
+    grace_until_ms: builtins.int
+    """The time until which earlier, higher limits still apply, in milliseconds since 1970. Absent
+    outside a grace period.
+    """
+    consistent_since_ms: builtins.int
+    """The earliest time that ReadAt accepts, in milliseconds since 1970. It is later than `earliest_ms`
+    if the history has versions from cluster version 6. Absent until the policy is ready, and below
+    cluster version 7.
+    """
     def __init__(
         self,
         *,
@@ -3082,11 +3099,19 @@ class HistoryPolicy(google.protobuf.message.Message):
         ready: builtins.bool = ...,
         earliest_ms: builtins.int | None = ...,
         size_bytes: builtins.int | None = ...,
+        pattern: builtins.str = ...,
+        delimiter: builtins.str = ...,
+        grace_until_ms: builtins.int | None = ...,
+        consistent_since_ms: builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_earliest_ms", b"_earliest_ms", "_size_bytes", b"_size_bytes", "earliest_ms", b"earliest_ms", "size_bytes", b"size_bytes"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_earliest_ms", b"_earliest_ms", "_size_bytes", b"_size_bytes", "earliest_ms", b"earliest_ms", "keep_seconds", b"keep_seconds", "prefix", b"prefix", "ready", b"ready", "size_bytes", b"size_bytes", "versions", b"versions"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_consistent_since_ms", b"_consistent_since_ms", "_earliest_ms", b"_earliest_ms", "_grace_until_ms", b"_grace_until_ms", "_size_bytes", b"_size_bytes", "consistent_since_ms", b"consistent_since_ms", "earliest_ms", b"earliest_ms", "grace_until_ms", b"grace_until_ms", "size_bytes", b"size_bytes"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_consistent_since_ms", b"_consistent_since_ms", "_earliest_ms", b"_earliest_ms", "_grace_until_ms", b"_grace_until_ms", "_size_bytes", b"_size_bytes", "consistent_since_ms", b"consistent_since_ms", "delimiter", b"delimiter", "earliest_ms", b"earliest_ms", "grace_until_ms", b"grace_until_ms", "keep_seconds", b"keep_seconds", "pattern", b"pattern", "prefix", b"prefix", "ready", b"ready", "size_bytes", b"size_bytes", "versions", b"versions"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_consistent_since_ms", b"_consistent_since_ms"]) -> typing.Literal["consistent_since_ms"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_earliest_ms", b"_earliest_ms"]) -> typing.Literal["earliest_ms"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_grace_until_ms", b"_grace_until_ms"]) -> typing.Literal["grace_until_ms"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_size_bytes", b"_size_bytes"]) -> typing.Literal["size_bytes"] | None: ...
 
@@ -3101,8 +3126,11 @@ class EnableHistoryRequest(google.protobuf.message.Message):
     PREFIX_FIELD_NUMBER: builtins.int
     VERSIONS_FIELD_NUMBER: builtins.int
     KEEP_SECONDS_FIELD_NUMBER: builtins.int
+    PATTERN_FIELD_NUMBER: builtins.int
+    DELIMITER_FIELD_NUMBER: builtins.int
+    GRACE_SECONDS_FIELD_NUMBER: builtins.int
     prefix: builtins.str
-    """The prefix of the keys to cover. Required; the empty prefix covers all keys."""
+    """The prefix of the keys to cover. Required without `pattern`; the empty prefix covers all keys."""
     versions: builtins.int
     """The number of versions to keep for each key, from 2 to 250. Defaults to the policy's current
     value, or to 20.
@@ -3111,15 +3139,28 @@ class EnableHistoryRequest(google.protobuf.message.Message):
     """How long to keep a replaced or deleted version, in seconds, at least 1. Defaults to the policy's
     current value, or to 90 days.
     """
+    pattern: builtins.str
+    """Covers the keys that match this pattern. A segment `*` stands for any one segment, as in
+    `tenants/*/config/`. Needs cluster version 7.
+    """
+    delimiter: builtins.str
+    """The ASCII punctuation character that ends a segment. Defaults to `/`. Needs `pattern`."""
+    grace_seconds: builtins.int
+    """Delays the effect of a lower limit by this many seconds, during which another call can raise the
+    limit again without a loss. Needs cluster version 7.
+    """
     def __init__(
         self,
         *,
         prefix: builtins.str | None = ...,
         versions: builtins.int | None = ...,
         keep_seconds: builtins.int | None = ...,
+        pattern: builtins.str = ...,
+        delimiter: builtins.str = ...,
+        grace_seconds: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_keep_seconds", b"_keep_seconds", "_prefix", b"_prefix", "_versions", b"_versions", "keep_seconds", b"keep_seconds", "prefix", b"prefix", "versions", b"versions"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_keep_seconds", b"_keep_seconds", "_prefix", b"_prefix", "_versions", b"_versions", "keep_seconds", b"keep_seconds", "prefix", b"prefix", "versions", b"versions"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_keep_seconds", b"_keep_seconds", "_prefix", b"_prefix", "_versions", b"_versions", "delimiter", b"delimiter", "grace_seconds", b"grace_seconds", "keep_seconds", b"keep_seconds", "pattern", b"pattern", "prefix", b"prefix", "versions", b"versions"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_keep_seconds", b"_keep_seconds"]) -> typing.Literal["keep_seconds"] | None: ...
     @typing.overload
@@ -3137,8 +3178,11 @@ class EnableHistoryResponse(google.protobuf.message.Message):
 
     POLICY_FIELD_NUMBER: builtins.int
     CREATED_FIELD_NUMBER: builtins.int
+    WARNING_FIELD_NUMBER: builtins.int
     created: builtins.bool
-    """False if the prefix already had a policy."""
+    """False if the policy already existed."""
+    warning: builtins.str
+    """Describes a probable mistake in the definition, such as a `*` in `prefix`. Usually empty."""
     @property
     def policy(self) -> global___HistoryPolicy:
         """The policy."""
@@ -3148,9 +3192,10 @@ class EnableHistoryResponse(google.protobuf.message.Message):
         *,
         policy: global___HistoryPolicy | None = ...,
         created: builtins.bool = ...,
+        warning: builtins.str = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["policy", b"policy"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["created", b"created", "policy", b"policy"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["created", b"created", "policy", b"policy", "warning", b"warning"]) -> None: ...
 
 global___EnableHistoryResponse = EnableHistoryResponse
 
@@ -3161,15 +3206,19 @@ class DisableHistoryRequest(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     PREFIX_FIELD_NUMBER: builtins.int
+    PATTERN_FIELD_NUMBER: builtins.int
     prefix: builtins.str
-    """The policy's prefix. Required."""
+    """The policy's prefix. Required without `pattern`."""
+    pattern: builtins.str
+    """The policy's pattern."""
     def __init__(
         self,
         *,
         prefix: builtins.str | None = ...,
+        pattern: builtins.str = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_prefix", b"_prefix", "pattern", b"pattern", "prefix", b"prefix"]) -> None: ...
     def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
 
 global___DisableHistoryRequest = DisableHistoryRequest
@@ -3182,7 +3231,7 @@ class DisableHistoryResponse(google.protobuf.message.Message):
 
     DISABLED_FIELD_NUMBER: builtins.int
     disabled: builtins.bool
-    """False if no policy had this prefix."""
+    """False if there was no such policy."""
     def __init__(
         self,
         *,
@@ -3244,6 +3293,7 @@ class KeyVersion(google.protobuf.message.Message):
     PREVIOUS_VERSION_FIELD_NUMBER: builtins.int
     TRUNCATED_FIELD_NUMBER: builtins.int
     RESTORED_VERSION_FIELD_NUMBER: builtins.int
+    TOUCHED_TTL_FIELD_NUMBER: builtins.int
     key: builtins.str
     """The key."""
     value: builtins.str
@@ -3261,7 +3311,9 @@ class KeyVersion(google.protobuf.message.Message):
     operation: global___HistoryOperation.ValueType
     """The operation."""
     time_ms: builtins.int
-    """The time of the change, in milliseconds since 1970, by the clock of the node that received it."""
+    """The time of the change, in milliseconds since 1970. From cluster version 7, all changes of a
+    transaction have one time, which is not before that of any version that it read or replaced.
+    """
     user: builtins.str
     """The authenticated user. Empty without authentication, and if no user made the change."""
     comment: builtins.str
@@ -3272,6 +3324,10 @@ class KeyVersion(google.protobuf.message.Message):
     """True for the oldest retained version, if earlier versions were trimmed or purged."""
     restored_version: builtins.int
     """The version that a rollback of one key has restored."""
+    touched_ttl: builtins.int
+    """The TTL that the last Touch gave the value, in place of `ttl` and `lease`; 0 means that the value
+    became permanent. Absent if the value was not touched. In ReadAt, only touches until that time count.
+    """
     def __init__(
         self,
         *,
@@ -3289,15 +3345,18 @@ class KeyVersion(google.protobuf.message.Message):
         previous_version: builtins.int | None = ...,
         truncated: builtins.bool = ...,
         restored_version: builtins.int | None = ...,
+        touched_ttl: builtins.int | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_lease", b"_lease", "_previous_version", b"_previous_version", "_restored_version", b"_restored_version", "_ttl", b"_ttl", "content", b"content", "lease", b"lease", "previous_version", b"previous_version", "raw", b"raw", "restored_version", b"restored_version", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_lease", b"_lease", "_previous_version", b"_previous_version", "_restored_version", b"_restored_version", "_ttl", b"_ttl", "comment", b"comment", "content", b"content", "deleted", b"deleted", "key", b"key", "lease", b"lease", "operation", b"operation", "previous_version", b"previous_version", "raw", b"raw", "restored_version", b"restored_version", "time_ms", b"time_ms", "truncated", b"truncated", "ttl", b"ttl", "user", b"user", "value", b"value", "version", b"version"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_lease", b"_lease", "_previous_version", b"_previous_version", "_restored_version", b"_restored_version", "_touched_ttl", b"_touched_ttl", "_ttl", b"_ttl", "content", b"content", "lease", b"lease", "previous_version", b"previous_version", "raw", b"raw", "restored_version", b"restored_version", "touched_ttl", b"touched_ttl", "ttl", b"ttl", "value", b"value"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_lease", b"_lease", "_previous_version", b"_previous_version", "_restored_version", b"_restored_version", "_touched_ttl", b"_touched_ttl", "_ttl", b"_ttl", "comment", b"comment", "content", b"content", "deleted", b"deleted", "key", b"key", "lease", b"lease", "operation", b"operation", "previous_version", b"previous_version", "raw", b"raw", "restored_version", b"restored_version", "time_ms", b"time_ms", "touched_ttl", b"touched_ttl", "truncated", b"truncated", "ttl", b"ttl", "user", b"user", "value", b"value", "version", b"version"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_lease", b"_lease"]) -> typing.Literal["lease"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_previous_version", b"_previous_version"]) -> typing.Literal["previous_version"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_restored_version", b"_restored_version"]) -> typing.Literal["restored_version"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_touched_ttl", b"_touched_ttl"]) -> typing.Literal["touched_ttl"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_ttl", b"_ttl"]) -> typing.Literal["ttl"] | None: ...
     @typing.overload
@@ -3424,6 +3483,160 @@ class GetVersionResponse(google.protobuf.message.Message):
 global___GetVersionResponse = GetVersionResponse
 
 @typing.final
+class ReadAtRequest(google.protobuf.message.Message):
+    """Reads the state of a past time. Exactly one of `key` and `prefix` must be set."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: builtins.int
+    PREFIX_FIELD_NUMBER: builtins.int
+    TIME_MS_FIELD_NUMBER: builtins.int
+    START_KEY_FIELD_NUMBER: builtins.int
+    END_KEY_FIELD_NUMBER: builtins.int
+    OMIT_VALUES_FIELD_NUMBER: builtins.int
+    LIMIT_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    key: builtins.str
+    """The key."""
+    prefix: builtins.str
+    """The prefix of the keys. One policy must cover all of them."""
+    time_ms: builtins.int
+    """The time, in milliseconds since 1970. The state includes the changes at exactly that time."""
+    start_key: builtins.str
+    """Omits the keys of the prefix that sort before this key."""
+    end_key: builtins.str
+    """Omits this key and the later keys of the prefix. If empty, the range has no upper bound."""
+    omit_values: builtins.bool
+    """Omits the values."""
+    limit: builtins.int
+    """The maximum number of keys in the page, from 1 to 1,000. Defaults to 100."""
+    page_token: builtins.str
+    """The `next_page_token` of the previous page."""
+    def __init__(
+        self,
+        *,
+        key: builtins.str | None = ...,
+        prefix: builtins.str | None = ...,
+        time_ms: builtins.int = ...,
+        start_key: builtins.str = ...,
+        end_key: builtins.str = ...,
+        omit_values: builtins.bool = ...,
+        limit: builtins.int | None = ...,
+        page_token: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_key", b"_key", "_limit", b"_limit", "_prefix", b"_prefix", "key", b"key", "limit", b"limit", "prefix", b"prefix"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_key", b"_key", "_limit", b"_limit", "_prefix", b"_prefix", "end_key", b"end_key", "key", b"key", "limit", b"limit", "omit_values", b"omit_values", "page_token", b"page_token", "prefix", b"prefix", "start_key", b"start_key", "time_ms", b"time_ms"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_key", b"_key"]) -> typing.Literal["key"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_limit", b"_limit"]) -> typing.Literal["limit"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+
+global___ReadAtRequest = ReadAtRequest
+
+@typing.final
+class ReadAtResponse(google.protobuf.message.Message):
+    """One page of a past state."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    VERSIONS_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    next_page_token: builtins.str
+    """Empty on the last page."""
+    @property
+    def versions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___KeyVersion]:
+        """The version that each existing key had, in key order. A page can be short or empty although more
+        pages follow.
+        """
+
+    def __init__(
+        self,
+        *,
+        versions: collections.abc.Iterable[global___KeyVersion] | None = ...,
+        next_page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "versions", b"versions"]) -> None: ...
+
+global___ReadAtResponse = ReadAtResponse
+
+@typing.final
+class CountVersionsRequest(google.protobuf.message.Message):
+    """Selects past versions. Exactly one of `key`, `prefix` and `pattern` must be set. Without a limit,
+    the call counts every version except the newest of each key.
+    """
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: builtins.int
+    PREFIX_FIELD_NUMBER: builtins.int
+    PATTERN_FIELD_NUMBER: builtins.int
+    VERSIONS_FIELD_NUMBER: builtins.int
+    KEEP_SECONDS_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    key: builtins.str
+    """The key."""
+    prefix: builtins.str
+    """The prefix of the keys."""
+    pattern: builtins.str
+    """The pattern of a policy."""
+    versions: builtins.int
+    """Counts the versions that are beyond this limit; see EnableHistoryRequest."""
+    keep_seconds: builtins.int
+    """Counts the versions that are beyond this limit; see EnableHistoryRequest."""
+    page_token: builtins.str
+    """The `next_page_token` of the previous page."""
+    def __init__(
+        self,
+        *,
+        key: builtins.str | None = ...,
+        prefix: builtins.str | None = ...,
+        pattern: builtins.str = ...,
+        versions: builtins.int | None = ...,
+        keep_seconds: builtins.int | None = ...,
+        page_token: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_keep_seconds", b"_keep_seconds", "_key", b"_key", "_prefix", b"_prefix", "_versions", b"_versions", "keep_seconds", b"keep_seconds", "key", b"key", "prefix", b"prefix", "versions", b"versions"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_keep_seconds", b"_keep_seconds", "_key", b"_key", "_prefix", b"_prefix", "_versions", b"_versions", "keep_seconds", b"keep_seconds", "key", b"key", "page_token", b"page_token", "pattern", b"pattern", "prefix", b"prefix", "versions", b"versions"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_keep_seconds", b"_keep_seconds"]) -> typing.Literal["keep_seconds"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_key", b"_key"]) -> typing.Literal["key"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_versions", b"_versions"]) -> typing.Literal["versions"] | None: ...
+
+global___CountVersionsRequest = CountVersionsRequest
+
+@typing.final
+class CountVersionsResponse(google.protobuf.message.Message):
+    """The counts of one page."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    VERSIONS_FIELD_NUMBER: builtins.int
+    KEYS_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    versions: builtins.int
+    """The number of versions."""
+    keys: builtins.int
+    """The number of keys that have such a version, or that a purge would remove because they are deleted."""
+    next_page_token: builtins.str
+    """Empty on the last page."""
+    def __init__(
+        self,
+        *,
+        versions: builtins.int = ...,
+        keys: builtins.int = ...,
+        next_page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["keys", b"keys", "next_page_token", b"next_page_token", "versions", b"versions"]) -> None: ...
+
+global___CountVersionsResponse = CountVersionsResponse
+
+@typing.final
 class RollbackStep(google.protobuf.message.Message):
     """Returns one key to a past version."""
 
@@ -3442,8 +3655,9 @@ class RollbackStep(google.protobuf.message.Message):
     if_version: builtins.int
     """The version that the key must have now; 0 means that the key must not exist. Required."""
     ttl: builtins.int
-    """Seconds until the restored value expires; 0 means never. If absent, the version's own TTL starts
-    again. A version with a lease needs this field, unless the key is still attached to that lease.
+    """Seconds until the restored value expires; 0 means never. If absent, the TTL that the version had
+    last starts again. A version with a lease needs this field, unless the key is still attached to
+    that lease.
     """
     def __init__(
         self,
@@ -3494,7 +3708,9 @@ global___PlanRollbackRequest = PlanRollbackRequest
 
 @typing.final
 class PlanRollbackResponse(google.protobuf.message.Message):
-    """One page of a rollback plan. It omits the keys that already have the value of that time."""
+    """One page of a rollback plan. It omits the keys that already have the value and the lifetime of
+    that time.
+    """
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
@@ -3502,15 +3718,24 @@ class PlanRollbackResponse(google.protobuf.message.Message):
     UNREACHABLE_KEYS_FIELD_NUMBER: builtins.int
     LEASED_KEYS_FIELD_NUMBER: builtins.int
     NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    APPROXIMATE_FIELD_NUMBER: builtins.int
     next_page_token: builtins.str
     """Empty on the last page."""
+    approximate: builtins.bool
+    """True if the time is before the policy's `consistent_since_ms`. The plan may then include only a
+    part of a transaction that ran at about that time.
+    """
     @property
     def steps(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RollbackStep]:
-        """The steps, in key order. `to_version` is 0 for a key that did not exist."""
+        """The steps, in key order. `to_version` is 0 for a key that did not exist. `ttl` is the TTL that the
+        key had at that time, and is absent or 0 if the key was permanent. Pass it on to Rollback.
+        """
 
     @property
     def unreachable_keys(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
-        """The keys whose history does not reach that time, because versions were trimmed or purged."""
+        """The keys whose history does not reach that time, because versions were trimmed or purged. Deleted
+        keys that a purge has removed entirely are represented by the purged prefix.
+        """
 
     @property
     def leased_keys(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
@@ -3523,8 +3748,9 @@ class PlanRollbackResponse(google.protobuf.message.Message):
         unreachable_keys: collections.abc.Iterable[builtins.str] | None = ...,
         leased_keys: collections.abc.Iterable[builtins.str] | None = ...,
         next_page_token: builtins.str = ...,
+        approximate: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["leased_keys", b"leased_keys", "next_page_token", b"next_page_token", "steps", b"steps", "unreachable_keys", b"unreachable_keys"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["approximate", b"approximate", "leased_keys", b"leased_keys", "next_page_token", b"next_page_token", "steps", b"steps", "unreachable_keys", b"unreachable_keys"]) -> None: ...
 
 global___PlanRollbackResponse = PlanRollbackResponse
 
@@ -3583,19 +3809,31 @@ global___RollbackResponse = RollbackResponse
 
 @typing.final
 class PurgeHistoryRequest(google.protobuf.message.Message):
-    """Purges the history of a key."""
+    """Purges history. Exactly one of `key` and `prefix` must be set."""
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     KEY_FIELD_NUMBER: builtins.int
+    PREFIX_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
     key: builtins.str
     """The key."""
+    prefix: builtins.str
+    """The prefix of the keys. One call purges a bounded number of keys, so repeat it until
+    `next_page_token` is empty. Needs cluster version 7.
+    """
+    page_token: builtins.str
+    """The `next_page_token` of the previous call."""
     def __init__(
         self,
         *,
         key: builtins.str = ...,
+        prefix: builtins.str | None = ...,
+        page_token: builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["key", b"key"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_prefix", b"_prefix", "prefix", b"prefix"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_prefix", b"_prefix", "key", b"key", "page_token", b"page_token", "prefix", b"prefix"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_prefix", b"_prefix"]) -> typing.Literal["prefix"] | None: ...
 
 global___PurgeHistoryRequest = PurgeHistoryRequest
 
@@ -3606,14 +3844,18 @@ class PurgeHistoryResponse(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     PURGED_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
     purged: builtins.int
-    """The number of versions that were deleted."""
+    """The number of past versions that were deleted."""
+    next_page_token: builtins.str
+    """Empty once the entire prefix is purged."""
     def __init__(
         self,
         *,
         purged: builtins.int = ...,
+        next_page_token: builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["purged", b"purged"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "purged", b"purged"]) -> None: ...
 
 global___PurgeHistoryResponse = PurgeHistoryResponse
 

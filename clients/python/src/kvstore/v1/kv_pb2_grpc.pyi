@@ -886,10 +886,10 @@ class HistoryServiceStub:
         kvstore.v1.kv_pb2.EnableHistoryRequest,
         kvstore.v1.kv_pb2.EnableHistoryResponse,
     ]
-    """Creates the history policy of a prefix, or changes its limits. The shards first record the
-    current values, and ListHistoryPolicies reports when the policy is ready. The call waits up to
-    two seconds for that. Needs the admin permission. A prefix that overlaps the prefix of another
-    policy returns FAILED_PRECONDITION.
+    """Creates the history policy of a prefix or a pattern, or changes its limits. The shards first
+    record the current values, and ListHistoryPolicies reports when the policy is ready. The call
+    waits up to two seconds for that. Needs the admin permission. Returns FAILED_PRECONDITION if
+    another policy covers some of the keys.
     """
 
     DisableHistory: grpc.UnaryUnaryMultiCallable[
@@ -921,6 +921,25 @@ class HistoryServiceStub:
     ]
     """Reads one version of a key. Returns NOT_FOUND if the history does not have that version."""
 
+    ReadAt: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.ReadAtRequest,
+        kvstore.v1.kv_pb2.ReadAtResponse,
+    ]
+    """Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
+    same state, which has each transaction whole or not at all. Needs cluster version 7. Returns
+    FAILED_PRECONDITION if no policy covers all of the keys, or if their history does not reach that
+    time, and INVALID_ARGUMENT if the time is in the future.
+    """
+
+    CountVersions: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.CountVersionsRequest,
+        kvstore.v1.kv_pb2.CountVersionsResponse,
+    ]
+    """Counts the past versions that a purge, or lower limits, would delete. One call examines a bounded
+    number of keys, so add up the counts until `next_page_token` is empty. Needs cluster version 7,
+    and the permission to read the keys.
+    """
+
     PlanRollback: grpc.UnaryUnaryMultiCallable[
         kvstore.v1.kv_pb2.PlanRollbackRequest,
         kvstore.v1.kv_pb2.PlanRollbackResponse,
@@ -943,8 +962,8 @@ class HistoryServiceStub:
         kvstore.v1.kv_pb2.PurgeHistoryRequest,
         kvstore.v1.kv_pb2.PurgeHistoryResponse,
     ]
-    """Deletes all versions of a key except the newest, and the comment of the newest. Needs the admin
-    permission.
+    """Deletes the past versions of a key or a prefix, and the comments of the current versions. From
+    cluster version 7, a deleted key loses its entire history. Needs the admin permission.
     """
 
 class HistoryServiceAsyncStub:
@@ -956,10 +975,10 @@ class HistoryServiceAsyncStub:
         kvstore.v1.kv_pb2.EnableHistoryRequest,
         kvstore.v1.kv_pb2.EnableHistoryResponse,
     ]
-    """Creates the history policy of a prefix, or changes its limits. The shards first record the
-    current values, and ListHistoryPolicies reports when the policy is ready. The call waits up to
-    two seconds for that. Needs the admin permission. A prefix that overlaps the prefix of another
-    policy returns FAILED_PRECONDITION.
+    """Creates the history policy of a prefix or a pattern, or changes its limits. The shards first
+    record the current values, and ListHistoryPolicies reports when the policy is ready. The call
+    waits up to two seconds for that. Needs the admin permission. Returns FAILED_PRECONDITION if
+    another policy covers some of the keys.
     """
 
     DisableHistory: grpc.aio.UnaryUnaryMultiCallable[
@@ -991,6 +1010,25 @@ class HistoryServiceAsyncStub:
     ]
     """Reads one version of a key. Returns NOT_FOUND if the history does not have that version."""
 
+    ReadAt: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.ReadAtRequest,
+        kvstore.v1.kv_pb2.ReadAtResponse,
+    ]
+    """Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
+    same state, which has each transaction whole or not at all. Needs cluster version 7. Returns
+    FAILED_PRECONDITION if no policy covers all of the keys, or if their history does not reach that
+    time, and INVALID_ARGUMENT if the time is in the future.
+    """
+
+    CountVersions: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.CountVersionsRequest,
+        kvstore.v1.kv_pb2.CountVersionsResponse,
+    ]
+    """Counts the past versions that a purge, or lower limits, would delete. One call examines a bounded
+    number of keys, so add up the counts until `next_page_token` is empty. Needs cluster version 7,
+    and the permission to read the keys.
+    """
+
     PlanRollback: grpc.aio.UnaryUnaryMultiCallable[
         kvstore.v1.kv_pb2.PlanRollbackRequest,
         kvstore.v1.kv_pb2.PlanRollbackResponse,
@@ -1013,8 +1051,8 @@ class HistoryServiceAsyncStub:
         kvstore.v1.kv_pb2.PurgeHistoryRequest,
         kvstore.v1.kv_pb2.PurgeHistoryResponse,
     ]
-    """Deletes all versions of a key except the newest, and the comment of the newest. Needs the admin
-    permission.
+    """Deletes the past versions of a key or a prefix, and the comments of the current versions. From
+    cluster version 7, a deleted key loses its entire history. Needs the admin permission.
     """
 
 class HistoryServiceServicer(metaclass=abc.ABCMeta):
@@ -1028,10 +1066,10 @@ class HistoryServiceServicer(metaclass=abc.ABCMeta):
         request: kvstore.v1.kv_pb2.EnableHistoryRequest,
         context: _ServicerContext,
     ) -> typing.Union[kvstore.v1.kv_pb2.EnableHistoryResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.EnableHistoryResponse]]:
-        """Creates the history policy of a prefix, or changes its limits. The shards first record the
-        current values, and ListHistoryPolicies reports when the policy is ready. The call waits up to
-        two seconds for that. Needs the admin permission. A prefix that overlaps the prefix of another
-        policy returns FAILED_PRECONDITION.
+        """Creates the history policy of a prefix or a pattern, or changes its limits. The shards first
+        record the current values, and ListHistoryPolicies reports when the policy is ready. The call
+        waits up to two seconds for that. Needs the admin permission. Returns FAILED_PRECONDITION if
+        another policy covers some of the keys.
         """
 
     @abc.abstractmethod
@@ -1072,6 +1110,29 @@ class HistoryServiceServicer(metaclass=abc.ABCMeta):
         """Reads one version of a key. Returns NOT_FOUND if the history does not have that version."""
 
     @abc.abstractmethod
+    def ReadAt(
+        self,
+        request: kvstore.v1.kv_pb2.ReadAtRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.ReadAtResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.ReadAtResponse]]:
+        """Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
+        same state, which has each transaction whole or not at all. Needs cluster version 7. Returns
+        FAILED_PRECONDITION if no policy covers all of the keys, or if their history does not reach that
+        time, and INVALID_ARGUMENT if the time is in the future.
+        """
+
+    @abc.abstractmethod
+    def CountVersions(
+        self,
+        request: kvstore.v1.kv_pb2.CountVersionsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.CountVersionsResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.CountVersionsResponse]]:
+        """Counts the past versions that a purge, or lower limits, would delete. One call examines a bounded
+        number of keys, so add up the counts until `next_page_token` is empty. Needs cluster version 7,
+        and the permission to read the keys.
+        """
+
+    @abc.abstractmethod
     def PlanRollback(
         self,
         request: kvstore.v1.kv_pb2.PlanRollbackRequest,
@@ -1099,8 +1160,8 @@ class HistoryServiceServicer(metaclass=abc.ABCMeta):
         request: kvstore.v1.kv_pb2.PurgeHistoryRequest,
         context: _ServicerContext,
     ) -> typing.Union[kvstore.v1.kv_pb2.PurgeHistoryResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.PurgeHistoryResponse]]:
-        """Deletes all versions of a key except the newest, and the comment of the newest. Needs the admin
-        permission.
+        """Deletes the past versions of a key or a prefix, and the comments of the current versions. From
+        cluster version 7, a deleted key loses its entire history. Needs the admin permission.
         """
 
 def add_HistoryServiceServicer_to_server(servicer: HistoryServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

@@ -12162,7 +12162,10 @@ type LoadHistoryPoliciesRequest struct {
 	// The restore's id, from BeginRestoreResponse.
 	Run uint64 `protobuf:"varint,1,opt,name=run,proto3" json:"run,omitempty"`
 	// The policies, whose prefixes must not overlap.
-	Policies      []*LoadedHistoryPolicy `protobuf:"bytes,2,rep,name=policies,proto3" json:"policies,omitempty"`
+	Policies []*LoadedHistoryPolicy `protobuf:"bytes,2,rep,name=policies,proto3" json:"policies,omitempty"`
+	// The clock epochs and the purged prefixes of the history, in the backup's encoding. Needs cluster
+	// version 7.
+	TimeRecords   []byte `protobuf:"bytes,3,opt,name=time_records,json=timeRecords,proto3" json:"time_records,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -12211,6 +12214,13 @@ func (x *LoadHistoryPoliciesRequest) GetPolicies() []*LoadedHistoryPolicy {
 	return nil
 }
 
+func (x *LoadHistoryPoliciesRequest) GetTimeRecords() []byte {
+	if x != nil {
+		return x.TimeRecords
+	}
+	return nil
+}
+
 // A history policy from a backup.
 type LoadedHistoryPolicy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -12223,8 +12233,10 @@ type LoadedHistoryPolicy struct {
 	// The time since which the history is complete, in milliseconds since the Unix epoch. Absent if
 	// the policy was not ready.
 	CompleteSinceMs *uint64 `protobuf:"varint,4,opt,name=complete_since_ms,json=completeSinceMs,proto3,oneof" json:"complete_since_ms,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The pattern of the covered keys, in place of `prefix`. Needs cluster version 7.
+	Pattern       string `protobuf:"bytes,5,opt,name=pattern,proto3" json:"pattern,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LoadedHistoryPolicy) Reset() {
@@ -12283,6 +12295,13 @@ func (x *LoadedHistoryPolicy) GetCompleteSinceMs() uint64 {
 		return *x.CompleteSinceMs
 	}
 	return 0
+}
+
+func (x *LoadedHistoryPolicy) GetPattern() string {
+	if x != nil {
+		return x.Pattern
+	}
+	return ""
 }
 
 // All shards have the policies.
@@ -13363,15 +13382,17 @@ const file_kvstore_admin_v1_admin_proto_rawDesc = "" +
 	"\x11CertificateCutoff\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x1b\n" +
 	"\tcutoff_ms\x18\x02 \x01(\x04R\bcutoffMs\x12\x18\n" +
-	"\aallowed\x18\x03 \x03(\tR\aallowed\"q\n" +
+	"\aallowed\x18\x03 \x03(\tR\aallowed\"\x94\x01\n" +
 	"\x1aLoadHistoryPoliciesRequest\x12\x10\n" +
 	"\x03run\x18\x01 \x01(\x04R\x03run\x12A\n" +
-	"\bpolicies\x18\x02 \x03(\v2%.kvstore.admin.v1.LoadedHistoryPolicyR\bpolicies\"\xb3\x01\n" +
+	"\bpolicies\x18\x02 \x03(\v2%.kvstore.admin.v1.LoadedHistoryPolicyR\bpolicies\x12!\n" +
+	"\ftime_records\x18\x03 \x01(\fR\vtimeRecords\"\xcd\x01\n" +
 	"\x13LoadedHistoryPolicy\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1a\n" +
 	"\bversions\x18\x02 \x01(\rR\bversions\x12!\n" +
 	"\fkeep_seconds\x18\x03 \x01(\rR\vkeepSeconds\x12/\n" +
-	"\x11complete_since_ms\x18\x04 \x01(\x04H\x00R\x0fcompleteSinceMs\x88\x01\x01B\x14\n" +
+	"\x11complete_since_ms\x18\x04 \x01(\x04H\x00R\x0fcompleteSinceMs\x88\x01\x01\x12\x18\n" +
+	"\apattern\x18\x05 \x01(\tR\apatternB\x14\n" +
 	"\x12_complete_since_ms\"\x1d\n" +
 	"\x1bLoadHistoryPoliciesResponse\"\x95\x01\n" +
 	"\x12LoadHistoryRequest\x12\x10\n" +

@@ -5382,8 +5382,13 @@ class LoadHistoryPoliciesRequest(google.protobuf.message.Message):
 
     RUN_FIELD_NUMBER: builtins.int
     POLICIES_FIELD_NUMBER: builtins.int
+    TIME_RECORDS_FIELD_NUMBER: builtins.int
     run: builtins.int
     """The restore's id, from BeginRestoreResponse."""
+    time_records: builtins.bytes
+    """The clock epochs and the purged prefixes of the history, in the backup's encoding. Needs cluster
+    version 7.
+    """
     @property
     def policies(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___LoadedHistoryPolicy]:
         """The policies, whose prefixes must not overlap."""
@@ -5393,8 +5398,9 @@ class LoadHistoryPoliciesRequest(google.protobuf.message.Message):
         *,
         run: builtins.int = ...,
         policies: collections.abc.Iterable[global___LoadedHistoryPolicy] | None = ...,
+        time_records: builtins.bytes = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["policies", b"policies", "run", b"run"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["policies", b"policies", "run", b"run", "time_records", b"time_records"]) -> None: ...
 
 global___LoadHistoryPoliciesRequest = LoadHistoryPoliciesRequest
 
@@ -5408,6 +5414,7 @@ class LoadedHistoryPolicy(google.protobuf.message.Message):
     VERSIONS_FIELD_NUMBER: builtins.int
     KEEP_SECONDS_FIELD_NUMBER: builtins.int
     COMPLETE_SINCE_MS_FIELD_NUMBER: builtins.int
+    PATTERN_FIELD_NUMBER: builtins.int
     prefix: builtins.str
     """The prefix of the covered keys."""
     versions: builtins.int
@@ -5418,6 +5425,8 @@ class LoadedHistoryPolicy(google.protobuf.message.Message):
     """The time since which the history is complete, in milliseconds since the Unix epoch. Absent if
     the policy was not ready.
     """
+    pattern: builtins.str
+    """The pattern of the covered keys, in place of `prefix`. Needs cluster version 7."""
     def __init__(
         self,
         *,
@@ -5425,9 +5434,10 @@ class LoadedHistoryPolicy(google.protobuf.message.Message):
         versions: builtins.int = ...,
         keep_seconds: builtins.int = ...,
         complete_since_ms: builtins.int | None = ...,
+        pattern: builtins.str = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_complete_since_ms", b"_complete_since_ms", "complete_since_ms", b"complete_since_ms"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_complete_since_ms", b"_complete_since_ms", "complete_since_ms", b"complete_since_ms", "keep_seconds", b"keep_seconds", "prefix", b"prefix", "versions", b"versions"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_complete_since_ms", b"_complete_since_ms", "complete_since_ms", b"complete_since_ms", "keep_seconds", b"keep_seconds", "pattern", b"pattern", "prefix", b"prefix", "versions", b"versions"]) -> None: ...
     def WhichOneof(self, oneof_group: typing.Literal["_complete_since_ms", b"_complete_since_ms"]) -> typing.Literal["complete_since_ms"] | None: ...
 
 global___LoadedHistoryPolicy = LoadedHistoryPolicy
