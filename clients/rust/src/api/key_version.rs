@@ -34,7 +34,8 @@ impl KeyVersion {
         self.0.deleted
     }
 
-    /// Returns the time of the change, by the clock of the node that received it.
+    /// Returns the time of the change. From cluster version 7, all changes of a transaction have one
+    /// time, which is not before that of any version that the transaction read or replaced.
     pub fn time(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_millis(self.0.time_ms)
     }
@@ -52,6 +53,12 @@ impl KeyVersion {
     /// Returns the TTL that the value had when it was written.
     pub fn ttl(&self) -> Option<Duration> {
         self.0.ttl.map(|seconds| Duration::from_secs(seconds.into()))
+    }
+
+    /// Returns the TTL that the last touch gave the value, in place of [`Self::ttl`] and
+    /// [`Self::lease`]. Zero means that the value became permanent, and `None` that it was not touched.
+    pub fn touched_ttl(&self) -> Option<Duration> {
+        self.0.touched_ttl.map(|seconds| Duration::from_secs(seconds.into()))
     }
 
     /// Returns the id of the lease to which the value was attached.

@@ -22,6 +22,7 @@ mod lease;
 mod lease_calls;
 mod lock;
 mod operation;
+mod past_read;
 mod patch;
 mod query;
 mod range;
@@ -76,6 +77,7 @@ pub mod builders {
     pub use super::lease_calls::{GetLease, GrantLease, ListLeases};
     pub use super::lock::{AcquireLock, TryLock};
     pub use super::operation::{AddOp, PatchOp, PutOp};
+    pub use super::past_read::RangeAt;
     pub use super::patch::Patch;
     pub use super::query::{Query, QueryCount};
     pub use super::range::{Count, DeleteRange, ListFolder, Range, Scan};

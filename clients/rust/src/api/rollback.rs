@@ -54,8 +54,11 @@ impl Client {
     /// Applies a plan with one transaction per page, and returns the number of changed keys.
     ///
     /// A page fails with [`VersionMismatch`](crate::ErrorKind::VersionMismatch) if one of its keys
-    /// has changed since the plan was made. Earlier pages stay applied, and the error's metadata
+    /// has changed since the plan was made. Applied pages stay applied, and the error's metadata
     /// `restored` counts their keys. A new plan for the same time covers the rest.
+    ///
+    /// A page that a quota rejects is deferred, because the other pages may free the space, and is
+    /// then retried for about three seconds.
     pub fn apply_rollback(&self, plan: RollbackPlan) -> ApplyRollback {
         ApplyRollback { call: self.call(), plan, comment: None }
     }
@@ -75,7 +78,7 @@ impl Rollback {
     options!(comment, request_id, timeout);
 
     /// Sets the TTL of the restored value, or makes the value permanent with zero. By default, the
-    /// version's own TTL starts again. A version with a lease needs this option, unless the key is
+    /// version's last TTL starts again. A version with a lease needs this option, unless the key is
     /// still attached to that lease.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.message.steps[0].ttl = self.call.check(seconds(ttl));

@@ -1,10 +1,11 @@
 //! The calls of `HistoryService`.
 
+use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
 use tonic::Code;
 
 use super::query::{POLL_INTERVAL_FIRST, POLL_INTERVAL_MAX, failed_precondition};
-use super::version::{KEY_HISTORY_VERSION, versioned_calls};
+use super::version::{KEY_HISTORY_VERSION, PAST_READS_VERSION, versioned_calls};
 use super::{Channel, Client, Failure, RESPONSE_BYTES_MAX, request_id};
 use crate::proto::working::v1 as pb;
 use crate::proto::working::v1::history_service_client::HistoryServiceClient;
@@ -12,19 +13,82 @@ use crate::proto::working::v1::history_service_client::HistoryServiceClient;
 impl Client {
     versioned_calls! {
         history, KEY_HISTORY_VERSION;
-        /// Creates or changes a history policy, which may not be ready yet. Idempotent.
-        pub fn enable_history: enable_history(EnableHistoryRequest) -> EnableHistoryResponse, write;
-        /// Removes a policy and its history. Idempotent, but `disabled` may be false after a retry.
-        pub fn disable_history: disable_history(DisableHistoryRequest) -> DisableHistoryResponse, write;
         /// Returns the history policies.
         pub fn list_history_policies: list_history_policies(ListHistoryPoliciesRequest) -> ListHistoryPoliciesResponse, read;
         /// Reads one page of the versions of a key or a prefix.
         pub fn list_versions: list_versions(ListVersionsRequest) -> ListVersionsResponse, read;
-        /// Deletes the past versions of a key. `purged` may be too low after a retry.
-        pub fn purge_history: purge_history(PurgeHistoryRequest) -> PurgeHistoryResponse, write;
         pub(super) fn plan_rollback_page: plan_rollback(PlanRollbackRequest) -> PlanRollbackResponse, read;
         fn send_get_version: get_version(GetVersionRequest) -> GetVersionResponse, read;
         fn send_rollback: rollback(RollbackRequest) -> RollbackResponse, write;
+        fn enable_history_v6: enable_history(EnableHistoryRequest) -> EnableHistoryResponse, write;
+        fn disable_history_v6: disable_history(DisableHistoryRequest) -> DisableHistoryResponse, write;
+        fn purge_history_v6: purge_history(PurgeHistoryRequest) -> PurgeHistoryResponse, write;
+    }
+
+    versioned_calls! {
+        history, PAST_READS_VERSION;
+        /// Reads a key, or one page of a prefix, as it was at a past time.
+        pub fn read_at: read_at(ReadAtRequest) -> ReadAtResponse, read;
+        /// Counts one page of the versions that a purge or lower limits would delete.
+        pub fn count_versions: count_versions(CountVersionsRequest) -> CountVersionsResponse, read;
+        fn enable_history_v7: enable_history(EnableHistoryRequest) -> EnableHistoryResponse, write;
+        fn disable_history_v7: disable_history(DisableHistoryRequest) -> DisableHistoryResponse, write;
+        fn purge_history_v7: purge_history(PurgeHistoryRequest) -> PurgeHistoryResponse, write;
+    }
+
+    /// Creates or changes a history policy, which may not be ready yet. Idempotent. A pattern or a
+    /// grace period needs cluster version 7.
+    pub fn enable_history(
+        &self,
+        request: pb::EnableHistoryRequest,
+    ) -> BoxFuture<'_, Result<pb::EnableHistoryResponse, Failure>> {
+        if request.pattern.is_empty() && request.delimiter.is_empty() && request.grace_seconds == 0
+        {
+            self.enable_history_v6(request)
+        } else {
+            self.enable_history_v7(request)
+        }
+    }
+
+    /// Removes a policy and its history. Idempotent, but `disabled` may be false after a retry.
+    pub fn disable_history(
+        &self,
+        request: pb::DisableHistoryRequest,
+    ) -> BoxFuture<'_, Result<pb::DisableHistoryResponse, Failure>> {
+        if request.pattern.is_empty() {
+            self.disable_history_v6(request)
+        } else {
+            self.disable_history_v7(request)
+        }
+    }
+
+    /// Deletes the past versions of a key, or of one page of a prefix, which needs cluster version 7.
+    /// `purged` may be too low after a retry.
+    pub fn purge_history(
+        &self,
+        request: pb::PurgeHistoryRequest,
+    ) -> BoxFuture<'_, Result<pb::PurgeHistoryResponse, Failure>> {
+        if request.prefix.is_none() && request.page_token.is_empty() {
+            self.purge_history_v6(request)
+        } else {
+            self.purge_history_v7(request)
+        }
+    }
+
+    /// Repeats [`Self::purge_history`] until the last page, and returns the number of deleted versions.
+    pub async fn purge_history_pages(
+        &self,
+        mut request: pb::PurgeHistoryRequest,
+    ) -> Result<u64, Failure> {
+        let mut purged = 0;
+        loop {
+            let page = self.purge_history(request.clone()).await?;
+            purged += u64::from(page.purged);
+            if page.next_page_token.is_empty() {
+                return Ok(purged);
+            }
+            request.page_token = page.next_page_token;
+        }
     }
 
     /// Reads one version of a key. Returns `None` if the history does not have that version.
@@ -69,7 +133,9 @@ impl Client {
 
             match self.list_history_policies(pb::ListHistoryPoliciesRequest::default()).await {
                 Ok(list) => {
-                    let found = list.policies.into_iter().find(|it| it.prefix == policy.prefix);
+                    let mut policies = list.policies.into_iter();
+                    let found = policies
+                        .find(|it| it.prefix == policy.prefix && it.pattern == policy.pattern);
                     policy = found.ok_or_else(|| disabled(&policy.prefix))?;
                 }
                 Err(failure) if failure.is_transient() || failure.is_timeout() => report(&failure),

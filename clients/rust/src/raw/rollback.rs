@@ -1,11 +1,21 @@
 //! Rolls a prefix back to a time: fetches the entire plan, and applies each page as a transaction.
 
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
 use super::query::failed_precondition;
 use super::{Client, Failure};
 use crate::proto::working::v1::{PlanRollbackRequest, RollbackRequest, RollbackStep};
 
 /// The maximum number of keys in a plan, which is held in memory.
 const KEYS_MAX: usize = 100_000;
+
+/// How long a page that a quota has rejected is retried after another page was applied. With several
+/// shards, freed space takes about a second to reach all of them.
+const QUOTA_WAIT: Duration = Duration::from_secs(3);
+
+const QUOTA_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The changes that would return a prefix to its state at a past time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -17,6 +27,9 @@ pub struct RollbackPlan {
     pub unreachable_keys: Vec<String>,
     /// The changed keys that are left alone, because they had a lease then or have one now.
     pub leased_keys: Vec<String>,
+    /// True if the time was recorded at cluster version 6. The plan may then include only a part of a
+    /// transaction that ran at about that time.
+    pub approximate: bool,
 }
 
 impl RollbackPlan {
@@ -48,6 +61,7 @@ impl Client {
             }
             plan.unreachable_keys.extend(page.unreachable_keys);
             plan.leased_keys.extend(page.leased_keys);
+            plan.approximate |= page.approximate;
 
             if page.next_page_token.is_empty() {
                 return Ok(plan);
@@ -59,7 +73,8 @@ impl Client {
     /// Applies a plan, and returns the number of changed keys. Rejects a plan that has unreachable
     /// keys, so clear them to accept an incomplete rollback.
     ///
-    /// If a page fails, the earlier pages stay applied, and the metadata `restored` counts their keys.
+    /// A page that a quota rejects is retried after the other pages, which may free the space. If a
+    /// page fails, the applied pages stay applied, and the metadata `restored` counts their keys.
     pub async fn apply_rollback(
         &self,
         plan: RollbackPlan,
@@ -75,13 +90,37 @@ impl Client {
 
         let total = plan.steps().count();
         let mut restored = 0;
-        for steps in plan.pages.into_iter().filter(|steps| !steps.is_empty()) {
-            let keys = steps.len();
-            let request = RollbackRequest { steps, comment: comment.clone(), request_id: None };
-            self.rollback(request).await.map_err(|it| with_progress(it, restored, total))?;
-            restored += keys;
+        let mut pages: Vec<_> = plan.pages.iter().filter(|steps| !steps.is_empty()).collect();
+        let mut retry_until = Instant::now();
+        loop {
+            let mut deferred = Vec::new();
+            let mut quota_failure = None;
+            for steps in pages {
+                let request = RollbackRequest {
+                    steps: steps.clone(),
+                    comment: comment.clone(),
+                    request_id: None,
+                };
+                match self.rollback(request).await {
+                    Ok(_) => {
+                        restored += steps.len();
+                        retry_until = Instant::now() + QUOTA_WAIT;
+                    }
+                    Err(failure) if failure.reason == "QUOTA" => {
+                        deferred.push(steps);
+                        quota_failure.get_or_insert(failure);
+                    }
+                    Err(failure) => return Err(with_progress(failure, restored, total)),
+                }
+            }
+
+            let Some(failure) = quota_failure else { return Ok(restored) };
+            if Instant::now() >= retry_until {
+                return Err(with_progress(failure, restored, total));
+            }
+            self.shared.closed.run_until_cancelled(sleep(QUOTA_RETRY_INTERVAL)).await;
+            pages = deferred;
         }
-        Ok(restored)
     }
 }
 

@@ -22,6 +22,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The cluster version that introduced key history and comments.
 pub(super) const KEY_HISTORY_VERSION: u32 = 6;
 
+/// The cluster version that introduced past reads, history patterns, grace periods and prefix purges.
+pub(super) const PAST_READS_VERSION: u32 = 7;
+
 /// The cluster version that introduced key patterns, time fields, `contains_any`, aggregates, usage
 /// and quotas.
 pub(super) const MULTI_TENANCY_VERSION: u32 = 6;
