@@ -83,7 +83,7 @@ export async function ifImplemented<T>(call: Promise<T>): Promise<T | undefined>
 const ADVICE: Record<string, string> = {
   INVALID_JSON: "Correct the text and save again. Nothing was changed.",
   INVALID_KEY: "Choose another key. Nothing was changed.",
-  INVALID_TTL: "Enter a duration such as 90, 10m or 2h. Nothing was changed.",
+  INVALID_TTL: "Enter a duration such as 90s, 10m or 2h. Nothing was changed.",
   LIMIT_EXCEEDED:
     "Make it smaller, or raise the limit in the node's settings. Nothing was changed.",
   DISK_FULL: "Free up space on the node's disk, or delete documents. Nothing was changed.",

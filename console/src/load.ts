@@ -6,6 +6,8 @@ import { errorOf, type KvError, passes } from "./api.js";
 import { loginRequired } from "./credential.js";
 
 const RETRY_MS = 2_000;
+/** The pause in typing after which a preview starts. */
+const TYPING_MS = 250;
 
 /** Loads a value. It can call `show` to display partial results. */
 type Loader<T> = (signal: AbortSignal, show: (part: T) => void) => Promise<T>;
@@ -95,6 +97,31 @@ export function usePolled<T>(
     loading: state.round !== round,
     again: () => setRound((last) => last + 1),
   };
+}
+
+export interface Preview<T> extends Loaded<T | undefined> {
+  /** True while the action must wait. A failed preview does not block it, because of outages. */
+  readonly pending: boolean;
+}
+
+/** Loads the effect of an action whenever its input changes. Loads nothing while the input is `false`. */
+export function usePreview<Input, T>(
+  input: Input | false,
+  load: (input: Input, signal: AbortSignal) => Promise<T>,
+): Preview<T> {
+  const id = JSON.stringify(input, (_, part) => (typeof part === "bigint" ? String(part) : part));
+  const loaded = useLoaded(
+    async (signal) => {
+      if (input === false) {
+        return undefined;
+      }
+      await new Promise((resolve) => setTimeout(resolve, TYPING_MS));
+      signal.throwIfAborted();
+      return load(input, signal);
+    },
+    [id],
+  );
+  return { ...loaded, pending: input !== false && loaded.loading };
 }
 
 /** Tracks the progress and the error of an action. `run` does nothing while the action is running. */

@@ -51,7 +51,7 @@ export function span(seconds: number): string {
   return parts.slice(0, 2).join(" ") || "0 s";
 }
 
-/** Formats a duration exactly, in the form that `seconds` parses: "2h 5m". */
+/** Formats a duration exactly: "2h 5m". */
 export function shortSpan(total: number): string {
   let left = total;
   const parts = (["d", "h", "m", "s"] as const).map((unit) => {
@@ -62,23 +62,22 @@ export function shortSpan(total: number): string {
   return parts.filter(Boolean).join(" ");
 }
 
-/** Formats a duration as a CLI argument, which has a single unit: "6h", "90m". */
+/** Formats a duration in the form that `seconds` and the CLI parse: "6h", "90m". */
 export function spanArgument(total: number): string {
   const unit = (["d", "h", "m"] as const).find((unit) => total % UNITS[unit] === 0) ?? "s";
   return total === 0 ? "0" : `${total / UNITS[unit]}${unit}`;
 }
 
-/** Parses "90", "10m" or "1h 30m" as seconds. Returns `undefined` if the text is invalid. */
+/**
+ * Parses "90s", "10m", "12h", "7d" or "0" as seconds, and returns `undefined` for any other text.
+ * This is the CLI's grammar with a required unit. "6M" is invalid, because it could mean months.
+ */
 export function seconds(text: string): number | undefined {
-  const parts =
-    text
-      .trim()
-      .toLowerCase()
-      .match(/^(?:\d+(?!\d)(?:\s*[dhms])?\s*)+$/) && text.toLowerCase().match(/\d+\s*[dhms]?/g);
-  return parts?.reduce((sum, part) => {
-    const unit = /[dhms]/.exec(part)?.[0] as keyof typeof UNITS | undefined;
-    return sum + Number.parseInt(part, 10) * UNITS[unit ?? "s"];
-  }, 0);
+  const [, digits, unit] = /^(\d+)([dhms])$/.exec(text.trim()) ?? [];
+  if (unit === undefined) {
+    return text.trim() === "0" ? 0 : undefined;
+  }
+  return Number(digits) * UNITS[unit as keyof typeof UNITS];
 }
 
 /** Spaces, except for a single one inside the text, which is the only kind that a reader can see. */

@@ -134,7 +134,7 @@ test("neither a deletion nor a re-creation is overwritten", async () => {
     await save(page);
     await shows(page, "was deleted or expired");
     assert.equal(await stored("gone"), undefined);
-    assert.match(await page.getByLabel("Expires in").inputValue(), /^(1h|5\dm)/);
+    assert.match(await page.getByLabel("Expires in").inputValue(), /^(1h|5\dm|3\d{3}s)$/);
     await kv.put("gone", 3);
     await save(page);
     await button(page, "Merge into your text").click();

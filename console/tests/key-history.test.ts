@@ -51,7 +51,7 @@ test("an administrator enables history, changes its limits, purges a key and dis
     await button(page, "Enable history").click();
     await page.getByLabel("Key prefix", { exact: true }).fill("config/");
     await page.getByLabel("Keep for").fill("30");
-    await shows(page, "with a unit");
+    await shows(page, "with the unit");
     await page.getByLabel("Keep for").fill("30d");
     await confirm(page, "Enable");
     await page.getByRole("row", { name: /config\/ Ready 20 30 days .* \d.*B/ }).waitFor();
@@ -60,7 +60,7 @@ test("an administrator enables history, changes its limits, purges a key and dis
 
     await button(page, "Change the limits for config/").click();
     await page.getByLabel("Versions per key").fill("5");
-    await shows(page, "will be deleted");
+    await shows(page, "This deletes 0 past versions");
     await assertAccessible(page);
     await confirm(page, "Save");
     await page.getByRole("row", { name: /Ready 5 30 days/ }).waitFor();
@@ -69,7 +69,9 @@ test("an administrator enables history, changes its limits, purges a key and dis
     await page.goto(`${cluster.url}#/document?key=config/db`);
     await shows(page, "hunter2");
     await button(page, "Purge…").click();
-    await confirm(page, "Purge");
+    await shows(page, "This deletes 1 past version of 1 key");
+    await button(page, "Purge").click();
+    await confirm(page, "Close");
     await shows(page, "Earlier versions were trimmed or purged");
     assert.equal(await page.getByText("hunter2").count(), 0);
     assert.equal(await history.getVersion("config/db", leaked), undefined);
@@ -108,7 +110,8 @@ test("a create and a save are undone, with the expiry that the key had", async (
     await button(page, "Review and save").click();
     await page.getByLabel("Comment").waitFor();
     await confirm(page, "Save");
-    await shows(page, /Expiry: TTL of .* → never/);
+    await page.getByRole("button", { name: /^Roll back to version/ }).waitFor();
+    assert.equal(await page.getByText("Expiry: TTL").count(), 0);
     await assertAccessible(page);
     await button(page, "Undo…").click();
     await page.getByLabel("Changes of the rollback").waitFor();
@@ -186,7 +189,7 @@ test("a prefix rollback names unreachable keys, and stops at a change after its 
     assert.deepEqual(await Promise.all(keys.map(stored)), ["1", "1", undefined, "2"]);
     await shows(page, "There is nothing to roll back");
   };
-  await cluster.visit("#/history?tab=rollback", scenario, { as: "prefix" });
+  await cluster.visit("#/history?tab=rollback&prefix=orders/", scenario, { as: "prefix" });
 });
 
 test("a reader of part of a policy sees those changes, newest first, and no actions", async () => {
@@ -197,6 +200,7 @@ test("a reader of part of a policy sees those changes, newest first, and no acti
     await kv.put(key, 1);
     await timeBetween();
   }
+  const time = await timeBetween();
   await kv.delete("teams/a/2");
 
   const scenario = async (page: Page): Promise<void> => {
@@ -208,7 +212,8 @@ test("a reader of part of a policy sees those changes, newest first, and no acti
 
     await showsKeys(page, ["teams/a/2", "teams/a/1", "teams/a/2"]);
     await assertAccessible(page);
-    await link(page, "Preview prefix rollback").first().click();
+    await assertNoActions();
+    await page.goto(`${cluster.url}#/history?tab=rollback&prefix=teams/a/&at=${time}`);
     await shows(page, "your role may not write 1 key: teams/a/2");
     await assertNoActions();
     await page.getByLabel("Prefix", { exact: true }).fill("teams/");

@@ -5,9 +5,16 @@ import { test } from "node:test";
 
 import { create } from "@bufbuild/protobuf";
 
-import { ListTenantsResponseSchema } from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
+import {
+  GetUsageResponseSchema,
+  ListTenantsResponseSchema,
+  type Quota,
+  QuotaSchema,
+} from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { KvError } from "../../clients/typescript/src/errors.js";
+import { folderOf } from "../src/browse/keys.js";
 import { quotaProblem } from "../src/quotas/error.js";
+import { impactOf, USAGE_CALLS_MAX, type UsageSource } from "../src/quotas/impact.js";
 import { PAGES_MAX, parseSize, rankTenants, sizeText, TENANTS_SHOWN } from "../src/quotas/model.js";
 
 test("a size needs a unit, and survives the form exactly", () => {
@@ -69,4 +76,56 @@ test("only an error with a tenant is a storage quota", () => {
     problemOf({ tenant: "tenants/", limit: "bytes", max: "1024" })?.what,
     "tenants/ has reached its quota of 1.0 KiB.",
   );
+});
+
+test("the error of a tenant with history says how much it is, and links to its purge", () => {
+  const metadata = { tenant: "t/a/", limit: "bytes", max: "1024", used: "2048", history: "1536" };
+  const problem = quotaProblem(new KvError("other", "RESOURCE_EXHAUSTED", "QUOTA", "", metadata));
+  assert.match(problem?.what ?? "", /it has 2.0 KiB, of which 1.5 KiB is history/);
+  assert.equal(problem?.purgeAddress, "#/quotas?prefix=t/a/");
+});
+
+/** Reports the usage of these keys, and one tenant whose bytes only a quota has counted. */
+function sourceOf(keys: readonly string[]): UsageSource {
+  const usage = (prefix: string) => ({
+    prefix,
+    keys: BigInt(keys.filter((key) => key.startsWith(prefix)).length),
+  });
+  return {
+    getUsage: async (prefix) =>
+      create(GetUsageResponseSchema, {
+        total: usage(prefix),
+        folders: [...new Set(keys.map((key) => folderOf(key, prefix, "/")))]
+          .filter(Boolean)
+          .map(usage),
+      }),
+    listTenants: async () =>
+      create(ListTenantsResponseSchema, {
+        tenants: [{ prefix: "t/a/", bytes: 100n, quota: { pattern: "t/*/", ready: true } }],
+      }),
+  };
+}
+
+test("a new limit names the tenants that it blocks", async () => {
+  const source = sourceOf(["t/a/x/1", "t/a/x/2", "t/b/x/1", "t/b/y/1", "t/c/x/1"]);
+  const blocked = async (text: string, quotas: Quota[], maxKeys?: bigint, maxBytes?: bigint) => {
+    const proposal = { text, delimiter: text.includes("*") ? "/" : "", maxKeys, maxBytes };
+    return (await impactOf(proposal, quotas, source)).blocked.map(({ prefix }) => prefix);
+  };
+  assert.deepEqual(await blocked("", [], 5n), [""]);
+  assert.deepEqual(await blocked("", [], 6n), []);
+  assert.deepEqual(await blocked("t/*/", [], 2n), ["t/a/", "t/b/"]);
+  assert.deepEqual(await blocked("*/*/x/", [], 2n), ["t/a/x/"]);
+  assert.deepEqual(await blocked("t/*/", [create(QuotaSchema, { prefix: "t/a/" })], 2n), ["t/b/"]);
+
+  const existing = [create(QuotaSchema, { pattern: "t/*/", ready: true })];
+  assert.deepEqual(await blocked("t/*/", existing, undefined, 100n), ["t/a/"]);
+  assert.deepEqual(await blocked("t/a/", existing, undefined, 100n), ["t/a/"]);
+});
+
+test("the search for blocked tenants is bounded", async () => {
+  const source = sourceOf(Array.from({ length: 2 * USAGE_CALLS_MAX }, (_, at) => `${at}/x/1`));
+  const proposal = { text: "*/x/", delimiter: "/", maxKeys: 1n, maxBytes: undefined };
+  const { blocked, complete } = await impactOf(proposal, [], source);
+  assert.deepEqual([blocked.length, complete], [USAGE_CALLS_MAX - 1, false]);
 });

@@ -9,7 +9,7 @@ import { isUnencrypted, pastedToken } from "../src/credential.js";
 import { address, parse } from "../src/route.js";
 import { sessionOf } from "../src/session.js";
 import { shardOf, xxh64 } from "../src/shard.js";
-import { bytes, listed, quoted, seconds, shortSpan, span, visible } from "../src/text.js";
+import { bytes, listed, quoted, seconds, span, spanArgument, visible } from "../src/text.js";
 
 test("a key has the shard that the client computes", async () => {
   const { h64 } = await xxhash();
@@ -31,17 +31,8 @@ test("an address gives back any key", () => {
 
 test("times, sizes and names read well", () => {
   for (const total of [1, 59, 60, 3_661, 90_000, 31_536_000]) {
-    assert.equal(seconds(shortSpan(total)), total);
+    assert.equal(seconds(spanArgument(total)), total);
   }
-  assert.deepEqual(["90", "1h 30m", " 2D", "", "soon", "-1", "1.5h"].map(seconds), [
-    90,
-    5_400,
-    172_800,
-    undefined,
-    undefined,
-    undefined,
-    undefined,
-  ]);
   assert.deepEqual([span(0), span(59.6), span(7_500)], ["0 s", "1 min", "2 hours 5 min"]);
   assert.deepEqual([bytes(1), bytes(1_023), bytes(3 << 19)], ["1 B", "1023 B", "1.5 MiB"]);
   assert.deepEqual(
@@ -52,8 +43,11 @@ test("times, sizes and names read well", () => {
   assert.equal(quoted("it's"), "'it'\\''s'");
 });
 
-test("a long invalid duration is rejected without exponential backtracking", () => {
-  assert.equal(seconds(`${"1".repeat(100)}${" 1".repeat(100)}x`), undefined);
+test("a duration has one lower-case unit", () => {
+  assert.deepEqual(["0", "90s", "6m", " 2d "].map(seconds), [0, 90, 360, 172_800]);
+  for (const text of ["", "90", "6M", "2D", "6mo", "1h 30m", "1.5h", "-1s", "m"]) {
+    assert.equal(seconds(text), undefined, text);
+  }
 });
 
 test("a token is extracted from pasted text", () => {

@@ -2,10 +2,11 @@
 
 import { useState } from "preact/hooks";
 
-import type { ContinuousBackup } from "../../gen/kvstore/admin/v1/admin_pb.js";
+import type { ContinuousBackup, RestorableWindow } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { admin, maintenance } from "../api.js";
-import { seconds, shortSpan, span, spanArgument } from "../text.js";
+import { seconds, several, span, spanArgument } from "../text.js";
 import { CliHint, ConfirmDialog, Field, Notice, toast } from "../ui/index.js";
+import { prunedPoints } from "./pruning.js";
 
 const RETENTION_MIN = 60;
 const RETENTION_MAX = 366 * 86_400;
@@ -18,6 +19,7 @@ const CALL = { timeoutMs: 60_000 };
 
 interface DialogProps {
   readonly settings: ContinuousBackup | undefined;
+  readonly windows: readonly RestorableWindow[];
   /** True if there is a backup schedule, which continuous backup needs. */
   readonly scheduled: boolean;
   readonly onClose: () => void;
@@ -31,10 +33,10 @@ async function ensureSchedule(): Promise<void> {
   }
 }
 
-export function ContinuousDialog({ settings, scheduled, onClose }: DialogProps) {
+export function ContinuousDialog({ settings, windows, scheduled, onClose }: DialogProps) {
   const [enabled, setEnabled] = useState(true);
-  const [keep, setKeep] = useState(settings ? shortSpan(settings.retentionSeconds) : "7d");
-  const [every, setEvery] = useState(settings ? shortSpan(settings.intervalSeconds) : "10s");
+  const [keep, setKeep] = useState(settings ? spanArgument(settings.retentionSeconds) : "7d");
+  const [every, setEvery] = useState(settings ? spanArgument(settings.intervalSeconds) : "10s");
 
   const retentionSeconds = seconds(keep) ?? 0;
   const intervalSeconds = seconds(every) ?? 0;
@@ -44,6 +46,9 @@ export function ContinuousDialog({ settings, scheduled, onClose }: DialogProps) 
     : RETENTION_MAX;
   const validRetention = retentionSeconds >= RETENTION_MIN && retentionSeconds <= retentionMax;
   const valid = !enabled || (validInterval && validRetention);
+  const pruned = prunedPoints(retentionSeconds, windows);
+  // Points outlive a disabled continuous backup, so enabling it again can also delete some.
+  const shortened = valid && (settings ? retentionSeconds < settings.retentionSeconds : pruned > 0);
   const options = [
     ...(scheduled ? [] : [`--every ${spanArgument(SCHEDULE_SECONDS)}`]),
     `--continuous ${spanArgument(retentionSeconds)}`,
@@ -63,7 +68,7 @@ export function ContinuousDialog({ settings, scheduled, onClose }: DialogProps) 
     <ConfirmDialog
       title="Continuous backup"
       confirm={!enabled ? "Disable" : settings ? "Save" : "Enable"}
-      danger={!enabled}
+      danger={!enabled || shortened}
       disabled={!valid}
       action={save}
       onClose={onClose}
@@ -88,7 +93,7 @@ export function ContinuousDialog({ settings, scheduled, onClose }: DialogProps) 
             hint="How long restore points are kept, for example 12h or 7d."
             error={
               !validRetention &&
-              `Enter a period from 1m to ${shortSpan(retentionMax)}.${retentionMax < RETENTION_MAX ? " A longer period needs a longer interval." : ""}`
+              `Enter a period from 1m to ${spanArgument(retentionMax)}.${retentionMax < RETENTION_MAX ? " A longer period needs a longer interval." : ""}`
             }
           >
             <input value={keep} onInput={(event) => setKeep(event.currentTarget.value)} />
@@ -100,10 +105,10 @@ export function ContinuousDialog({ settings, scheduled, onClose }: DialogProps) 
               schedule.
             </Notice>
           )}
-          {valid && settings && retentionSeconds < settings.retentionSeconds && (
+          {shortened && (
             <Notice tone="warn">
               The next scheduled backup <strong>deletes the restore points</strong> that are older
-              than {span(retentionSeconds)}.
+              than {span(retentionSeconds)}: about {several(pruned, "point")} now.
             </Notice>
           )}
         </>

@@ -126,6 +126,7 @@ export function ContinuousCard({
       {editing && (
         <ContinuousDialog
           settings={settings}
+          windows={windows}
           scheduled={list.schedule !== undefined}
           onClose={() => {
             setEditing(false);

@@ -2,14 +2,17 @@
 
 import { useState } from "preact/hooks";
 
-import type { BackupSchedule } from "../../gen/kvstore/admin/v1/admin_pb.js";
+import type { BackupSchedule, ListBackupsResponse } from "../../gen/kvstore/admin/v1/admin_pb.js";
 import { admin } from "../api.js";
-import { count, listed, seconds, shortSpan, spanArgument } from "../text.js";
+import { type Loaded, useLoaded } from "../load.js";
+import { count, listed, seconds, several, spanArgument } from "../text.js";
 import { CliHint, ConfirmDialog, Field, Notice, toast } from "../ui/index.js";
+import { prunedBackups, type Retention } from "./pruning.js";
 
 const INTERVAL_MIN = 60;
 const INTERVAL_MAX = 31 * 86_400;
 const TIMEOUT_MS = 60_000;
+const PREVIEW_BACKUPS = 1_000;
 
 const RULES = [
   { field: "keepLast", label: "Latest", option: "--keep-last" },
@@ -17,8 +20,6 @@ const RULES = [
   { field: "keepDaily", label: "Daily", option: "--keep-daily" },
   { field: "keepWeekly", label: "Weekly", option: "--keep-weekly" },
 ] as const;
-
-type Retention = Partial<Pick<BackupSchedule, (typeof RULES)[number]["field"]>>;
 
 /** Returns "7 daily and 4 weekly", or an empty string if all backups are kept. */
 export function retention(rules: Retention): string {
@@ -29,6 +30,24 @@ export function retention(rules: Retention): string {
 }
 
 const isCount = (text = ""): boolean => /^\d*$/.test(text.trim()) && Number(text) < 2 ** 32;
+
+/** Says how many stored backups the rules delete after a backup at `nextSeconds`. */
+function describePruning(
+  { value, loading }: Loaded<ListBackupsResponse>,
+  rules: Retention,
+  nextSeconds: number,
+): string {
+  if (!value || value.targetError) {
+    return loading ? "Counting the stored backups…" : "The stored backups cannot be counted now.";
+  }
+
+  const own = value.backups.filter(({ otherCluster, error }) => !otherCluster && !error);
+  const pruned = prunedBackups(rules, [nextSeconds, ...own.map((each) => each.startedSeconds)]);
+  const stored = several(own.length, "stored backup");
+  return value.nextPageToken
+    ? `The next one deletes up to ${count(pruned)} of the newest ${stored}, and may delete all older ones.`
+    : `The next one deletes up to ${count(pruned)} of the ${stored}.`;
+}
 
 export function ScheduleDialog({
   schedule,
@@ -41,7 +60,7 @@ export function ScheduleDialog({
   onClose: () => void;
 }) {
   const [enabled, setEnabled] = useState(true);
-  const [every, setEvery] = useState(schedule ? shortSpan(schedule.everySeconds) : "1d");
+  const [every, setEvery] = useState(schedule ? spanArgument(schedule.everySeconds) : "1d");
   const [texts, setTexts] = useState(
     Object.fromEntries(RULES.map(({ field }) => [field, String(schedule?.[field] || "")])),
   );
@@ -56,6 +75,12 @@ export function ScheduleDialog({
     ({ field, option }) => ` ${option} ${rules[field]}`,
   );
   const interval = spanArgument(everySeconds);
+  const stored = useLoaded((signal) =>
+    admin.listBackups({ limit: PREVIEW_BACKUPS }, { signal, timeoutMs: TIMEOUT_MS }),
+  );
+  const now = Date.now() / 1000;
+  const nextSeconds =
+    schedule && validInterval ? Math.ceil(now / everySeconds) * everySeconds : now;
 
   const save = async (): Promise<void> => {
     const backups = enabled ? { everySeconds, ...rules } : { everySeconds: 0 };
@@ -68,7 +93,7 @@ export function ScheduleDialog({
       title="Backup schedule"
       confirm={enabled ? "Save schedule" : "Remove schedule"}
       danger={!enabled}
-      disabled={!valid}
+      disabled={!valid || (enabled && retention(rules) !== "" && stored.loading)}
       action={save}
       onClose={onClose}
     >
@@ -107,7 +132,7 @@ export function ScheduleDialog({
           {retention(rules) ? (
             <Notice tone="warn">
               Keeps {retention(rules)}. Each scheduled backup <strong>deletes the others</strong>,
-              including manual backups.
+              including manual backups. {valid && describePruning(stored, rules, nextSeconds)}
             </Notice>
           ) : (
             <Notice>Without a rule, all backups are kept.</Notice>

@@ -2,7 +2,7 @@
 
 import type { Entry } from "../api.js";
 import { etcdMode, leaseText } from "../notation.js";
-import { seconds, shortSpan, span } from "../text.js";
+import { seconds, span, spanArgument } from "../text.js";
 import { Field, Notice } from "../ui/index.js";
 import type { Base, Write } from "./write.js";
 
@@ -27,7 +27,7 @@ function expires(entry: Lifetime | undefined): boolean {
 /** Returns the input for a copy of `entry`. A lease is not copied, so the user has to choose. */
 export function inheritedExpiry(entry: Lifetime | undefined): ExpiryInput {
   const mode = etcdMode ? "never" : "after";
-  return expires(entry) ? { mode, duration: shortSpan(entry?.ttl ?? 0) } : KEEP;
+  return expires(entry) ? { mode, duration: entry?.ttl ? spanArgument(entry.ttl) : "" } : KEEP;
 }
 
 /** Returns `undefined` if the duration is invalid. */
@@ -88,7 +88,10 @@ export function ExpiryFields({
         </select>
       </Field>
       {value.mode === "after" && (
-        <Field label="Expires in" error={invalid && "Enter 1s to 49710d, such as 10m or 1h 30m."}>
+        <Field
+          label="Expires in"
+          error={invalid && "Enter 1s to 49710d, with the unit s, m, h or d."}
+        >
           <input
             name="duration"
             autocomplete="off"

@@ -192,7 +192,7 @@ function Row({ index, onDrop }: { index: Index; onDrop: (() => void) | false }) 
   );
 }
 
-function DropDialog({ index: { name }, onClose }: { index: Index; onClose(): void }) {
+function DropDialog({ index: { name, sizeBytes }, onClose }: { index: Index; onClose(): void }) {
   const drop = async (): Promise<void> => {
     const { dropped } = await queryService.dropIndex({ name }, { timeoutMs: TIMEOUT_MS });
     toast(dropped ? `Dropped index ${name}` : "The index had already been dropped");
@@ -200,9 +200,10 @@ function DropDialog({ index: { name }, onClose }: { index: Index; onClose(): voi
   return (
     <ConfirmDialog title="Drop index" confirm="Drop" danger action={drop} onClose={onClose}>
       <p class="wrap">
-        This drops the index <code>{name}</code>, and keeps the documents. Unless another index
-        fits, <strong>queries that sort with it will fail</strong>, and filters will scan. Queries
-        that name it will also fail.
+        This drops the index <code>{name}</code>
+        {sizeBytes !== undefined && ` of about ${bytes(sizeBytes)}`}, and keeps the documents.
+        Unless another index fits, <strong>queries that sort with it will fail</strong>, and filters
+        will scan. Queries that name it will also fail.
       </p>
       <CliHint command="index drop" argument={name} />
     </ConfirmDialog>

@@ -7,24 +7,34 @@ import { TIMEOUT_MS } from "../browse/source.js";
 import { type Loaded, usePolled } from "../load.js";
 import { etcdMode } from "../notation.js";
 import { span } from "../text.js";
+import { covers, coversPart } from "./policy.js";
 
 /** Long, because each list queries every shard for its size. */
 const POLL_MS = 30_000;
 
+/** The cluster version that adds patterns, counts, prefix purges and consistent times. */
+export const PREVIEWS_VERSION = 7;
+
 export interface Catalog {
   /** False in etcd mode, and in an older cluster. */
   readonly supported: boolean;
+  /** True from `PREVIEWS_VERSION`. */
+  readonly previews: boolean;
   readonly policies: readonly HistoryPolicy[];
 }
 
 export async function readCatalog(signal: AbortSignal): Promise<Catalog> {
   const call = { signal, timeoutMs: TIMEOUT_MS };
-  const upgraded =
-    !etcdMode && (await kvService.getRing({}, call)).clusterVersion >= HISTORY_VERSION;
-  const list = upgraded
-    ? await ifImplemented(historyService.listHistoryPolicies({}, call))
-    : undefined;
-  return { supported: list !== undefined, policies: list?.policies ?? [] };
+  const version = etcdMode ? 0 : (await kvService.getRing({}, call)).clusterVersion;
+  const list =
+    version >= HISTORY_VERSION
+      ? await ifImplemented(historyService.listHistoryPolicies({}, call))
+      : undefined;
+  return {
+    supported: list !== undefined,
+    previews: version >= PREVIEWS_VERSION,
+    policies: list?.policies ?? [],
+  };
 }
 
 /** The value stays undefined for a user who may not read any key. */
@@ -36,13 +46,12 @@ export function useCatalog(mayRead = true): Loaded<Catalog | undefined> {
 
 /** Returns the policy that covers this key, and every key that starts with it. */
 export function policyOf(catalog: Catalog | undefined, key: string): HistoryPolicy | undefined {
-  return catalog?.policies.find(({ prefix }) => key.startsWith(prefix));
+  return catalog?.policies.find((policy) => covers(policy, key));
 }
 
 /** True if a policy covers some keys with this prefix. */
 export function overlaps(catalog: Catalog | undefined, prefix: string): boolean {
-  const inside = catalog?.policies.some((policy) => policy.prefix.startsWith(prefix));
-  return inside || policyOf(catalog, prefix) !== undefined;
+  return catalog?.policies.some((policy) => coversPart(policy, prefix)) ?? false;
 }
 
 interface RecoveryProps {

@@ -1,13 +1,12 @@
-// Interprets history policies and versions. Contains no UI code.
+// Interprets versions and times. Contains no UI code.
 
 import {
   HistoryOperation,
   type KeyVersion,
   type ListVersionsResponse,
 } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
-import { scopesOf } from "../browse/keys.js";
 import type { Content } from "../document/layout.js";
-import { quoted, seconds, span } from "../text.js";
+import { seconds, span } from "../text.js";
 
 export const RECENT_MAX = 200;
 /** The number of pages that one search reads, in addition to the first page of each scope. */
@@ -38,30 +37,52 @@ export function versionContent(version: KeyVersion | undefined): Content {
   return version?.content.value ?? "";
 }
 
-function lifetimeOf({ ttl, lease }: KeyVersion): string {
+type Lifetime = Pick<KeyVersion, "ttl" | "lease">;
+
+/** Returns the last TTL or lease of a version, which a Touch may have replaced. */
+export function lifetimeOf({ ttl, lease, touchedTtl }: KeyVersion): Lifetime {
+  return touchedTtl === undefined ? { ttl, lease } : { ttl: touchedTtl || undefined };
+}
+
+export function lifetimeText({ ttl, lease }: Lifetime): string {
   return lease ? `lease ${lease}` : ttl ? `TTL of ${span(ttl)}` : "never";
+}
+
+function transitionNote(sides: readonly Lifetime[]): string {
+  const texts = sides.map(lifetimeText).filter((text, at, all) => text !== all[at - 1]);
+  return sides.some(({ ttl, lease }) => ttl || lease) ? `Expiry: ${texts.join(" → ")}` : "";
 }
 
 /** Describes the TTL or lease of a change, which its diff does not show. Empty if there is none. */
 export function expiryNote(before: KeyVersion | undefined, after: KeyVersion | undefined): string {
-  const sides = [before, after].flatMap((side) => (side && !side.deleted ? side : []));
-  const expires = sides.some(({ ttl, lease }) => ttl || lease);
-  return expires ? `Expiry: ${[...new Set(sides.map(lifetimeOf))].join(" → ")}` : "";
+  const [old, stored] = [before, after].map((side) => (side && !side.deleted ? side : undefined));
+  const note = transitionNote([old && lifetimeOf(old), stored].flatMap((side) => side ?? []));
+  if (stored?.touchedTtl === undefined) {
+    return note;
+  }
+  return `${note || "Expiry: never"}; a touch changed it to ${lifetimeText(lifetimeOf(stored))}`;
 }
 
-/** Returns the CLI option that names the policy of a prefix. */
-export function policyOption(prefix: string): string {
-  return prefix ? `--prefix=${quoted(prefix)}` : "--all";
+/** Like `expiryNote`, for a step of a plan. The step's `ttl` replaces that of the target version. */
+export function stepNote(
+  current: KeyVersion | undefined,
+  target: KeyVersion | undefined,
+  ttl: number | undefined,
+): string {
+  const restored = target && (ttl === undefined ? lifetimeOf(target) : { ttl });
+  return transitionNote([current && lifetimeOf(current), restored].flatMap((side) => side ?? []));
 }
 
-/** Returns the parts of `prefix` that have a policy and that the user may read, as disjoint prefixes. */
-export function historyScopes(
-  prefix: string,
-  policies: readonly { prefix: string }[],
-  readable: readonly string[],
-): string[] {
-  const covered = policies.map((policy) => policy.prefix);
-  return scopesOf(prefix, covered).flatMap((scope) => scopesOf(scope, readable));
+/**
+ * Returns the version that undoes a change: 0 if the change created the key, and `undefined` if the
+ * history does not have the earlier value.
+ */
+export function versionBefore({
+  previousVersion,
+  truncated,
+  deleted,
+}: KeyVersion): bigint | undefined {
+  return previousVersion || (truncated || deleted ? undefined : 0n);
 }
 
 /** Returns the newest changes. The API lists them in key order, so every page has to be read. */
@@ -92,8 +113,7 @@ const RFC_3339 = /^(\d{4}-\d\d-\d\d)T\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)$/;
 
 /** Parses an RFC 3339 time, or an age such as "10m". Returns `undefined` if the text is invalid. */
 export function parseTime(text: string, nowMs: number): number | undefined {
-  // An age needs its unit, because a bare number could be a version or a year.
-  const age = /\d\s*$/.test(text) ? undefined : seconds(text);
+  const age = seconds(text);
   if (age !== undefined) {
     return age * 1000 <= nowMs ? nowMs - age * 1000 : undefined;
   }

@@ -69,7 +69,7 @@ export function HistoryPage({ route, session }: PageProps) {
         <>
           <Tabs label="Views of the history" tabs={tabs} current={tab} />
           {tab === "policies" ? (
-            <Policies policies={policies} admin={session.admin} onChange={again} />
+            <Policies catalog={catalog} admin={session.admin} onChange={again} />
           ) : tab === "rollback" ? (
             <PrefixRollback catalog={catalog} route={route} session={session} />
           ) : (
@@ -82,7 +82,7 @@ export function HistoryPage({ route, session }: PageProps) {
           )}
         </>
       )}
-      {enabling && <PolicyDialog policies={policies} onClose={close} />}
+      {enabling && catalog && <PolicyDialog catalog={catalog} onClose={close} />}
     </>
   );
 }
@@ -108,8 +108,8 @@ function NoPolicies({ supported, admin }: { supported: boolean; admin: boolean }
   }
   return (
     <Empty icon={History} title={admin ? "No history is kept" : "No history is kept for your keys"}>
-      {admin ? "Enable" : "An administrator can enable"} history for a prefix, to record each change
-      with its author and value.
+      {admin ? "Enable" : "An administrator can enable"} history for a prefix or a pattern, to
+      record each change with its author and value.
     </Empty>
   );
 }

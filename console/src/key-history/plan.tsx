@@ -15,7 +15,8 @@ import { Button, Card, Empty, Failure, Loading, Notice, Table } from "../ui/inde
 import { applyPages } from "./apply.js";
 import { KeyCell } from "./cells.js";
 import { CommentField, commentError, commentOf } from "./comment.js";
-import { expiryNote, versionContent } from "./model.js";
+import { PREVIEWS_VERSION } from "./coverage.js";
+import { lifetimeText, stepNote, versionContent } from "./model.js";
 import { historyClient, readVersion } from "./versions.js";
 
 const PAGE_STEPS = 20;
@@ -37,10 +38,12 @@ function summarize(steps: readonly RollbackStep[]): string {
 interface PlanProps {
   readonly prefix: string;
   readonly timeMs: number;
+  /** False below `PREVIEWS_VERSION`, where a plan has no TTLs and is always approximate. */
+  readonly consistent: boolean;
   readonly session: Session;
 }
 
-export function Plan({ prefix, timeMs, session }: PlanProps) {
+export function Plan({ prefix, timeMs, consistent, session }: PlanProps) {
   const [round, setRound] = useState(0);
   const [confirming, setConfirming] = useState(false);
   const {
@@ -58,6 +61,7 @@ export function Plan({ prefix, timeMs, session }: PlanProps) {
   }
 
   const time = exactTimestamp(timeMs);
+  const approximate = plan.approximate === true || !consistent;
   const denied = steps.map(({ key }) => key).filter((key) => !session.canWrite(key));
   const close = (started: boolean): void => {
     setConfirming(false);
@@ -65,7 +69,10 @@ export function Plan({ prefix, timeMs, session }: PlanProps) {
   };
   return (
     <>
-      <KeysNotice keys={plan.unreachableKeys} text="The history does not reach this time for" />
+      {approximate && <Approximate />}
+      <KeysNotice keys={plan.unreachableKeys} text="The history does not reach this time for">
+        A purged prefix is listed once, for all of its deleted keys.
+      </KeysNotice>
       <KeysNotice keys={plan.leasedKeys} text="Because of their leases, the rollback skips" />
       <KeysNotice
         keys={denied}
@@ -87,17 +94,39 @@ export function Plan({ prefix, timeMs, session }: PlanProps) {
             )
           }
         >
-          <Steps steps={steps} />
+          <Steps steps={steps} consistent={consistent} />
         </Card>
       )}
       {confirming && (
-        <ApplyDialog prefix={prefix} time={time} plan={plan} steps={steps} onClose={close} />
+        <ApplyDialog
+          prefix={prefix}
+          time={time}
+          plan={plan}
+          steps={steps}
+          approximate={approximate}
+          onClose={close}
+        />
       )}
     </>
   );
 }
 
-function KeysNotice({ keys, text }: { keys: readonly string[]; text: string }) {
+function Approximate() {
+  return (
+    <Notice tone="warn">
+      <strong>This plan is approximate,</strong> because its time was recorded below cluster version{" "}
+      {PREVIEWS_VERSION}. It may include only a part of a transaction that ran at about that time.
+    </Notice>
+  );
+}
+
+interface KeysProps {
+  readonly keys: readonly string[];
+  readonly text: string;
+  readonly children?: string;
+}
+
+function KeysNotice({ keys, text, children }: KeysProps) {
   const names = useMemo(() => listed(keys.map(visibleKey), PAGE_STEPS), [keys]);
   return keys.length === 0 ? null : (
     <Notice tone="warn">
@@ -105,11 +134,19 @@ function KeysNotice({ keys, text }: { keys: readonly string[]; text: string }) {
         {text} {several(keys.length, "key")}:
       </strong>{" "}
       {names}
+      {children && <p>{children}</p>}
     </Notice>
   );
 }
 
-function Steps({ steps }: { steps: readonly RollbackStep[] }) {
+function restoredExpiry({ toVersion, ttl }: RollbackStep, consistent: boolean): string {
+  if (toVersion === 0n) {
+    return "–";
+  }
+  return consistent || ttl !== undefined ? lifetimeText({ ttl }) : "as written";
+}
+
+function Steps({ steps, consistent }: { steps: readonly RollbackStep[]; consistent: boolean }) {
   const [index, select] = useState(0);
   const start = index - (index % PAGE_STEPS);
   const end = Math.min(start + PAGE_STEPS, steps.length);
@@ -119,13 +156,14 @@ function Steps({ steps }: { steps: readonly RollbackStep[] }) {
       <div class="document-history">
         <Table
           label="Steps of the rollback"
-          heads={["Key", "Effect", "To version", { label: "Actions", hidden: true }]}
+          heads={["Key", "Effect", "To version", "Expiry", { label: "Actions", hidden: true }]}
         >
           {steps.slice(start, end).map((step, offset) => (
             <tr key={step.key} aria-current={step === selected || undefined}>
               <KeyCell name={step.key} version={step.toVersion} />
-              <td>{effectOf(step)}</td>
+              <td>{step.toVersion === step.ifVersion ? "Change expiry" : effectOf(step)}</td>
               <td>{String(step.toVersion || "–")}</td>
+              <td>{restoredExpiry(step, consistent)}</td>
               <td class="num">
                 <Button
                   small
@@ -179,7 +217,7 @@ function StepView({ step }: { step: RollbackStep }) {
     after: versionContent(target),
     deleted: !target,
     gap: false,
-    note: expiryNote(current, target),
+    note: stepNote(current, target, step.ttl),
   });
 }
 
@@ -188,13 +226,15 @@ interface ApplyProps {
   readonly time: string;
   readonly plan: RollbackPlan;
   readonly steps: readonly RollbackStep[];
+  readonly approximate: boolean;
   onClose(started: boolean): void;
 }
 
-function ApplyDialog({ prefix, time, plan, steps, onClose }: ApplyProps) {
+function ApplyDialog({ prefix, time, plan, steps, approximate, onClose }: ApplyProps) {
   const [comment, setComment] = useState("");
   const [skipUnreachable, setSkipUnreachable] = useState(false);
   const [started, setStarted] = useState(false);
+  const expiring = steps.filter(({ ttl }) => ttl).length;
   const unreachable = plan.unreachableKeys.length;
 
   const task: Task = async (signal, progress) => {
@@ -235,8 +275,10 @@ function ApplyDialog({ prefix, time, plan, steps, onClose }: ApplyProps) {
     >
       <p class="wrap">
         This returns {prefix ? <code>{visibleKey(prefix)}</code> : "all keys"} to {time}:{" "}
-        <strong>{summarize(steps)}</strong>. The TTL of a restored value starts again.
+        <strong>{summarize(steps)}</strong>. The TTL of a restored value starts again
+        {expiring > 0 && `, so ${several(expiring, "key")} will expire`}.
       </p>
+      {approximate && <Approximate />}
       <p>
         {plan.pages.length === 1
           ? "The rollback is atomic, and fails"

@@ -3,23 +3,25 @@
 import { useState } from "preact/hooks";
 
 import type { HistoryPolicy } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
+import { historyService } from "../api.js";
+import { TIMEOUT_MS } from "../browse/source.js";
+import { literalPrefix } from "../pattern.js";
 import { address } from "../route.js";
-import { bytes, exactTimestamp, span, visibleKey } from "../text.js";
+import { bytes, exactTimestamp, span, timestamp, visibleKey } from "../text.js";
 import { Badge, Button, Card, CliHint, ConfirmDialog, Table, toast } from "../ui/index.js";
-import { policyOption } from "./model.js";
+import type { Catalog } from "./coverage.js";
+import { Loss, useLoss } from "./loss.js";
+import { policyId, policyName, policyOption } from "./policy.js";
 import { PolicyDialog } from "./policy-form.js";
 import { PurgeDialog } from "./purge.js";
-import { historyClient } from "./versions.js";
-
-const nameOf = ({ prefix }: HistoryPolicy): string => visibleKey(prefix) || "all keys";
 
 interface PoliciesProps {
-  readonly policies: readonly HistoryPolicy[];
+  readonly catalog: Catalog;
   readonly admin: boolean;
   onChange(): void;
 }
 
-export function Policies({ policies, admin, onChange }: PoliciesProps) {
+export function Policies({ catalog, admin, onChange }: PoliciesProps) {
   const [dialog, setDialog] = useState<{
     change?: HistoryPolicy;
     disable?: HistoryPolicy;
@@ -37,7 +39,7 @@ export function Policies({ policies, admin, onChange }: PoliciesProps) {
         actions={
           admin && (
             <Button small onClick={() => setDialog({ purge: true })}>
-              Purge a key…
+              Purge…
             </Button>
           )
         }
@@ -45,7 +47,7 @@ export function Policies({ policies, admin, onChange }: PoliciesProps) {
         <Table
           label="History policies"
           heads={[
-            "Prefix",
+            "Keys",
             "State",
             { label: "Versions", numeric: true },
             "Kept for",
@@ -54,20 +56,35 @@ export function Policies({ policies, admin, onChange }: PoliciesProps) {
             admin && { label: "Actions", hidden: true },
           ]}
         >
-          {policies.map((policy) => (
-            <tr key={policy.prefix}>
+          {catalog.policies.map((policy) => (
+            <tr key={policyOption(policy)}>
               <th scope="row" class="wrap">
                 <a
                   class={policy.prefix && "mono"}
-                  href={address("history", { prefix: policy.prefix })}
+                  href={address("history", {
+                    prefix: policy.pattern ? literalPrefix(policy.pattern) : policy.prefix,
+                  })}
                 >
                   {visibleKey(policy.prefix) || "All keys"}
                 </a>
+                {policy.pattern ? (
+                  <>
+                    {" "}
+                    <Badge>Pattern</Badge>
+                  </>
+                ) : (
+                  policy.prefix.includes("*") && <div class="warn small">* is not a wildcard</div>
+                )}
               </th>
               <td>
                 <Badge dot tone={policy.ready ? "good" : "info"}>
                   {policy.ready ? "Ready" : "Recording current values"}
                 </Badge>
+                {policy.graceUntilMs !== undefined && (
+                  <div class="warn small">
+                    Grace period: the earlier limits apply until {timestamp(policy.graceUntilMs)}
+                  </div>
+                )}
               </td>
               <td class="num">{policy.versions}</td>
               <td>{span(policy.keepSeconds)}</td>
@@ -77,14 +94,14 @@ export function Policies({ policies, admin, onChange }: PoliciesProps) {
                 <td class="num">
                   <Button
                     small
-                    label={`Change the limits for ${nameOf(policy)}`}
+                    label={`Change the limits for ${policyName(policy)}`}
                     onClick={() => setDialog({ change: policy })}
                   >
                     Change
                   </Button>{" "}
                   <Button
                     small
-                    label={`Disable history for ${nameOf(policy)}`}
+                    label={`Disable history for ${policyName(policy)}`}
                     onClick={() => setDialog({ disable: policy })}
                   >
                     Disable
@@ -96,16 +113,27 @@ export function Policies({ policies, admin, onChange }: PoliciesProps) {
         </Table>
       </Card>
       <CliHint command="history list" />
-      {dialog.change && <PolicyDialog policy={dialog.change} policies={policies} onClose={close} />}
-      {dialog.disable && <DisableDialog policy={dialog.disable} onClose={close} />}
+      {dialog.change && <PolicyDialog policy={dialog.change} catalog={catalog} onClose={close} />}
+      {dialog.disable && (
+        <DisableDialog policy={dialog.disable} catalog={catalog} onClose={close} />
+      )}
       {dialog.purge && <PurgeDialog onClose={close} />}
     </>
   );
 }
 
-function DisableDialog({ policy, onClose }: { policy: HistoryPolicy; onClose(): void }) {
+interface DisableProps {
+  readonly policy: HistoryPolicy;
+  readonly catalog: Catalog;
+  onClose(): void;
+}
+
+function DisableDialog({ policy, catalog, onClose }: DisableProps) {
+  const loss = useLoss(catalog, policyId(policy));
   const disable = async (): Promise<void> => {
-    const disabled = await historyClient.disableHistory(policy.prefix);
+    const { disabled } = await historyService.disableHistory(policyId(policy), {
+      timeoutMs: TIMEOUT_MS,
+    });
     toast(disabled ? "History disabled" : "The policy had already been removed");
   };
   return (
@@ -114,14 +142,16 @@ function DisableDialog({ policy, onClose }: { policy: HistoryPolicy; onClose(): 
       title="Disable history?"
       confirm="Disable"
       typed="disable"
+      disabled={loss.pending}
       action={disable}
       onClose={onClose}
     >
       <p class="wrap">
-        This <strong>deletes all past versions</strong> for <code>{nameOf(policy)}</code>, including
-        those of deleted keys. Current values stay.
+        Disabling <strong>deletes all past versions</strong> for <code>{policyName(policy)}</code>,
+        including those of deleted keys. Current values stay.
       </p>
-      <CliHint command={`history disable ${policyOption(policy.prefix)}`} />
+      <Loss {...loss} />
+      <CliHint command={`history disable ${policyOption(policy)}`} />
     </ConfirmDialog>
   );
 }

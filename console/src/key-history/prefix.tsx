@@ -4,12 +4,14 @@ import { useLayoutEffect, useState } from "preact/hooks";
 
 import { go, type Route } from "../route.js";
 import type { Session } from "../session.js";
-import { exactTimestamp, listed, visibleKey } from "../text.js";
+import { exactTimestamp, listed } from "../text.js";
 import { Button, Notice } from "../ui/index.js";
 import { Input } from "../ui/input.js";
+import { AllKeysChoice } from "../ui/keys-choice.js";
 import { type Catalog, policyOf } from "./coverage.js";
-import { historyScopes, parseTime } from "./model.js";
+import { parseTime } from "./model.js";
 import { Plan } from "./plan.js";
+import { policyName } from "./policy.js";
 
 const TIME_HINT = "Enter a time such as 2026-01-31T09:41:00Z, or an age such as 10m.";
 
@@ -20,11 +22,12 @@ interface PrefixProps {
 }
 
 export function PrefixRollback({ catalog, route, session }: PrefixProps) {
-  const scopes = historyScopes("", catalog.policies, session.read);
   const at = route.field("at");
-  const prefix = route.field("prefix") || (at ? "" : (scopes[0] ?? ""));
-  const [typed, setTyped] = useState({ prefix, at });
-  useLayoutEffect(() => setTyped({ prefix, at }), [prefix, at]);
+  const prefix = route.field("prefix");
+  const all = route.field("all");
+  const [typed, setTyped] = useState({ prefix, at, all });
+  useLayoutEffect(() => setTyped({ prefix, at, all }), [prefix, at, all]);
+  const complete = typed.at !== "" && (typed.prefix !== "" || typed.all !== "");
 
   const [preview, setPreview] = useState({ round: 0, startMs: Date.now() });
   const submit = (event: Event): void => {
@@ -37,7 +40,7 @@ export function PrefixRollback({ catalog, route, session }: PrefixProps) {
   };
 
   // A plan is hidden while the inputs differ from it, so that the wrong plan cannot be applied.
-  const submitted = at !== "" && typed.at === at && typed.prefix === prefix;
+  const submitted = complete && typed.at === at && typed.prefix === prefix && typed.all === all;
   const timeMs = parseTime(at, preview.startMs);
   return (
     <>
@@ -45,31 +48,38 @@ export function PrefixRollback({ catalog, route, session }: PrefixProps) {
         <Input
           label="Prefix"
           value={typed.prefix}
-          onChange={(prefix) => setTyped({ ...typed, prefix })}
+          onChange={(prefix) => setTyped({ ...typed, prefix, all: "" })}
         />
+        {typed.prefix === "" && (
+          <AllKeysChoice
+            checked={typed.all !== ""}
+            onChange={(checked) => setTyped({ ...typed, all: checked ? "1" : "" })}
+          />
+        )}
         <Input
           label="Time to return to"
           value={typed.at}
           onChange={(at) => setTyped({ ...typed, at })}
         />
-        <Button type="submit" disabled={!typed.at}>
+        <Button type="submit" disabled={!complete}>
           Preview
         </Button>
       </form>
       {!submitted ? (
-        <p class="muted">{TIME_HINT} The preview changes nothing.</p>
+        <p class="muted">Choose a prefix. {TIME_HINT} The preview changes nothing.</p>
       ) : timeMs === undefined ? (
         <Notice tone="bad">{TIME_HINT}</Notice>
       ) : !session.canRead(prefix) || !policyOf(catalog, prefix) ? (
         <Notice tone="bad">
-          One policy must cover the entire prefix, and you must be able to read it. Choose a prefix
-          that starts with one of these: {listed(scopes.map(visibleKey))}
+          One policy must cover the entire prefix, and you must be able to read it. The policies
+          cover {listed(catalog.policies.map(policyName))}.
         </Notice>
       ) : (
         <Plan
           key={`${preview.round} ${timeMs} ${prefix}`}
           prefix={prefix}
           timeMs={timeMs}
+          consistent={catalog.previews}
           session={session}
         />
       )}

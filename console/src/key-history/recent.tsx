@@ -7,15 +7,16 @@ import type { KeyVersion } from "../../../clients/typescript/gen/kvstore/v1/kv_p
 import { historyService } from "../api.js";
 import { TIMEOUT_MS } from "../browse/source.js";
 import { useLoaded } from "../load.js";
-import { address, go, type Route } from "../route.js";
+import { go, type Route } from "../route.js";
 import type { Session } from "../session.js";
 import { useStore } from "../store.js";
-import { count, exactTimestamp, seconds, visibleKey } from "../text.js";
+import { count, seconds, visibleKey } from "../text.js";
 import { Button, Card, Empty, Failure, Field, Loading, Notice, Table } from "../ui/index.js";
 import { Input } from "../ui/input.js";
 import { KeyCell, VERSION_HEADS, VersionCells } from "./cells.js";
 import type { Catalog } from "./coverage.js";
-import { historyScopes, newestChanges } from "./model.js";
+import { newestChanges, versionBefore } from "./model.js";
+import { historyScopes } from "./policy.js";
 import { RollbackDialog, type RollbackIntent } from "./rollback.js";
 import { historyEdits } from "./versions.js";
 
@@ -62,27 +63,26 @@ export function Recent({ deletedOnly, catalog, route, session }: RecentProps) {
   };
 
   const [restoring, setRestoring] = useState<RollbackIntent>();
-  const action = ({ key, previousVersion, timeMs }: KeyVersion) => {
-    if (!deletedOnly) {
-      const scope = scopes.find((scope) => key.startsWith(scope)) ?? key;
-      const before = exactTimestamp(timeMs - 1n);
-      return (
-        <a href={address("history", { tab: "rollback", prefix: scope, at: before })}>
-          Preview prefix rollback
-        </a>
-      );
+  const action = (change: KeyVersion) => {
+    const { key, version, deleted, timeMs } = change;
+    const to = versionBefore(change);
+    if (to === undefined) {
+      return <span class="muted">No earlier value is kept</span>;
     }
-    if (!previousVersion) {
-      return <span class="muted">No value is kept</span>;
-    }
+
+    const intent = { name: key, to, seen: deleted ? 0n : version, beforeMs: timeMs - 1n };
     return (
       session.canWrite(key) && (
         <Button
           small
-          label={`Restore ${visibleKey(key)}`}
-          onClick={() => setRestoring({ name: key, to: previousVersion, seen: 0n })}
+          label={
+            deletedOnly
+              ? `Restore ${visibleKey(key)}`
+              : `Roll back version ${version} of ${visibleKey(key)}`
+          }
+          onClick={() => setRestoring(intent)}
         >
-          Restore…
+          {deletedOnly ? "Restore…" : "Roll back…"}
         </Button>
       )
     );

@@ -17,10 +17,11 @@ import { contentOf } from "../document/layout.js";
 import { WithLibrary } from "../document/library.js";
 import { baseOf, newRequestId } from "../document/write.js";
 import { useAction, useLoaded } from "../load.js";
-import { timestamp, visible, visibleKey } from "../text.js";
+import { address } from "../route.js";
+import { exactTimestamp, timestamp, visible, visibleKey } from "../text.js";
 import { Button, Dialog, Failure, Loading, Notice, toast } from "../ui/index.js";
 import { CommentField, commentError, commentOf } from "./comment.js";
-import { versionContent } from "./model.js";
+import { lifetimeOf, versionContent } from "./model.js";
 import { withdrawUndo } from "./undo-offer.js";
 import { historyClient, noteHistoryEdit, readVersion } from "./versions.js";
 
@@ -30,8 +31,10 @@ export interface RollbackIntent {
   readonly to: bigint;
   /** The version that the user last saw, or 0 if the key was absent. */
   readonly seen: bigint;
-  /** Version `to` as it was last read. Unlike the history, it has a TTL that Touch has changed. */
+  /** Version `to` as it was last read. Below cluster version 7, only it has the TTL of a Touch. */
   readonly original?: Entry | undefined;
+  /** The time just before the change. With it, the dialog offers to widen the rollback to a prefix. */
+  readonly beforeMs?: bigint;
 }
 
 interface RollbackProps extends RollbackIntent {
@@ -50,16 +53,20 @@ async function readSides({ name, to, seen }: RollbackIntent, signal: AbortSignal
 }
 
 export function RollbackDialog(props: RollbackProps) {
-  const { name, to, seen, original, onDone, onClose } = props;
+  const { name, to, seen, original, beforeMs, onDone, onClose } = props;
   const [mismatches, setMismatches] = useState(0);
   const sides = useLoaded((signal) => readSides(props, signal), [mismatches]);
-  const { current, target, unseen, ifVersion = seen } = sides.value ?? {};
+  const { current, target: recorded, unseen, ifVersion = seen } = sides.value ?? {};
+  const deletes = to === 0n || recorded?.deleted === true;
+  const target = deletes ? undefined : recorded;
   const conflict = mismatches > 0 || ifVersion !== seen;
-  const possible = (to === 0n ? current : target) !== undefined;
+  const possible = (deletes ? current : target) !== undefined;
 
   const [chosenExpiry, setExpiry] = useState<ExpiryInput>();
-  const sameLease = target?.lease !== undefined && target.lease === current?.lease;
-  const expiryInput = chosenExpiry ?? inheritedExpiry(sameLease ? undefined : (original ?? target));
+  const lifetime = target && lifetimeOf(target);
+  const sameLease = lifetime?.lease !== undefined && lifetime.lease === current?.lease;
+  const restored = target?.touchedTtl === undefined ? (original ?? lifetime) : lifetime;
+  const expiryInput = chosenExpiry ?? inheritedExpiry(sameLease ? undefined : restored);
   const expiry = parseExpiry(expiryInput);
   const keepsLease = sameLease && expiry === "keep";
 
@@ -70,7 +77,7 @@ export function RollbackDialog(props: RollbackProps) {
     const ttl = keepsLease ? undefined : typeof expiry === "number" ? expiry : 0;
     const options = { ifVersion, requestId, comment: commentOf(comment) };
     try {
-      if (to === 0n) {
+      if (deletes) {
         await kv.delete(name, options);
         toast("Document deleted");
       } else {
@@ -97,12 +104,12 @@ export function RollbackDialog(props: RollbackProps) {
     }
   };
 
-  const verb = to === 0n ? "Delete" : ifVersion ? "Roll back" : "Restore";
+  const verb = deletes ? "Delete" : ifVersion ? "Roll back" : "Restore";
   const overwrites = conflict && current;
   return (
     <Dialog
       wide
-      title={to === 0n ? "Delete the new document?" : `Return to version ${to}?`}
+      title={deletes ? "Delete the new document?" : `Return to version ${to}?`}
       onClose={busy ? undefined : onClose}
       onSubmit={submit}
       actions={
@@ -112,24 +119,39 @@ export function RollbackDialog(props: RollbackProps) {
           </Button>
           <Button
             type="submit"
-            variant={overwrites || to === 0n ? "danger" : "primary"}
+            variant={overwrites || deletes ? "danger" : "primary"}
             busy={busy}
             disabled={!possible}
             // A double click must not confirm the conflict that its first click revealed.
             onClick={(event) => event.detail > 1 && event.preventDefault()}
           >
-            {overwrites ? `${to ? "Overwrite" : "Delete"} version ${ifVersion}` : verb}
+            {overwrites ? `${deletes ? "Delete" : "Overwrite"} version ${ifVersion}` : verb}
           </Button>
         </>
       }
     >
       <p class="wrap">
-        This adds a version to the history of <code>{visibleKey(name)}</code>.
+        This adds a version to the history of <code>{visibleKey(name)}</code>, and changes no other
+        key.
+        {beforeMs !== undefined && (
+          <>
+            {" "}
+            <a
+              href={address("history", {
+                tab: "rollback",
+                prefix: name,
+                at: exactTimestamp(beforeMs),
+              })}
+            >
+              Widen to a prefix…
+            </a>
+          </>
+        )}
       </p>
       <Failure error={sides.failure} retry={sides.again} />
       {!sides.value && !sides.failure && <Loading />}
       {sides.value && conflict && <UnseenChange exists={current !== undefined} change={unseen} />}
-      {sides.value && to > 0n && !target && (
+      {sides.value && !deletes && !target && (
         <Notice tone="bad">
           The history does not have version {String(to)}. It may have been trimmed or purged.
         </Notice>
@@ -151,7 +173,7 @@ export function RollbackDialog(props: RollbackProps) {
               ? "A rollback changes its version, which a lock holder uses as its fencing token."
               : "This rollback detaches the key from the lease."}
           </LeaseWarning>
-          {target?.lease !== undefined && !sameLease && (
+          {lifetime?.lease !== undefined && !sameLease && (
             <Notice tone="warn">
               This version had a lease, which a rollback does not attach again. Choose an expiry.
             </Notice>
@@ -163,6 +185,12 @@ export function RollbackDialog(props: RollbackProps) {
               showError={submitted}
               onChange={setExpiry}
             />
+          )}
+          {target && expiry !== undefined && !keepsLease && (
+            <small>
+              After the rollback:{" "}
+              {describeExpiry(typeof expiry === "number" ? { ttl: expiry } : {})}
+            </small>
           )}
           {target && current?.ttl !== undefined && (
             <small>Before the rollback: {describeExpiry(current)}</small>

@@ -10,8 +10,9 @@ import { delimiterProblem, patternProblem } from "../pattern.js";
 import { quoted, visible } from "../text.js";
 import { CliHint, ConfirmDialog, Notice, toast } from "../ui/index.js";
 import { Input } from "../ui/input.js";
-import { KeysChoice } from "../ui/keys-choice.js";
+import { AllKeysChoice, KeysChoice } from "../ui/keys-choice.js";
 import { idOf, nameOf, parseCount, parseSize, quotaOption, sizeText } from "./model.js";
+import { ImpactNotice, useImpact } from "./preview.js";
 
 interface QuotaProps {
   /** The keys and the initial limits. Without it, the form also asks for the keys. */
@@ -24,11 +25,14 @@ export function QuotaDialog({ quota, quotas, onClose }: QuotaProps) {
   const [byPattern, setByPattern] = useState(quota?.pattern !== "");
   const [text, setText] = useState(keyText(quota?.prefix ?? quota?.pattern ?? ""));
   const [delimiter, setDelimiter] = useState(quota?.delimiter || "/");
+  const [all, setAll] = useState(quota !== undefined);
   const [size, setSize] = useState(quota?.maxBytes === undefined ? "" : sizeText(quota.maxBytes));
   const [keys, setKeys] = useState(String(quota?.maxKeys ?? ""));
 
   const id = byPattern ? { pattern: nativeKey(text) } : { prefix: nativeKey(text) };
-  const exists = quotas.some((other) => quotaOption(idOf(other)) === quotaOption(id));
+  const everything = !byPattern && text === "";
+  const chosen = !everything || all;
+  const exists = chosen && quotas.some((other) => quotaOption(idOf(other)) === quotaOption(id));
   const badDelimiter = byPattern && delimiterProblem(delimiter);
   const badPattern = byPattern && !badDelimiter && patternProblem(nativeKey(text), delimiter);
 
@@ -37,7 +41,11 @@ export function QuotaDialog({ quota, quotas, onClose }: QuotaProps) {
   const badSize = size.trim() !== "" && maxBytes === undefined;
   const badKeys = keys.trim() !== "" && maxKeys === undefined;
   const limited = maxBytes !== undefined || maxKeys !== undefined;
-  const valid = limited && !badDelimiter && !badPattern && !badSize && !badKeys;
+  const valid = chosen && limited && !badDelimiter && !badPattern && !badSize && !badKeys;
+  const impact = useImpact(
+    valid && { text: nativeKey(text), delimiter: byPattern ? delimiter : "", maxBytes, maxKeys },
+    quotas,
+  );
 
   const save = async (): Promise<void> => {
     const request = { ...id, delimiter: byPattern ? delimiter : "", maxBytes, maxKeys };
@@ -48,7 +56,7 @@ export function QuotaDialog({ quota, quotas, onClose }: QuotaProps) {
     }
   };
   const command = [
-    `quota set ${quotaOption(id)}`,
+    `quota set ${everything ? "--all" : quotaOption(id)}`,
     byPattern && delimiter !== "/" && `--delimiter=${quoted(delimiter)}`,
     maxBytes !== undefined && `--max-bytes=${sizeText(maxBytes)}`,
     maxKeys !== undefined && `--max-keys=${maxKeys}`,
@@ -57,7 +65,8 @@ export function QuotaDialog({ quota, quotas, onClose }: QuotaProps) {
     <ConfirmDialog
       title={quota ? `Limits for ${nameOf(quota)}` : "New quota"}
       confirm="Set quota"
-      disabled={!valid}
+      danger={Boolean(impact.value?.blocked.length)}
+      disabled={!valid || impact.pending}
       action={save}
       onClose={onClose}
     >
@@ -69,7 +78,7 @@ export function QuotaDialog({ quota, quotas, onClose }: QuotaProps) {
             hint={
               byPattern
                 ? "Such as tenants/*/. Each match is a tenant with its own limits."
-                : "Such as tenants/acme/. Leave it empty to limit all keys together."
+                : "Such as tenants/acme/."
             }
             error={text && badPattern}
             value={text}
@@ -83,6 +92,7 @@ export function QuotaDialog({ quota, quotas, onClose }: QuotaProps) {
               onChange={setDelimiter}
             />
           )}
+          {everything && <AllKeysChoice checked={all} onChange={setAll} />}
           {exists && <Notice tone="warn">This replaces both limits of the existing quota.</Notice>}
         </KeysChoice>
       )}
@@ -100,6 +110,7 @@ export function QuotaDialog({ quota, quotas, onClose }: QuotaProps) {
         value={keys}
         onChange={setKeys}
       />
+      <ImpactNotice {...impact} limitsSize={maxBytes !== undefined} />
       {valid && <CliHint command={command.filter(Boolean).join(" ")} />}
     </ConfirmDialog>
   );

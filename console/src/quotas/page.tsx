@@ -6,6 +6,7 @@ import { useState } from "preact/hooks";
 import type { Quota } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { usageService } from "../api.js";
 import { TIMEOUT_MS } from "../browse/source.js";
+import { PurgeDialog } from "../key-history/purge.js";
 import { usePolled } from "../load.js";
 import { bytes, count } from "../text.js";
 import {
@@ -27,7 +28,10 @@ import { FullNotice, Tenants, useTenants } from "./tenants.js";
 
 const POLL_MS = 3_000;
 
-type Action = { kind: "set"; quota?: Quota } | { kind: "delete"; quota: Quota };
+type Action =
+  | { kind: "set"; quota?: Quota }
+  | { kind: "delete"; quota: Quota }
+  | { kind: "purge"; prefix: string };
 
 export function QuotasPage(props: PageProps) {
   return (
@@ -53,6 +57,7 @@ function Quotas({ route, session }: PageProps) {
     again();
     tenants.again();
   };
+  const onPurge = admin && ((prefix: string): void => setAction({ kind: "purge", prefix }));
   return (
     <>
       <PageHeader
@@ -82,11 +87,12 @@ function Quotas({ route, session }: PageProps) {
       )}
       {quotas.length > 0 && (
         <>
-          {tenants.value && <FullNotice ranking={tenants.value} />}
+          {tenants.value && <FullNotice ranking={tenants.value} onPurge={onPurge} />}
           <QuotaTable quotas={quotas} onAction={admin && setAction} />
           <Tenants
             route={route}
             ranking={tenants}
+            onPurge={onPurge}
             onLimit={admin && ((quota) => setAction({ kind: "set", quota }))}
           />
         </>
@@ -96,6 +102,7 @@ function Quotas({ route, session }: PageProps) {
         <QuotaDialog quota={action.quota} quotas={quotas} onClose={close} />
       )}
       {action?.kind === "delete" && <DeleteQuotaDialog quota={action.quota} onClose={close} />}
+      {action?.kind === "purge" && <PurgeDialog prefix={action.prefix} onClose={close} />}
     </>
   );
 }

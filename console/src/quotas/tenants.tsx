@@ -50,22 +50,57 @@ export function useTenants(
   );
 }
 
-export function FullNotice({ ranking: { tenants, full } }: { ranking: Ranking }) {
+/** Opens the purge of a tenant's history. False for users who are not administrators. */
+type OnPurge = ((prefix: string) => void) | false;
+
+function PurgeButton({ tenant, onPurge }: { tenant: TenantUsage; onPurge: OnPurge }) {
+  return onPurge && tenant.historyBytes > 0n ? (
+    <Button
+      small
+      label={`Purge the history of ${tenantName(tenant)}`}
+      onClick={() => onPurge(tenant.prefix)}
+    >
+      Purge history…
+    </Button>
+  ) : null;
+}
+
+export function FullNotice({
+  ranking: { tenants, full },
+  onPurge,
+}: {
+  ranking: Ranking;
+  onPurge: OnPurge;
+}) {
   if (full === 0) {
     return null;
   }
 
-  const names = tenants.slice(0, Math.min(full, NAMES_MAX)).map(tenantName);
+  const named = tenants.slice(0, Math.min(full, NAMES_MAX));
+  const withHistory = named.filter(
+    ({ quota, bytes, historyBytes }) =>
+      historyBytes > 0n && quota?.maxBytes !== undefined && bytes >= quota.maxBytes,
+  );
   return (
     <Notice tone="bad">
       <p>
         <strong>
           {several(full, "tenant")} {full === 1 ? "is" : "are"} full:
         </strong>{" "}
-        <code>{names.join(", ")}</code>
+        <code>{named.map(tenantName).join(", ")}</code>
         {full > NAMES_MAX && ` and ${count(full - NAMES_MAX)} more`}
       </p>
       <p>Writes that add data fail until data is deleted or the limit is raised.</p>
+      {withHistory.map((tenant) => (
+        <p key={tenant.prefix}>
+          <code>{tenantName(tenant)}</code> uses {bytes(tenant.bytes)}, of which{" "}
+          <strong>{bytes(tenant.historyBytes)} is history</strong>.{" "}
+          <PurgeButton tenant={tenant} onPurge={onPurge} />
+        </p>
+      ))}
+      {withHistory.length > 0 && (
+        <p>Deleting documents frees no history. Only an administrator can purge it.</p>
+      )}
     </Notice>
   );
 }
@@ -75,9 +110,10 @@ interface TenantsProps {
   readonly ranking: Loaded<Ranking | undefined>;
   /** Opens the form for a quota on one tenant's prefix. */
   readonly onLimit: ((quota: Quota) => void) | false;
+  readonly onPurge: OnPurge;
 }
 
-export function Tenants({ route, ranking: { value, failure }, onLimit }: TenantsProps) {
+export function Tenants({ route, ranking: { value, failure }, onLimit, onPurge }: TenantsProps) {
   const amounts = ["Size", "Keys", "Indexes", "History"].map((label) => ({ label, numeric: true }));
   return (
     <>
@@ -105,7 +141,7 @@ export function Tenants({ route, ranking: { value, failure }, onLimit }: Tenants
             ]}
           >
             {value.tenants.map((tenant) => (
-              <Row key={tenant.prefix} tenant={tenant} onLimit={onLimit} />
+              <Row key={tenant.prefix} tenant={tenant} onLimit={onLimit} onPurge={onPurge} />
             ))}
           </Table>
         )}
@@ -144,7 +180,11 @@ function TenantSearch({ route }: { route: Route }) {
   );
 }
 
-function Row({ tenant, onLimit }: Pick<TenantsProps, "onLimit"> & { tenant: TenantUsage }) {
+function Row({
+  tenant,
+  onLimit,
+  onPurge,
+}: Pick<TenantsProps, "onLimit" | "onPurge"> & { tenant: TenantUsage }) {
   const { prefix, quota, full } = tenant;
   const name = tenantName(tenant);
   const fill = fillOf(tenant);
@@ -175,6 +215,7 @@ function Row({ tenant, onLimit }: Pick<TenantsProps, "onLimit"> & { tenant: Tena
       <td class="num">{bytes(tenant.historyBytes)}</td>
       {onLimit && quota && (
         <td class="num">
+          <PurgeButton tenant={tenant} onPurge={onPurge} />{" "}
           <Button
             small
             label={`Set limits for ${name}`}

@@ -1,4 +1,4 @@
-// The dialog that import, export and delete share: confirmation, progress and result.
+// The dialog of a long action, such as an import or a purge: confirmation, progress and result.
 
 import type { ComponentChildren } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
@@ -26,13 +26,15 @@ interface TaskProps {
   readonly danger?: boolean;
   readonly ready: boolean;
   readonly total: number;
+  /** What `total` and the progress count. Defaults to "keys". */
+  readonly unit?: string;
   readonly task: Task;
   readonly onClose: () => void;
   readonly children: ComponentChildren;
 }
 
 export function TaskDialog(props: TaskProps) {
-  const { title, confirm, danger, ready, total, task, onClose, children } = props;
+  const { title, confirm, danger, ready, total, unit = "keys", task, onClose, children } = props;
   const [phase, setPhase] = useState<Phase>({ name: "confirm" });
   const [finished, setFinished] = useState(0);
   const controller = useRef<AbortController | undefined>(undefined);
@@ -104,7 +106,7 @@ export function TaskDialog(props: TaskProps) {
             <>
               <Meter label="Progress" value={finished} max={total} />
               <p class="muted">
-                {count(finished)} of {count(Math.max(total, finished))} keys
+                {count(finished)} of {count(Math.max(total, finished))} {unit}
                 {phase.name === "stopping" && ". Stopping after the current batch…"}
               </p>
             </>

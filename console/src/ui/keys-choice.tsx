@@ -1,4 +1,4 @@
-// The choice between a key prefix and a key pattern.
+// The choice between a key prefix, a key pattern and all keys.
 
 import type { ComponentChildren } from "preact";
 
@@ -38,5 +38,24 @@ export function KeysChoice({ byPattern, text, children, onChange }: ChoiceProps)
         </Notice>
       )}
     </>
+  );
+}
+
+interface AllKeysProps {
+  readonly checked: boolean;
+  onChange(checked: boolean): void;
+}
+
+/** Accompanies an empty prefix, which selects all keys only if the user says so. */
+export function AllKeysChoice({ checked, onChange }: AllKeysProps) {
+  return (
+    <label class="check">
+      <input
+        type="checkbox"
+        checked={checked}
+        onChange={({ currentTarget }) => onChange(currentTarget.checked)}
+      />
+      All keys
+    </label>
   );
 }

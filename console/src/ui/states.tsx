@@ -81,6 +81,11 @@ export function Failure({
         <strong>{quota?.what ?? error.message}</strong> <code>{error.reason || error.code}</code>
       </p>
       <p>{quota?.remedy ?? advice(error)}</p>
+      {quota?.purgeAddress && (
+        <p>
+          Administrators purge it on <a href={quota.purgeAddress}>the tenant's quota page</a>.
+        </p>
+      )}
     </Notice>
   );
 }

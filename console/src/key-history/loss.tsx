@@ -1,0 +1,56 @@
+// Says how many versions an action deletes, before the user confirms it.
+
+import { historyService } from "../api.js";
+import { TIMEOUT_MS } from "../browse/source.js";
+import { type Preview, usePreview } from "../load.js";
+import { Failure, Loading, Notice } from "../ui/index.js";
+import { type Catalog, PREVIEWS_VERSION } from "./coverage.js";
+import { countVersions, describeCount, type VersionCount } from "./paging.js";
+
+type Selection = Parameters<typeof historyService.countVersions>[0];
+
+/** The value is `null` if the cluster cannot count. Counts nothing without a selection. */
+export function useLoss(
+  catalog: Catalog | undefined,
+  selection: Selection | false,
+): Preview<VersionCount | null> {
+  const countable = catalog?.previews;
+  return usePreview(selection && { selection, countable }, async ({ selection }, signal) => {
+    const call = { signal, timeoutMs: TIMEOUT_MS };
+    return countable
+      ? countVersions((pageToken) =>
+          historyService.countVersions({ ...selection, pageToken }, call),
+        )
+      : null;
+  });
+}
+
+export function Loss({ value, failure, again, pending }: Preview<VersionCount | null>) {
+  if (pending) {
+    return <Loading label="Counting versions" />;
+  }
+  if (failure) {
+    return (
+      <>
+        <Notice tone="warn">The count failed, so this may delete any number of versions.</Notice>
+        <Failure error={failure} retry={again} />
+      </>
+    );
+  }
+  if (value === undefined) {
+    return null;
+  }
+  return (
+    <Notice tone={value?.complete && value.keys === 0 ? "info" : "warn"}>
+      <p role="status">
+        {value ? (
+          <>
+            This deletes <strong>{describeCount(value)}</strong>.
+          </>
+        ) : (
+          `This may delete any number of versions. Counting them needs cluster version ${PREVIEWS_VERSION}.`
+        )}
+      </p>
+    </Notice>
+  );
+}
