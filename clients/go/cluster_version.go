@@ -20,6 +20,8 @@ const (
 	historyVersion = 6
 	// The cluster version that added key patterns, time fields, ContainsAny and aggregates.
 	multiTenancyVersion = 6
+	// The cluster version that added past reads, history patterns, grace periods and prefix purges.
+	pastReadsVersion = 7
 	// A node that has just started may briefly report a lower version, so the check is repeated.
 	versionWaitMax  = 3 * time.Second
 	versionInterval = 100 * time.Millisecond
@@ -73,6 +75,10 @@ func (c *Client) fetchRing(ctx context.Context) (*pb.GetRingResponse, error) {
 
 // requiredVersion returns the cluster version that request needs, or 0 if it needs no check.
 func requiredVersion(request any) uint32 {
+	if needsPastReadsVersion(request) {
+		return pastReadsVersion
+	}
+
 	switch r := request.(type) {
 	case *pb.EnableHistoryRequest, *pb.DisableHistoryRequest, *pb.ListHistoryPoliciesRequest, *pb.ListVersionsRequest,
 		*pb.GetVersionRequest, *pb.PlanRollbackRequest, *pb.RollbackRequest, *pb.PurgeHistoryRequest:
@@ -97,6 +103,20 @@ func requiredVersion(request any) uint32 {
 		return documentsVersion
 	}
 	return 0
+}
+
+func needsPastReadsVersion(request any) bool {
+	switch r := request.(type) {
+	case *pb.EnableHistoryRequest:
+		return r.Pattern != "" || r.GraceSeconds > 0
+	case *pb.DisableHistoryRequest:
+		return r.Pattern != ""
+	case *pb.PurgeHistoryRequest:
+		return r.Prefix != nil
+	case *pb.ReadAtRequest:
+		return true
+	}
+	return false
 }
 
 func isContainsAny(test *pb.MembershipTest) bool { return test.GetContainsAny() != "" }

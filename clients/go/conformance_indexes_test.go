@@ -60,7 +60,7 @@ func (r *caseRun) aggregate(ctx context.Context, step map[string]any) (map[strin
 	return map[string]any{"groups": shapes}, err
 }
 
-func textOrNil[T json.Number | json.RawMessage](text T) any {
+func textOrNil[T ~string | json.RawMessage](text T) any {
 	if len(text) == 0 {
 		return nil
 	}

@@ -169,6 +169,9 @@ func (r *caseRun) do(step map[string]any) (map[string]any, error) {
 	if name, given := step["name"].(string); given {
 		return r.index(context.Background(), name, step)
 	}
+	if run, given := historySteps[step["op"]]; given {
+		return run(r, context.Background(), step)
+	}
 	if step["op"] == "aggregate" {
 		return r.aggregate(context.Background(), step)
 	}
@@ -526,6 +529,21 @@ func (r *caseRun) options(step map[string]any) (options []kvstore.Option) {
 		switch name {
 		case "op", "key", "value", "raw_base64", "entries", "keys", "expect", "error", "why", "when", "do", "otherwise", "callers", "times":
 		case "by", "merge", "json_patch", "delimiter", "id", "ids", "mistake", "other_key", "content", "through":
+		case "time_ms", "to_version", "pattern", "dry_run":
+		case "versions":
+			options = append(options, kvstore.WithVersions(uint32(r.unsigned(value))))
+		case "keep":
+			options = append(options, kvstore.WithKeep(r.seconds(value)))
+		case "grace":
+			options = append(options, kvstore.WithGrace(r.seconds(value)))
+		case "deleted_only":
+			if value == true {
+				options = append(options, kvstore.WithDeletedOnly())
+			}
+		case "skip_unreachable":
+			if value == true {
+				options = append(options, kvstore.WithSkipUnreachable())
+			}
 		case "ttl":
 			if step["op"] != "touch" && step["op"] != "grant_lease" {
 				options = append(options, kvstore.WithTTL(r.seconds(value)))

@@ -47,7 +47,7 @@ type KeyVersion struct {
 	// Entry is what the change stored, with the TTL that it had then. It is nil if the change removed the key.
 	Entry     *Entry
 	Operation HistoryOperation
-	// Time is the time of the change, by the clock of the node that received it.
+	// Time is the time of the change. From cluster version 7, all changes of a transaction have one time.
 	Time time.Time
 	// User is the authenticated user. It is empty without authentication, and if no user made the change.
 	User    string
@@ -58,6 +58,8 @@ type KeyVersion struct {
 	RestoredVersion uint64
 	// Truncated is true for the oldest retained version, if earlier versions were trimmed or purged.
 	Truncated bool
+	// TouchedTTL is the TTL that the last Touch gave the value, or 0 after Persist. It is nil if the value was not touched.
+	TouchedTTL *time.Duration
 }
 
 // WithComment records a comment of 1 to 256 bytes in the key history. The write fails if no history policy covers any
@@ -142,8 +144,8 @@ func (c *Client) GetVersion(ctx context.Context, key string, version uint64) (*K
 	return keyVersionOf(response.GetVersion()), nil
 }
 
-// PurgeHistory deletes all versions of a key except the newest, and returns how many it deleted. It needs the admin
-// permission.
+// PurgeHistory deletes the past versions of a key, and returns how many it deleted. From cluster version 7, a deleted key
+// loses its entire history. It needs the admin permission.
 func (c *Client) PurgeHistory(ctx context.Context, key string) (int, error) {
 	if err := checkText(reasonInvalidKey, "the key", key); err != nil {
 		return 0, err
@@ -153,11 +155,47 @@ func (c *Client) PurgeHistory(ctx context.Context, key string) (int, error) {
 	return int(response.GetPurged()), err
 }
 
+// PurgeHistoryPrefix is like PurgeHistory, for all keys under a prefix. The purge is not atomic, so repeat it after an
+// error. It needs cluster version 7, and an empty prefix needs [WithAll].
+func (c *Client) PurgeHistoryPrefix(ctx context.Context, prefix string, given ...Option) (int, error) {
+	o, err := collect(callPurgeHistoryPrefix, given)
+	if err = cmp.Or(err, checkText(reasonInvalidKey, "the prefix", prefix)); err != nil {
+		return 0, err
+	}
+	if prefix == "" && !o.all {
+		return 0, invalid(reasonInvalidRequest, "the prefix is empty; use WithAll to purge the history of every key")
+	}
+
+	request := &pb.PurgeHistoryRequest{Prefix: &prefix}
+	for purged := 0; ; {
+		page, err := invoke(ctx, c, write, request, stubs.PurgeHistory)
+		if err != nil {
+			return purged, err
+		}
+
+		purged += int(page.GetPurged())
+		if request.PageToken = page.GetNextPageToken(); request.PageToken == "" {
+			return purged, nil
+		}
+	}
+}
+
+func optionalDuration(seconds *uint32) *time.Duration {
+	if seconds == nil {
+		return nil
+	}
+	duration := durationOf(*seconds)
+	return &duration
+}
+
 func keyVersionOf(message *pb.KeyVersion) *KeyVersion {
 	version := &KeyVersion{
 		Key: message.GetKey(), Version: message.GetVersion(), Operation: cmp.Or(historyOperations[message.GetOperation()], HistoryUnknown),
 		Time: time.UnixMilli(int64(message.GetTimeMs())), User: message.GetUser(), Comment: message.GetComment(),
 		PreviousVersion: message.GetPreviousVersion(), RestoredVersion: message.GetRestoredVersion(), Truncated: message.GetTruncated(),
+	}
+	if message != nil {
+		version.TouchedTTL = optionalDuration(message.TouchedTtl)
 	}
 	if !message.GetDeleted() {
 		version.Entry = entryOf(message)

@@ -52,8 +52,8 @@ func TestHistoryRecordsAndRollsBack(t *testing.T) {
 		t.Fatalf("got %q", changes)
 	}
 
-	// Times have a resolution of one millisecond.
-	time.Sleep(2 * time.Millisecond)
+	// This read dates all later writes after that time.
+	succeeds(client.GetAt(ctx, key, newest.Time))(t)
 	succeeds(client.BatchPut(ctx, map[string]any{key: 2, prefix + "b": 3}))(t)
 	plan := succeeds(client.PlanRollback(ctx, prefix, newest.Time))(t)
 	if restored := succeeds(client.ApplyRollback(ctx, plan))(t); restored != 2 || succeeds(client.Get(ctx, prefix+"b"))(t) != nil {

@@ -62,13 +62,16 @@ func WithoutWait() Option {
 // Segments, and needs cluster version 6. For CreateIndex.
 func WithPattern(pattern string) Option {
 	return Option{"WithPattern", callCreateIndex, func(o *options) error {
-		if pattern == "" {
-			return invalid(reasonInvalidRequest, "the pattern is empty; it needs a wildcard, as in tenants/*/orders/")
-		}
-
 		o.pattern = pattern
-		return checkText(reasonInvalidRequest, "the pattern", pattern)
+		return checkPattern(pattern)
 	}}
+}
+
+func checkPattern(pattern string) error {
+	if pattern == "" {
+		return invalid(reasonInvalidRequest, "the pattern is empty; it needs a wildcard, as in tenants/*/orders/")
+	}
+	return checkText(reasonInvalidRequest, "the pattern", pattern)
 }
 
 // CreateIndex creates a secondary index and waits until it is ready. Only ctx limits the wait, and the build continues

@@ -54,6 +54,9 @@ const (
 	callRollback
 	callApplyRollback
 	callAggregate
+	callEnableHistoryPattern
+	callRangeAt
+	callPurgeHistoryPrefix
 
 	writes  = callPut | callDelete | callBatchPut | callTxn | callTouch | callPatch | callGrantLease | callRollback
 	reads   = callGet | callBatchGet | ranges | counts
@@ -62,6 +65,7 @@ const (
 	counts  = callCount | callQueryCount | callAggregate
 	bounds  = ranges | callWatch | callDeleteRange | counts
 
+	policyChanges     = callEnableHistory | callEnableHistoryPattern
 	conditionalWrites = callPut | callDelete | callTouch | callPatch | callRollback
 	commentedWrites   = callPut | callDelete | callBatchPut | callTxn | callPatch | callDeleteRange | callRollback | callApplyRollback
 )
@@ -75,7 +79,8 @@ var callNames = map[calls]string{
 	callCampaign: "Campaign", callCache: "Cache", callQuery: "Query", callQueryPage: "QueryPage",
 	callQueryCount: "QueryCount", callExplain: "Explain or Profile", callCreateIndex: "CreateIndex",
 	callEnableHistory: "EnableHistory", callHistory: "History or HistoryPrefix", callRollback: "Rollback",
-	callApplyRollback: "ApplyRollback", callAggregate: "Aggregate",
+	callApplyRollback: "ApplyRollback", callAggregate: "Aggregate", callEnableHistoryPattern: "EnableHistoryPattern",
+	callRangeAt: "RangeAt", callPurgeHistoryPrefix: "PurgeHistoryPrefix",
 }
 
 type options struct {
@@ -130,6 +135,7 @@ type options struct {
 	comment         *string
 	versions        *uint32
 	keepSeconds     *uint32
+	graceSeconds    uint32
 	sinceMs         *uint64
 	deletedOnly     bool
 	skipUnreachable bool
@@ -204,15 +210,15 @@ func WithPrefix(prefix string) Option {
 	return option("WithPrefix", bounds, func(o *options) { o.prefix, o.prefixes = &prefix, append(o.prefixes, prefix) })
 }
 
-// WithStart sets the inclusive start of the range. For Range, Scan, ListFolder, Count, Watch and DeleteRange.
+// WithStart sets the inclusive start of the range. For Range, RangeAt, Scan, ListFolder, Count, Watch and DeleteRange.
 func WithStart(key string) Option {
-	return option("WithStart", bounds, func(o *options) { o.start, o.starts = key, append(o.starts, key) })
+	return option("WithStart", bounds|callRangeAt, func(o *options) { o.start, o.starts = key, append(o.starts, key) })
 }
 
-// WithEnd sets the exclusive end of the range; empty means no upper bound. For Range, Scan, ListFolder, Count,
-// Watch and DeleteRange.
+// WithEnd sets the exclusive end of the range; empty means no upper bound. For Range, RangeAt, Scan, ListFolder,
+// Count, Watch and DeleteRange.
 func WithEnd(key string) Option {
-	return option("WithEnd", bounds, func(o *options) { o.end, o.ends = key, append(o.ends, key) })
+	return option("WithEnd", bounds|callRangeAt, func(o *options) { o.end, o.ends = key, append(o.ends, key) })
 }
 
 // WithLimit sets the maximum number of entries, at least 1. For Range, Scan and ListFolder.
@@ -222,9 +228,9 @@ func WithLimit(entries uint64) Option {
 
 // WithPageSize sets the number of entries per page, from 1 to the server's maximum (10,000 by default).
 // Without it, the server's default applies (1,000). For Range, ListFolder, Query, Explain and ListLeases, and
-// for History and HistoryPrefix, whose maximum is 1,000 and whose default is 100.
+// for History, HistoryPrefix and RangeAt, whose maximum is 1,000 and whose default is 100.
 func WithPageSize(entries uint32) Option {
-	const paged = callRange | callListFolder | callQuery | callExplain | callListLeases | callHistory
+	const paged = callRange | callListFolder | callQuery | callExplain | callListLeases | callHistory | callRangeAt
 	return option("WithPageSize", paged, func(o *options) { o.pageSize = &entries })
 }
 
@@ -233,14 +239,14 @@ func WithReverse() Option {
 	return option("WithReverse", ranges, func(o *options) { o.reverse = true })
 }
 
-// WithKeysOnly omits the values. For Range, Scan, ListFolder, Watch, History and HistoryPrefix.
+// WithKeysOnly omits the values. For Range, RangeAt, Scan, ListFolder, Watch, History and HistoryPrefix.
 func WithKeysOnly() Option {
-	return option("WithKeysOnly", ranges|callWatch|callHistory, func(o *options) { o.keysOnly = true })
+	return option("WithKeysOnly", ranges|callWatch|callHistory|callRangeAt, func(o *options) { o.keysOnly = true })
 }
 
-// WithAll confirms that every key should be deleted when no bound is set. For DeleteRange.
+// WithAll confirms that every key is meant when no bound or prefix is set. For DeleteRange and PurgeHistoryPrefix.
 func WithAll() Option {
-	return option("WithAll", callDeleteRange, func(o *options) { o.all = true })
+	return option("WithAll", callDeleteRange|callPurgeHistoryPrefix, func(o *options) { o.all = true })
 }
 
 // WithKeys watches these keys. For Watch.

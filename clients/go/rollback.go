@@ -1,6 +1,7 @@
 package kvstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,12 @@ import (
 // Bounds the memory of a rollback plan.
 const planKeysMax = 100_000
 
+// Pages that a quota rejects are retried for about 3 s, because freed usage takes up to a second to reach all shards.
+const (
+	quotaRetries    = 12
+	quotaRetryDelay = 250 * time.Millisecond
+)
+
 // RollbackStep returns one key to a past version.
 type RollbackStep struct {
 	_ struct{} // prevents unkeyed literals, so that fields can be added
@@ -25,6 +32,8 @@ type RollbackStep struct {
 	ToVersion uint64
 	// IfVersion is the version that the key must still have, or 0 if it must still be missing.
 	IfVersion uint64
+	// TTL is the restored value's time to live, where 0 means none. If it is nil, the version's last TTL starts again.
+	TTL *time.Duration
 }
 
 // RollbackPlan lists the changes that would return a prefix to its state at a time.
@@ -37,6 +46,9 @@ type RollbackPlan struct {
 	UnreachableKeys []string
 	// LeasedKeys are the changed keys that the plan leaves alone, because they had a lease then or have one now.
 	LeasedKeys []string
+	// Approximate is true if the time is before the policy's ConsistentSince, so the plan may include only part of a
+	// transaction.
+	Approximate bool
 }
 
 // WithoutTTL restores a value permanently, even if its version had a TTL or a lease. For Rollback.
@@ -50,7 +62,7 @@ func WithSkipUnreachable() Option {
 }
 
 // Rollback writes a past version of a key again. It returns the key's new version, or 0 if the restored version is a
-// removal. The version's own TTL starts again by default.
+// removal. The version's last TTL starts again by default.
 //
 // It needs [WithIfUnchanged] or [WithIfVersion], so that it never overwrites an unseen change. WithIfVersion(0) revives
 // a deleted key. Other options: [WithTTL], [WithoutTTL], [WithComment], [WithRequestID].
@@ -80,11 +92,8 @@ func (c *Client) Rollback(ctx context.Context, key string, toVersion uint64, giv
 
 // PlanRollback plans the return of a prefix to its state at a time, and changes nothing.
 func (c *Client) PlanRollback(ctx context.Context, prefix string, to time.Time) (*RollbackPlan, error) {
-	if err := checkText(reasonInvalidKey, "the prefix", prefix); err != nil {
+	if err := cmp.Or(checkText(reasonInvalidKey, "the prefix", prefix), checkTime(to)); err != nil {
 		return nil, err
-	}
-	if to.UnixMilli() < 0 {
-		return nil, invalid(reasonInvalidRequest, "the time is %v; it must be in 1970 or later", to)
 	}
 
 	request := &pb.PlanRollbackRequest{Prefix: &prefix, TimeMs: uint64(to.UnixMilli())}
@@ -112,7 +121,9 @@ func (c *Client) PlanRollback(ctx context.Context, prefix string, to time.Time) 
 func (p *RollbackPlan) add(page *pb.PlanRollbackResponse) {
 	var steps []RollbackStep
 	for _, step := range page.Steps {
-		steps = append(steps, RollbackStep{Key: step.Key, ToVersion: step.GetToVersion(), IfVersion: step.GetIfVersion()})
+		steps = append(steps, RollbackStep{
+			Key: step.Key, ToVersion: step.GetToVersion(), IfVersion: step.GetIfVersion(), TTL: optionalDuration(step.Ttl),
+		})
 	}
 
 	if len(steps) > 0 {
@@ -120,12 +131,13 @@ func (p *RollbackPlan) add(page *pb.PlanRollbackResponse) {
 	}
 	p.UnreachableKeys = append(p.UnreachableKeys, page.UnreachableKeys...)
 	p.LeasedKeys = append(p.LeasedKeys, page.LeasedKeys...)
+	p.Approximate = p.Approximate || page.Approximate
 }
 
 // ApplyRollback applies a plan, and returns the number of restored keys. Options: [WithSkipUnreachable], [WithComment].
 //
-// Each page is atomic. If a page fails, the earlier pages stay applied, and the result counts their keys. Plan again to
-// continue.
+// Each page is atomic. A page that a quota rejects is retried after the other pages, because they may delete keys. If a
+// page fails, the applied pages stay applied, and the result counts their keys. Plan again to continue.
 func (c *Client) ApplyRollback(ctx context.Context, plan *RollbackPlan, given ...Option) (int, error) {
 	o, err := collect(callApplyRollback, given)
 	switch {
@@ -140,17 +152,34 @@ func (c *Client) ApplyRollback(ctx context.Context, plan *RollbackPlan, given ..
 		)}
 	}
 
-	restored := 0
-	for _, page := range plan.Pages {
-		if err := c.applyRollbackPage(ctx, page, o.comment); err != nil {
-			return restored, withProgress(err, restored)
-		}
-		restored += len(page)
-	}
-	return restored, nil
+	restored, err := c.applyRollbackPages(ctx, plan.Pages, o.comment)
+	return restored, withProgress(err, restored)
 }
 
-// withProgress returns a copy of a page's error that also counts the keys of the earlier pages.
+func (c *Client) applyRollbackPages(ctx context.Context, pages [][]RollbackStep, comment *string) (restored int, err error) {
+	for retries := 0; ; retries++ {
+		var deferred [][]RollbackStep
+		var rejection error
+		for _, page := range pages {
+			switch err := c.applyRollbackPage(ctx, page, comment); {
+			case err == nil:
+				restored += len(page)
+			case errors.Is(err, ErrQuotaExceeded):
+				deferred, rejection = append(deferred, page), err
+			default:
+				return restored, err
+			}
+		}
+
+		if rejection == nil || restored == 0 || retries == quotaRetries {
+			return restored, rejection
+		}
+		pages = deferred
+		c.pause(ctx, quotaRetryDelay)
+	}
+}
+
+// withProgress returns a copy of a page's error that also counts the keys of the applied pages.
 func withProgress(err error, restored int) error {
 	var failure *Error
 	if !errors.As(err, &failure) {
@@ -172,12 +201,25 @@ func (c *Client) applyRollbackPage(ctx context.Context, page []RollbackStep, com
 	id := newRequestID()
 	request := &pb.RollbackRequest{Comment: comment, RequestId: &id}
 	for _, step := range page {
-		if err := checkText(reasonInvalidKey, "the key", step.Key); err != nil {
+		message, err := step.message()
+		if err != nil {
 			return err
 		}
-		request.Steps = append(request.Steps, &pb.RollbackStep{Key: step.Key, ToVersion: &step.ToVersion, IfVersion: &step.IfVersion})
+		request.Steps = append(request.Steps, message)
 	}
 
 	_, err := invoke(ctx, c, write, request, stubs.Rollback)
 	return err
+}
+
+func (s RollbackStep) message() (*pb.RollbackStep, error) {
+	message := &pb.RollbackStep{Key: s.Key, ToVersion: &s.ToVersion, IfVersion: &s.IfVersion}
+	if s.TTL != nil {
+		seconds, err := ttlSeconds(*s.TTL)
+		if err != nil && *s.TTL != 0 {
+			return nil, err
+		}
+		message.Ttl = &seconds
+	}
+	return message, checkText(reasonInvalidKey, "the key", s.Key)
 }
