@@ -125,7 +125,7 @@ class Fake(
     Get = Delete = DeleteRange = BatchPut = BatchGet = Txn = Range = Stats = Poll = Put
     Touch = Patch = Count = GrantLease = RenewLeases = RevokeLease = GetLease = ListLeases = Put
     Query = Aggregate = CreateIndex = ListIndexes = DropIndex = Put
-    EnableHistory = ListHistoryPolicies = ListVersions = PlanRollback = Rollback = Put
+    EnableHistory = ListHistoryPolicies = ListVersions = PlanRollback = Rollback = ReadAt = PurgeHistory = Put
 
     def GetRing(self, request: Any, context: Any) -> Any:  # noqa: N802
         with self._lock:

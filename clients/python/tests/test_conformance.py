@@ -8,6 +8,7 @@ import re
 import secrets
 from contextlib import AsyncExitStack
 from dataclasses import asdict
+from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -21,6 +22,8 @@ from kvstore import AsyncClient, Client, Entry, KvError, OperationResult
 from kvstore.v1 import kv_pb2
 
 FOLDER = Path(__file__).parents[2] / "conformance"
+EPOCH = datetime.fromtimestamp(0, timezone.utc)
+MILLISECOND = timedelta(milliseconds=1)
 COMPARISONS: dict[str, kvstore.Comparison] = {
     "equal": "==",
     "not_equal": "!=",
@@ -155,7 +158,56 @@ async def perform(client: Any, keys: Any, arguments: dict[str, Any]) -> dict[str
         case "stats":
             stats = await settled(client.stats())
             return {name: getattr(stats, name) for name in ("keys", "bytes", "uptime_seconds")}
+    return await perform_history(client, op, arguments)
+
+
+async def perform_history(client: Any, op: str, arguments: dict[str, Any]) -> dict[str, Any]:
+    at = EPOCH + arguments.pop("time_ms", 0) * MILLISECOND
+    match op:
+        case "enable_history":
+            return policy_result(await settled(client.enable_history(**arguments)))
+        case "disable_history":
+            return {"disabled": await settled(client.disable_history(**arguments))}
+        case "list_policies":
+            policies = map(policy_result, await settled(client.history_policies()))
+            return next((each for each in policies if each["prefix"] == arguments["prefix"]), {"missing": True})
+        case "list_versions":
+            versions = await collect((client.history if "key" in arguments else client.history_prefix)(**arguments))
+            return {"items": list(map(version_result, versions)), "count": len(versions)}
+        case "get_version":
+            version = await settled(client.get_version(**arguments))
+            return {"missing": True} if version is None else version_result(version)
+        case "get_at":
+            found = await settled(client.get_at(at=at, **arguments))
+            return {"missing": True} if found is None else fields(found)
+        case "range_at":
+            return listed(await collect(client.range_at(at=at, **arguments)))
+        case "rollback":
+            return {"version": await settled(client.rollback(**arguments))}
+        case "rollback_prefix":
+            plan = await settled(client.plan_rollback(arguments.pop("prefix"), at))
+            steps = [asdict(step) | {"ttl": step.ttl or None} for page in plan.pages for step in page]
+            is_dry_run = arguments.pop("dry_run", False)
+            restored = None if is_dry_run else await settled(client.apply_rollback(plan, **arguments))
+            return asdict(plan) | {"steps": steps, "restored": restored}
+        case "purge_history":
+            purge = client.purge_history if "key" in arguments else client.purge_history_prefix
+            return {"purged": await settled(purge(**arguments))}
     raise AssertionError(f"operation {op!r} is not one of the suite's")
+
+
+def unix_ms(time: datetime | None) -> int | None:
+    return None if time is None else (time - EPOCH) // MILLISECOND
+
+
+def policy_result(policy: kvstore.HistoryPolicy) -> dict[str, Any]:
+    times = {f"{name}_ms": unix_ms(getattr(policy, name)) for name in ("earliest", "consistent_since", "grace_until")}
+    return asdict(policy) | times | {"pattern": policy.pattern or None, "keep": int(policy.keep.total_seconds())}
+
+
+def version_result(version: kvstore.KeyVersion) -> dict[str, Any]:
+    stored = {} if version.entry is None else fields(version.entry)
+    return asdict(version) | stored | {"deleted": version.entry is None, "time_ms": unix_ms(version.time)}
 
 
 async def collect(items: Any) -> list[Any]:

@@ -1,7 +1,6 @@
 """Key history, rollbacks and comments."""
 
 import asyncio
-import time
 from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta, timezone
 from typing import Any
@@ -10,7 +9,7 @@ import pytest
 from fake import Act, Fake, answer, refuse
 
 import kvstore
-from kvstore import AsyncClient, Client, KvError, Unsupported, VersionMismatch
+from kvstore import AsyncClient, Client, KvError, QuotaExceeded, Unsupported, VersionMismatch
 from kvstore.v1 import kv_pb2
 
 Open = Callable[..., Any]
@@ -78,6 +77,88 @@ def test_unsafe_arguments_are_rejected(open_client: Open, cluster: Serve) -> Non
         kv.rollback("a", 0, if_version=1)
     with pytest.raises(ValueError, match="no time zone"):
         kv.plan_rollback("a", datetime.now())
+    with pytest.raises(TypeError, match="either a prefix or a pattern"):
+        kv.disable_history()
+    with pytest.raises(TypeError, match="either a prefix or a pattern"):
+        kv.enable_history("a/", pattern="*/")
+    with pytest.raises(ValueError, match="all=True"):
+        kv.purge_history_prefix("")
+
+
+def test_version_6_receives_no_newer_request(open_client: Open, cluster: Serve) -> None:
+    server = cluster(6)
+    kv = open_client(server, route=False)
+
+    calls: list[Callable[[], object]] = [
+        lambda: kv.enable_history(pattern="*/"),
+        lambda: kv.enable_history("a", keep=1, grace=60),
+        lambda: kv.disable_history(pattern="*/"),
+        lambda: kv.get_at("a", NOW),
+        lambda: next(kv.range_at("a", NOW)),
+        lambda: kv.purge_history_prefix("a"),
+    ]
+    for call in calls:
+        with pytest.raises(Unsupported, match="cluster version 7"):
+            call()
+    assert not server.requests
+
+
+def test_enable_waits_for_a_pattern_and_logs_the_warning(
+    open_client: Open, cluster: Serve, caplog: pytest.LogCaptureFixture
+) -> None:
+    ready = kv_pb2.HistoryPolicy(prefix="*/", pattern="*/", ready=True)
+    enabled = kv_pb2.EnableHistoryResponse(warning="a probable mistake")
+    server = cluster(7, answer(enabled), answer(kv_pb2.ListHistoryPoliciesResponse(policies=[ready])))
+
+    assert open_client(server, route=False).enable_history(pattern="*/").pattern == "*/"
+    assert "a probable mistake" in caplog.text
+
+
+def test_prefix_purge_adds_up_its_pages(open_client: Open, cluster: Serve) -> None:
+    pages = [kv_pb2.PurgeHistoryResponse(purged=2, next_page_token="1"), kv_pb2.PurgeHistoryResponse(purged=3)]
+    server = cluster(7, *map(answer, pages))
+
+    assert open_client(server, route=False).purge_history_prefix("", all=True) == 5
+    assert [(each.HasField("prefix"), each.page_token) for each in server.requests] == [(True, ""), (True, "1")]
+
+
+def test_apply_passes_on_the_ttl_of_each_step(open_client: Open, cluster: Serve) -> None:
+    steps = [kv_pb2.RollbackStep(key=str(ttl), to_version=1, if_version=2, ttl=ttl) for ttl in (None, 0, 60)]
+    first = kv_pb2.PlanRollbackResponse(steps=steps, approximate=True, next_page_token="1")
+    server = cluster(7, answer(first), answer(kv_pb2.PlanRollbackResponse()), answer(kv_pb2.RollbackResponse()))
+    kv = open_client(server, route=False)
+
+    plan = kv.plan_rollback("", NOW)
+    kv.apply_rollback(plan)
+
+    assert plan.approximate
+    assert list(server.requests[-1].steps) == steps
+
+
+@pytest.mark.parametrize(
+    ("outcomes", "sent", "restored"),
+    [("-+-+", "abaa", None), ("--", "ab", "0"), ("-+-", "ab" + "a" * 12, "1")],
+    ids=["freed", "nothing applied", "never freed"],
+)
+def test_apply_defers_pages_over_quota(
+    open_client: Open, cluster: Serve, monkeypatch: pytest.MonkeyPatch, outcomes: str, sent: str, restored: str | None
+) -> None:
+    monkeypatch.setattr("kvstore._rollback.QUOTA_RETRY_SECONDS", 0)
+    acts = {"+": answer(kv_pb2.RollbackResponse()), "-": refuse("RESOURCE_EXHAUSTED", "QUOTA", tenant="")}
+    server = cluster(7, *(acts[each] for each in outcomes))
+    kv = open_client(server, route=False)
+    pages = tuple((kvstore.RollbackStep(key=key, to_version=1, if_version=2),) for key in "ab")
+    plan = kvstore.RollbackPlan(pages=pages, unreachable_keys=(), leased_keys=())
+
+    if restored is None:
+        assert kv.apply_rollback(plan) == 2
+    else:
+        with pytest.raises(QuotaExceeded) as raised:
+            kv.apply_rollback(plan)
+        assert raised.value.metadata["restored"] == restored
+
+    assert "".join(each.steps[0].key for each in server.requests) == sent
+    assert len({each.request_id for each in server.requests}) == len(sent)
 
 
 def test_enable_waits_for_its_policy(open_client: Open, cluster: Serve) -> None:
@@ -141,7 +222,7 @@ def test_node_records_and_rolls_back(open_client: Open, endpoints: str, key: str
     changes = [f"{each.operation}:{each.comment}" for each in kv.history(key, page_size=3)]
     assert changes == ["rollback:fix", "delete:remove", "put:break", "existing:"]
 
-    time.sleep(0.002)  # Times have a resolution of one millisecond.
+    kv.get_at(key, newest.time)  # Dates all later writes after that time.
     kv.batch_put({key: 2, f"{key}/new": 3})
     later = kv.history_prefix(key, since=newest.time + timedelta(milliseconds=1), omit_values=True)
     assert [each.entry.text for each in later] == [None, None]

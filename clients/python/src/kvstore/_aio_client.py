@@ -30,6 +30,7 @@ from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions, OnChange
 from kvstore._operations import (
     DOCUMENTS_VERSION,
     HISTORY_VERSION,
+    PAST_READS_VERSION,
     UNSET,
     Consistency,
     CountPages,
@@ -957,7 +958,9 @@ class AsyncClient(AsyncHistoryMethods):
 
     async def _run(self, operation: Operation[T], timeout: float | None) -> T:
         self._binding.enter()
-        if operation.needs_v6:
+        if operation.needs_v7:
+            timeout = await self._check_version(timeout, PAST_READS_VERSION)
+        elif operation.needs_v6:
             timeout = await self._check_version(timeout, HISTORY_VERSION)
         elif operation.needs_v3:
             timeout = await self._check_version(timeout)

@@ -9,13 +9,14 @@ from datetime import datetime, timedelta
 from typing import TypeVar
 
 from kvstore import _history as key_history
+from kvstore import _past as past
 from kvstore import _rollback as rollbacks
 from kvstore._arguments import Ttl
-from kvstore._history import HistoryPolicy, KeyVersion, VersionPages
+from kvstore._history import HistoryPolicy, KeyVersion, PurgePages, VersionPages
 from kvstore._operations import UNSET, Entry, Operation, Pages, Unset, expected_version
 from kvstore._readiness import BuildWait
 from kvstore._rollback import PlanPages, RollbackPlan
-from kvstore.errors import KvError
+from kvstore.errors import KvError, QuotaExceeded
 
 T = TypeVar("T")
 
@@ -33,22 +34,31 @@ class AsyncHistoryMethods:
 
     async def enable_history(
         self,
-        prefix: str,
+        prefix: str | None = None,
         *,
+        pattern: str | None = None,
+        delimiter: str | None = None,
         versions: int | None = None,
         keep: int | timedelta | None = None,
+        grace: int | timedelta | None = None,
         timeout: float | None = None,
     ) -> HistoryPolicy:
-        """Creates the history policy of a prefix or changes its limits. Needs the admin permission.
+        """Creates the history policy of a prefix or a pattern, or changes its limits. Needs the admin permission.
 
-        It waits until the existing values are recorded. An omitted limit keeps the policy's current value.
+        It waits until the existing values are recorded. An omitted limit keeps the policy's current value. The server's
+        warning about a probable mistake, such as a "*" in `prefix`, is logged.
 
+        pattern: replaces `prefix`. A segment "*" stands for any one segment, as in "tenants/*/config/". Needs cluster
+        version 7.
+        delimiter: the character that ends a segment of the pattern. Defaults to "/".
         versions: the number of versions to keep for each key, from 2 to 250. Defaults to 20.
         keep: how long to keep a replaced or deleted version, in seconds or as a `timedelta`. Defaults to 90 days.
+        grace: how long to delay a lower limit, so that another call can raise it again without a loss. By default, a
+        lower limit deletes versions at once. Needs cluster version 7.
         timeout: the time limit in seconds, including the wait, which is otherwise unlimited.
         """
-        build = BuildWait("policy", prefix, timeout)
-        policy = await self._run(key_history.enable(prefix, versions, keep), timeout)
+        build = BuildWait("policy", key_history.policy_name(prefix, pattern), timeout)
+        policy = await self._run(key_history.enable(prefix, pattern, delimiter, versions, keep, grace), timeout)
 
         while not policy.ready:
             await asyncio.sleep(build.delay())
@@ -61,9 +71,11 @@ class AsyncHistoryMethods:
                 policy = build.find({each.prefix: each for each in policies})
         return policy
 
-    async def disable_history(self, prefix: str, *, timeout: float | None = None) -> bool:
+    async def disable_history(
+        self, prefix: str | None = None, *, pattern: str | None = None, timeout: float | None = None
+    ) -> bool:
         """Removes a policy and deletes its history. Returns whether the policy existed. Needs the admin permission."""
-        return await self._run(key_history.disable(prefix), timeout)
+        return await self._run(key_history.disable(prefix, pattern), timeout)
 
     async def history_policies(self, *, timeout: float | None = None) -> list[HistoryPolicy]:
         """Lists the policies that cover keys which the user may read, in prefix order."""
@@ -104,6 +116,33 @@ class AsyncHistoryMethods:
         """Reads one version of a key. Returns `None` if the history does not have that version."""
         return await self._run(key_history.get_version(key, version), timeout)
 
+    async def get_at(self, key: str, at: datetime, *, timeout: float | None = None) -> Entry | None:
+        """Reads a key as it was at a past time. Returns `None` if it did not exist. Needs cluster version 7.
+
+        The entry's `ttl` is the full lifetime that the key had then, and not the time that was left.
+        """
+        return await self._run(past.get_at(key, at), timeout)
+
+    def range_at(
+        self,
+        prefix: str,
+        at: datetime,
+        *,
+        start: str | None = None,
+        end: str | None = None,
+        keys_only: bool = False,
+        page_size: int | None = None,
+        timeout: float | None = None,
+    ) -> AsyncGenerator[Entry, None]:
+        """Like `get_at`, for all keys under a prefix, in key order. One policy must cover the entire prefix.
+
+        All reads of one time see the same state, which has each transaction whole or not at all.
+
+        start, end, keys_only, timeout: as for `range`.
+        page_size: the number of entries per page, from 1 to 1,000. Defaults to 100.
+        """
+        return self._paged_items(past.PastPages(prefix, at, start, end, keys_only, page_size), timeout)
+
     async def rollback(
         self,
         key: str,
@@ -119,7 +158,7 @@ class AsyncHistoryMethods:
         """Writes a past version of a key again. Returns the new version, or 0 if the restored version is a removal.
 
         if_version, if_unchanged: as for `put`, but one of them is required. `if_version=0` revives a deleted key.
-        ttl: the restored value's time to live, where 0 means none. By default, the version's own TTL starts again.
+        ttl: the restored value's time to live, where 0 means none. By default, the version's last TTL starts again.
         """
         if_version = expected_version(key, if_version, if_unchanged)
         operation = rollbacks.rollback(key, to_version, if_version, ttl, request_id)
@@ -142,19 +181,50 @@ class AsyncHistoryMethods:
     ) -> int:
         """Applies a plan, and returns the number of restored keys.
 
-        Each page is atomic, and has its own `timeout`. If a page fails, the earlier pages stay applied, and the error's
+        Each page is atomic, and has its own `timeout`. A page that a quota rejects is retried after the other pages,
+        because they may delete keys. If a page fails, the applied pages stay applied, and the error's
         `metadata["restored"]` counts their keys. Plan again to continue.
 
         skip_unreachable: apply a plan that has unreachable keys, and leave those keys alone.
         """
+        pages = rollbacks.page_steps(plan, skip_unreachable)
         restored = 0
-        for operation in rollbacks.page_rollbacks(plan, skip_unreachable):
-            try:
-                restored += await self._run(operation.with_comment(comment), timeout)
-            except KvError as error:
-                raise rollbacks.with_progress(error, restored) from error
+
+        for retries_left in reversed(range(rollbacks.QUOTA_RETRIES + 1)):
+            deferred = []
+            for page in pages:
+                try:
+                    restored += await self._run(rollbacks.page_rollback(page).with_comment(comment), timeout)
+                except QuotaExceeded as error:
+                    deferred.append(page)
+                    rejection = error
+                except KvError as error:
+                    raise rollbacks.with_progress(error, restored) from error
+
+            if not deferred:
+                break
+            if not restored or not retries_left:
+                raise rollbacks.with_progress(rejection, restored) from rejection
+            pages = deferred
+            await asyncio.sleep(rollbacks.QUOTA_RETRY_SECONDS)
         return restored
 
     async def purge_history(self, key: str, *, timeout: float | None = None) -> int:
-        """Deletes all versions of a key except the newest, and returns their number. Needs the admin permission."""
+        """Deletes the past versions of a key, and returns their number. Needs the admin permission.
+
+        From cluster version 7, a deleted key loses its entire history.
+        """
         return await self._run(key_history.purge(key), timeout)
+
+    async def purge_history_prefix(self, prefix: str, *, all: bool = False, timeout: float | None = None) -> int:
+        """Like `purge_history`, for all keys under a prefix. Needs cluster version 7.
+
+        The purge is not atomic, so repeat it after an error. `timeout` applies to each page.
+
+        all: confirms that an empty prefix means every key.
+        """
+        pages = PurgePages(prefix, all)
+        purged = 0
+        while not pages.finished:
+            purged += await self._run(pages.page(), timeout)
+        return purged

@@ -27,6 +27,7 @@ from kvstore._mirror import MAX_BYTES, MAX_KEYS, CacheOptions, OnChange
 from kvstore._operations import (
     DOCUMENTS_VERSION,
     HISTORY_VERSION,
+    PAST_READS_VERSION,
     UNSET,
     Consistency,
     CountPages,
@@ -946,7 +947,9 @@ class Client(HistoryMethods):
         return check.time_left()
 
     def _run(self, operation: Operation[T], timeout: float | None) -> T:
-        if operation.needs_v6:
+        if operation.needs_v7:
+            timeout = self._check_version(timeout, PAST_READS_VERSION)
+        elif operation.needs_v6:
             timeout = self._check_version(timeout, HISTORY_VERSION)
         elif operation.needs_v3:
             timeout = self._check_version(timeout)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
@@ -31,8 +32,9 @@ _MILLISECOND = timedelta(milliseconds=1)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HistoryPolicy:
-    """The limits and the state of the history of a prefix."""
+    """The limits and the state of the history of a prefix or a pattern."""
 
+    #: The prefix of the covered keys, or the text of `pattern` if the policy has one.
     prefix: str
     #: The number of versions that each key keeps, including the newest.
     versions: int
@@ -44,6 +46,15 @@ class HistoryPolicy:
     earliest: datetime | None
     #: The estimated size of one replica; `None` if it is unknown, or if the user may not see it.
     size_bytes: int | None
+    #: The pattern of the covered keys. Empty if the policy has a prefix.
+    pattern: str = ""
+    #: The character that ends a segment of the pattern.
+    delimiter: str = ""
+    #: The time until which earlier, higher limits still apply; `None` outside a grace period.
+    grace_until: datetime | None = None
+    #: The earliest time that `get_at` and `range_at` accept; `None` until the policy is ready, and below cluster
+    #: version 7.
+    consistent_since: datetime | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,7 +67,7 @@ class KeyVersion:
     #: What the change stored, with the TTL that it had then; `None` if the change removed the key.
     entry: Entry | None
     operation: HistoryOperation
-    #: The time of the change in UTC, by the clock of the node that received it.
+    #: The time of the change in UTC. From cluster version 7, all changes of a transaction have one time.
     time: datetime
     #: The authenticated user. Empty without authentication, and if no user made the change.
     user: str
@@ -67,6 +78,8 @@ class KeyVersion:
     restored_version: int | None
     #: True for the oldest retained version, if earlier versions were trimmed or purged.
     truncated: bool
+    #: The TTL in seconds that the last touch gave the value, or 0 if it made the value permanent; `None` if untouched.
+    touched_ttl: int | None = None
 
 
 def unix_ms(name: str, value: object) -> int:
@@ -81,21 +94,55 @@ def unix_ms(name: str, value: object) -> int:
     return (value - _EPOCH) // _MILLISECOND
 
 
-def enable(prefix: str, versions: int | None, keep: int | timedelta | None) -> Operation[HistoryPolicy]:
+def policy_name(prefix: str | None, pattern: str | None) -> str:
+    """Validates the choice of a policy, and returns the text of its `prefix` field."""
+    if (prefix is None) == (pattern is None):
+        raise TypeError('pass either a prefix or a pattern; prefix="" covers all keys')
+    if pattern == "":
+        raise ValueError("pattern is empty; it needs a wildcard, as in tenants/*/config/")
+
+    return arguments.text("prefix", prefix) if pattern is None else arguments.text("pattern", pattern)
+
+
+def enable(
+    prefix: str | None,
+    pattern: str | None,
+    delimiter: str | None,
+    versions: int | None,
+    keep: int | timedelta | None,
+    grace: int | timedelta | None,
+) -> Operation[HistoryPolicy]:
     """Creates or changes a policy, which may not be ready yet."""
-    seconds = math.ceil(keep.total_seconds()) if isinstance(keep, timedelta) else keep
+    name = policy_name(prefix, pattern)
+
+    def decode(response: kv_pb2.EnableHistoryResponse) -> HistoryPolicy:
+        if response.warning:
+            logging.getLogger("kvstore").warning("history policy %r: %s", name, response.warning)
+        return _policy(response.policy)
+
     request = kv_pb2.EnableHistoryRequest(
-        prefix=arguments.text("prefix", prefix),
+        prefix=prefix,
+        pattern=pattern or "",
+        delimiter=arguments.optional_text("delimiter", delimiter) or "",
         versions=arguments.whole("versions", versions),
-        keep_seconds=arguments.whole("keep", seconds),
+        keep_seconds=_seconds("keep", keep),
+        grace_seconds=_seconds("grace", grace) or 0,
     )
-    return Operation("enable_history", request, lambda response: _policy(response.policy), write=True, needs_v6=True)
+    needs_v7 = bool(request.pattern or request.delimiter or request.grace_seconds)
+    return Operation("enable_history", request, decode, write=True, needs_v6=True, needs_v7=needs_v7)
 
 
-def disable(prefix: str) -> Operation[bool]:
+def disable(prefix: str | None, pattern: str | None) -> Operation[bool]:
     """Removes a policy. The result is whether it existed."""
-    request = kv_pb2.DisableHistoryRequest(prefix=arguments.text("prefix", prefix))
-    return Operation("disable_history", request, lambda response: bool(response.disabled), write=True, needs_v6=True)
+    policy_name(prefix, pattern)
+    return Operation(
+        "disable_history",
+        kv_pb2.DisableHistoryRequest(prefix=prefix, pattern=pattern or ""),
+        lambda response: bool(response.disabled),
+        write=True,
+        needs_v6=True,
+        needs_v7=pattern is not None,
+    )
 
 
 def policies() -> Operation[list[HistoryPolicy]]:
@@ -122,6 +169,25 @@ def purge(key: str) -> Operation[int]:
     """Purges a key's history. The result is the number of deleted versions."""
     request = kv_pb2.PurgeHistoryRequest(key=arguments.text("key", key))
     return Operation("purge_history", request, lambda response: int(response.purged), write=True, needs_v6=True)
+
+
+class PurgePages:
+    """A cursor over the calls that purge a prefix."""
+
+    def __init__(self, prefix: str, all: bool) -> None:
+        self._request = kv_pb2.PurgeHistoryRequest(prefix=arguments.text("prefix", prefix))
+        if not arguments.flag("all", all) and not prefix:
+            raise ValueError("prefix is empty; set all=True to purge the history of every key")
+        self.finished = False
+
+    def page(self) -> Operation[int]:
+        """Purges the next keys. The result is the number of deleted versions."""
+        return Operation("purge_history", self._request, self._decode, write=True, needs_v7=True)
+
+    def _decode(self, response: kv_pb2.PurgeHistoryResponse) -> int:
+        self._request.page_token = response.next_page_token
+        self.finished = not response.next_page_token
+        return response.purged
 
 
 class VersionPages:
@@ -155,14 +221,26 @@ class VersionPages:
         return list(map(_key_version, response.versions))
 
 
+def _seconds(name: str, value: int | timedelta | None) -> int | None:
+    return arguments.whole(name, math.ceil(value.total_seconds()) if isinstance(value, timedelta) else value)
+
+
+def _time(ms: int) -> datetime:
+    return _EPOCH + ms * _MILLISECOND
+
+
 def _policy(message: kv_pb2.HistoryPolicy) -> HistoryPolicy:
     return HistoryPolicy(
         prefix=message.prefix,
         versions=message.versions,
         keep=timedelta(seconds=message.keep_seconds),
         ready=message.ready,
-        earliest=_EPOCH + message.earliest_ms * _MILLISECOND if message.HasField("earliest_ms") else None,
+        earliest=_time(message.earliest_ms) if message.HasField("earliest_ms") else None,
         size_bytes=message.size_bytes if message.HasField("size_bytes") else None,
+        pattern=message.pattern,
+        delimiter=message.delimiter,
+        grace_until=_time(message.grace_until_ms) if message.HasField("grace_until_ms") else None,
+        consistent_since=_time(message.consistent_since_ms) if message.HasField("consistent_since_ms") else None,
     )
 
 
@@ -172,10 +250,11 @@ def _key_version(message: kv_pb2.KeyVersion) -> KeyVersion:
         version=message.version,
         entry=None if message.deleted else entry(message),
         operation=_OPERATIONS.get(message.operation, "unknown"),
-        time=_EPOCH + message.time_ms * _MILLISECOND,
+        time=_time(message.time_ms),
         user=message.user,
         comment=message.comment,
         previous_version=message.previous_version or None,
         restored_version=message.restored_version or None,
         truncated=message.truncated,
+        touched_ttl=message.touched_ttl if message.HasField("touched_ttl") else None,
     )

@@ -41,6 +41,8 @@ RoutePolicy = Literal["leader", "any-replica", "leader-unless-busy"]
 DOCUMENTS_VERSION = 3
 #: The cluster version of key history, and also of key patterns, time fields, `contains_any` and aggregates.
 HISTORY_VERSION = 6
+#: The cluster version of past reads, history patterns, grace periods and prefix purges.
+PAST_READS_VERSION = 7
 
 #: The server's default page size, unless its operator has changed it.
 PAGE_SIZE_USUAL = 1_000
@@ -171,6 +173,8 @@ class Operation(Generic[T]):
     needs_v3: bool = False
     #: Like `needs_v3`, for `HISTORY_VERSION`.
     needs_v6: bool = False
+    #: Like `needs_v3`, for `PAST_READS_VERSION`. Sessions have no such operation.
+    needs_v7: bool = False
 
     def with_comment(self, comment: str | None) -> Operation[T]:
         """Adds a comment for the key history to a write's request, unless the comment is `None`."""

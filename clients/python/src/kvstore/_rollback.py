@@ -15,6 +15,10 @@ from kvstore.v1 import kv_pb2
 #: Bounds the memory of a plan.
 PLAN_KEYS_MAX = 100_000
 
+#: Pages that a quota rejects are retried for about 3 s, because freed usage takes up to a second to reach all shards.
+QUOTA_RETRIES = 12
+QUOTA_RETRY_SECONDS = 0.25
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RollbackStep:
@@ -25,6 +29,8 @@ class RollbackStep:
     to_version: int
     #: The version that the key must still have, or 0 if it must still be missing.
     if_version: int
+    #: The restored value's TTL in seconds, where 0 means none. With `None`, the version's last TTL starts again.
+    ttl: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +43,8 @@ class RollbackPlan:
     unreachable_keys: tuple[str, ...]
     #: The changed keys that the plan leaves alone, because they had a lease then or have one now.
     leased_keys: tuple[str, ...]
+    #: True if the time is before the policy's `consistent_since`, so the plan may include only part of a transaction.
+    approximate: bool = False
 
 
 def rollback(
@@ -48,7 +56,7 @@ def rollback(
     if to_version == 0:
         raise ValueError("to_version is 0; pass a version from the key's history, or use delete")
 
-    step = _step_message(RollbackStep(key=key, to_version=to_version, if_version=if_version), ttl)
+    step = _step_message(RollbackStep(key=key, to_version=to_version, if_version=if_version, ttl=arguments.ttl(ttl)))
     request = kv_pb2.RollbackRequest(steps=[step], request_id=new_request_id(request_id))
     return Operation("rollback", request, lambda response: int(response.versions[0]), write=True, needs_v6=True)
 
@@ -61,6 +69,7 @@ class PlanPages:
         self._pages: list[tuple[RollbackStep, ...]] = []
         self._unreachable_keys: list[str] = []
         self._leased_keys: list[str] = []
+        self._approximate = False
         self._keys = 0
         self.finished = False
 
@@ -79,6 +88,7 @@ class PlanPages:
             self._pages.append(tuple(map(_step, page.steps)))
         self._unreachable_keys += page.unreachable_keys
         self._leased_keys += page.leased_keys
+        self._approximate |= page.approximate
 
         self._request.page_token = page.next_page_token
         self.finished = not page.next_page_token
@@ -90,11 +100,12 @@ class PlanPages:
             pages=tuple(self._pages),
             unreachable_keys=tuple(self._unreachable_keys),
             leased_keys=tuple(self._leased_keys),
+            approximate=self._approximate,
         )
 
 
-def page_rollbacks(plan: object, skip_unreachable: bool) -> list[Operation[int]]:
-    """Validates a plan, and returns one rollback per page. Each result is the number of restored keys."""
+def page_steps(plan: object, skip_unreachable: bool) -> list[list[kv_pb2.RollbackStep]]:
+    """Validates a plan, and returns the steps of each page."""
     if not isinstance(plan, RollbackPlan):
         raise arguments.wrong_type("plan", "the result of plan_rollback", plan)
     if not arguments.flag("skip_unreachable", skip_unreachable) and plan.unreachable_keys:
@@ -104,29 +115,31 @@ def page_rollbacks(plan: object, skip_unreachable: bool) -> list[Operation[int]]
         )
         raise KvError(message, "FAILED_PRECONDITION", "FAILED_PRECONDITION")
 
-    return [_page_rollback(page) for page in plan.pages if page]
+    return [list(map(_step_message, page)) for page in plan.pages if page]
 
 
 def with_progress(error: KvError, restored: int) -> KvError:
-    """Returns a copy of a page's error that also counts the keys of the earlier pages."""
+    """Returns a copy of a page's error that also counts the keys of the applied pages."""
     message = f"the rollback stopped after restoring {restored} of its keys: {error.message}"
     metadata = {**error.metadata, "restored": str(restored)}
     return type(error)(message, error.code, error.reason, metadata, error.retry_after)
 
 
-def _page_rollback(page: tuple[RollbackStep, ...]) -> Operation[int]:
-    request = kv_pb2.RollbackRequest(steps=[_step_message(step) for step in page], request_id=new_request_id(None))
-    return Operation("rollback", request, lambda _: len(page), write=True, needs_v6=True)
+def page_rollback(steps: list[kv_pb2.RollbackStep]) -> Operation[int]:
+    """Applies one page with a new request id. The result is the number of restored keys."""
+    request = kv_pb2.RollbackRequest(steps=steps, request_id=new_request_id(None))
+    return Operation("rollback", request, lambda _: len(steps), write=True, needs_v6=True)
 
 
 def _step(message: kv_pb2.RollbackStep) -> RollbackStep:
-    return RollbackStep(key=message.key, to_version=message.to_version, if_version=message.if_version)
+    ttl = message.ttl if message.HasField("ttl") else None
+    return RollbackStep(key=message.key, to_version=message.to_version, if_version=message.if_version, ttl=ttl)
 
 
-def _step_message(step: RollbackStep, ttl: Ttl | None = None) -> kv_pb2.RollbackStep:
+def _step_message(step: RollbackStep) -> kv_pb2.RollbackStep:
     return kv_pb2.RollbackStep(
         key=arguments.text("key", step.key),
         to_version=arguments.number("to_version", step.to_version, 0, U64_MAX),
         if_version=arguments.number("if_version", step.if_version, 0, U64_MAX),
-        ttl=arguments.ttl(ttl),
+        ttl=arguments.ttl(step.ttl),
     )
