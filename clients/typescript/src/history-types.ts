@@ -6,9 +6,14 @@ import { ItemSchema, type HistoryPolicy as PolicyMessage, type KeyVersion as Ver
 import { Entry } from "./entry.js";
 import { KvError } from "./errors.js";
 
-/** The limits and the state of the history of a prefix. */
+/** The limits and the state of the history of a prefix or a pattern. */
 export interface HistoryPolicy {
+  /** The prefix of the covered keys, or the text of `pattern` if the policy has one. */
   readonly prefix: string;
+  /** The pattern of the covered keys. Absent if the policy has a prefix. */
+  readonly pattern?: string;
+  /** The character that ends a segment of the pattern. */
+  readonly delimiter?: string;
   /** The number of versions that each key keeps, including the newest. */
   readonly versions: number;
   /** How long a version is kept after it was replaced or deleted, in seconds. */
@@ -17,6 +22,10 @@ export interface HistoryPolicy {
   readonly ready: boolean;
   /** The earliest time that `planRollback` accepts, or `undefined` until the policy is ready. */
   readonly earliest: Date | undefined;
+  /** The earliest time that `getAt` and `rangeAt` accept. Absent until the policy is ready, and below cluster version 7. */
+  readonly consistentSince?: Date;
+  /** The time until which earlier, higher limits still apply. Absent outside a grace period. */
+  readonly graceUntil?: Date;
   /** The estimated size of one replica, or `undefined` if it is unknown or the user may not see it. */
   readonly sizeBytes: number | undefined;
 }
@@ -35,7 +44,7 @@ export interface KeyVersion {
   /** What the change stored, with the TTL that it had then, or `undefined` if the change removed the key. */
   readonly entry: Entry | undefined;
   readonly operation: HistoryOperation;
-  /** The time of the change, by the clock of the node that received it. */
+  /** The time of the change. From cluster version 7, all changes of a transaction have one time. */
   readonly time: Date;
   /** The authenticated user. Empty without authentication, and if no user made the change. */
   readonly user: string;
@@ -46,6 +55,8 @@ export interface KeyVersion {
   readonly restoredVersion: bigint | undefined;
   /** True for the oldest retained version, if earlier versions were trimmed or purged. */
   readonly truncated: boolean;
+  /** The TTL in seconds that the last touch gave the value, or 0 if it made the value permanent. Absent if untouched. */
+  readonly touchedTtl?: number;
 }
 
 /** Returns one key to a past version. */
@@ -55,6 +66,8 @@ export interface RollbackStep {
   readonly toVersion: bigint;
   /** The version that the key must still have, or `0n` if it must still be missing. */
   readonly ifVersion: bigint;
+  /** The restored value's TTL in seconds, where 0 means none. If it is absent, the version's last TTL starts again. */
+  readonly ttl?: number | undefined;
 }
 
 /** The changes that would return a prefix to its state at a time. */
@@ -65,6 +78,8 @@ export interface RollbackPlan {
   readonly unreachableKeys: readonly string[];
   /** The changed keys that the plan leaves alone, because they had a lease then or have one now. */
   readonly leasedKeys: readonly string[];
+  /** True if the time is before the policy's `consistentSince`, so the plan may include only part of a transaction. */
+  readonly approximate?: boolean;
 }
 
 /** Returns a response field that every node sets. */
@@ -75,7 +90,8 @@ export function required<T>(field: T | undefined, name: string): T {
   return field;
 }
 
-export function policyOf({ prefix, versions, keepSeconds, ready, earliestMs, sizeBytes }: PolicyMessage): HistoryPolicy {
+export function policyOf(message: PolicyMessage): HistoryPolicy {
+  const { prefix, pattern, delimiter, versions, keepSeconds, ready, earliestMs, consistentSinceMs, graceUntilMs, sizeBytes } = message;
   return {
     prefix,
     versions,
@@ -83,14 +99,24 @@ export function policyOf({ prefix, versions, keepSeconds, ready, earliestMs, siz
     ready,
     earliest: earliestMs === undefined ? undefined : new Date(Number(earliestMs)),
     sizeBytes: sizeBytes === undefined ? undefined : Number(sizeBytes),
+    ...(pattern !== "" && { pattern, delimiter }),
+    ...(consistentSinceMs !== undefined && { consistentSince: new Date(Number(consistentSinceMs)) }),
+    ...(graceUntilMs !== undefined && { graceUntil: new Date(Number(graceUntilMs)) }),
   };
 }
 
 export function keyVersionOf(message: VersionMessage): KeyVersion {
-  const { key, version, content, ttl, lease, user, comment, previousVersion, restoredVersion, truncated } = message;
+  const { key, version, content, ttl, lease, user, comment, previousVersion, restoredVersion, truncated, touchedTtl } = message;
   const entry = message.deleted ? undefined : new Entry(create(ItemSchema, { key, version, content, ttl, lease }));
   const operation = OPERATIONS[message.operation] ?? "unknown";
   const time = new Date(Number(message.timeMs));
+  const touched = touchedTtl !== undefined && { touchedTtl };
 
-  return { key, version, entry, operation, time, user, comment, previousVersion, restoredVersion, truncated };
+  return { key, version, entry, operation, time, user, comment, previousVersion, restoredVersion, truncated, ...touched };
+}
+
+/** Returns the entry of a past read, with the lifetime of that time. */
+export function pastEntryOf({ key, version, content, ttl, lease, touchedTtl }: VersionMessage): Entry {
+  const lifetime = touchedTtl === undefined ? { ttl, lease } : { ttl: touchedTtl || undefined };
+  return new Entry(create(ItemSchema, { key, version, content, ...lifetime }));
 }

@@ -5,17 +5,30 @@ import type { CallOptions, Calls } from "./calls.js";
 import { INTERNALS, writeFields, type BaseClient, type CommentOptions, type DeleteOptions } from "./client.js";
 import type { Entry } from "./entry.js";
 import { invalid, KvError, undefinedOn } from "./errors.js";
-import { keyVersionOf, policyOf, required } from "./history-types.js";
+import { keyVersionOf, pastEntryOf, policyOf, required } from "./history-types.js";
 import type { HistoryPolicy, KeyVersion, RollbackPlan, RollbackStep } from "./history-types.js";
-import { CALL, checkOptions, type Schema } from "./options.js";
+import { CALL, checkOptions, isPlainObject, type Schema } from "./options.js";
 import { awaitBuild } from "./readiness.js";
-import { HISTORY_VERSION, type VersionCheck } from "./version.js";
+import { HISTORY_VERSION, PAST_READS_VERSION, type VersionCheck } from "./version.js";
+
+/** Selects the keys of a policy by a pattern instead of a prefix. Needs cluster version 7. */
+export interface HistoryPattern {
+  /** The start of the covered keys, in which a segment `*` stands for any one segment. */
+  pattern: string;
+  /** The character that ends a segment. Defaults to `/`. */
+  delimiter?: string | undefined;
+}
 
 export interface EnableHistoryOptions extends CallOptions {
   /** The number of versions to keep for each key, from 2 to 250. Defaults to the policy's current value, or to 20. */
   versions?: number | undefined;
   /** How long to keep a replaced or deleted version, in whole seconds. Defaults to the current value, or to 90 days. */
   keep?: number | undefined;
+  /**
+   * Delays a lower limit by this many seconds, so that another call can raise it again without a loss. By default, a lower
+   * limit deletes versions at once. Needs cluster version 7.
+   */
+  grace?: number | undefined;
 }
 
 export interface HistoryOptions extends CallOptions {
@@ -29,9 +42,25 @@ export interface HistoryOptions extends CallOptions {
   pageSize?: number | undefined;
 }
 
+export interface RangeAtOptions extends CallOptions {
+  /** Omits the keys that sort before this key. */
+  start?: string | undefined;
+  /** Omits this key and the later keys. */
+  end?: string | undefined;
+  /** Omits the values. */
+  keysOnly?: boolean | undefined;
+  /** The number of entries per page, from 1 to 1,000. Defaults to 100. */
+  pageSize?: number | undefined;
+}
+
+export interface PurgeHistoryOptions extends CallOptions {
+  /** Confirms that an empty prefix means every key. */
+  all?: boolean | undefined;
+}
+
 /** A rollback needs `ifVersion` or `ifUnchanged`, so that it never overwrites an unseen change. */
 export type RollbackOptions = DeleteOptions & {
-  /** Seconds until the restored value expires, where 0 means never. By default, the version's own TTL starts again. */
+  /** Seconds until the restored value expires, where 0 means never. By default, the version's last TTL starts again. */
   ttl?: number | undefined;
 } & ({ ifVersion: bigint } | { ifUnchanged: Entry | undefined });
 
@@ -42,8 +71,14 @@ export interface ApplyRollbackOptions extends CallOptions, CommentOptions {
 
 /** Bounds the memory of a plan. */
 const PLAN_KEYS_MAX = 100_000;
+/** Pages that a quota rejects are retried for about 3 s, because freed usage takes up to a second to reach all shards. */
+const QUOTA_RETRIES = 12;
+const QUOTA_RETRY_MS = 250;
 
-const ENABLE: Schema<EnableHistoryOptions> = { versions: "other", keep: "other", ...CALL };
+const ENABLE: Schema<EnableHistoryOptions> = { versions: "other", keep: "other", grace: "other", ...CALL };
+const RANGE_AT: Schema<RangeAtOptions> = { start: "other", end: "other", keysOnly: "flag", pageSize: "other", ...CALL };
+const PATTERN: Schema<HistoryPattern> = { pattern: "other", delimiter: "other" };
+const PURGE: Schema<PurgeHistoryOptions> = { all: "flag", ...CALL };
 const LIST: Schema<HistoryOptions> = { since: "other", deletedOnly: "flag", omitValues: "flag", pageSize: "other", ...CALL };
 const APPLY: Schema<ApplyRollbackOptions> = { skipUnreachable: "flag", comment: "other", ...CALL };
 const ROLLBACK: Schema<RollbackOptions> = {
@@ -71,33 +106,42 @@ export class KeyHistory {
   }
 
   /**
-   * Creates the policy of a prefix or changes its limits, and waits until the existing values are recorded. Needs the
-   * admin permission. `timeoutMs` includes the wait, which is otherwise limited only by `signal`.
+   * Creates the policy of a prefix or a pattern or changes its limits, and waits until the existing values are recorded.
+   * Needs the admin permission. `timeoutMs` includes the wait, which is otherwise limited only by `signal`. The server's
+   * warning about a probable mistake, such as a `*` in a prefix, is logged with `console.warn`.
    */
-  async enableHistory(prefix: string, options: EnableHistoryOptions = {}): Promise<HistoryPolicy> {
+  async enableHistory(keys: string | HistoryPattern, options: EnableHistoryOptions = {}): Promise<HistoryPolicy> {
     checkOptions("enableHistory", options, ENABLE);
-    const { versions, keep } = options;
+    const { versions, keep, grace = 0 } = options;
+    const scope = scopeOf("enableHistory", keys);
     const request = {
-      prefix: prefixText(prefix),
+      ...scope,
       ...(versions !== undefined && { versions: uint("versions", versions, "INVALID_REQUEST") }),
       ...(keep !== undefined && { keepSeconds: uint("keep", keep, "INVALID_REQUEST") }),
+      graceSeconds: uint("grace", grace, "INVALID_REQUEST"),
     };
+    const name = "pattern" in scope ? scope.pattern : scope.prefix;
     const deadline = options.timeoutMs === undefined ? Infinity : this.#calls.deadline(options);
 
-    const { policy } = await this.#run(true, options, (stub, call) => stub.enableHistory(request, call));
+    const run = "pattern" in scope || grace > 0 ? this.#runV7 : this.#run;
+    const { policy, warning } = await run(true, options, (stub, call) => stub.enableHistory(request, call));
+    if (warning !== "") {
+      console.warn(`kvstore: history policy ${JSON.stringify(name)}: ${warning}`);
+    }
     if (policy?.ready) {
       return policyOf(policy);
     }
 
-    const find = async (call: CallOptions) => (await this.historyPolicies(call)).find((each) => each.prefix === prefix);
-    return awaitBuild(this.#calls, find, "policy", prefix, deadline, options);
+    const find = async (call: CallOptions) => (await this.historyPolicies(call)).find((each) => each.prefix === name);
+    return awaitBuild(this.#calls, find, "policy", name, deadline, options);
   }
 
   /** Removes a policy and deletes its history. Returns whether the policy existed. Needs the admin permission. */
-  async disableHistory(prefix: string, options: CallOptions = {}): Promise<boolean> {
+  async disableHistory(keys: string | Pick<HistoryPattern, "pattern">, options: CallOptions = {}): Promise<boolean> {
     checkOptions("disableHistory", options, CALL);
-    const request = { prefix: prefixText(prefix) };
-    return (await this.#run(true, options, (stub, call) => stub.disableHistory(request, call))).disabled;
+    const request = scopeOf("disableHistory", keys);
+    const run = "pattern" in request ? this.#runV7 : this.#run;
+    return (await run(true, options, (stub, call) => stub.disableHistory(request, call))).disabled;
   }
 
   /** Lists the policies that cover keys which the user may read, in prefix order. */
@@ -150,6 +194,43 @@ export class KeyHistory {
   }
 
   /**
+   * Reads a key as it was at a past time, or returns `undefined` if it did not exist. The entry's `ttl` is the full lifetime
+   * that the key had then, and not the time that was left. Needs cluster version 7.
+   */
+  async getAt(key: string, time: Date, options: CallOptions = {}): Promise<Entry | undefined> {
+    checkOptions("getAt", options, CALL);
+    const request = { key: keyText(key), timeMs: unixMs("time", time) };
+    return (await this.#runV7(false, options, (stub, call) => stub.readAt(request, call))).versions.map(pastEntryOf)[0];
+  }
+
+  /**
+   * Like `getAt`, for all keys under a prefix, in key order. One policy must cover the entire prefix. All reads of one time
+   * see the same state, which has each transaction whole or not at all. `timeoutMs` applies to each page.
+   */
+  async *rangeAt(prefix: string, time: Date, options: RangeAtOptions = {}): AsyncGenerator<Entry, void, undefined> {
+    checkOptions("rangeAt", options, RANGE_AT);
+    const { start = "", end = "", pageSize } = options;
+    const request = {
+      prefix: prefixText(prefix),
+      timeMs: unixMs("time", time),
+      startKey: text(start, "start", "INVALID_KEY"),
+      endKey: text(end, "end", "INVALID_KEY"),
+      ...(pageSize !== undefined && { limit: uint("pageSize", pageSize, "INVALID_LIMIT") }),
+      omitValues: options.keysOnly === true,
+      pageToken: "",
+    };
+
+    do {
+      const page = await this.#runV7(false, options, (stub, call) => stub.readAt(request, call));
+      for (const message of page.versions) {
+        this.#calls.check(options.signal);
+        yield pastEntryOf(message);
+      }
+      request.pageToken = page.nextPageToken;
+    } while (request.pageToken !== "");
+  }
+
+  /**
    * Writes a past version of a key again, or throws `version-mismatch`. `ifVersion: 0n` revives a deleted key. Returns
    * the key's new version, or `0n` if the restored version is a removal.
    */
@@ -176,6 +257,7 @@ export class KeyHistory {
     const unreachableKeys: string[] = [];
     const leasedKeys: string[] = [];
 
+    let approximate = false;
     let keys = 0;
     do {
       const page = await this.#run(false, options, (stub, call) => stub.planRollback(request, call));
@@ -190,14 +272,16 @@ export class KeyHistory {
       }
       unreachableKeys.push(...page.unreachableKeys);
       leasedKeys.push(...page.leasedKeys);
+      approximate ||= page.approximate;
       request.pageToken = page.nextPageToken;
     } while (request.pageToken !== "");
-    return { pages, unreachableKeys, leasedKeys };
+    return { pages, unreachableKeys, leasedKeys, approximate };
   }
 
   /**
-   * Applies a plan, and returns the number of restored keys. Each page is atomic, and has its own `timeoutMs`. If a page
-   * fails, the earlier pages stay applied, and the error's `metadata.restored` counts their keys. Plan again to continue.
+   * Applies a plan, and returns the number of restored keys. Each page is atomic, and has its own `timeoutMs`. A page that
+   * a quota rejects is retried after the other pages, because they may delete keys. If a page fails, the applied pages stay
+   * applied, and the error's `metadata.restored` counts their keys. Plan again to continue.
    */
   async applyRollback(plan: RollbackPlan, options: ApplyRollbackOptions = {}): Promise<number> {
     checkOptions("applyRollback", options, APPLY);
@@ -211,28 +295,87 @@ export class KeyHistory {
       throw new KvError("other", "FAILED_PRECONDITION", "FAILED_PRECONDITION", message);
     }
 
-    const requests = plan.pages.map((page) => ({ steps: page.map(stepOf), requestId: idOf(undefined), ...commentOf(options) }));
+    const comment = commentOf(options);
+    let pages = plan.pages.map((page) => page.map(stepOf)).filter((steps) => steps.length > 0);
     let restored = 0;
-    for (const request of requests.filter(({ steps }) => steps.length > 0)) {
-      try {
-        await this.#run(true, options, (stub, call) => stub.rollback(request, call));
-      } catch (error) {
-        throw error instanceof KvError ? withProgress(error, restored) : error;
+
+    for (let retries = 0; ; retries++) {
+      const deferred = [];
+      let rejection: KvError | undefined;
+      for (const steps of pages) {
+        const request = { steps, requestId: idOf(undefined), ...comment };
+        try {
+          await this.#run(true, options, (stub, call) => stub.rollback(request, call));
+          restored += steps.length;
+        } catch (error) {
+          if (!(error instanceof KvError && error.reason === "QUOTA" && "tenant" in error.metadata)) {
+            throw error instanceof KvError ? withProgress(error, restored) : error;
+          }
+          deferred.push(steps);
+          rejection = error;
+        }
       }
-      restored += request.steps.length;
+
+      if (rejection === undefined) {
+        return restored;
+      }
+      if (restored === 0 || retries === QUOTA_RETRIES) {
+        throw withProgress(rejection, restored);
+      }
+      pages = deferred;
+      await this.#calls.sleep(QUOTA_RETRY_MS, options.signal);
     }
-    return restored;
   }
 
-  /** Deletes all versions of a key except the newest, and returns how many it deleted. Needs the admin permission. */
+  /**
+   * Deletes the past versions of a key, and returns how many it deleted. From cluster version 7, a deleted key loses its
+   * entire history. Needs the admin permission.
+   */
   async purgeHistory(key: string, options: CallOptions = {}): Promise<number> {
     checkOptions("purgeHistory", options, CALL);
     const request = { key: keyText(key) };
     return (await this.#run(true, options, (stub, call) => stub.purgeHistory(request, call))).purged;
   }
 
+  /**
+   * Like `purgeHistory`, for all keys under a prefix. The purge is not atomic, so repeat it after an error. `timeoutMs`
+   * applies to each page. Needs cluster version 7.
+   */
+  async purgeHistoryPrefix(prefix: string, options: PurgeHistoryOptions = {}): Promise<number> {
+    checkOptions("purgeHistoryPrefix", options, PURGE);
+    const request = { prefix: prefixText(prefix), pageToken: "" };
+    if (prefix === "" && options.all !== true) {
+      throw invalid("INVALID_REQUEST", "the prefix is empty; set all to purge the history of every key");
+    }
+
+    let purged = 0;
+    do {
+      const page = await this.#runV7(true, options, (stub, call) => stub.purgeHistory(request, call));
+      purged += page.purged;
+      request.pageToken = page.nextPageToken;
+    } while (request.pageToken !== "");
+    return purged;
+  }
+
   readonly #run: Calls["run"] = async (write, options, attempt) =>
     this.#calls.run(write, await this.#version.require(options, HISTORY_VERSION), attempt);
+
+  readonly #runV7: Calls["run"] = async (write, options, attempt) =>
+    this.#calls.run(write, await this.#version.require(options, PAST_READS_VERSION), attempt);
+}
+
+/** Returns the request fields that select the keys of a policy. */
+function scopeOf(method: string, keys: string | HistoryPattern): { prefix: string } | { pattern: string; delimiter: string } {
+  if (!isPlainObject(keys)) {
+    return { prefix: prefixText(keys) };
+  }
+
+  checkOptions(method, keys, PATTERN);
+  const { pattern, delimiter = "" } = keys as HistoryPattern;
+  if (text(pattern, "the pattern", "INVALID_REQUEST") === "") {
+    throw invalid("INVALID_REQUEST", "the pattern is empty; it needs a wildcard, as in tenants/*/config/");
+  }
+  return { pattern, delimiter: text(delimiter, "the delimiter", "INVALID_REQUEST") };
 }
 
 function prefixText(prefix: unknown): string {
@@ -248,8 +391,9 @@ function unixMs(name: string, time: Date): bigint {
   return BigInt(ms);
 }
 
-function stepOf({ key, toVersion, ifVersion }: Partial<Record<keyof RollbackStep, unknown>>): RollbackStep {
-  return { key: keyText(key), toVersion: version("toVersion", toVersion), ifVersion: version("ifVersion", ifVersion) };
+function stepOf(step: { key: string; toVersion?: bigint | undefined; ifVersion?: bigint | undefined; ttl?: number | undefined }): RollbackStep {
+  const { key, toVersion, ifVersion } = step;
+  return { key: keyText(key), toVersion: version("toVersion", toVersion), ifVersion: version("ifVersion", ifVersion), ...expiry(step) };
 }
 
 function withProgress(error: KvError, restored: number): KvError {

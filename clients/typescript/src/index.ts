@@ -29,7 +29,7 @@ export { Entry } from "./entry.js";
 export { KvError, type KvErrorCode, type KvErrorKind } from "./errors.js";
 export { descending, each, nocase, time } from "./expressions.js";
 export { keyHistory, type ApplyRollbackOptions, type EnableHistoryOptions, type HistoryOptions } from "./history.js";
-export type { KeyHistory, RollbackOptions } from "./history.js";
+export type { HistoryPattern, KeyHistory, PurgeHistoryOptions, RangeAtOptions, RollbackOptions } from "./history.js";
 export type { HistoryOperation, HistoryPolicy, KeyVersion, RollbackPlan, RollbackStep } from "./history-types.js";
 export type { GetLeaseOptions, Lease, LeaseDetails, LeaseInfo, ListLeasesOptions } from "./lease.js";
 export type { CampaignOptions, Election, Leadership, Lock, LockOptions } from "./lock.js";

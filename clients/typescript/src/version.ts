@@ -12,6 +12,8 @@ const DOCUMENTS_VERSION = 3;
 export const HISTORY_VERSION = 6;
 /** The cluster version of key patterns, time fields, `containsAny` and aggregates. */
 export const MULTI_TENANCY_VERSION = 6;
+/** The cluster version of past reads, history patterns, grace periods and prefix purges. */
+export const PAST_READS_VERSION = 7;
 /** How long a node that has just started may report a lower version. */
 const STARTUP_MS = 3_000;
 const RETRY_MS = 100;

@@ -6,6 +6,8 @@ import type { BaseClient } from "../src/client.js";
 import type { FieldTest } from "../src/documents.js";
 import type { Entry } from "../src/entry.js";
 import type { KvError } from "../src/errors.js";
+import type { HistoryPolicy, KeyVersion } from "../src/history-types.js";
+import type { KeyHistory, keyHistory } from "../src/history.js";
 import type { CreateIndexOptions } from "../src/queries.js";
 import type { StandardSchema } from "../src/schema.js";
 import type { Transaction } from "../src/transact.js";
@@ -22,6 +24,7 @@ export interface Case {
 /** The functions of the entry point under test. */
 export interface Functions {
   aggregate: typeof aggregate;
+  keyHistory: typeof keyHistory;
   typed: typeof typed;
 }
 
@@ -160,8 +163,63 @@ async function perform(client: BaseClient, op: string, given: Fields, functions:
     case "stats":
       return snakeCase(await client.stats());
     default:
+      return performHistory(functions.keyHistory(client), op, given);
+  }
+}
+
+async function performHistory(past: KeyHistory, op: string, given: Fields): Promise<Json> {
+  const { key, prefix, pattern, delimiter, time_ms, version, to_version, if_version, dry_run, ...rest } = given as Fields &
+    Record<"key" | "prefix" | "pattern" | "delimiter", string> &
+    Record<"version" | "to_version" | "if_version", bigint>;
+  const options = camelCase(rest);
+  const scope = "pattern" in given ? { pattern, delimiter } : prefix;
+  const time = new Date(time_ms as number);
+
+  switch (op) {
+    case "enable_history":
+      return policyResult(await past.enableHistory(scope, options));
+    case "disable_history":
+      return { disabled: await past.disableHistory(scope) };
+    case "list_policies":
+      return (await past.historyPolicies()).filter((policy) => policy.prefix === prefix).map(policyResult)[0] ?? { missing: true };
+    case "list_versions": {
+      const versions = await all("key" in given ? past.history(key, options) : past.historyPrefix(prefix, options));
+      return { items: versions.map(versionResult), count: versions.length };
+    }
+    case "get_version": {
+      const found = await past.getVersion(key, version);
+      return found === undefined ? { missing: true } : versionResult(found);
+    }
+    case "get_at": {
+      const entry = await past.getAt(key, time);
+      return entry === undefined ? { missing: true } : fields(entry);
+    }
+    case "range_at":
+      return listed(await all(past.rangeAt(prefix, time, options)));
+    case "rollback":
+      return { version: await past.rollback(key, to_version, { ...options, ifVersion: BigInt(if_version) }) };
+    case "rollback_prefix": {
+      const plan = await past.planRollback(prefix, time);
+      const steps = plan.pages.flat().map((step) => snakeCase({ ...step, ttl: step.ttl || undefined }));
+      return { ...snakeCase(plan), steps, restored: dry_run ? undefined : await past.applyRollback(plan, options) };
+    }
+    case "purge_history":
+      return { purged: await ("key" in given ? past.purgeHistory(key) : past.purgeHistoryPrefix(prefix)) };
+    default:
       throw new Error(`there is no operation ${op}`);
   }
+}
+
+function policyResult({ earliest, consistentSince, graceUntil, ...rest }: HistoryPolicy): Fields {
+  return { ...rest, earliest_ms: earliest?.getTime(), consistent_since_ms: consistentSince?.getTime(), grace_until_ms: graceUntil?.getTime() };
+}
+
+function versionResult({ entry, time, ...rest }: KeyVersion): Fields {
+  return { ...snakeCase(rest), ...(entry && fields(entry)), deleted: entry === undefined, time_ms: time.getTime() };
+}
+
+function camelCase(given: Fields): Fields {
+  return Object.fromEntries(Object.entries(given).map(([name, value]) => [name.replace(/_(.)/g, (_, letter: string) => letter.toUpperCase()), value]));
 }
 
 function groupResult({ text, count, fields }: AggregateGroup): Fields {

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { after, describe, test } from "node:test";
 
-import { aggregate, Client, typed } from "../src/node.js";
+import { aggregate, Client, keyHistory, typed } from "../src/node.js";
 import { runCase } from "./cases.js";
 import { suite } from "./suite.js";
 
@@ -20,7 +20,7 @@ for (const [transport, endpoints] of [
     after(() => client.close());
     for (const [file, cases] of suite()) {
       for (const each of cases) {
-        test(`${file}: ${each.name}`, () => runCase(client, each, { aggregate, typed }));
+        test(`${file}: ${each.name}`, () => runCase(client, each, { aggregate, keyHistory, typed }));
       }
     }
   });

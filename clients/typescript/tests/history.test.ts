@@ -2,10 +2,10 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { setTimeout } from "node:timers/promises";
 
-import { Code } from "@connectrpc/connect";
+import { Code, ConnectError } from "@connectrpc/connect";
 
+import { ErrorInfoSchema } from "../gen/google/rpc/error_details_pb.js";
 import type { RollbackRequest } from "../gen/kvstore/v1/kv_pb.js";
 import { Client, keyHistory, type KvError } from "../src/node.js";
 import { fake, refusal } from "./fake.js";
@@ -13,6 +13,7 @@ import { testServer } from "./server.js";
 
 const connect = (url: string): Client => new Client({ endpoints: url, routing: false, timeoutMs: 30_000 });
 const getRing = () => ({ clusterVersion: 6 });
+const version7 = () => ({ clusterVersion: 7 });
 
 test("comments never reach an old cluster", async () => {
   await using server = await fake({ getRing: () => ({ clusterVersion: 5 }), touch: () => ({}) });
@@ -42,6 +43,8 @@ test("unsafe arguments are rejected", async () => {
   await assert.rejects(past.rollback("a", 1n, { ifVersion: undefined }), /needs ifUnchanged or ifVersion/);
   await assert.rejects(past.rollback("a", 0n, { ifVersion: 1n }), /toVersion is 0n/);
   await assert.rejects(past.planRollback("a", new Date("yesterday")), /valid Date/);
+  await assert.rejects(past.disableHistory({ pattern: "" }), /pattern is empty/);
+  await assert.rejects(past.purgeHistoryPrefix(""), /set all/);
   // @ts-expect-error: a touch creates no version
   await assert.rejects(kv.touch("a", 1, { comment: "why" }), /unknown option "comment"/);
 });
@@ -81,6 +84,89 @@ test("applyRollback retries a page and reports its progress", async () => {
   assert.notEqual(ids[1], ids[2]);
 });
 
+test("version 6 receives no newer request", async () => {
+  await using server = await fake({ getRing });
+  using kv = connect(server.url);
+  const past = keyHistory(kv);
+
+  const calls = [
+    past.enableHistory({ pattern: "*/" }),
+    past.enableHistory("a", { keep: 1, grace: 60 }),
+    past.disableHistory({ pattern: "*/" }),
+    past.getAt("a", new Date()),
+    past.rangeAt("a", new Date()).next(),
+    past.purgeHistoryPrefix("a"),
+  ];
+
+  await Promise.all(calls.map((call) => assert.rejects(call, { kind: "unsupported", message: /cluster version 7/ })));
+});
+
+test("enableHistory waits for a pattern and logs the warning", async (t) => {
+  const warn = t.mock.method(console, "warn", () => {});
+  const listHistoryPolicies = () => ({ policies: [{ prefix: "*/", pattern: "*/", ready: true }] });
+  await using server = await fake({ getRing: version7, enableHistory: () => ({ warning: "a probable mistake" }), listHistoryPolicies });
+  using kv = connect(server.url);
+
+  assert.equal((await keyHistory(kv).enableHistory({ pattern: "*/" })).pattern, "*/");
+  assert.match(String(warn.mock.calls[0]?.arguments[0]), /a probable mistake/);
+});
+
+test("a prefix purge adds up its pages", async () => {
+  const pages = [{ purged: 2, nextPageToken: "1" }, { purged: 3 }];
+  await using server = await fake({ getRing: version7, purgeHistory: ({ pageToken }) => pages[Number(pageToken)] ?? {} });
+  using kv = connect(server.url);
+
+  assert.equal(await keyHistory(kv).purgeHistoryPrefix("", { all: true }), 5);
+});
+
+test("applyRollback passes on the TTL of each step", async () => {
+  const ttls = [undefined, 0, 60];
+  const steps = ttls.map((ttl) => ({ key: "a", toVersion: 1n, ifVersion: 2n, ttl }));
+  const sent: unknown[] = [];
+  const rollback = (request: RollbackRequest) => {
+    sent.push(...request.steps.map(({ ttl }) => ttl));
+    return {};
+  };
+  await using server = await fake({ getRing, planRollback: () => ({ steps, approximate: true }), rollback });
+  using kv = connect(server.url);
+
+  const plan = await keyHistory(kv).planRollback("", new Date());
+  await keyHistory(kv).applyRollback(plan);
+
+  assert.deepEqual([plan.approximate, sent], [true, ttls]);
+});
+
+function overQuota(): ConnectError {
+  const info = { desc: ErrorInfoSchema, value: { reason: "QUOTA", domain: "kvstore", metadata: { tenant: "t/" } } };
+  return new ConnectError("the tenant is full", Code.ResourceExhausted, undefined, [info]);
+}
+
+// A rollback succeeds for each "+" and exceeds the quota for each "-". The last outcome repeats.
+for (const [outcomes, keys, expected] of [
+  ["-+-+", "abaa", 2],
+  ["--", "ab", "QUOTA after 0"],
+  ["-+-", `ab${"a".repeat(12)}`, "QUOTA after 1"],
+] as const) {
+  test(`applyRollback defers pages over quota: ${outcomes}`, async () => {
+    const sent: RollbackRequest[] = [];
+    const rollback = (request: RollbackRequest) => {
+      const outcome = outcomes[sent.push(request) - 1] ?? outcomes.at(-1);
+      return outcome === "+" ? {} : Promise.reject(overQuota());
+    };
+    await using server = await fake({ getRing, rollback });
+    using kv = connect(server.url);
+    const pages = ["a", "b"].map((key) => [{ key, toVersion: 1n, ifVersion: 2n }]);
+
+    const result = await keyHistory(kv)
+      .applyRollback({ pages, unreachableKeys: [], leasedKeys: [] })
+      .catch(({ reason, metadata }: KvError) => `${reason} after ${metadata["restored"]}`);
+
+    assert.equal(result, expected);
+    assert.equal(sent.map(({ steps }) => steps[0]?.key).join(""), keys);
+    assert.equal(new Set(sent.map(({ requestId }) => requestId)).size, keys.length);
+  });
+}
+
 test("a node records and rolls back", async () => {
   using kv = connect(testServer.grpc);
   const past = keyHistory(kv);
@@ -104,7 +190,7 @@ test("a node records and rolls back", async () => {
   }
   assert.deepEqual(changes, ["rollback:fix", "delete:remove", "put:break", "existing:"]);
 
-  await setTimeout(3); // Times have a resolution of one millisecond.
+  await past.getAt("c/a", newest.time); // Dates all later writes after that time.
   await kv.batchPut({ "c/a": 2, "c/b": 3 });
   assert.equal(await past.applyRollback(await past.planRollback("c/", newest.time)), 2);
   assert.deepEqual((await kv.batchGet(["c/a", "c/b"])).map(({ text }) => text), ["[ 1 ]"]);
