@@ -183,12 +183,35 @@ public final class AsyncKvClient extends AsyncKvCommands {
 
   /** Creates or changes a history policy; see {@link KvClient#enableHistory}. */
   public CompletableFuture<HistoryPolicy> enableHistory(String prefix, HistoryLimits limits) {
-    return BackgroundBuild.ofHistory(this, prefix, limits).start();
+    return BackgroundBuild.ofHistory(this, prefix, () -> HistoryCalls.enable(prefix, limits))
+        .start();
+  }
+
+  /** Like {@link #enableHistory}, for a pattern; see {@link KvClient#enableHistoryPattern}. */
+  public CompletableFuture<HistoryPolicy> enableHistoryPattern(
+      String pattern, HistoryLimits limits) {
+    return enableHistoryPattern(pattern, "/", limits);
+  }
+
+  /**
+   * Like {@link #enableHistoryPattern(String, HistoryLimits)}, with the character that ends a
+   * segment.
+   */
+  public CompletableFuture<HistoryPolicy> enableHistoryPattern(
+      String pattern, String delimiter, HistoryLimits limits) {
+    return BackgroundBuild.ofHistory(
+            this, pattern, () -> HistoryCalls.enablePattern(pattern, delimiter, limits))
+        .start();
   }
 
   /** Removes a policy and its history; see {@link KvClient#disableHistory}. */
   public CompletableFuture<Boolean> disableHistory(String prefix) {
     return submit(() -> HistoryCalls.disable(prefix));
+  }
+
+  /** Like {@link #disableHistory}, for the policy of a pattern. */
+  public CompletableFuture<Boolean> disableHistoryPattern(String pattern) {
+    return submit(() -> HistoryCalls.disablePattern(pattern));
   }
 
   /** Lists the policies that cover keys which the user may read, in prefix order. */
@@ -221,6 +244,22 @@ public final class AsyncKvClient extends AsyncKvCommands {
     return submit(() -> HistoryCalls.getVersion(key, version, transport.json()));
   }
 
+  /** Reads a key as it was at a past time; see {@link KvClient#getAt}. */
+  public CompletableFuture<Optional<Entry>> getAt(String key, Instant time) {
+    return submit(() -> HistoryCalls.getAt(key, time, transport.json()));
+  }
+
+  /** Reads the first page of a range at a past time; see {@link KvClient#rangeAt}. */
+  public CompletableFuture<Page<Entry>> rangeAt(KeyRange range, Instant time) {
+    return rangeAt(range, time, RangeAtOptions.defaults());
+  }
+
+  /** Like {@link #rangeAt(KeyRange, Instant)}, with options. */
+  public CompletableFuture<Page<Entry>> rangeAt(
+      KeyRange range, Instant time, RangeAtOptions options) {
+    return submit(() -> PastCursor.of(range, time, options).page(this));
+  }
+
   /** Writes a past version of a key again; see {@link KvClient#rollback}. */
   public CompletableFuture<Long> rollback(String key, long toVersion, RollbackOptions options) {
     return submit(() -> HistoryCalls.rollback(key, toVersion, options));
@@ -251,6 +290,23 @@ public final class AsyncKvClient extends AsyncKvCommands {
   /** Deletes a key's past versions; see {@link KvClient#purgeHistory}. */
   public CompletableFuture<Integer> purgeHistory(String key) {
     return submit(() -> HistoryCalls.purge(key));
+  }
+
+  /**
+   * Runs {@link KvClient#purgeHistoryPrefix} on the client's executor. Cancelling the future skips
+   * the remaining pages.
+   */
+  public CompletableFuture<Long> purgeHistoryPrefix(String prefix) {
+    var result = new CompletableFuture<Long>();
+    var purge = new PrefixPurge(this, result::isDone);
+    return result.completeAsync(() -> purge.purge(prefix), transport.executor());
+  }
+
+  /** Like {@link #purgeHistoryPrefix}, for every key. */
+  public CompletableFuture<Long> purgeAllHistory() {
+    var result = new CompletableFuture<Long>();
+    return result.completeAsync(
+        new PrefixPurge(this, result::isDone)::purgeAll, transport.executor());
   }
 
   /** Returns storage and operation statistics. */

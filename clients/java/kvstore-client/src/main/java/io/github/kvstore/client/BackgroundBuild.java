@@ -56,11 +56,10 @@ final class BackgroundBuild<T> {
   }
 
   static BackgroundBuild<HistoryPolicy> ofHistory(
-      AsyncKvClient client, String prefix, HistoryLimits limits) {
+      AsyncKvClient client, String prefixOrPattern, Supplier<Call<?, ?, HistoryPolicy>> enable) {
     var kind =
         new Kind<>("policy", HistoryCalls.policies(), HistoryPolicy::prefix, HistoryPolicy::ready);
-    return new BackgroundBuild<>(
-        client, kind, prefix, () -> HistoryCalls.enable(prefix, limits), true);
+    return new BackgroundBuild<>(client, kind, prefixOrPattern, enable, true);
   }
 
   /** Runs on the calling thread, which may be the only thread of the client's executor. */

@@ -26,6 +26,14 @@ final class Checks {
     return text("INVALID_KEY", "the prefix", prefix);
   }
 
+  static String pattern(String pattern) {
+    if (text("INVALID_REQUEST", "the pattern", pattern).isEmpty()) {
+      throw Errors.invalid(
+          "INVALID_REQUEST", "the pattern is empty; it needs a wildcard, as in tenants/*/orders/");
+    }
+    return pattern;
+  }
+
   static String comment(String comment) {
     return text("INVALID_REQUEST", "the comment", comment);
   }

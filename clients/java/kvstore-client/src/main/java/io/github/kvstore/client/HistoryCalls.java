@@ -3,6 +3,7 @@ package io.github.kvstore.client;
 import io.github.kvstore.v1.DisableHistoryRequest;
 import io.github.kvstore.v1.DisableHistoryResponse;
 import io.github.kvstore.v1.EnableHistoryRequest;
+import io.github.kvstore.v1.EnableHistoryResponse;
 import io.github.kvstore.v1.GetVersionRequest;
 import io.github.kvstore.v1.HistoryServiceGrpc;
 import io.github.kvstore.v1.ListHistoryPoliciesRequest;
@@ -11,6 +12,7 @@ import io.github.kvstore.v1.PlanRollbackRequest;
 import io.github.kvstore.v1.PlanRollbackResponse;
 import io.github.kvstore.v1.PurgeHistoryRequest;
 import io.github.kvstore.v1.PurgeHistoryResponse;
+import io.github.kvstore.v1.ReadAtRequest;
 import io.github.kvstore.v1.RollbackRequest;
 import java.time.Instant;
 import java.util.List;
@@ -18,12 +20,15 @@ import java.util.Optional;
 
 /** Builds the calls of HistoryService. */
 final class HistoryCalls {
+  private static final System.Logger LOG = System.getLogger(KvClient.class.getName());
+
   private HistoryCalls() {}
 
   static boolean isRead(Object request) {
     return request instanceof ListHistoryPoliciesRequest
         || request instanceof ListVersionsRequest
         || request instanceof GetVersionRequest
+        || request instanceof ReadAtRequest
         || request instanceof PlanRollbackRequest;
   }
 
@@ -34,18 +39,55 @@ final class HistoryCalls {
         || request instanceof PurgeHistoryRequest;
   }
 
+  static boolean needsPastReadsVersion(Object request) {
+    if (request instanceof EnableHistoryRequest enable) {
+      return !enable.getPattern().isEmpty() || enable.getGraceSeconds() != 0;
+    }
+    return request instanceof ReadAtRequest
+        || (request instanceof DisableHistoryRequest disable && !disable.getPattern().isEmpty())
+        || (request instanceof PurgeHistoryRequest purge && purge.hasPrefix());
+  }
+
   static Call<?, ?, HistoryPolicy> enable(String prefix, HistoryLimits limits) {
+    return enable(limits.request.toBuilder().setPrefix(Checks.prefix(prefix)));
+  }
+
+  private static Call<?, ?, HistoryPolicy> enable(EnableHistoryRequest.Builder request) {
     return Call.of(
-        HistoryServiceGrpc.getEnableHistoryMethod(),
-        limits.request.toBuilder().setPrefix(Checks.prefix(prefix)).build(),
-        response -> new HistoryPolicy(response.getPolicy()));
+        HistoryServiceGrpc.getEnableHistoryMethod(), request.build(), HistoryCalls::enabled);
+  }
+
+  static Call<?, ?, HistoryPolicy> enablePattern(
+      String pattern, String delimiter, HistoryLimits limits) {
+    return enable(
+        limits.request.toBuilder()
+            .setPattern(Checks.pattern(pattern))
+            .setDelimiter(Checks.text("INVALID_REQUEST", "the delimiter", delimiter)));
+  }
+
+  private static HistoryPolicy enabled(EnableHistoryResponse response) {
+    var policy = new HistoryPolicy(response.getPolicy());
+    if (!response.getWarning().isEmpty()) {
+      LOG.log(
+          System.Logger.Level.WARNING,
+          "history policy " + policy.prefix() + ": " + response.getWarning());
+    }
+    return policy;
   }
 
   static Call<?, ?, Boolean> disable(String prefix) {
+    return disable(DisableHistoryRequest.newBuilder().setPrefix(Checks.prefix(prefix)));
+  }
+
+  private static Call<?, ?, Boolean> disable(DisableHistoryRequest.Builder request) {
     return Call.of(
         HistoryServiceGrpc.getDisableHistoryMethod(),
-        DisableHistoryRequest.newBuilder().setPrefix(Checks.prefix(prefix)).build(),
+        request.build(),
         DisableHistoryResponse::getDisabled);
+  }
+
+  static Call<?, ?, Boolean> disablePattern(String pattern) {
+    return disable(DisableHistoryRequest.newBuilder().setPattern(Checks.pattern(pattern)));
   }
 
   static Call<?, ?, List<HistoryPolicy>> policies() {
@@ -63,6 +105,15 @@ final class HistoryCalls {
         request.build(),
         response -> new KeyVersion(response.getVersion(), json),
         "KEY_NOT_FOUND");
+  }
+
+  static Call<?, ?, Optional<Entry>> getAt(String key, Instant time, Json json) {
+    var request =
+        ReadAtRequest.newBuilder().setKey(Checks.key(key)).setTimeMs(Checks.unixMillis(time));
+    return Call.of(
+        HistoryServiceGrpc.getReadAtMethod(),
+        request.build(),
+        response -> PastCursor.entriesOf(response, json).stream().findFirst());
   }
 
   static Call<?, ?, Long> rollback(String key, long toVersion, RollbackOptions options) {
@@ -112,5 +163,11 @@ final class HistoryCalls {
         HistoryServiceGrpc.getPurgeHistoryMethod(),
         PurgeHistoryRequest.newBuilder().setKey(Checks.key(key)).build(),
         PurgeHistoryResponse::getPurged);
+  }
+
+  static Call<?, ?, PurgeHistoryResponse> purgePage(String prefix, String token) {
+    var request =
+        PurgeHistoryRequest.newBuilder().setPrefix(Checks.prefix(prefix)).setPageToken(token);
+    return Call.of(HistoryServiceGrpc.getPurgeHistoryMethod(), request.build(), page -> page);
   }
 }

@@ -34,4 +34,18 @@ public final class HistoryLimits {
     }
     return new HistoryLimits(request.toBuilder().setKeepSeconds(Checks.ttlSeconds(keep)));
   }
+
+  /**
+   * Delays a lower limit, so that another call can raise it again without a loss. By default, and
+   * with zero, a lower limit deletes versions at once. Needs cluster version 7.
+   */
+  public HistoryLimits withGrace(Duration grace) {
+    if (grace.isNegative() || grace.compareTo(Checks.MAX_TTL) > 0) {
+      throw Errors.invalid(
+          "INVALID_OPTION",
+          "grace is " + grace + "; it must be from 0 to " + Checks.MAX_TTL.toSeconds() + " s");
+    }
+    return new HistoryLimits(
+        request.toBuilder().setGraceSeconds(grace.isZero() ? 0 : Checks.ttlSeconds(grace)));
+  }
 }

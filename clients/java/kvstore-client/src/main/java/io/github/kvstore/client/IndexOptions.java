@@ -31,10 +31,7 @@ public final class IndexOptions {
    * #withSegments}, and needs cluster version 6.
    */
   public static IndexOptions ofPattern(String pattern, String... fields) {
-    if (Checks.text("INVALID_REQUEST", "the pattern", pattern).isEmpty()) {
-      throw Errors.invalid(
-          "INVALID_REQUEST", "the pattern is empty; it needs a wildcard, as in tenants/*/orders/");
-    }
+    Checks.pattern(pattern);
     return new IndexOptions(of("", fields).definition.toBuilder().setPattern(pattern), true);
   }
 

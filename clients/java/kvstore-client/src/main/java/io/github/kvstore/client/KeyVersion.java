@@ -1,6 +1,7 @@
 package io.github.kvstore.client;
 
 import io.github.kvstore.v1.Item;
+import java.time.Duration;
 import java.time.Instant;
 import java.util.Optional;
 import java.util.OptionalLong;
@@ -27,10 +28,24 @@ public final class KeyVersion {
 
   /** Returns what the change stored, with the TTL that it had then, unless it removed the key. */
   public Optional<Entry> entry() {
-    if (message.getDeleted()) {
-      return Optional.empty();
-    }
+    return message.getDeleted() ? Optional.empty() : Optional.of(new Entry(item().build(), json));
+  }
 
+  /**
+   * Returns the entry of a past read, whose lifetime is that of the last touch, if there was one.
+   */
+  Entry pastEntry() {
+    Item.Builder item = item();
+    if (message.hasTouchedTtl()) {
+      item.clearTtl().clearLease();
+    }
+    if (message.getTouchedTtl() != 0) {
+      item.setTtl(message.getTouchedTtl());
+    }
+    return new Entry(item.build(), json);
+  }
+
+  private Item.Builder item() {
     var item = Item.newBuilder().setKey(key()).setVersion(version());
     if (message.hasValue()) {
       item.setValue(message.getValue());
@@ -44,7 +59,17 @@ public final class KeyVersion {
     if (message.hasLease()) {
       item.setLease(message.getLease());
     }
-    return Optional.of(new Entry(item.build(), json));
+    return item;
+  }
+
+  /**
+   * Returns the TTL that the last touch gave the value, or zero if it made the value permanent. The
+   * result is empty if the value was not touched.
+   */
+  public Optional<Duration> touchedTtl() {
+    return message.hasTouchedTtl()
+        ? Optional.of(LeaseCalls.seconds(message.getTouchedTtl()))
+        : Optional.empty();
   }
 
   /** Returns the operation. */
@@ -52,7 +77,7 @@ public final class KeyVersion {
     return HistoryOperation.of(message.getOperation());
   }
 
-  /** Returns the time of the change, by the clock of the node that received it. */
+  /** Returns the time of the change. From cluster version 7, a transaction has one time. */
   public Instant time() {
     return Instant.ofEpochMilli(message.getTimeMs());
   }

@@ -372,10 +372,33 @@ public final class KvClient implements AutoCloseable {
   /**
    * Creates the history policy of a prefix or changes its limits, and waits until the existing
    * values are recorded. Only {@link #withTimeout} limits the wait. Needs the admin permission.
+   *
+   * <p>The server's warning about a probable mistake, such as a wildcard in the prefix, is logged.
    */
   public HistoryPolicy enableHistory(String prefix, HistoryLimits limits) {
     Threads.checkMayBlock();
-    return BackgroundBuild.ofHistory(async, prefix, limits).run();
+    return BackgroundBuild.ofHistory(async, prefix, () -> HistoryCalls.enable(prefix, limits))
+        .run();
+  }
+
+  /**
+   * Like {@link #enableHistory}, for the keys that start with a pattern, in which a segment {@code
+   * *} stands for any one segment. Needs cluster version 7.
+   */
+  public HistoryPolicy enableHistoryPattern(String pattern, HistoryLimits limits) {
+    return enableHistoryPattern(pattern, "/", limits);
+  }
+
+  /**
+   * Like {@link #enableHistoryPattern(String, HistoryLimits)}, with the character that ends a
+   * segment.
+   */
+  public HistoryPolicy enableHistoryPattern(
+      String pattern, String delimiter, HistoryLimits limits) {
+    Threads.checkMayBlock();
+    return BackgroundBuild.ofHistory(
+            async, pattern, () -> HistoryCalls.enablePattern(pattern, delimiter, limits))
+        .run();
   }
 
   /**
@@ -384,6 +407,11 @@ public final class KvClient implements AutoCloseable {
    */
   public boolean disableHistory(String prefix) {
     return execute(HistoryCalls.disable(prefix));
+  }
+
+  /** Like {@link #disableHistory}, for the policy of a pattern. */
+  public boolean disableHistoryPattern(String pattern) {
+    return execute(HistoryCalls.disablePattern(pattern));
   }
 
   /** Lists the policies that cover keys which the user may read, in prefix order. */
@@ -417,6 +445,29 @@ public final class KvClient implements AutoCloseable {
   }
 
   /**
+   * Reads a key as it was at a past time. The result is empty if the key did not exist. The entry's
+   * TTL is the full lifetime that the key had then, and not the time that was left. Needs cluster
+   * version 7.
+   */
+  public Optional<Entry> getAt(String key, Instant time) {
+    return execute(HistoryCalls.getAt(key, time, transport.json()));
+  }
+
+  /**
+   * Like {@link #getAt}, for the keys of a range, lazily and in key order. One policy must cover
+   * the range's entire prefix. All reads of one time see the same state, which has each transaction
+   * whole or not at all.
+   */
+  public Stream<Entry> rangeAt(KeyRange range, Instant time) {
+    return rangeAt(range, time, RangeAtOptions.defaults());
+  }
+
+  /** Like {@link #rangeAt(KeyRange, Instant)}, with options. */
+  public Stream<Entry> rangeAt(KeyRange range, Instant time, RangeAtOptions options) {
+    return PastCursor.of(range, time, options).stream(this);
+  }
+
+  /**
    * Writes a past version of a key again, if the condition in the options holds. Returns the key's
    * new version, or 0 if the restored version is a removal.
    */
@@ -430,8 +481,9 @@ public final class KvClient implements AutoCloseable {
   }
 
   /**
-   * Applies a plan, and returns the number of restored keys. Each page is atomic. If a page fails,
-   * the earlier pages stay applied, and the exception's metadata {@code restored} counts their
+   * Applies a plan, and returns the number of restored keys. Each page is atomic. A page that a
+   * quota rejects is retried after the other pages, because they may delete keys. If a page fails,
+   * the applied pages stay applied, and the exception's metadata {@code restored} counts their
    * keys. Plan again to continue.
    */
   public int applyRollback(RollbackPlan plan) {
@@ -444,11 +496,24 @@ public final class KvClient implements AutoCloseable {
   }
 
   /**
-   * Deletes all versions of a key except the newest, and returns their number. Needs the admin
-   * permission.
+   * Deletes the past versions of a key, and returns their number. From cluster version 7, a deleted
+   * key loses its entire history. Needs the admin permission.
    */
   public int purgeHistory(String key) {
     return execute(HistoryCalls.purge(key));
+  }
+
+  /**
+   * Like {@link #purgeHistory}, for all keys under a prefix, which must not be empty. The purge is
+   * not atomic, so repeat it after an error. Needs cluster version 7.
+   */
+  public long purgeHistoryPrefix(String prefix) {
+    return new PrefixPurge(async, () -> false).purge(prefix);
+  }
+
+  /** Like {@link #purgeHistoryPrefix}, for every key. */
+  public long purgeAllHistory() {
+    return new PrefixPurge(async, () -> false).purgeAll();
   }
 
   /** Returns storage and operation statistics. */

@@ -15,11 +15,17 @@ record PrefixRollback(AsyncKvClient client, BooleanSupplier cancelled) {
   /** Bounds the memory of a plan. */
   private static final int MAX_KEYS = 100_000;
 
+  // Pages that a quota rejects are retried for about 3 s, because freed usage takes up to a second
+  // to reach all shards.
+  private static final int QUOTA_RETRIES = 12;
+  private static final long QUOTA_RETRY_MILLIS = 250;
+
   RollbackPlan plan(String prefix, Instant time) {
     var pages = new ArrayList<List<RollbackStep>>();
     var unreachableKeys = new ArrayList<String>();
     var leasedKeys = new ArrayList<String>();
 
+    boolean approximate = false;
     int keys = 0;
     String token = "";
     do {
@@ -39,9 +45,10 @@ record PrefixRollback(AsyncKvClient client, BooleanSupplier cancelled) {
       }
       unreachableKeys.addAll(page.getUnreachableKeysList());
       leasedKeys.addAll(page.getLeasedKeysList());
+      approximate |= page.getApproximate();
       token = page.getNextPageToken();
     } while (!token.isEmpty());
-    return new RollbackPlan(pages, unreachableKeys, leasedKeys);
+    return new RollbackPlan(pages, unreachableKeys, leasedKeys, approximate);
   }
 
   int apply(RollbackPlan plan, ApplyRollbackOptions options) {
@@ -56,15 +63,39 @@ record PrefixRollback(AsyncKvClient client, BooleanSupplier cancelled) {
       throw new KvException(Code.FAILED_PRECONDITION, "FAILED_PRECONDITION", message, Map.of());
     }
 
+    return applyPages(plan.pages(), options.write);
+  }
+
+  private int applyPages(List<List<RollbackStep>> pages, WriteOptions options) {
     int restored = 0;
-    for (List<RollbackStep> page : plan.pages()) {
+    for (int retries = 0; ; retries++) {
+      var deferred = new ArrayList<List<RollbackStep>>();
+      KvException rejection = null;
+      for (List<RollbackStep> page : pages) {
+        try {
+          restored += execute(HistoryCalls.rollbackPage(page, options));
+        } catch (QuotaExceededException e) {
+          deferred.add(page);
+          rejection = e;
+        } catch (KvException e) {
+          throw withProgress(e, restored);
+        }
+      }
+
+      if (rejection == null) {
+        return restored;
+      }
+      if (restored == 0 || retries == QUOTA_RETRIES) {
+        throw withProgress(rejection, restored);
+      }
+
+      pages = deferred;
       try {
-        restored += execute(HistoryCalls.rollbackPage(page, options.write));
-      } catch (KvException e) {
-        throw withProgress(e, restored);
+        Thread.sleep(QUOTA_RETRY_MILLIS);
+      } catch (InterruptedException e) {
+        throw withProgress(Errors.interrupted(), restored);
       }
     }
-    return restored;
   }
 
   private static KvException withProgress(KvException error, int restored) {

@@ -26,7 +26,7 @@ public final class RollbackOptions {
     return new RollbackOptions(WriteOptions.ifUnchanged(entry), null);
   }
 
-  /** Sets the restored value's time to live. By default, the version's own TTL starts again. */
+  /** Sets the restored value's time to live. By default, the version's last TTL starts again. */
   public RollbackOptions withTtl(Duration ttl) {
     return new RollbackOptions(write, Checks.ttlSeconds(ttl));
   }

@@ -7,12 +7,17 @@ public final class RollbackPlan {
   private final List<List<RollbackStep>> pages;
   private final List<String> unreachableKeys;
   private final List<String> leasedKeys;
+  private final boolean approximate;
 
   RollbackPlan(
-      List<List<RollbackStep>> pages, List<String> unreachableKeys, List<String> leasedKeys) {
+      List<List<RollbackStep>> pages,
+      List<String> unreachableKeys,
+      List<String> leasedKeys,
+      boolean approximate) {
     this.pages = List.copyOf(pages);
     this.unreachableKeys = List.copyOf(unreachableKeys);
     this.leasedKeys = List.copyOf(leasedKeys);
+    this.approximate = approximate;
   }
 
   /** Returns the steps in key order. Each page is applied as one transaction. */
@@ -28,6 +33,14 @@ public final class RollbackPlan {
   /** Returns the changed keys that the plan leaves alone, because they had or have a lease. */
   public List<String> leasedKeys() {
     return leasedKeys;
+  }
+
+  /**
+   * Returns whether the time is before {@link HistoryPolicy#consistentSince}, so that the plan may
+   * include only part of a transaction.
+   */
+  public boolean approximate() {
+    return approximate;
   }
 
   @Override

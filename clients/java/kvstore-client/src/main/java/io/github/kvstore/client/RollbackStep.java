@@ -1,5 +1,8 @@
 package io.github.kvstore.client;
 
+import java.time.Duration;
+import java.util.Optional;
+
 /** The part of a {@link RollbackPlan} that returns one key to a past version. */
 public final class RollbackStep {
   final io.github.kvstore.v1.RollbackStep message;
@@ -21,6 +24,14 @@ public final class RollbackStep {
   /** Returns the version that the key must still have, or 0 if it must still be missing. */
   public long ifVersion() {
     return message.getIfVersion();
+  }
+
+  /**
+   * Returns the restored value's time to live, where zero means none. If the result is empty, the
+   * version's last TTL starts again.
+   */
+  public Optional<Duration> ttl() {
+    return message.hasTtl() ? Optional.of(LeaseCalls.seconds(message.getTtl())) : Optional.empty();
   }
 
   @Override

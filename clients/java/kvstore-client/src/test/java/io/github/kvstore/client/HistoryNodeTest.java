@@ -14,7 +14,7 @@ import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
 @EnabledIfEnvironmentVariable(named = "KVSTORE", matches = ".+")
 class HistoryNodeTest {
   @Test
-  void recordsAndRollsBack(KvClient injected) throws InterruptedException {
+  void recordsAndRollsBack(KvClient injected) {
     KvClient client = injected.withTimeout(Duration.ofSeconds(60));
     Duration hour = Duration.ofHours(1);
     long first = client.putText("c/a", "[ 1 ]", PutOptions.ttl(hour));
@@ -44,7 +44,7 @@ class HistoryNodeTest {
         .map(version -> version.operation() + ":" + version.comment())
         .containsExactly("ROLLBACK:fix", "DELETE:remove", "PUT:break", "EXISTING:");
 
-    Thread.sleep(2); // Times have a resolution of one millisecond.
+    client.getAt("c/a", newest.time()); // Dates all later writes after that time.
     client.batchPut(Map.of("c/a", 2, "c/b", 3));
     RollbackPlan plan = client.planRollback("c/", newest.time());
     assertThat(client.async().applyRollback(plan).join()).isEqualTo(2);

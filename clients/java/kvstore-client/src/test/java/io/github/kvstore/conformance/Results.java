@@ -21,7 +21,7 @@ import java.util.Optional;
 
 /** Converts the client's results to the suite's field names. */
 final class Results {
-  private static final Map<String, Object> MISSING = Map.of("missing", true);
+  static final Map<String, Object> MISSING = Map.of("missing", true);
 
   private Results() {}
 
@@ -136,7 +136,7 @@ final class Results {
         "missing", result.version() == 0);
   }
 
-  private static Map<String, Object> entry(Entry entry) {
+  static Map<String, Object> entry(Entry entry) {
     Map<String, Object> fields = new HashMap<>();
     fields.put("key", entry.key());
     fields.put("version", entry.version());

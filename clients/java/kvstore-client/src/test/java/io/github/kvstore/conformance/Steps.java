@@ -106,7 +106,7 @@ final class Steps implements AutoCloseable {
       case "put_lossy" ->
           Map.of("rejected", isLossyPutRejected(step.text("key"), step.text("content")));
       case "read_typed" -> readTyped(step.text("key"), step.text("through"));
-      default -> throw new AssertionError("unknown step " + op);
+      default -> new HistorySteps(client, blocking).perform(op, step);
     };
   }
 
@@ -416,13 +416,13 @@ final class Steps implements AutoCloseable {
     return CompletableFuture.runAsync(action, task -> new Thread(task).start());
   }
 
-  private static <T> List<T> drain(Stream<T> stream) {
+  static <T> List<T> drain(Stream<T> stream) {
     try (stream) {
       return stream.toList();
     }
   }
 
-  private static <T> List<T> pages(CompletableFuture<Page<T>> first) {
+  static <T> List<T> pages(CompletableFuture<Page<T>> first) {
     Page<T> page = await(first);
     List<T> items = new ArrayList<>(page.items());
     while (page.hasNext()) {
@@ -438,7 +438,7 @@ final class Steps implements AutoCloseable {
     return items;
   }
 
-  private static <T> T await(CompletableFuture<T> future) {
+  static <T> T await(CompletableFuture<T> future) {
     try {
       return future.orTimeout(2, TimeUnit.MINUTES).join();
     } catch (CompletionException e) {
