@@ -154,6 +154,12 @@ class Rest:
             return self.post(name, request | {"consistency": level and f"CONSISTENCY_{level}"})
         return self.json("GET", f"/api/v1/{name}" if name in ("count", "query") else f"/api/v1/kv/{name}", request)
 
+    def pages(self, path: str, query: dict[str, Any]) -> list[dict[str, Any]]:
+        pages = [self.json("GET", path, query)]
+        while token := pages[-1]["nextPageToken"]:
+            pages.append(self.json("GET", path, query | {"pageToken": token}))
+        return pages
+
     def range(self, limit=None, page_size=None, method="range", **query):
         items, prefixes, token = [], [], None
         while limit is None or len(items) + len(prefixes) < max(limit, 1):
@@ -238,6 +244,70 @@ class Rest:
             token = page["nextPageToken"]
         return leases.get(id, {"missing": True})
 
+    def enable_history(self, keep: int | None = None, grace: int | None = None, **request: Any) -> dict[str, Any]:
+        name = self.post("history/enable", request | {"keepSeconds": keep, "graceSeconds": grace})["policy"]["prefix"]
+        deadline = time.monotonic() + 60
+        while not (policy := self.list_policies(name))["ready"]:
+            assert time.monotonic() < deadline, f"the backfill does not finish: {policy}"
+            time.sleep(0.02)
+        return policy
+
+    def disable_history(self, **request: Any) -> Any:
+        return self.post("history/disable", request)
+
+    def list_policies(self, prefix: str) -> dict[str, Any]:
+        for policy in self.json("GET", "/api/v1/history/policies")["policies"]:
+            if policy["prefix"] == prefix:
+                return integers(snake_case(policy)) | {"keep": policy["keepSeconds"], "pattern": policy["pattern"] or None}
+        return {"missing": True}
+
+    def versions(self, path: str, query: dict[str, Any]) -> list[dict[str, Any]]:
+        return [key_version(each) for page in self.pages(path, query) for each in page["versions"]]
+
+    def list_versions(self, page_size: int | None = None, **query: Any) -> dict[str, Any]:
+        return listed(self.versions("/api/v1/history", query | {"limit": page_size}))
+
+    def get_version(self, **query: Any) -> dict[str, Any]:
+        try:
+            return key_version(self.json("GET", "/api/v1/history/version", query)["version"])
+        except Refused as refused:
+            if refused.reason != "KEY_NOT_FOUND":
+                raise
+            return {"missing": True}
+
+    def get_at(self, **query: Any) -> dict[str, Any]:
+        return next(iter(self.range_at(**query)["items"]), {"missing": True})
+
+    def range_at(self, start: str | None = None, end: str | None = None, keys_only: bool | None = None, page_size: int | None = None,
+                 **query: Any) -> dict[str, Any]:
+        query |= {"startKey": start, "endKey": end, "omitValues": keys_only, "limit": page_size}
+        versions = self.versions("/api/v1/history/at", query)
+        return listed([each | {"ttl": each.get("touched_ttl", each.get("ttl")) or None} for each in versions])
+
+    def rollback(self, **step: Any) -> dict[str, Any]:
+        return {"version": int(self.post("history/rollback", {"steps": [step]})["versions"][0])}
+
+    def rollback_prefix(self, dry_run: bool = False, skip_unreachable: bool = False, **query: Any) -> dict[str, Any]:
+        pages = self.pages("/api/v1/history/rollback-plan", query)
+        plan = {
+            "steps": [integers(snake_case(step)) | {"ttl": step.get("ttl") or None} for page in pages for step in page["steps"]],
+            "unreachable_keys": [key for page in pages for key in page["unreachableKeys"]],
+            "approximate": any(page["approximate"] for page in pages),
+        }
+        if dry_run:
+            return plan
+
+        assert skip_unreachable or not plan["unreachable_keys"], f"the plan has unreachable keys: {plan}"
+        applied = [self.post("history/rollback", {"steps": page["steps"]}) for page in pages if page["steps"]]
+        return plan | {"restored": sum(len(each["versions"]) for each in applied)}
+
+    def purge_history(self, **request: Any) -> dict[str, Any]:
+        purged, token = 0, None
+        while token != "":
+            page = self.post("history/purge", request | {"pageToken": token})
+            purged, token = purged + page["purged"], page["nextPageToken"]
+        return {"purged": purged}
+
     def stats(self):
         return snake_case(self.json("GET", "/api/v1/kv/stats"))
 
@@ -281,7 +351,12 @@ def operation_result(kind: str, result: dict) -> dict:
 
 
 def integers(message: dict) -> dict:
-    return {name: int(value) if name in ("version", "lease", "id") else value for name, value in message.items()}
+    """Converts the 64-bit integers, which REST sends as strings."""
+    return {name: int(value) if name in ("lease", "id") or name.endswith(("version", "_ms")) else value for name, value in message.items()}
+
+
+def key_version(message: dict[str, Any]) -> dict[str, Any]:
+    return item(snake_case(message)) | {"operation": message["operation"].removeprefix("HISTORY_OPERATION_").lower()}
 
 
 def item(message: dict) -> dict:
