@@ -84,6 +84,19 @@ impl Entry {
         Self(pb::Item { key, version, ttl, lease, content })
     }
 
+    /// Returns the entry of a past version, with the lifetime that its last touch gave it.
+    pub(super) fn from_version(past: pb::KeyVersion) -> Self {
+        let (ttl, lease) = match past.touched_ttl {
+            Some(ttl) => ((ttl > 0).then_some(ttl), None),
+            None => (past.ttl, past.lease),
+        };
+        let content = past.content.map(|content| match content {
+            pb::key_version::Content::Value(text) => Content::Value(text),
+            pb::key_version::Content::Raw(bytes) => Content::Raw(bytes),
+        });
+        Self(pb::Item { key: past.key, version: past.version, ttl, lease, content })
+    }
+
     /// Returns the entry that an uncommitted put will store, with version 0.
     pub(super) fn from_put(put: pb::PutOperation) -> Self {
         let content = put.content.map(|content| match content {

@@ -52,10 +52,22 @@ impl Client {
         Ok(self.raw.purge_history(request).await?.purged)
     }
 
-    /// Like [`Self::purge_history`], for all keys with this prefix; the empty prefix selects every
-    /// key. The purge is not atomic, so repeat it after an error. Needs cluster version 7.
+    /// Like [`Self::purge_history`], for all keys with this prefix, which must not be empty. The purge
+    /// is not atomic, so repeat it after an error. Needs cluster version 7.
     pub async fn purge_history_prefix(&self, prefix: impl Into<String>) -> Result<u64> {
-        let request = pb::PurgeHistoryRequest { prefix: Some(prefix.into()), ..Default::default() };
+        let prefix = prefix.into();
+        if prefix.is_empty() {
+            let message = "the prefix is empty; to purge every key, call purge_all_history";
+            return Err(Error::invalid("INVALID_REQUEST", message));
+        }
+
+        let request = pb::PurgeHistoryRequest { prefix: Some(prefix), ..Default::default() };
+        Ok(self.raw.purge_history_pages(request).await?)
+    }
+
+    /// Like [`Self::purge_history_prefix`], for every key.
+    pub async fn purge_all_history(&self) -> Result<u64> {
+        let request = pb::PurgeHistoryRequest { prefix: Some(String::new()), ..Default::default() };
         Ok(self.raw.purge_history_pages(request).await?)
     }
 }

@@ -7,23 +7,21 @@ use futures::TryStreamExt as _;
 use super::key_history::unix_ms;
 use super::range::page_limit;
 use super::request::{Call, awaitable, options};
-use super::{Client, KeyVersion, Result, ResultStream};
+use super::{Client, Entry, Result, ResultStream};
 use crate::proto::working::v1 as pb;
 
 impl Client {
-    /// Reads the version that a key had at `time`, or `None` if the key did not exist then. Fails
+    /// Reads a key as it was at `time`, and returns `None` if the key did not exist then. Fails
     /// unless the key's [history](Self::enable_history) reaches that time. Needs cluster version 7.
-    pub async fn get_at(
-        &self,
-        key: impl Into<String>,
-        time: SystemTime,
-    ) -> Result<Option<KeyVersion>> {
+    ///
+    /// The entry's TTL is the full lifetime that the key had then.
+    pub async fn get_at(&self, key: impl Into<String>, time: SystemTime) -> Result<Option<Entry>> {
         let request = pb::ReadAtRequest {
             key: Some(key.into()),
             time_ms: unix_ms(time),
             ..Default::default()
         };
-        Ok(self.raw.read_at(request).await?.versions.pop().map(KeyVersion))
+        Ok(self.raw.read_at(request).await?.versions.pop().map(Entry::from_version))
     }
 
     /// Like [`Self::get_at`], for the keys with this prefix, in key order. All reads of one time see
@@ -58,19 +56,19 @@ pub struct RangeAt {
     limit: Option<u64>,
 }
 
-awaitable!(RangeAt => Vec<KeyVersion>);
+awaitable!(RangeAt => Vec<Entry>);
 
 impl RangeAt {
     options!(bounds, limit, page_size, timeout);
 
     /// Omits the values.
-    pub fn omit_values(mut self) -> Self {
+    pub fn keys_only(mut self) -> Self {
         self.message.omit_values = true;
         self
     }
 
     /// Returns a stream that fetches each page when it is needed.
-    pub fn stream(self) -> ResultStream<KeyVersion> {
+    pub fn stream(self) -> ResultStream<Entry> {
         ResultStream::paged(self, |mut range| async move {
             let mut request = range.message.clone();
             request.limit = page_limit(range.limit, request.limit);
@@ -80,11 +78,14 @@ impl RangeAt {
             range.limit = range.limit.map(|left| left.saturating_sub(page.versions.len() as u64));
 
             let has_more = !range.message.page_token.is_empty() && range.limit != Some(0);
-            Ok((page.versions.into_iter().map(KeyVersion).collect(), has_more.then_some(range)))
+            Ok((
+                page.versions.into_iter().map(Entry::from_version).collect(),
+                has_more.then_some(range),
+            ))
         })
     }
 
-    async fn send(self) -> Result<Vec<KeyVersion>> {
+    async fn send(self) -> Result<Vec<Entry>> {
         self.stream().try_collect().await
     }
 }

@@ -4,6 +4,7 @@
 //! fail, and so does a run without cases.
 
 mod fields;
+mod history;
 #[path = "../support/node.rs"]
 mod node;
 mod programs;

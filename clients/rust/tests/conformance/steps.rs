@@ -138,7 +138,7 @@ async fn query_service(client: &Client, op: &str, step: &mut Fields) -> Result<V
             indexes.iter().find(|index| index.name == name).map_or_else(missing, index)
         }
         "drop_index" => json!({"dropped": client.drop_index(step.text("name")).await?}),
-        other => crate::programs::run(client, other, step).await?,
+        other => crate::history::run(client, other, step).await?,
     })
 }
 
@@ -278,11 +278,11 @@ fn operation(mut step: Fields) -> Op {
     }
 }
 
-fn missing() -> Value {
+pub(crate) fn missing() -> Value {
     json!({"missing": true})
 }
 
-fn entry(entry: Entry) -> Value {
+pub(crate) fn entry(entry: Entry) -> Value {
     json!({
         "key": entry.key(),
         "value": entry.text(),
@@ -293,7 +293,7 @@ fn entry(entry: Entry) -> Value {
     })
 }
 
-fn items(entries: Vec<Entry>, prefixes: &[String]) -> Value {
+pub(crate) fn items(entries: Vec<Entry>, prefixes: &[String]) -> Value {
     let items: Vec<_> = entries.into_iter().map(entry).collect();
     json!({"count": items.len(), "items": items, "prefixes": prefixes})
 }

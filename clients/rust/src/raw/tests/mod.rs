@@ -2,6 +2,7 @@
 
 mod comments;
 mod fake;
+mod history;
 mod indexes;
 mod locks;
 mod retries;

@@ -10,7 +10,7 @@ use super::{SHORT, client, put};
 use crate::proto::v1 as pb;
 use crate::{Error, ErrorKind};
 
-fn node_with_version(cluster_version: u32, script: &[Step]) -> Arc<FakeNode> {
+pub(super) fn node_with_version(cluster_version: u32, script: &[Step]) -> Arc<FakeNode> {
     let node = FakeNode::start(script);
     node.state.lock().ring = Some(pb::GetRingResponse { cluster_version, ..Default::default() });
     node
