@@ -113,7 +113,7 @@ pub fn etcd_argument(argument: Arg) -> Arg {
         })),
         "id" | "ids" | "lease" => argument.value_parser(etcd_lease_id),
         "ttl" if !argument.is_positional() => argument.hide(true),
-        "comment" | "version" => argument.hide(true),
+        "at" | "comment" | "version" => argument.hide(true),
         "keep_ttl" => argument.help("Keep the key's current lease"),
         "value" => argument.help("Any text or bytes; `-` reads standard input, `@FILE` a file"),
         "raw" => argument.help("Store even valid JSON as bytes, which filters and indexes ignore"),

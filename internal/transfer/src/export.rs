@@ -53,7 +53,8 @@ impl Export {
         output.finish()
     }
 
-    fn print(&mut self, item: &Item, output: &mut Output) -> Result<()> {
+    /// Prints one item.
+    pub fn print(&mut self, item: &Item, output: &mut Output) -> Result<()> {
         self.has_items = true;
         self.has_content = self.has_content || !is_empty_object(item);
         output.line(&if self.is_text { output.notation.item(item) } else { item.to_json() })

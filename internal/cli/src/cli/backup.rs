@@ -4,6 +4,7 @@
 mod metadata;
 pub(super) mod points;
 mod restore;
+mod retention;
 mod schedule;
 
 use std::collections::BTreeSet;
@@ -17,6 +18,7 @@ use uuid::Uuid;
 use self::restore::{RESTORE_HELP, Restore};
 use self::schedule::{SCHEDULE_HELP, Schedule};
 use super::args::{Connection, OutputArgs, seconds};
+use super::confirmation::ConfirmationArgs;
 use super::error::{Error, Result};
 use super::output::{Output, age, count, print_message, size, to_count};
 use super::progress::Bar;
@@ -152,9 +154,8 @@ pub(super) struct Prune {
     /// Delete only backups of this cluster; give its id as `backup list` shows it
     #[arg(long, value_name = "ID")]
     cluster: Option<String>,
-    /// Show what would be deleted without deleting it
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    confirmation: ConfirmationArgs,
     #[command(flatten)]
     key: KeyArgs,
     #[command(flatten)]
@@ -418,6 +419,28 @@ impl Prune {
         Ok(clusters.pop_first())
     }
 
+    /// Confirms the removal of backups and restore points. Unreferenced files are no loss.
+    async fn confirm(
+        &self,
+        place: &BackupTarget,
+        cluster: Option<Uuid>,
+        keep: Retention,
+    ) -> Result<()> {
+        let plan = backup::prune_cluster(place, cluster, keep, true).await?;
+        let backups = plan.summary.removed.len() as u64;
+        if backups + plan.removed_points == 0 {
+            return Ok(());
+        }
+
+        let action = format!(
+            "remove {} and {}, and keep {}",
+            count(backups, "backup", "backups"),
+            count(plan.removed_points, "restore point", "restore points"),
+            count(plan.summary.kept.len() as u64, "backup", "backups")
+        );
+        self.confirmation.confirm_or_warn(&action).map(drop)
+    }
+
     async fn run(self, output: &mut Output) -> Result<()> {
         let keep = RetentionPolicy {
             last: self.keep.last.unwrap_or_default(),
@@ -430,14 +453,19 @@ impl Prune {
 
         let place = self.key.open(&self.place).await?;
         let cluster = self.selected_cluster(&place).await?;
-        let pruned = backup::prune_cluster(&place, cluster, keep, self.dry_run).await?;
+        let ConfirmationArgs { dry_run, yes } = self.confirmation;
+        if !dry_run && !yes {
+            self.confirm(&place, cluster, keep).await?;
+        }
+
+        let pruned = backup::prune_cluster(&place, cluster, keep, dry_run).await?;
         let PruneSummary { kept, removed, files, bytes, postponed } = &pruned.summary;
         if self.form.is_json() {
             return output.json(
                 &serde_json::to_value(&pruned).expect("strings and numbers serialize to JSON"),
             );
         }
-        let remove = if self.dry_run { "would remove" } else { "removed" };
+        let remove = if dry_run { "would remove" } else { "removed" };
         for name in removed {
             output.line(&format!("{remove} {name}"))?;
         }

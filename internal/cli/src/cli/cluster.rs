@@ -379,6 +379,7 @@ pub(super) enum ClusterCommand {
     ///
     /// Copies all data into new shards while the cluster serves requests, and waits until it has
     /// switched to them. Interrupting the command does not stop the resharding, but --cancel does.
+    /// --dry-run shows the size of each new shard, and the disk space that each node needs.
     Split(split::SplitArgs),
     /// Check replicas for consistency and replace faulty ones
     ///

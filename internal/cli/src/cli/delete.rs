@@ -1,14 +1,13 @@
 //! `delete` removes one key, several keys, or all keys of a range.
 
-use std::io::{self, IsTerminal as _};
-
 use futures::{StreamExt as _, stream};
 use serde_json::json;
 
 use super::args::{CommentArgs, Connection, OutputArgs};
+use super::confirmation::{ConfirmationArgs, Preview, print_dry_run};
 use super::error::{Error, Result};
 use super::notation::Notation;
-use super::output::{Output, count, is_confirmed};
+use super::output::{Output, count};
 use crate::net::Client;
 use crate::proto::v1::{DeleteRangeRequest, DeleteRequest, ScanRequest};
 
@@ -47,9 +46,8 @@ pub(super) struct Delete {
     /// Delete every key
     #[arg(long, conflicts_with_all = ["prefix", "start", "end"])]
     all: bool,
-    /// Do not ask for confirmation before deleting a range
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    confirmation: ConfirmationArgs,
     /// Delete only if the key has this version
     #[arg(long, value_name = "VERSION", conflicts_with_all = RANGE)]
     if_version: Option<u64>,
@@ -74,6 +72,12 @@ struct DeleteCounts {
 impl Delete {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let client = self.connection.client();
+        if self.confirmation.dry_run {
+            let (action, preview) = self.preview(&client, output.notation).await?;
+            let object = json!({ "count": preview.found, "complete": preview.is_complete });
+            return print_dry_run(&action, object, &self.form, output);
+        }
+
         let deleted = match self.keys.len() {
             0 => self.range(&client, output.notation).await?,
             1 => return self.one(&client, output).await,
@@ -101,6 +105,14 @@ impl Delete {
     }
 
     async fn range(&self, client: &Client, notation: Notation) -> Result<DeleteCounts> {
+        if !self.confirmation.yes {
+            self.confirmation.require_terminal("delete a range")?;
+            let (action, preview) = self.preview(client, notation).await?;
+            if !preview.is_empty() {
+                self.confirmation.confirm(&action)?;
+            }
+        }
+
         let range = DeleteRangeRequest {
             start_key: self.start.clone().unwrap_or_default(),
             end_key: self.end.clone().unwrap_or_default(),
@@ -108,10 +120,25 @@ impl Delete {
             all: self.all,
             comment: self.history.comment.clone(),
         };
-        if !self.yes {
-            confirm(client, &range, notation).await?;
-        }
         Ok(DeleteCounts { there: client.delete_range_message(&range).await?, missing: 0 })
+    }
+
+    async fn preview(&self, client: &Client, notation: Notation) -> Result<(String, Preview<u64>)> {
+        let range = ScanRequest {
+            start_key: self.start.clone().unwrap_or_default(),
+            end_key: self.end.clone().unwrap_or_default(),
+            prefix: self.prefix.clone(),
+            ..ScanRequest::default()
+        };
+        let preview = Preview::of_keys(client, range).await?;
+
+        let which = match (&self.prefix, &self.start, &self.end) {
+            (Some(prefix), None, None) => {
+                format!(" that begin with {}", notation.quoted_key(prefix))
+            }
+            _ => String::new(),
+        };
+        Ok((format!("delete {}{which}", preview.amount(preview.found, "key", "keys")), preview))
     }
 }
 
@@ -142,28 +169,4 @@ async fn delete_each(
     let before = count(deleted.there, "key was", "keys were");
     failure.message = format!("{}; at least {before} deleted before the error", failure.message);
     Err(failure.into())
-}
-
-/// Asks for confirmation on the terminal before deleting a range.
-async fn confirm(client: &Client, range: &DeleteRangeRequest, notation: Notation) -> Result<()> {
-    if !io::stdin().is_terminal() {
-        let message = "deleting a range needs confirmation, but there is no terminal: add --yes";
-        return Err(Error::Usage(message.to_owned()));
-    }
-    let DeleteRangeRequest { start_key, end_key, prefix, .. } = range.clone();
-    let which = match &prefix {
-        Some(prefix) if start_key.is_empty() && end_key.is_empty() => {
-            format!(" that begin with {}", notation.quoted_key(prefix))
-        }
-        _ => String::new(),
-    };
-    let scan = ScanRequest { start_key, end_key, prefix, keys_only: true, ..Default::default() };
-    let (mut scan, mut keys) = (client.scan(scan), 0);
-    while scan.next().await?.is_some() {
-        keys += 1;
-    }
-    if keys == 0 || is_confirmed(&format!("delete {}{which}?", count(keys, "key", "keys")))? {
-        return Ok(());
-    }
-    Err(Error::Failed("nothing was deleted".to_owned()))
 }

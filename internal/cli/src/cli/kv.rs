@@ -11,7 +11,7 @@ use serde_json::json;
 use super::args::{CommentArgs, Connection, ConsistencyArgs, OutputArgs, lease_id, ttl};
 use super::error::{Error, Result};
 use super::filter::field;
-use super::key_history::past_item;
+use super::key_history::{item_at, past_item, point_in_time};
 use super::notation::Notation;
 use super::output::{Content, Item, Output};
 use crate::api::etcd_value;
@@ -153,6 +153,9 @@ pub(super) struct Get {
     /// Print this past version; `kvstore history show` lists the versions
     #[arg(long, value_name = "VERSION", conflicts_with = "consistency")]
     version: Option<u64>,
+    /// Print the value at this time, such as 2026-12-28T09:41:00Z or '5m ago'; needs a history policy
+    #[arg(long, value_name = "TIME", value_parser = point_in_time, conflicts_with_all = ["consistency", "version"])]
+    at: Option<u64>,
     #[command(flatten)]
     reading: ConsistencyArgs,
     #[command(flatten)]
@@ -164,11 +167,11 @@ pub(super) struct Get {
 impl Get {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
         let client = self.connection.client();
-        let item = match self.version {
-            Some(version) => {
-                past_item(&client, &self.key, version, self.pointer.as_deref()).await?
-            }
-            None => self.current_item(&client, output.notation).await?,
+        let pointer = self.pointer.as_deref();
+        let item = match (self.version, self.at) {
+            (Some(version), _) => past_item(&client, &self.key, version, pointer).await?,
+            (_, Some(time_ms)) => item_at(&client, &self.key, time_ms, pointer).await?,
+            _ => self.current_item(&client, output.notation).await?,
         };
 
         if self.form.is_json() {

@@ -5,9 +5,10 @@
 use serde_json::{Value, json};
 
 use super::args::{Connection, OutputArgs, lease_id, ttl};
+use super::confirmation::{ConfirmationArgs, Preview};
 use super::error::{Error, Result};
 use super::output::{Output, count, print_message, visible};
-use crate::net::Client;
+use crate::net::{Client, Failure};
 use crate::proto::admin::RevokeLeasesRequest;
 use crate::proto::v1::{
     GetLeaseRequest, GrantLeaseRequest, Lease, ListLeasesRequest, RenewLeasesRequest,
@@ -51,15 +52,14 @@ pub(super) enum Command {
     /// End a lease, or all leases of one owner, and delete their keys
     Revoke {
         /// The lease's id
-        #[arg(value_parser = lease_id, required_unless_present = "owner")]
+        #[arg(value_parser = lease_id, required_unless_present = "owner", conflicts_with = "dry_run")]
         id: Option<u64>,
         /// Revoke all leases of this user; needs the admin permission. An empty name selects the
         /// leases that were granted without authentication
         #[arg(long, value_name = "NAME", conflicts_with = "id")]
         owner: Option<String>,
-        /// With --owner, only count the leases
-        #[arg(long, conflicts_with = "id")]
-        dry_run: bool,
+        #[command(flatten)]
+        confirmation: ConfirmationArgs,
         #[command(flatten)]
         form: OutputArgs,
         #[command(flatten)]
@@ -112,12 +112,16 @@ impl Command {
                 let lease = client.resume_lease(id).await?;
                 Err(lease.keep_alive().await.into())
             }
-            Self::Revoke { id: None, owner, dry_run, form, connection } => {
-                let mut request = RevokeLeasesRequest::default();
-                request.owner = owner;
-                request.dry_run = dry_run;
-                let leases = revoke_all(&connection.client(), request).await?;
+            Self::Revoke { id: None, owner, confirmation, form, connection } => {
+                let owner = owner.expect("clap requires an id or an owner");
+                let dry_run = confirmation.dry_run;
+                let client = connection.client();
+                if !dry_run && !confirmation.yes {
+                    confirm_revocation(&client, &owner, &confirmation).await?;
+                }
 
+                let mut leases = 0;
+                revoke_all(&client, &owner, dry_run, &mut leases).await?;
                 let verb = if dry_run { "would revoke" } else { "revoked" };
                 let text = format!("{verb} {}", count(leases, "lease", "leases"));
                 form.done(output, &text, &json!({ "leases": leases, "dryRun": dry_run }))
@@ -136,14 +140,41 @@ impl Command {
     }
 }
 
-/// Sends `request` for every page of leases, and returns the total count.
-async fn revoke_all(client: &Client, mut request: RevokeLeasesRequest) -> Result<u64> {
-    let mut leases = 0;
+async fn confirm_revocation(
+    client: &Client,
+    owner: &str,
+    options: &ConfirmationArgs,
+) -> Result<()> {
+    let preview =
+        Preview::<u64>::collect(async |leases| revoke_all(client, owner, true, leases).await)
+            .await?;
+    if preview.is_empty() {
+        return Ok(());
+    }
+
+    let leases = preview.amount(preview.found, "lease", "leases");
+    let whose =
+        if owner.is_empty() { "without an owner".to_owned() } else { format!("of {owner:?}") };
+    options
+        .confirm_or_warn(&format!("revoke {leases} {whose}, and delete the attached keys"))
+        .map(drop)
+}
+
+/// Revokes or only counts the leases of `owner`, and adds each page's number to `leases`.
+async fn revoke_all(
+    client: &Client,
+    owner: &str,
+    dry_run: bool,
+    leases: &mut u64,
+) -> Result<(), Failure> {
+    let mut request = RevokeLeasesRequest::default();
+    request.owner = Some(owner.to_owned());
+    request.dry_run = dry_run;
     loop {
         let page = client.revoke_leases(request.clone()).await?;
-        leases += page.leases;
+        *leases += page.leases;
         if page.next_page_token.is_empty() {
-            return Ok(leases);
+            return Ok(());
         }
         request.page_token = page.next_page_token;
     }

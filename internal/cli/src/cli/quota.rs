@@ -1,5 +1,7 @@
 //! `quota set`, `delete`, `list` and `tenants`.
 
+mod blocked;
+
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -7,9 +9,11 @@ use tokio::time::sleep;
 
 use super::admin::{InspectArgs, row};
 use super::args::Connection;
+use super::confirmation::{ConfirmationArgs, Preview, is_outage, print_dry_run};
 use super::error::{Error, Result};
 use super::notation::Notation;
 use super::output::{Output, count, print_message, size, visible};
+use crate::cluster::KeyPattern;
 use crate::net::Client;
 use crate::proto::v1::{
     DeleteQuotaRequest, ListQuotasRequest, ListTenantsRequest, Quota, SetQuotaRequest, TenantUsage,
@@ -20,6 +24,7 @@ const SET_HELP: &str = "Examples:
   kvstore quota set --prefix tenants/acme/ --max-bytes 5GB
 
 The command replaces both limits, so an omitted limit is removed.
+It asks for confirmation if a tenant's existing data has already reached a limit.
 It waits until the existing keys are counted. Ctrl-C stops only the wait.";
 
 /// The first and the longest interval between two checks of whether a quota is ready.
@@ -62,12 +67,21 @@ impl Command {
 #[derive(clap::Args)]
 #[group(required = true, multiple = false)]
 struct Scope {
-    /// The keys with this prefix form one tenant; '' covers all keys
+    /// The keys with this prefix form one tenant
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
     /// Each matching prefix is a tenant; * stands for one segment, as in 'tenants/*/'
     #[arg(long, value_name = "TEXT")]
     pattern: Option<String>,
+    /// All keys of the cluster form one tenant
+    #[arg(long)]
+    all: bool,
+}
+
+impl Scope {
+    fn prefix(&self) -> Option<String> {
+        self.prefix.clone().or(self.all.then(String::new))
+    }
 }
 
 /// `kvstore quota set`.
@@ -77,7 +91,7 @@ pub(super) struct Set {
     #[command(flatten)]
     scope: Scope,
     /// The character that ends a segment of the pattern [default: /]
-    #[arg(long, value_name = "CHARACTER", conflicts_with = "prefix")]
+    #[arg(long, value_name = "CHARACTER", conflicts_with_all = ["prefix", "all"])]
     delimiter: Option<String>,
     /// Limit on a tenant's keys, values, index rows and history, such as 100MB
     #[arg(long, value_name = "SIZE", value_parser = parse_size, required_unless_present = "max_keys")]
@@ -86,8 +100,10 @@ pub(super) struct Set {
     #[arg(long, value_name = "NUMBER")]
     max_keys: Option<u64>,
     /// Do not wait until the existing keys are counted; `kvstore quota list` shows the state
-    #[arg(long)]
+    #[arg(long, conflicts_with = "dry_run")]
     no_wait: bool,
+    #[command(flatten)]
+    confirmation: ConfirmationArgs,
     #[command(flatten)]
     common: InspectArgs,
 }
@@ -99,13 +115,20 @@ fn parse_size(text: &str) -> std::result::Result<u64, &'static str> {
 impl Set {
     async fn run(self, output: &mut Output) -> Result<()> {
         let mut request = SetQuotaRequest::default();
-        request.prefix = self.scope.prefix;
-        request.pattern = self.scope.pattern.unwrap_or_default();
-        request.delimiter = self.delimiter.unwrap_or_default();
+        request.prefix = self.scope.prefix();
+        request.pattern = self.scope.pattern.clone().unwrap_or_default();
+        request.delimiter = self.delimiter.clone().unwrap_or_default();
         request.max_bytes = self.max_bytes;
         request.max_keys = self.max_keys;
 
         let client = self.common.connection.client();
+        if self.confirmation.dry_run {
+            return self.dry_run(&client, &request, output).await;
+        }
+        if !self.confirmation.yes {
+            self.confirm(&client, &request, output.notation).await?;
+        }
+
         let response = client.set_quota(request).await?;
         if !response.warning.is_empty() {
             print_message(&format!("warning: {}", visible(&response.warning, false)));
@@ -126,6 +149,52 @@ impl Set {
         let mut object = quota_json(&quota);
         object["created"] = response.created.into();
         self.common.form.done(output, &text, &object)
+    }
+
+    fn pattern(&self) -> Result<Option<KeyPattern>, String> {
+        let delimiter = self.delimiter.as_deref().unwrap_or_default();
+        self.scope.pattern.as_ref().map(|text| KeyPattern::new(text, delimiter)).transpose()
+    }
+
+    async fn dry_run(
+        &self,
+        client: &Client,
+        request: &SetQuotaRequest,
+        output: &mut Output,
+    ) -> Result<()> {
+        let pattern = self.pattern().map_err(Error::Usage)?;
+        let preview = Preview::of_quota(client, request, pattern.as_ref()).await?;
+
+        let unaffected = || format!("block {}", preview.amount(0, "tenant", "tenants"));
+        let action = preview.action(output.notation).unwrap_or_else(unaffected);
+        print_dry_run(&action, preview.to_json(), &self.common.form, output)
+    }
+
+    /// Confirms a limit that existing data has reached. `SetQuota` reports an invalid request itself.
+    async fn confirm(
+        &self,
+        client: &Client,
+        request: &SetQuotaRequest,
+        notation: Notation,
+    ) -> Result<()> {
+        let Ok(pattern) = self.pattern() else { return Ok(()) };
+        let preview = match Preview::of_quota(client, request, pattern.as_ref()).await {
+            Ok(preview) => preview,
+            Err(failure) if is_outage(&failure) => Preview::default(),
+            Err(failure) if failure.is_unsupported() || failure.is_unconnected() => {
+                return Err(failure.into());
+            }
+            Err(_) => return Ok(()),
+        };
+
+        if let Some(action) = preview.action(notation) {
+            self.confirmation.confirm_or_warn(&action)?;
+        } else if !preview.is_complete {
+            print_message(
+                "warning: cannot check in time whether existing data has reached the limit",
+            );
+        }
+        Ok(())
     }
 }
 
@@ -165,7 +234,7 @@ pub(super) struct Delete {
 impl Delete {
     async fn run(self, output: &mut Output) -> Result<()> {
         let mut request = DeleteQuotaRequest::default();
-        request.prefix = self.scope.prefix;
+        request.prefix = self.scope.prefix();
         request.pattern = self.scope.pattern.unwrap_or_default();
         let name = shown(request.prefix.as_deref().unwrap_or(&request.pattern), output.notation);
         let kind = if request.prefix.is_some() { "prefix" } else { "pattern" };

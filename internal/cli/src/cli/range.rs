@@ -10,8 +10,10 @@ use super::filter::{
     DocumentTest, Expressions, Pointers, ProjectionArgs, check_ordering, document_test, field_list,
     ordering, warn_of_other_types,
 };
+use super::key_history::{PAST_PAGE_KEYS_MAX, page_at, point_in_time};
 use super::output::{Item, Output, print_message};
 use super::query::Pages;
+use crate::backup::points::format_time;
 use crate::net::Client;
 use crate::proto::v1::{
     CountRequest, FieldTest, MembershipTest, QueryRequest, RangeRequest, RangeResponse, ScanRequest,
@@ -168,6 +170,12 @@ struct ListingArgs {
     keys_only: bool,
     #[command(flatten)]
     projection: ProjectionArgs,
+    /// List the keys as they were at this time, such as 2026-12-28T09:41:00Z or '5m ago'; one history
+    /// policy must cover them
+    #[arg(long, value_name = "TIME", value_parser = point_in_time)]
+    #[arg(conflicts_with_all = ["tests", "order_by", "ignore_case", "as_time", "index", "explain"])]
+    #[arg(conflicts_with_all = ["reverse", "fields", "consistency"])]
+    at: Option<u64>,
 }
 
 const RANGE_HELP: &str = "A page has at most 1,000 keys (or --limit) and at most 4 MiB. If more keys follow, the token for
@@ -184,6 +192,7 @@ pub(super) struct Range {
     listing: ListingArgs,
     /// List one folder level: keys that contain this text after the prefix appear as one folder
     #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(conflicts_with = "at")]
     delimiter: Option<String>,
     /// Maximum number of keys in the page
     #[arg(long, value_name = "NUMBER")]
@@ -217,6 +226,13 @@ impl Range {
             ..self.which.query()
         };
         let client = self.connection.client();
+        if let Some(time_ms) = self.listing.at {
+            let (items, next_page_token) = page_at(&client, &request, time_ms).await?;
+            let page =
+                Page { items, prefixes: Vec::new(), next_page_token, time_ms: Some(time_ms) };
+            return page.print(&request, self.form.is_json(), output);
+        }
+
         self.which.check_ordering(&client).await;
         let mut query = self.which.extend(&request).map(|query| Pages::new(&client, query, None));
         // Skip the empty pages that a filter can produce, because they look like "no match".
@@ -241,38 +257,49 @@ impl Range {
             self.which.warn_of_other_types(&client).await;
         }
 
-        print_page(&request, page, self.form.is_json(), output)?;
+        let RangeResponse { items, prefixes, next_page_token, .. } = page;
+        let items = items.into_iter().map(Item::from).collect();
+        let page = Page { items, prefixes, next_page_token, time_ms: None };
+        page.print(&request, self.form.is_json(), output)?;
         query.map_or(Ok(()), |pages| pages.explain(output))
     }
 }
 
-fn print_page(
-    request: &RangeRequest,
-    page: RangeResponse,
-    is_json: bool,
-    output: &mut Output,
-) -> Result<()> {
-    let mut items = page.items.into_iter().map(Item::from);
-    if is_json {
-        let items = items.map(|item| item.to_json()).collect::<Vec<_>>().join(",");
-        let prefixes = if request.delimiter.is_empty() {
-            String::new()
-        } else {
-            format!(",\"prefixes\":{}", Value::from(page.prefixes))
-        };
-        let next = Value::from(page.next_page_token);
-        return output.line(&format!("{{\"items\":[{items}]{prefixes},\"nextPageToken\":{next}}}"));
-    }
+/// The result of `range`.
+struct Page {
+    items: Vec<Item>,
+    prefixes: Vec<String>,
+    next_page_token: String,
+    /// The value of `--at`, which the next page must repeat exactly, because '5m ago' moves.
+    time_ms: Option<u64>,
+}
 
-    for line in page_lines(&mut items, page.prefixes, request.reverse, false, output.notation) {
-        output.line(&line)?;
+impl Page {
+    fn print(self, request: &RangeRequest, is_json: bool, output: &mut Output) -> Result<()> {
+        let mut items = self.items.into_iter();
+        let time = self.time_ms.map(format_time);
+        if is_json {
+            let items = items.map(|item| item.to_json()).collect::<Vec<_>>().join(",");
+            let extra = match time {
+                Some(time) => format!(",\"time\":\"{time}\""),
+                None if request.delimiter.is_empty() => String::new(),
+                None => format!(",\"prefixes\":{}", Value::from(self.prefixes)),
+            };
+            let next = Value::from(self.next_page_token);
+            return output
+                .line(&format!("{{\"items\":[{items}]{extra},\"nextPageToken\":{next}}}"));
+        }
+
+        for line in page_lines(&mut items, self.prefixes, request.reverse, false, output.notation) {
+            output.line(&line)?;
+        }
+        output.finish()?;
+        if !self.next_page_token.is_empty() {
+            let at = time.map(|time| format!("--at {time} ")).unwrap_or_default();
+            print_message(&format!("more follow: {at}--page-token {}", self.next_page_token));
+        }
+        Ok(())
     }
-    output.finish()?;
-    if !page.next_page_token.is_empty() {
-        let token = page.next_page_token;
-        print_message(&format!("more follow: --page-token {token}"));
-    }
-    Ok(())
 }
 
 const SCAN_HELP: &str = "Each line is a JSON object that `kvstore batch` can import byte for byte:
@@ -313,6 +340,10 @@ impl Scan {
             ..self.which.query()
         };
         let client = self.connection.client();
+        if let Some(time_ms) = self.listing.at {
+            return self.run_at(&client, range, time_ms, output).await;
+        }
+
         self.which.check_ordering(&client).await;
         if let Some(query) = self.which.extend(&range) {
             return self.run_query(&client, query, output).await;
@@ -333,6 +364,28 @@ impl Scan {
         export.scan(&client, request, output).await?;
         self.warn_if_empty(&export, &client).await;
         Ok(())
+    }
+
+    async fn run_at(
+        &self,
+        client: &Client,
+        mut range: RangeRequest,
+        time_ms: u64,
+        output: &mut Output,
+    ) -> Result<()> {
+        let mut export = self.export();
+        let mut left = self.limit.unwrap_or(u64::MAX);
+        loop {
+            range.limit = Some(u32::try_from(left).unwrap_or(u32::MAX).min(PAST_PAGE_KEYS_MAX));
+            let (items, next_page_token) = page_at(client, &range, time_ms).await?;
+            items.iter().try_for_each(|item| export.print(item, output))?;
+
+            left = left.saturating_sub(items.len() as u64);
+            if left == 0 || next_page_token.is_empty() {
+                return Ok(());
+            }
+            range.page_token = next_page_token;
+        }
     }
 
     async fn run_query(
@@ -371,6 +424,7 @@ impl Scan {
 pub(super) struct Ls {
     /// List one folder level: keys that contain this text after the prefix appear as one folder
     #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(conflicts_with = "at")]
     delimiter: Option<String>,
     #[command(flatten)]
     pub(super) scan: Scan,

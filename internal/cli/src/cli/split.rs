@@ -4,16 +4,15 @@
 mod follow;
 mod preview;
 
-use std::io::{self, IsTerminal as _};
-
 use serde_json::json;
 use tonic::Code;
 
 use self::follow::follow;
 use super::admin::InspectArgs;
 use super::args::seconds;
+use super::confirmation::ConfirmationArgs;
 use super::error::{Error, Result};
-use super::output::{Output, is_confirmed, print_message};
+use super::output::{Output, print_message};
 use crate::backup::key_group_rule;
 use crate::backup::points::format_time;
 use crate::cluster::{KeyGroups, ShardLayout};
@@ -38,13 +37,8 @@ pub(super) struct SplitArgs {
     /// ASCII punctuation character that separates the segments; defaults to /
     #[arg(long, value_name = "CHAR", value_parser = delimiter, requires = "key_group_segments")]
     key_group_delimiter: Option<char>,
-    /// Check the request and show its effects, the size of each shard and the disk space that each
-    /// node needs, without starting it
-    #[arg(long)]
-    dry_run: bool,
-    /// Do not ask for confirmation
-    #[arg(long, short, conflicts_with = "dry_run")]
-    yes: bool,
+    #[command(flatten)]
+    confirmation: ConfirmationArgs,
     /// Cancel a running resharding and erase its copies. The count then changes only on request
     #[arg(long, conflicts_with_all = ["shards", "key_group_segments", "key_group_delimiter", "dry_run", "yes"])]
     cancel: bool,
@@ -80,20 +74,22 @@ impl SplitArgs {
             .map(|segments| key_group_rule::encode(KeyGroups { delimiter, segments }));
         let request = SplitClusterRequest { shards: self.shards, key_groups, dry_run: true };
         let mut split = match client.split_cluster(request.clone()).await {
-            Err(failure) if self.dry_run && failure.code == Code::FailedPrecondition => {
+            Err(failure)
+                if self.confirmation.dry_run && failure.code == Code::FailedPrecondition =>
+            {
                 self.show_unmet_needs(&client, request, output).await?;
                 return Err(failure.into());
             }
             response => response?,
         };
 
-        if !self.dry_run && !split.started {
-            if !self.yes {
-                confirm(&client, &split).await?;
+        if !self.confirmation.dry_run && !split.started {
+            if !self.confirmation.yes {
+                confirm(&client, &split, &self.confirmation).await?;
             }
             split = client.split_cluster(request_for(&split)).await?;
         }
-        if !self.dry_run && !split.done {
+        if !self.confirmation.dry_run && !split.done {
             follow(&client, request_for(&split)).await?;
             split.done = true;
         }
@@ -211,15 +207,13 @@ async fn try_predict(
         .ok()
 }
 
-async fn confirm(client: &Client, split: &SplitClusterResponse) -> Result<()> {
-    if !io::stdin().is_terminal() {
-        let message = "changing the shard count copies all data and needs confirmation, but there is no terminal: review it with --dry-run, then add --yes";
-        return Err(Error::Usage(message.to_owned()));
-    }
+async fn confirm(
+    client: &Client,
+    split: &SplitClusterResponse,
+    options: &ConfirmationArgs,
+) -> Result<()> {
+    options.require_terminal("copy all data to change the shard count")?;
 
     let description = preview::describe(layout(split)?, try_predict(client, split).await.as_ref());
-    if is_confirmed(&format!("{description}\nchange the shard count?"))? {
-        return Ok(());
-    }
-    Err(Error::Failed("the split was not started".to_owned()))
+    options.confirm(&format!("{description}\nchange the shard count"))
 }

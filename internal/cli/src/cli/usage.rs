@@ -13,7 +13,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 
 use super::error::{Error, Result};
-use super::output::print_message;
+use super::output::{count, print_message};
 use crate::backup;
 use crate::bench::{Transport, Workload};
 use crate::net::Endpoint;
@@ -57,9 +57,12 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<()> {
                 "--dry-run contacts no node",
             )?;
         }
-        ["history", "enable" | "disable"] => {
+        ["history", "enable" | "disable" | "purge"] => {
             line.reject_empty("prefix", "for every key, use --all")?;
+            line.warn_of_bare_number("keep");
         }
+        ["quota", "set"] | ["etcd", "quota", "set"] => quota(&line)?,
+        ["backup", "prune"] => line.warn_of_bare_number("keep-points"),
         ["rollback"] => rollback(&line)?,
         ["config"] => config(&line)?,
         ["doctor"] => doctor(&line)?,
@@ -81,6 +84,12 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> Result<()> {
 }
 
 fn delete(line: &Invocation<'_>) -> Result<()> {
+    if line.has("keys") {
+        line.reject(&["dry-run"], "it applies only to a range; `kvstore get` shows a key")?;
+    }
+    if line.has("dry-run") {
+        line.reject(&["comment"], "--dry-run changes nothing")?;
+    }
     let advice = "omit the option for an open-ended range; to delete every key, use --all";
     ["prefix", "start", "end"].into_iter().try_for_each(|bound| line.reject_empty(bound, advice))
 }
@@ -109,7 +118,7 @@ fn txn(line: &Invocation<'_>) -> Result<()> {
 
 fn rollback(line: &Invocation<'_>) -> Result<()> {
     if line.has("dry-run") {
-        line.reject(&["yes", "comment"], "--dry-run changes nothing")?;
+        line.reject(&["comment"], "--dry-run changes nothing")?;
     }
     if line.has("key") {
         let why = "it applies only to --prefix; roll back one key with --to VERSION";
@@ -119,6 +128,18 @@ fn rollback(line: &Invocation<'_>) -> Result<()> {
     let why = "it applies only to one key; roll back a prefix with --to-time TIME";
     line.reject(&["to", "if-version", "ttl"], why)?;
     line.reject_empty("prefix", "to roll back every key, use --all")
+}
+
+/// Release 0.6.0 accepted an empty prefix, but had no `--yes`.
+fn quota(line: &Invocation<'_>) -> Result<()> {
+    let checked = line.reject_empty("prefix", "for a quota on every key, use --all");
+    match checked {
+        Err(error) if !line.has("yes") => {
+            print_message(&format!("warning: {error}"));
+            Ok(())
+        }
+        _ => checked,
+    }
 }
 
 fn config(line: &Invocation<'_>) -> Result<()> {
@@ -162,6 +183,7 @@ fn restore(line: &Invocation<'_>) -> Result<()> {
 }
 
 fn schedule(line: &Invocation<'_>) -> Result<()> {
+    line.warn_of_bare_number("continuous");
     let why = match line.values::<u32>("every").next() {
         None => "retention options can only be set together with the interval; add --every",
         Some(0) => "--every 0 removes the schedule; `kvstore backup prune` removes old backups",
@@ -282,6 +304,20 @@ impl<'a> Invocation<'a> {
         match options.iter().find(|name| self.source(name) == Some(ValueSource::CommandLine)) {
             Some(name) => Err(Error::Usage(format!("--{name} would have no effect: {why}"))),
             None => Ok(()),
+        }
+    }
+
+    /// Warns if the duration `name`, beyond which data is deleted, has no unit. `--keep 7` is rarely
+    /// meant as seconds.
+    fn warn_of_bare_number(&self, name: &str) {
+        let texts = self.id(name).and_then(|id| self.matches.get_raw(id)).into_iter().flatten();
+        for seconds in texts.filter_map(|text| text.to_str()?.parse::<u32>().ok()) {
+            if seconds > 0 {
+                print_message(&format!(
+                    "warning: --{name} {seconds} has no unit, so it means {}; add s, m, h or d",
+                    count(seconds.into(), "second", "seconds")
+                ));
+            }
         }
     }
 

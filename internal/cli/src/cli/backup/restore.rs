@@ -2,7 +2,6 @@
 
 mod source;
 
-use std::io::{self, IsTerminal as _};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -19,11 +18,13 @@ use crate::backup::{
 };
 use crate::cli::args::{ConfigArgs, Connection, OutputArgs};
 use crate::cli::block_on;
+use crate::cli::confirmation::{ConfirmationArgs, Preview};
 use crate::cli::error::{Error, Result};
 use crate::cli::notation::{Notation, etcd_key};
-use crate::cli::output::{Output, count, is_confirmed, print_message};
+use crate::cli::output::{Output, count, print_message};
 use crate::command::etcd::notation;
 use crate::net::Client;
+use crate::proto::v1::ScanRequest;
 use crate::server;
 
 pub(super) const RESTORE_HELP: &str =
@@ -80,14 +81,10 @@ pub(in crate::cli) struct Restore {
     /// Subtract the backup's age from each TTL, and skip the keys that would have expired by now
     #[arg(long, conflicts_with_all = ["give_up", "only"])]
     count_age: bool,
-    /// Verify the backup and show what would change, without writing anything
-    #[arg(long, conflicts_with_all = ["give_up", "only"])]
-    dry_run: bool,
-    /// Do not ask for confirmation of --existing exact
-    #[arg(long, short, conflicts_with = "dry_run")]
-    yes: bool,
+    #[command(flatten)]
+    confirmation: ConfirmationArgs,
     /// Abort an interrupted restore and leave the cluster empty
-    #[arg(long, conflicts_with = "part")]
+    #[arg(long, conflicts_with_all = ["part", "dry_run"])]
     give_up: bool,
     /// Restore these parts of the backup in addition to all keys, such as users,schedule
     #[arg(long, value_name = "PARTS", value_delimiter = ',')]
@@ -95,7 +92,7 @@ pub(in crate::cli) struct Restore {
     with: Vec<Part>,
     /// Restore these parts of the backup and no keys; the cluster does not have to be empty
     #[arg(long, value_name = "PARTS", value_delimiter = ',')]
-    #[arg(conflicts_with_all = ["part", "to", "existing", "give_up", "with"])]
+    #[arg(conflicts_with_all = ["part", "to", "existing", "give_up", "with", "dry_run"])]
     only: Vec<Part>,
     #[command(flatten)]
     key: KeyArgs,
@@ -140,9 +137,9 @@ impl Restore {
 
         let is_exact = self.existing == ConflictPolicyArg::Exact;
         let usage = |message: &str| Err(Error::Usage(message.to_owned()));
-        if self.yes && !is_exact {
+        if self.confirmation.yes && !is_exact && self.existing != ConflictPolicyArg::Replace {
             return usage(
-                "--yes has no effect, because only --existing exact asks for confirmation",
+                "--yes has no effect, because only --existing replace and exact ask for confirmation",
             );
         }
         if backup::is_copy(Path::new(&self.place)) {
@@ -157,10 +154,8 @@ impl Restore {
                 "--to is empty, so --existing exact would delete every other key of the cluster; use --existing replace",
             );
         }
-        if is_exact && !self.yes && !self.dry_run && !io::stdin().is_terminal() {
-            return usage(
-                "--existing exact needs confirmation, but there is no terminal: check it with --dry-run, and add --yes",
-            );
+        if is_exact {
+            self.confirmation.require_terminal("overwrite and delete keys to match the backup")?;
         }
         block_on(Box::pin(self.restore_cluster(output)))
     }
@@ -173,7 +168,7 @@ impl Restore {
             ("--at", self.at.is_some()),
             ("--newest", self.newest),
             ("--count-age", self.count_age),
-            ("--dry-run", self.dry_run),
+            ("--dry-run", self.confirmation.dry_run),
         ];
         if let Some((option, _)) = options.iter().find(|(_, is_set)| *is_set) {
             return Err(Error::Usage(format!(
@@ -292,7 +287,7 @@ impl Restore {
             [("deleted", report.deleted), ("kept", report.kept), ("unchanged", report.unchanged)];
         for (label, number) in numbers {
             object[label] = number.into();
-            let label = if self.dry_run {
+            let label = if self.confirmation.dry_run {
                 label.replace("deleted", "delete").replace("kept", "keep")
             } else {
                 label.to_owned()
@@ -301,9 +296,9 @@ impl Restore {
         }
         object["keys"] = report.keys.into();
         object[if self.count_age { "expired" } else { "revived" }] = report.elapsed.into();
-        object["dryRun"] = self.dry_run.into();
+        object["dryRun"] = self.confirmation.dry_run.into();
 
-        let verb = if self.dry_run { "would restore" } else { "restored" };
+        let verb = if self.confirmation.dry_run { "would restore" } else { "restored" };
         self.form.done(output, &format!("{name}: {verb} {}", parts.join(", ")), &object)?;
         output.finish()?;
         self.warn(source.kind(), &report, prefix.as_deref(), output.notation);
@@ -317,7 +312,7 @@ impl Restore {
         metadata: &MetadataPlan,
     ) -> Result<RestoreReport> {
         let aging = Aging::new(&verified, self.count_age);
-        if self.dry_run {
+        if self.confirmation.dry_run {
             return Ok(backup::preview_all(client, verified, aging, &*Bar::of_keys()).await?);
         }
 
@@ -339,13 +334,17 @@ impl Restore {
         output: &mut Output,
     ) -> Result<RestoreReport> {
         let to = self.to.as_deref().unwrap_or(prefix).to_owned();
+        if self.existing == ConflictPolicyArg::Replace {
+            self.confirm_replacement(client, &to, output.notation).await?;
+        }
+
         let part = PrefixRestore { prefix: prefix.to_owned(), to, existing: self.existing.into() };
         let aging = Aging::new(&verified, self.count_age);
         let bar = Bar::of_keys();
         let restore = LiveRestore { backup: verified, part, aging, progress: bar.clone() };
 
         let is_exact = self.existing == ConflictPolicyArg::Exact;
-        if !is_exact && !self.dry_run {
+        if !is_exact && !self.confirmation.dry_run {
             bar.0.set_message("restoring");
             return Ok(restore.run(client).await?);
         }
@@ -353,13 +352,13 @@ impl Restore {
         bar.0.set_message("comparing");
         let plan = restore.plan(client, is_exact).await?;
         bar.0.finish_and_clear();
-        if self.dry_run {
+        if self.confirmation.dry_run {
             self.list_changes(&plan, object, output)?;
             return Ok(plan.report);
         }
 
-        let question = format!(
-            "Create {}, overwrite {} and delete {} under {} to match {}?",
+        let action = format!(
+            "create {}, overwrite {} and delete {} under {} to match {}",
             count(plan.created.count, "key", "keys"),
             plan.overwritten.count,
             plan.deleted.count,
@@ -367,12 +366,39 @@ impl Restore {
             restore.backup.name
         );
         let has_changes = plan.report.keys + plan.report.deleted > 0;
-        if has_changes && !self.yes && !is_confirmed(&question)? {
-            return Err(Error::Failed("cancelled; nothing was changed".to_owned()));
+        if has_changes {
+            self.confirmation.confirm(&action)?;
         }
 
         bar.0.set_message("restoring");
         Ok(plan.apply(client).await?)
+    }
+
+    /// Confirms `--existing replace` by the number of existing keys, because a comparison with the
+    /// backup would take as long as the restore.
+    async fn confirm_replacement(
+        &self,
+        client: &Client,
+        to: &str,
+        notation: Notation,
+    ) -> Result<()> {
+        if self.confirmation.yes || self.confirmation.dry_run {
+            return Ok(());
+        }
+
+        // A user may be allowed to write the keys, but not to read them.
+        let range = ScanRequest { prefix: Some(to.to_owned()), ..ScanRequest::default() };
+        let preview = Preview::of_keys(client, range).await.unwrap_or_default();
+        if preview.is_empty() {
+            return Ok(());
+        }
+
+        let keys = preview.amount(preview.found, "existing key", "existing keys");
+        let action = format!(
+            "overwrite any of {keys} under {} that the backup has",
+            notation.quoted_key(to)
+        );
+        self.confirmation.confirm_or_warn(&action).map(drop)
     }
 
     fn list_changes(

@@ -6,8 +6,10 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::KeepArgs;
+use super::retention::RetentionLoss;
 use crate::backup::continuous_status;
 use crate::cli::args::{Connection, OutputArgs, seconds, ttl};
+use crate::cli::confirmation::{ConfirmationArgs, print_dry_run};
 use crate::cli::error::{Error, Result};
 use crate::cli::output::{Output, age, print_message};
 use crate::cluster;
@@ -28,7 +30,8 @@ pub(super) const SCHEDULE_HELP: &str =
 kvstore.backup.url, which is checked on every running node before the schedule changes.
 
 Retention rules that you do not name stay as they are, and the value 0 removes a rule. Without any
-rule, all backups are kept.";
+rule, all backups are kept. A change that lets the nodes delete existing backups or restore points asks
+for confirmation.";
 
 /// `kvstore backup schedule`.
 #[derive(clap::Args)]
@@ -45,10 +48,12 @@ pub(in crate::cli) struct Schedule {
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     point_every: Option<u32>,
     /// Make the nodes create a backup now, and wait for it; later restore points are based on it
-    #[arg(long)]
+    #[arg(long, conflicts_with = "dry_run")]
     now: bool,
     #[command(flatten)]
     keep: KeepArgs,
+    #[command(flatten)]
+    confirmation: ConfirmationArgs,
     #[command(flatten)]
     form: OutputArgs,
     #[command(flatten)]
@@ -62,15 +67,33 @@ impl Schedule {
 
         let settings = client.get_cluster_settings(GetClusterSettingsRequest {}).await?.settings;
         let mut schedule = settings.unwrap_or_default().backups.unwrap_or_default();
-        if let Some(every_seconds) = self.every {
+        let changed = self.every.map(|every_seconds| {
             let KeepArgs { last, hourly, daily, weekly } = self.keep;
-            let changed = BackupSchedule {
+            BackupSchedule {
                 every_seconds,
                 keep_last: last.unwrap_or(schedule.keep_last),
                 keep_hourly: hourly.unwrap_or(schedule.keep_hourly),
                 keep_daily: daily.unwrap_or(schedule.keep_daily),
                 keep_weekly: weekly.unwrap_or(schedule.keep_weekly),
-            };
+            }
+        });
+
+        if !self.confirmation.yes {
+            let loss =
+                RetentionLoss::preview(&client, &schedule, changed.as_ref(), self.continuous)
+                    .await?;
+            if self.confirmation.dry_run {
+                let action = loss
+                    .action()
+                    .unwrap_or_else(|| "delete no existing backups or restore points".to_owned());
+                return print_dry_run(&action, loss.to_json(), &self.form, output);
+            }
+            if let Some(action) = loss.action() {
+                self.confirmation.confirm_or_warn(&action)?;
+            }
+        }
+
+        if let Some(changed) = changed {
             let settings = client.schedule_backups(changed).await?.settings;
             schedule = settings.unwrap_or_default().backups.unwrap_or_default();
         }

@@ -10,6 +10,7 @@ use crate::cli::args::Connection;
 use crate::cli::findings::Finding;
 use crate::cli::folder_usage;
 use crate::cli::output::{count, quoted, size};
+use crate::cli::shell::prefix_option;
 use crate::net::Client;
 use crate::proto::v1::{
     FolderUsage, GetUsageRequest, ListQuotasRequest, ListTenantsRequest, TenantUsage,
@@ -149,6 +150,8 @@ struct FullestTenants {
     count: u64,
     /// Descriptions, by descending percentage.
     shown: Vec<(u64, String)>,
+    /// The percentage of bytes and the prefix of the fullest tenant that a purge would help.
+    fullest_with_history: Option<(u64, String)>,
 }
 
 impl FullestTenants {
@@ -158,12 +161,24 @@ impl FullestTenants {
             |used: u64, max: u64| used.saturating_mul(100).checked_div(max).unwrap_or(100);
         let bytes = quota.max_bytes.map(|max| (percent(tenant.bytes, max), size(max)));
         let keys = quota.max_keys.map(|max| (percent(tenant.keys, max), count(max, "key", "keys")));
+        let bytes_percent = bytes.as_ref().map_or(0, |(percent, _)| *percent);
         let Some((percent, limit)) = bytes.max(keys) else { return };
         if percent < NEAR_PERCENT && !tenant.full {
             return;
         }
 
-        let text = format!("{} ({percent} % of {limit})", quoted(&tenant.prefix));
+        let mut history = String::new();
+        if bytes_percent >= NEAR_PERCENT && tenant.history_bytes > 0 {
+            history = format!(
+                "; {} of its {} are history",
+                size(tenant.history_bytes),
+                size(tenant.bytes)
+            );
+            let candidate = Some((bytes_percent, tenant.prefix.clone()));
+            self.fullest_with_history = self.fullest_with_history.take().max(candidate);
+        }
+
+        let text = format!("{} ({percent} % of {limit}{history})", quoted(&tenant.prefix));
         let position = self.shown.partition_point(|(other, _)| *other >= percent);
         self.shown.insert(position, (percent, text));
         self.shown.truncate(TENANTS_SHOWN);
@@ -174,8 +189,17 @@ impl FullestTenants {
         let shown: Vec<_> = self.shown.into_iter().map(|(_, text)| text).collect();
         let tenants = count(self.count, "tenant is", "tenants are");
         let text = format!("{tenants} {state}: {}", shown.join(", "));
-        let remedy = "delete keys, or raise the limit with kvstore quota set; kvstore quota tenants lists all tenants";
-        (self.count > 0).then(|| Finding::warn(name, nodes, text, remedy))
+        let purge = self.fullest_with_history.map(|(_, prefix)| {
+            format!(
+                " and then their history with `kvstore history purge {}`",
+                prefix_option(&prefix)
+            )
+        });
+        let remedy = format!(
+            "delete keys{}, or raise the limit with kvstore quota set; kvstore quota tenants lists all tenants",
+            purge.unwrap_or_default()
+        );
+        (self.count > 0).then(|| Finding::warn(name, nodes, text, &remedy))
     }
 }
 

@@ -1,34 +1,39 @@
-//! `history`, `rollback` and `get --version`: the past versions of keys.
+//! `history`, `rollback`, `get --version` and `--at`: the past versions of keys.
 
+mod coverage;
 mod difference;
+mod enable;
+mod loss;
+mod past;
 mod policies;
 mod prefix_rollback;
+mod purge;
 mod rollback;
 mod show;
 mod times;
 mod versions;
 
-use std::io::{self, IsTerminal as _};
-
+pub(super) use self::past::{PAST_PAGE_KEYS_MAX, item_at, page_at};
 pub(super) use self::rollback::Rollback;
+pub(super) use self::times::{period, point_in_time};
 pub(super) use self::versions::past_item;
 use super::admin::InspectArgs;
-use super::error::{Error, Result};
-use super::output::{Output, is_confirmed};
+use super::error::Result;
+use super::output::Output;
 
 /// `kvstore history`.
 #[derive(clap::Subcommand)]
 pub(super) enum Command {
-    /// Keep the past versions of the keys with a prefix, or change the limits
-    Enable(policies::Enable),
+    /// Keep the past versions of the keys with a prefix or pattern, or change the limits
+    Enable(enable::Enable),
     /// Show the version, time, user, operation and differences of each change
     Show(show::Show),
     /// List the history policies with their limits and sizes
     List(InspectArgs),
     /// Remove a policy and delete its history; current values are not changed
     Disable(policies::Disable),
-    /// Delete all versions of a key except the newest
-    Purge(policies::Purge),
+    /// Delete the past versions of a key or a prefix
+    Purge(purge::Purge),
 }
 
 impl Command {
@@ -41,19 +46,6 @@ impl Command {
             Self::Purge(purge) => purge.run(output).await,
         }
     }
-}
-
-/// Fails unless the user confirms `action` on the terminal.
-fn confirm(action: &str) -> Result<()> {
-    if !io::stdin().is_terminal() {
-        return Err(Error::Usage(format!(
-            "this would {action}, which needs confirmation, but there is no terminal: add --yes"
-        )));
-    }
-    if is_confirmed(&format!("{action}?"))? {
-        return Ok(());
-    }
-    Err(Error::Failed("nothing was changed".to_owned()))
 }
 
 /// Formats a prefix for use in a sentence, with its control characters escaped.

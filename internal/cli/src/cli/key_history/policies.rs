@@ -1,107 +1,17 @@
-//! `history enable`, `list`, `disable` and `purge`.
+//! `history list` and `history disable`.
 
 use serde_json::{Value, json};
 
+use super::coverage::Coverage;
+use super::loss::VersionLoss;
+use super::scope;
 use super::times::period;
-use super::{confirm, scope};
 use crate::backup::points::format_time;
 use crate::cli::admin::{InspectArgs, row};
-use crate::cli::args::ttl;
-use crate::cli::error::{Error, Result};
-use crate::cli::output::{Output, count, print_message, size, visible};
-use crate::net::{Client, Failure};
-use crate::proto::v1::{
-    DisableHistoryRequest, EnableHistoryRequest, HistoryPolicy, ListHistoryPoliciesRequest,
-    PurgeHistoryRequest,
-};
-
-const ENABLE_HELP: &str = "Example:
-  kvstore history enable --prefix config/ --versions 20 --keep 90d
-
-A version is deleted once it exceeds either limit, so lowering a limit deletes versions.
-The command waits until the current values are recorded. Ctrl-C stops only the wait.";
-
-const PURGE_HELP: &str = "The current value stays, so replace or delete a leaked secret first.
-Backups keep their copies, and so do the watch log, the Raft log and SSTables for a while.";
-
-/// The keys that a policy covers.
-#[derive(clap::Args)]
-#[group(required = true, multiple = false)]
-struct Coverage {
-    /// The policy's prefix
-    #[arg(long, value_name = "TEXT")]
-    prefix: Option<String>,
-    /// The policy that covers every key
-    #[arg(long)]
-    all: bool,
-}
-
-impl Coverage {
-    fn into_prefix(self) -> String {
-        assert_eq!(self.all, self.prefix.is_none(), "clap requires exactly one of the options");
-        self.prefix.unwrap_or_default()
-    }
-}
-
-/// `kvstore history enable`.
-#[derive(clap::Args)]
-#[command(after_help = ENABLE_HELP)]
-pub(in crate::cli) struct Enable {
-    #[command(flatten)]
-    coverage: Coverage,
-    /// Versions to keep of each key, from 2 to 250 [default: unchanged, or 20]
-    #[arg(long, value_name = "NUMBER")]
-    versions: Option<u32>,
-    /// How long to keep a replaced or deleted version, such as 12h or 90d [default: unchanged, or 90d]
-    #[arg(long, value_name = "TIME", value_parser = ttl)]
-    keep: Option<u32>,
-    /// Do not wait until the current values are recorded; `kvstore history list` shows the state
-    #[arg(long)]
-    no_wait: bool,
-    #[command(flatten)]
-    common: InspectArgs,
-}
-
-impl Enable {
-    pub(super) async fn run(self, output: &mut Output) -> Result<()> {
-        let mut request = EnableHistoryRequest::default();
-        request.prefix = Some(self.coverage.into_prefix());
-        request.versions = self.versions;
-        request.keep_seconds = self.keep;
-
-        let client = self.common.connection.client();
-        let response = client.enable_history(request).await?;
-        let Some(mut policy) = response.policy else {
-            return Err(Error::Failed("the node's response has no policy".to_owned()));
-        };
-        if !policy.ready && !self.no_wait {
-            policy = wait(&client, policy).await?;
-        }
-
-        let text = format!(
-            "history of {} {}: {} versions, {}, {}",
-            scope(&policy.prefix),
-            if response.created { "enabled" } else { "updated" },
-            policy.versions,
-            period(policy.keep_seconds),
-            state(&policy)
-        );
-        let mut object = to_json(&policy);
-        object["created"] = response.created.into();
-        self.common.form.done(output, &text, &object)
-    }
-}
-
-async fn wait(client: &Client, policy: HistoryPolicy) -> Result<HistoryPolicy> {
-    if Output::is_terminal() {
-        print_message(
-            "waiting until all shards have recorded the current values; a resharding or low disk space delays that",
-        );
-    }
-
-    let report = |failure: &Failure| print_message(&format!("still waiting: {failure}"));
-    Ok(client.wait_for_history(policy, report).await?)
-}
+use crate::cli::confirmation::{ConfirmationArgs, print_dry_run};
+use crate::cli::error::Result;
+use crate::cli::output::{Output, size, visible};
+use crate::proto::v1::{DisableHistoryRequest, HistoryPolicy, ListHistoryPoliciesRequest};
 
 pub(super) async fn list(common: &InspectArgs, output: &mut Output) -> Result<()> {
     let request = ListHistoryPoliciesRequest::default();
@@ -120,9 +30,19 @@ pub(super) async fn list(common: &InspectArgs, output: &mut Output) -> Result<()
             state(policy),
             policy.earliest_ms.map(format_time).as_deref().unwrap_or("-"),
             policy.size_bytes.map(size).as_deref().unwrap_or("-"),
+            &notes(policy),
         ]));
     }
+    if policies.iter().any(|policy| !notes(policy).is_empty()) {
+        rows[0].push("NOTES".to_owned());
+    }
     output.table(&rows)
+}
+
+fn notes(policy: &HistoryPolicy) -> String {
+    let pattern = (!policy.pattern.is_empty()).then(|| "pattern".to_owned());
+    let grace = policy.grace_until_ms.map(|it| format!("earlier limits until {}", format_time(it)));
+    pattern.into_iter().chain(grace).collect::<Vec<_>>().join("; ")
 }
 
 /// `kvstore history disable`.
@@ -130,25 +50,38 @@ pub(super) async fn list(common: &InspectArgs, output: &mut Output) -> Result<()
 pub(in crate::cli) struct Disable {
     #[command(flatten)]
     coverage: Coverage,
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    confirmation: ConfirmationArgs,
     #[command(flatten)]
     common: InspectArgs,
 }
 
 impl Disable {
     pub(super) async fn run(self, output: &mut Output) -> Result<()> {
-        let prefix = self.coverage.into_prefix();
-        let scope = scope(&prefix);
-        if !self.yes {
-            confirm(&format!("delete the entire history of {scope}"))?;
+        let client = self.common.connection.client();
+        if !self.confirmation.yes {
+            if self.coverage.find_policy(&client).await?.is_none() {
+                return self.report(false, output);
+            }
+
+            let loss = VersionLoss::count(&client, self.coverage.count_request()).await?;
+            let scope = scope(self.coverage.text());
+            let action =
+                format!("delete the entire history of {scope}, with {}", loss.versions_and_keys());
+            if self.confirmation.dry_run {
+                return print_dry_run(&action, loss.to_json(), &self.common.form, output);
+            }
+            self.confirmation.confirm(&action)?;
         }
 
         let mut request = DisableHistoryRequest::default();
-        request.prefix = Some(prefix);
-        let disabled = self.common.connection.client().disable_history(request).await?.disabled;
+        request.prefix = self.coverage.prefix();
+        request.pattern = self.coverage.pattern();
+        self.report(client.disable_history(request).await?.disabled, output)
+    }
 
+    fn report(&self, disabled: bool, output: &mut Output) -> Result<()> {
+        let scope = scope(self.coverage.text());
         let text = if disabled {
             format!("history of {scope} disabled")
         } else {
@@ -158,45 +91,22 @@ impl Disable {
     }
 }
 
-/// `kvstore history purge`.
-#[derive(clap::Args)]
-#[command(after_help = PURGE_HELP)]
-pub(in crate::cli) struct Purge {
-    /// The key
-    key: String,
-    /// Do not ask for confirmation
-    #[arg(long, short)]
-    yes: bool,
-    #[command(flatten)]
-    common: InspectArgs,
-}
-
-impl Purge {
-    pub(super) async fn run(self, output: &mut Output) -> Result<()> {
-        if !self.yes {
-            confirm(&format!("delete all past versions of {:?}", self.key))?;
-        }
-
-        let mut request = PurgeHistoryRequest::default();
-        request.key = self.key;
-        let purged = self.common.connection.client().purge_history(request).await?.purged;
-
-        let text = format!("purged {}", count(purged.into(), "past version", "past versions"));
-        self.common.form.done(output, &text, &json!({ "purged": purged }))
-    }
-}
-
-const fn state(policy: &HistoryPolicy) -> &'static str {
+pub(super) const fn state(policy: &HistoryPolicy) -> &'static str {
     if policy.ready { "ready" } else { "backfilling" }
 }
 
-fn to_json(policy: &HistoryPolicy) -> Value {
+pub(super) fn to_json(policy: &HistoryPolicy) -> Value {
+    let has_pattern = !policy.pattern.is_empty();
     json!({
         "prefix": policy.prefix,
+        "pattern": has_pattern.then_some(&policy.pattern),
+        "delimiter": has_pattern.then_some(&policy.delimiter),
         "versions": policy.versions,
         "keepSeconds": policy.keep_seconds,
+        "graceUntilMs": policy.grace_until_ms,
         "ready": policy.ready,
         "earliestMs": policy.earliest_ms,
+        "consistentSinceMs": policy.consistent_since_ms,
         "sizeBytes": policy.size_bytes,
     })
 }

@@ -2,16 +2,20 @@
 
 use serde_json::{Value, json};
 
-use super::{Rollback, confirm, difference, scope, versions};
+use super::times::lifetime;
+use super::{Rollback, difference, scope, versions};
 use crate::backup::points::format_time;
 use crate::cli::error::{Error, Result};
-use crate::cli::output::{Content, Output, count, visible};
+use crate::cli::output::{Content, Item, Output, count, print_message, visible};
 use crate::net::{Client, RollbackPlan};
-use crate::proto::v1::{PlanRollbackRequest, RollbackStep};
+use crate::proto::v1::{GetRingRequest, PlanRollbackRequest, RollbackStep};
 use crate::util::time::{Clock as _, SystemClock};
 
 /// The number of steps that are printed with their differences.
 const DIFFERENCES_MAX: usize = 20;
+
+/// The cluster version from which the steps of a plan have their TTLs.
+const PLAN_TTL_VERSION: u32 = 7;
 
 pub(super) async fn run(
     options: &Rollback,
@@ -32,12 +36,18 @@ pub(super) async fn run(
         return Err(Error::Usage(format!("{time} is in the future; check the time zone")));
     }
 
+    if plan.approximate {
+        print_message(&format!(
+            "warning: the plan is approximate, because the cluster had version 6 at {time}; it may include only a part of a transaction that ran at about that time"
+        ));
+    }
+
     let form = &options.common.form;
     let mut object = to_json(&plan, &time);
     if !form.is_json() {
         match print_plan(&client, &plan, output).await {
             // A closed pipe normally ends a command with success, but nothing is rolled back yet.
-            Err(Error::ClosedPipe) if !options.dry_run => {
+            Err(Error::ClosedPipe) if !options.confirmation.dry_run => {
                 return Err(Error::Failed(
                     "the output was closed, so nothing was changed".to_owned(),
                 ));
@@ -63,11 +73,11 @@ pub(super) async fn run(
         0 => String::new(),
         skipped => format!("; {} skipped", keys(skipped)),
     };
-    if options.dry_run {
+    if options.confirmation.dry_run {
         return form.done(output, &format!("would roll back {changes}{skipped}"), &object);
     }
-    if !options.yes && !plan.pages.is_empty() {
-        confirm(&format!("roll back {changes} in {}", scope(prefix)))?;
+    if !plan.pages.is_empty() {
+        options.confirmation.confirm(&format!("roll back {changes} in {}", scope(prefix)))?;
     }
 
     if let Err(mut failure) = client.apply_rollback(plan, options.history.comment.clone()).await {
@@ -79,14 +89,23 @@ pub(super) async fn run(
 }
 
 async fn print_plan(client: &Client, plan: &RollbackPlan, output: &mut Output) -> Result<()> {
+    let has_ttls = client.get_ring(GetRingRequest {}).await?.cluster_version >= PLAN_TTL_VERSION;
     for (index, step) in plan.steps().enumerate() {
         let versions = match (step.if_version(), step.to_version()) {
             (version, 0) | (0, version) => format!("version {version}"),
+            (from, to) if from == to => format!("the lifetime of version {to}"),
             (from, to) => format!("version {to} in place of {from}"),
         };
-        output.line(&format!("{} {} ({versions})", action(step), visible(&step.key, false)))?;
+        let ttl =
+            (has_ttls && step.to_version() > 0).then(|| format!(", {}", lifetime(step.ttl())));
+        let ttl = ttl.unwrap_or_default();
+        output.line(&format!(
+            "{} {} ({versions}{ttl})",
+            action(step),
+            visible(&step.key, false)
+        ))?;
 
-        if index < DIFFERENCES_MAX {
+        if index < DIFFERENCES_MAX && step.if_version() != step.to_version() {
             let old = content(client, &step.key, step.if_version()).await?;
             let new = content(client, &step.key, step.to_version()).await?;
             difference::print(old.as_ref(), new.as_ref(), output)?;
@@ -106,7 +125,7 @@ async fn content(client: &Client, key: &str, version: u64) -> Result<Option<Cont
     if version == 0 {
         return Ok(None);
     }
-    Ok(versions::require(client, key, version).await?.content)
+    Ok(Item::from(versions::require(client, key, version).await?).content)
 }
 
 fn action(step: &RollbackStep) -> &'static str {
@@ -128,6 +147,7 @@ fn to_json(plan: &RollbackPlan, time: &str) -> Value {
             "action": action(step),
             "ifVersion": step.if_version(),
             "toVersion": step.to_version(),
+            "ttl": step.ttl.filter(|ttl| *ttl > 0),
         })
     });
     json!({
@@ -135,6 +155,7 @@ fn to_json(plan: &RollbackPlan, time: &str) -> Value {
         "steps": steps.collect::<Value>(),
         "unreachableKeys": plan.unreachable_keys,
         "leasedKeys": plan.leased_keys,
+        "approximate": plan.approximate,
         "applied": false,
     })
 }

@@ -7,6 +7,7 @@ use super::times::{period, point_in_time};
 use super::{difference, prefix_rollback, versions};
 use crate::cli::admin::InspectArgs;
 use crate::cli::args::{CommentArgs, seconds};
+use crate::cli::confirmation::ConfirmationArgs;
 use crate::cli::error::{Error, Result};
 use crate::cli::output::{Item, Output};
 use crate::net::Client;
@@ -18,7 +19,7 @@ const HELP: &str = "Examples:
   kvstore rollback --prefix config/ --to-time '15m ago' --dry-run
 
 A rollback is a new write, so it can be rolled back too. It fails if a key changes after the command
-has read it. A restored value's TTL starts again.
+has read it. The TTL that a restored value had last starts again.
 A prefix rollback also deletes the keys that were created after that time, and skips leased keys.
 A large one takes several transactions; repeat it with the same time if it is interrupted.";
 
@@ -26,7 +27,6 @@ A large one takes several transactions; repeat it with the same time if it is in
 #[derive(clap::Args)]
 #[command(after_help = HELP)]
 #[command(group(ArgGroup::new("keys").required(true)), group(ArgGroup::new("target").required(true)))]
-#[expect(clippy::struct_excessive_bools, reason = "command-line flags")]
 pub(in crate::cli) struct Rollback {
     /// The key, which may be deleted
     #[arg(group = "keys")]
@@ -38,7 +38,7 @@ pub(in crate::cli) struct Rollback {
     #[arg(long, value_name = "VERSION")]
     if_version: Option<u64>,
     /// Expire the restored value after this time, such as 15m; 0 means never [default: the
-    /// version's own TTL]
+    /// version's last TTL]
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     ttl: Option<u32>,
     /// Roll back all keys with this prefix
@@ -53,12 +53,8 @@ pub(in crate::cli) struct Rollback {
     /// Skip the keys whose history does not reach that time, instead of failing
     #[arg(long)]
     pub(super) skip_unreachable: bool,
-    /// Show the changes without making them
-    #[arg(long)]
-    pub(super) dry_run: bool,
-    /// Do not ask for confirmation before rolling back a prefix
-    #[arg(long, short)]
-    pub(super) yes: bool,
+    #[command(flatten)]
+    pub(super) confirmation: ConfirmationArgs,
     #[command(flatten)]
     pub(super) history: CommentArgs,
     #[command(flatten)]
@@ -81,12 +77,15 @@ impl Rollback {
         let client = self.common.connection.client();
         let request = GetRequest { key: key.to_owned(), ..GetRequest::default() };
         let current = client.get(request).await?.map(Item::from);
-        let target = versions::require(&client, key, to).await?;
+        let target = versions::with_last_lifetime(versions::require(&client, key, to).await?);
         self.check(current.as_ref(), &target)?;
 
         let replaced = current.as_ref().map_or(0, |it| it.version);
-        let version =
-            if self.dry_run { None } else { Some(self.write(&client, &target, replaced).await?) };
+        let version = if self.confirmation.dry_run {
+            None
+        } else {
+            Some(self.write(&client, &target, replaced).await?)
+        };
 
         let ttl = self.ttl.or(target.ttl).filter(|ttl| *ttl > 0);
         if self.common.form.is_json() {
@@ -96,7 +95,7 @@ impl Rollback {
                 "replacedVersion": replaced,
                 "deleted": target.content.is_none(),
                 "ttl": ttl,
-                "dryRun": self.dry_run,
+                "dryRun": self.confirmation.dry_run,
             }));
         }
 

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 
 use serde_json::json;
 
-use super::times::{period, since};
+use super::times::{lifetime, period, since};
 use super::{difference, versions};
 use crate::backup::points::format_time;
 use crate::cli::admin::InspectArgs;
@@ -110,7 +110,7 @@ impl Show {
         let item = if self.no_values || change.deleted {
             Some(Item::from(change.clone()))
         } else {
-            versions::find(client, &change.key, change.version).await?
+            versions::find(client, &change.key, change.version).await?.map(Item::from)
         };
         // The version may have been trimmed or purged since it was listed.
         let Some(item) = item else { return Ok(()) };
@@ -124,7 +124,7 @@ impl Show {
         }
 
         let previous = match change.previous_version {
-            Some(version) => versions::find(client, &change.key, version).await?,
+            Some(version) => versions::find(client, &change.key, version).await?.map(Item::from),
             None => None,
         };
         let old = previous.as_ref().and_then(|it| it.content.as_ref());
@@ -193,6 +193,7 @@ fn heading(change: &KeyVersion, has_key: bool) -> String {
         removed.map(|version| format!("(removed version {version})")),
         change.ttl.map(|ttl| format!("ttl {}", period(ttl))),
         change.lease.map(|lease| format!("lease {lease}")),
+        change.touched_ttl.map(|ttl| format!("touched: {}", lifetime(ttl))),
         (!change.comment.is_empty()).then(|| format!("{:?}", change.comment)),
     ];
     let parts: Vec<_> = parts.into_iter().flatten().collect();
@@ -210,6 +211,7 @@ fn to_json(change: &KeyVersion, item: &Item) -> String {
         "deleted": change.deleted,
         "previousVersion": change.previous_version,
         "restoredVersion": change.restored_version,
+        "touchedTtl": change.touched_ttl,
         "truncated": change.truncated,
     });
 

@@ -8,7 +8,7 @@ use crate::util::time::{Clock as _, SystemClock};
 const EXPECTED: &str = "a time with a zone, such as 2026-12-28T09:41:00Z, or '5m ago'";
 
 /// Parses a time like `backup restore --at`, and returns milliseconds since 1970.
-pub(super) fn point_in_time(text: &str) -> Result<u64, String> {
+pub(in crate::cli) fn point_in_time(text: &str) -> Result<u64, String> {
     match restore_time(text) {
         Ok(RestoreTime::At(time_ms)) => Ok(time_ms),
         Ok(RestoreTime::Latest) | Err(_) => Err(format!("expected {EXPECTED}")),
@@ -25,8 +25,13 @@ pub(super) fn since(text: &str) -> Result<u64, String> {
 }
 
 /// Formats a period exactly, in a form that `--keep` and `--ttl` accept.
-pub(super) fn period(seconds: u32) -> String {
+pub(in crate::cli) fn period(seconds: u32) -> String {
     let mut units = [("d", 86_400), ("h", 3_600), ("m", 60)].into_iter();
     let (name, unit) = units.find(|(_, unit)| seconds.is_multiple_of(*unit)).unwrap_or(("s", 1));
     format!("{}{name}", seconds / unit)
+}
+
+/// Formats a TTL in seconds, where 0 means that the key does not expire.
+pub(super) fn lifetime(ttl: u32) -> String {
+    if ttl == 0 { "permanent".to_owned() } else { format!("ttl {}", period(ttl)) }
 }

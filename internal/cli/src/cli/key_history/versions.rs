@@ -5,23 +5,31 @@ use kvstore_json::{Pointer, select};
 use crate::cli::error::{Error, Result};
 use crate::cli::output::{Content, Item};
 use crate::net::Client;
-use crate::proto::v1::GetVersionRequest;
+use crate::proto::v1::{GetVersionRequest, KeyVersion};
 
 /// Returns a version if the history has it. A removal has no content.
-pub(super) async fn find(client: &Client, key: &str, version: u64) -> Result<Option<Item>> {
+pub(super) async fn find(client: &Client, key: &str, version: u64) -> Result<Option<KeyVersion>> {
     let mut request = GetVersionRequest::default();
     key.clone_into(&mut request.key);
     request.version = version;
-    Ok(client.get_version(request).await?.map(Item::from))
+    Ok(client.get_version(request).await?)
 }
 
 /// Like [`find`], but fails if the version is missing.
-pub(super) async fn require(client: &Client, key: &str, version: u64) -> Result<Item> {
+pub(super) async fn require(client: &Client, key: &str, version: u64) -> Result<KeyVersion> {
     find(client, key, version).await?.ok_or_else(|| {
         not_found(format!(
             "KEY_NOT_FOUND: the history of {key:?} has no version {version}; `kvstore history show` lists its versions"
         ))
     })
+}
+
+/// Converts a version, with the lifetime that a touch gave it in place of the one that was written.
+pub(super) fn with_last_lifetime(version: KeyVersion) -> Item {
+    match version.touched_ttl {
+        Some(ttl) => Item { ttl: (ttl > 0).then_some(ttl), lease: None, ..version.into() },
+        None => version.into(),
+    }
 }
 
 /// Returns the value of a version, or its part at `pointer`.
@@ -31,7 +39,12 @@ pub(in crate::cli) async fn past_item(
     version: u64,
     pointer: Option<&str>,
 ) -> Result<Item> {
-    let item = require(client, key, version).await?;
+    select_part(require(client, key, version).await?.into(), pointer)
+}
+
+/// Returns a past value, or its part at `pointer`. Fails for a removal.
+pub(super) fn select_part(item: Item, pointer: Option<&str>) -> Result<Item> {
+    let Item { key, version, .. } = &item;
     let Some(content) = &item.content else {
         return Err(not_found(format!(
             "KEY_NOT_FOUND: version {version} removed {key:?}, so it has no value"

@@ -1,0 +1,67 @@
+//! Previews how many past versions a command would delete.
+
+use serde_json::{Value, json};
+
+use crate::cli::confirmation::{Preview, is_outage};
+use crate::cli::error::Result;
+use crate::net::Client;
+use crate::proto::v1::CountVersionsRequest;
+
+#[derive(Default)]
+struct VersionCounts {
+    versions: u64,
+    keys: u64,
+}
+
+/// The past versions that a command would delete.
+pub(super) struct VersionLoss {
+    preview: Preview<VersionCounts>,
+    /// False below cluster version 7, which has neither counts nor grace periods.
+    pub(super) is_supported: bool,
+}
+
+impl VersionLoss {
+    pub(super) async fn count(client: &Client, mut request: CountVersionsRequest) -> Result<Self> {
+        let preview = Preview::<VersionCounts>::collect(async |counts| {
+            loop {
+                let page = client.count_versions(request.clone()).await?;
+                counts.versions += u64::from(page.versions);
+                counts.keys += u64::from(page.keys);
+                if page.next_page_token.is_empty() {
+                    return Ok(());
+                }
+                request.page_token = page.next_page_token;
+            }
+        });
+
+        match preview.await {
+            Ok(preview) => Ok(Self { preview, is_supported: true }),
+            Err(failure) if failure.is_unsupported() => {
+                Ok(Self { preview: Preview::default(), is_supported: false })
+            }
+            // Lower limits need no running shard, so an outage only makes the loss unknown.
+            Err(failure) if is_outage(&failure) => {
+                Ok(Self { preview: Preview::default(), is_supported: true })
+            }
+            Err(failure) => Err(failure.into()),
+        }
+    }
+
+    /// Formats the number of versions.
+    pub(super) fn versions(&self) -> String {
+        self.preview.amount(self.preview.found.versions, "past version", "past versions")
+    }
+
+    /// Formats the numbers of versions and of their keys.
+    pub(super) fn versions_and_keys(&self) -> String {
+        match self.preview.found.keys {
+            0 => self.versions(),
+            keys => format!("{} of {}", self.versions(), self.preview.amount(keys, "key", "keys")),
+        }
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        let Preview { found, is_complete } = &self.preview;
+        json!({ "pastVersions": found.versions, "keys": found.keys, "complete": is_complete })
+    }
+}

@@ -1,0 +1,135 @@
+//! `history purge`: deletes the past versions of a key or a prefix.
+
+use clap::ArgGroup;
+use serde_json::json;
+use tonic::Code;
+
+use super::loss::VersionLoss;
+use super::versions::not_found;
+use crate::cli::admin::InspectArgs;
+use crate::cli::confirmation::{ConfirmationArgs, Preview, print_dry_run};
+use crate::cli::error::Result;
+use crate::cli::output::{Output, count};
+use crate::cli::shell::prefix_option;
+use crate::net::Client;
+use crate::proto::v1::{CountVersionsRequest, ListVersionsRequest, PurgeHistoryRequest};
+
+const HELP: &str = "Examples:
+  kvstore history purge config/db
+  kvstore history purge --prefix tenants/acme/ --dry-run
+
+Current values stay, so replace or delete a leaked secret first. A deleted key loses its entire history.
+Backups keep their copies, and so do the watch log, the Raft log and SSTables for a while.";
+
+/// The usual delimiters of folders.
+const DELIMITERS: [char; 2] = ['/', ':'];
+
+/// `kvstore history purge`.
+#[derive(clap::Args)]
+#[command(after_help = HELP, group(ArgGroup::new("keys").required(true)))]
+pub(in crate::cli) struct Purge {
+    /// The key
+    #[arg(group = "keys")]
+    key: Option<String>,
+    /// Purge all keys with this prefix
+    #[arg(long, value_name = "TEXT", group = "keys")]
+    prefix: Option<String>,
+    /// Purge every key
+    #[arg(long, group = "keys")]
+    all: bool,
+    #[command(flatten)]
+    confirmation: ConfirmationArgs,
+    #[command(flatten)]
+    common: InspectArgs,
+}
+
+impl Purge {
+    pub(super) async fn run(self, output: &mut Output) -> Result<()> {
+        let client = self.common.connection.client();
+        let prefix = self.prefix.clone().or(self.all.then(String::new));
+        if let Some(key) = &self.key {
+            reject_folder(&client, key).await?;
+        }
+
+        if !self.confirmation.yes {
+            let mut request = CountVersionsRequest::default();
+            request.key.clone_from(&self.key);
+            request.prefix.clone_from(&prefix);
+            let loss = VersionLoss::count(&client, request).await?;
+
+            let action = match (&self.key, &self.prefix) {
+                (Some(key), _) => format!("delete {} of {key:?}", loss.versions()),
+                (_, Some(prefix)) => {
+                    format!("delete {} under {prefix:?}", loss.versions_and_keys())
+                }
+                _ => format!("delete {} in the entire cluster", loss.versions_and_keys()),
+            };
+            if self.confirmation.dry_run {
+                return print_dry_run(&action, loss.to_json(), &self.common.form, output);
+            }
+            self.confirmation.confirm(&action)?;
+        }
+
+        let mut request = PurgeHistoryRequest::default();
+        request.key = self.key.unwrap_or_default();
+        request.prefix = prefix;
+        let purged = client.purge_history_pages(request).await?;
+
+        let text = format!("purged {}", count(purged, "past version", "past versions"));
+        self.common.form.done(output, &text, &json!({ "purged": purged }))
+    }
+}
+
+/// Fails if `key` has no history and was probably meant as a prefix, because the purge would succeed
+/// and leave the data. Any other key without history is accepted, so that a purge can be repeated.
+async fn reject_folder(client: &Client, key: &str) -> Result<()> {
+    let mut request = ListVersionsRequest::default();
+    request.key = Some(key.to_owned());
+    if key.is_empty() || has_versions(client, request).await? {
+        return Ok(());
+    }
+
+    let folders = if key.ends_with(|last: char| last.is_ascii_punctuation()) {
+        vec![key.to_owned()]
+    } else {
+        DELIMITERS.map(|delimiter| format!("{key}{delimiter}")).into()
+    };
+    for folder in folders {
+        let mut request = ListVersionsRequest::default();
+        request.prefix = Some(folder.clone());
+        if key.ends_with('/') || has_versions(client, request).await? {
+            return Err(not_found(format!(
+                "KEY_NOT_FOUND: the key {key:?} has no history, so nothing was purged; for the keys below it, use {}",
+                prefix_option(&folder)
+            )));
+        }
+    }
+    Ok(())
+}
+
+async fn has_versions(client: &Client, mut request: ListVersionsRequest) -> Result<bool> {
+    request.omit_values = true;
+    request.limit = Some(1);
+    let search = Preview::<bool>::collect(async |is_found| {
+        loop {
+            let page = client.list_versions(request.clone()).await?;
+            *is_found = !page.versions.is_empty();
+            if *is_found || page.next_page_token.is_empty() {
+                return Ok(());
+            }
+            request.page_token = page.next_page_token;
+        }
+    });
+
+    match search.await {
+        Ok(preview) => Ok(preview.found),
+        // No policy covers the keys, or a folder's name is longer than any key.
+        Err(failure)
+            if !failure.is_unsupported()
+                && matches!(failure.code, Code::FailedPrecondition | Code::InvalidArgument) =>
+        {
+            Ok(false)
+        }
+        Err(failure) => Err(failure.into()),
+    }
+}
