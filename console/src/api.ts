@@ -7,6 +7,7 @@ import {
   AggregationService,
   HistoryService,
   KvService,
+  PastStateService,
   QueryService,
   UsageService,
 } from "../../clients/typescript/gen/kvstore/v1/kv_pb.js";
@@ -51,6 +52,9 @@ export const queryService = createClient(QueryService, transport);
 
 /** The client for history policies and versions, which need cluster version 6. It does not retry. */
 export const historyService = createClient(HistoryService, transport);
+
+/** The client for counts of versions, which need cluster version 7. It does not retry. */
+export const pastStateService = createClient(PastStateService, transport);
 
 /** The client for totals, which need cluster version 6. It does not retry. */
 export const aggregationService = createClient(AggregationService, transport);

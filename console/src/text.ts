@@ -121,6 +121,11 @@ export function quoted(argument: string): string {
     : `'${argument.replaceAll("'", "'\\''")}'`;
 }
 
+/** Returns the CLI option that selects the keys with a prefix. */
+export function prefixOption(prefix: string): string {
+  return prefix ? `--prefix=${quoted(prefix)}` : "--all";
+}
+
 /** Formats a latency: "0.35 ms", "12 ms", "1.4 s". */
 export function duration(seconds: number): string {
   return seconds < 1 ? `${count(1000 * seconds)} ms` : `${count(seconds)} s`;

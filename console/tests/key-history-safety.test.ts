@@ -96,7 +96,7 @@ test("a pattern policy is created, covers its keys, is lowered and is disabled",
   cluster.visit("#/history?tab=policies", async (page) => {
     await click(page, "Enable history");
     assert.ok(await disabled(page, "Enable"));
-    await page.getByLabel("Key prefix").fill("t/*/config/");
+    await page.getByLabel("Key prefix", { exact: true }).fill("t/*/config/");
     await shows(page, "* matches only an asterisk");
     await click(page, "Pattern");
     await page.getByLabel("Keep for").fill("6M");
@@ -173,12 +173,12 @@ test("a prefix that is entered as a key is not purged until the user chooses the
     assert.ok(await disabled(page, "Purge"));
 
     await click(page, "Use as a prefix");
-    await page.getByLabel("Key prefix").fill("");
+    await page.getByLabel("Key prefix", { exact: true }).fill("");
     assert.equal(await page.getByLabel("Type purge").count(), 0);
     await page.getByLabel("All keys").check();
     assert.equal(await hint(page), "kvstore history purge --all");
 
-    await page.getByLabel("Key prefix").fill("leak/a/");
+    await page.getByLabel("Key prefix", { exact: true }).fill("leak/a/");
     await shows(page, "This deletes 1 past version of 1 key.");
     assert.ok(await disabled(page, "Purge"));
     await assertAccessible(page);
@@ -259,7 +259,7 @@ test("a quota says what it blocks, and a full tenant is freed by following its e
 
     await shows(page, /full\/a\/ uses .* KiB, of which .* KiB is history/);
     await assertAccessible(page);
-    await page.getByLabel("Purge the history of full/a/").first().click();
+    await page.getByLabel("Purge history of full/a/").first().click();
     await shows(page, "This deletes 3 past versions of 1 key.");
     await page.getByLabel("Type purge").fill("purge");
     await click(page, "Purge");
@@ -291,7 +291,7 @@ test("at cluster version 6, dialogs say what is unavailable and send no newer re
 
     await click(page, "Purge…");
     await click(page, "A prefix");
-    await page.getByLabel("Key prefix").fill("old/");
+    await page.getByLabel("Key prefix", { exact: true }).fill("old/");
     await shows(page, "Purging a prefix needs cluster version 7");
     assert.ok(await disabled(page, "Purge"));
     assert.deepEqual(

@@ -1,13 +1,13 @@
 // Says how many versions an action deletes, before the user confirms it.
 
-import { historyService } from "../api.js";
+import { pastStateService } from "../api.js";
 import { TIMEOUT_MS } from "../browse/source.js";
 import { type Preview, usePreview } from "../load.js";
 import { Failure, Loading, Notice } from "../ui/index.js";
 import { type Catalog, PREVIEWS_VERSION } from "./coverage.js";
 import { countVersions, describeCount, type VersionCount } from "./paging.js";
 
-type Selection = Parameters<typeof historyService.countVersions>[0];
+type Selection = Parameters<typeof pastStateService.countVersions>[0];
 
 /** The value is `null` if the cluster cannot count. Counts nothing without a selection. */
 export function useLoss(
@@ -19,7 +19,7 @@ export function useLoss(
     const call = { signal, timeoutMs: TIMEOUT_MS };
     return countable
       ? countVersions((pageToken) =>
-          historyService.countVersions({ ...selection, pageToken }, call),
+          pastStateService.countVersions({ ...selection, pageToken }, call),
         )
       : null;
   });

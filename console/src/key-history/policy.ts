@@ -3,7 +3,7 @@
 import type { HistoryPolicy } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
 import { scopesOf } from "../browse/keys.js";
 import { literalPrefix, matchesPattern, patternOverlaps, patternsOverlap } from "../pattern.js";
-import { quoted, visibleKey } from "../text.js";
+import { prefixOption, quoted, visibleKey } from "../text.js";
 
 /** The keys of a policy. If it has a pattern, `prefix` has the same text. */
 export type PolicyKeys = Pick<HistoryPolicy, "prefix" | "pattern" | "delimiter">;
@@ -53,11 +53,6 @@ export function policyId({
   pattern,
 }: PolicyKeys): { prefix: string } | { pattern: string } {
   return pattern ? { pattern } : { prefix };
-}
-
-/** Returns the CLI option that selects the keys with a prefix. */
-export function prefixOption(prefix: string): string {
-  return prefix ? `--prefix=${quoted(prefix)}` : "--all";
 }
 
 /** Returns the CLI option that names a policy. */

@@ -5,7 +5,7 @@ import { useState } from "preact/hooks";
 import { errorOf, historyService } from "../api.js";
 import { TIMEOUT_MS } from "../browse/source.js";
 import { usePreview } from "../load.js";
-import { several, visibleKey } from "../text.js";
+import { prefixOption, several, visibleKey } from "../text.js";
 import { ErrorText } from "../transfer/summary.js";
 import { type Task, TaskDialog } from "../transfer/task.js";
 import { Button, CliHint, Failure, Loading, Notice, Tabs } from "../ui/index.js";
@@ -14,7 +14,6 @@ import { AllKeysChoice } from "../ui/keys-choice.js";
 import { overlaps, PREVIEWS_VERSION, policyOf, useCatalog } from "./coverage.js";
 import { Loss, useLoss } from "./loss.js";
 import { type PurgeOutcome, purgePages } from "./paging.js";
-import { prefixOption } from "./policy.js";
 import { withdrawUndo } from "./undo-offer.js";
 import { noteHistoryEdit } from "./versions.js";
 
@@ -37,6 +36,7 @@ export function PurgeDialog({ name, prefix, onClose }: PurgeProps) {
   const [text, setText] = useState(name ?? prefix ?? "");
   const [all, setAll] = useState(false);
   const [typed, setTyped] = useState("");
+  const [started, setStarted] = useState(false);
 
   const target = byPrefix ? { prefix: text } : { key: text };
   const chosen = catalog !== undefined && (text !== "" || (byPrefix && all));
@@ -49,7 +49,15 @@ export function PurgeDialog({ name, prefix, onClose }: PurgeProps) {
   const possible = chosen && covered && (byPrefix ? !unsupported : recorded.value === true);
   const loss = useLoss(catalog, possible && target);
 
+  // A key's page remounts its timeline after an edit, which would remove this dialog and its report.
+  const close = (): void => {
+    onClose();
+    if (started) {
+      noteHistoryEdit();
+    }
+  };
   const task: Task = async (signal, progress) => {
+    setStarted(true);
     // The call does not get the signal, because an aborted write has an unknown outcome.
     const purgePage = (pageToken: string) =>
       historyService
@@ -57,7 +65,6 @@ export function PurgeDialog({ name, prefix, onClose }: PurgeProps) {
         .catch((thrown) => Promise.reject(errorOf(thrown)));
     const outcome = await purgePages(purgePage, signal, progress);
     withdrawUndo();
-    noteHistoryEdit();
     return <PurgeReport {...outcome} />;
   };
   return (
@@ -69,7 +76,7 @@ export function PurgeDialog({ name, prefix, onClose }: PurgeProps) {
       total={loss.value?.versions ?? 0}
       unit="versions"
       task={task}
-      onClose={onClose}
+      onClose={close}
     >
       {editable && (
         <>

@@ -56,7 +56,7 @@ export function QuotaDialog({ quota, quotas, onClose }: QuotaProps) {
     }
   };
   const command = [
-    `quota set ${everything ? "--all" : quotaOption(id)}`,
+    `quota set ${quotaOption(id)}`,
     byPattern && delimiter !== "/" && `--delimiter=${quoted(delimiter)}`,
     maxBytes !== undefined && `--max-bytes=${sizeText(maxBytes)}`,
     maxKeys !== undefined && `--max-keys=${maxKeys}`,

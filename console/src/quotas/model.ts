@@ -5,7 +5,7 @@ import type {
   Quota,
   TenantUsage,
 } from "../../../clients/typescript/gen/kvstore/v1/kv_pb.js";
-import { quoted, visibleKey } from "../text.js";
+import { prefixOption, quoted, visibleKey } from "../text.js";
 
 /** The share of a limit at which the server raises the alarm `quota_filling`. */
 export const FILLING = 0.8;
@@ -55,7 +55,7 @@ export function nameOf({ prefix = "", pattern }: Quota): string {
 
 /** Returns the CLI option that names a quota. */
 export function quotaOption(id: QuotaId): string {
-  return "pattern" in id ? `--pattern=${quoted(id.pattern)}` : `--prefix=${quoted(id.prefix)}`;
+  return "pattern" in id ? `--pattern=${quoted(id.pattern)}` : prefixOption(id.prefix);
 }
 
 /** Returns the used share of a limit, which is 0 without a limit. */

@@ -57,7 +57,7 @@ function PurgeButton({ tenant, onPurge }: { tenant: TenantUsage; onPurge: OnPurg
   return onPurge && tenant.historyBytes > 0n ? (
     <Button
       small
-      label={`Purge the history of ${tenantName(tenant)}`}
+      label={`Purge history of ${tenantName(tenant)}`}
       onClick={() => onPurge(tenant.prefix)}
     >
       Purge history…
