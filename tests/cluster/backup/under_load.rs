@@ -114,7 +114,9 @@ async fn backups_preserve_write_order_while_leaders_are_killed() {
         let made: Value = serde_json::from_slice(&made).expect("JSON");
         let restore = ["backup", "restore", place, "--name", &name, "--prefix", "pair/"];
         cluster
-            .done(&[&restore[..], &["--to", "seen/pair/", "--existing", "replace"]].concat())
+            .done(
+                &[&restore[..], &["--to", "seen/pair/", "--existing", "replace", "--yes"]].concat(),
+            )
             .await;
         let (stored, _) = read(&cluster.client(0)).await;
         for (pair, acknowledged) in pairs.iter().zip(acknowledged) {

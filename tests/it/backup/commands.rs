@@ -215,7 +215,12 @@ async fn prefix_restores_into_a_running_cluster() {
     let elsewhere = restore(&["--to", "old/"]).done();
     assert!(elsewhere.contains("restored 99 keys"), "{elsewhere}");
     assert_eq!(value(&mut client, "old/01").await, "1");
-    restore(&["--existing", "replace"]).done();
+    let replaced = restore(&["--existing", "replace"]);
+    assert!(
+        replaced.code == 0 && replaced.err.contains("warning: this will overwrite"),
+        "{}",
+        replaced.err
+    );
     assert_eq!(value(&mut client, "k/001").await, "1");
 }
 
@@ -270,7 +275,7 @@ async fn encrypted_backup_needs_its_key_and_shares_files() {
         let wrong = kvstore(&node, &wrong, b"").failed(1);
         assert!(wrong.contains("another key"), "{wrong}");
     }
-    let pruned = backup("prune", &["--keep-last", "1", "-o", "json"]).json();
+    let pruned = backup("prune", &["--keep-last", "1", "--yes", "-o", "json"]).json();
     assert_eq!(pruned["removed"], serde_json::json!(["one"]), "{pruned}");
     assert!(backup("verify", &["--deep"]).done().starts_with("1 backup, "));
     let target = TestNode::with(&SPLIT).await;
@@ -298,7 +303,7 @@ async fn scheduled_backups_run_and_report_failures() {
     for (options, kept) in [
         ("--every 6d", "last 2"),
         ("--every 6d --keep-daily 7", "last 2, daily 7"),
-        ("--every 6d --keep-last 0", "daily 7"),
+        ("--every 6d --keep-last 0 --yes", "daily 7"),
     ] {
         let arguments: Vec<_> =
             ["backup", "schedule"].into_iter().chain(options.split(' ')).collect();

@@ -93,7 +93,8 @@ async fn failure_is_listed_and_only_scheduled_backups_prune() {
     start(&node).await.expect("started");
     assert_eq!(finished(&node).await.last_failure, None);
 
-    kvstore(&node, &["backup", "schedule", "--every", "31d", "--keep-last", "1"], b"").done();
+    kvstore(&node, &["backup", "schedule", "--every", "31d", "--keep-last", "1", "--yes"], b"")
+        .done();
     eventually("a scheduled backup replaces the manual one", || async {
         let page = list(&node).await;
         page.running.is_none() && page.backups.iter().map(|it| it.scheduled).eq([Some(true)])
@@ -147,7 +148,8 @@ async fn schedule_prunes_only_the_backups_of_its_own_cluster() {
     create(&theirs, "old");
     let newest = create(&theirs, "new");
 
-    kvstore(&ours, &["backup", "schedule", "--every", "31d", "--keep-last", "1"], b"").done();
+    kvstore(&ours, &["backup", "schedule", "--every", "31d", "--keep-last", "1", "--yes"], b"")
+        .done();
     eventually("the schedule prunes", || async { !exists("ours") }).await;
     finished(&ours).await;
     assert!(exists("old") && exists("new"));
@@ -155,6 +157,7 @@ async fn schedule_prunes_only_the_backups_of_its_own_cluster() {
 
     create(&ours, "ours");
     let cluster = &newest["cluster"].as_str().expect("an id")[..8];
-    let prune = ["backup", "prune", target, "--keep-last", "1", "--cluster", cluster, "-o", "json"];
+    let prune =
+        ["backup", "prune", target, "--keep-last", "1", "--cluster", cluster, "-y", "-ojson"];
     assert_eq!(kvstore(&ours, &prune, b"").json()["removed"], serde_json::json!(["old"]));
 }

@@ -23,7 +23,7 @@ pub(super) async fn add_full_tenant(node: &TestNode) {
         client.put(put(format!("t:acme:{number}"), "1")).await.expect("stored");
     }
 
-    let created = cli(node, "quota set --pattern t:*: --delimiter : --max-keys 10").done();
+    let created = cli(node, "quota set --pattern t:*: --delimiter : --max-keys 10 --yes").done();
     assert_eq!(created, "quota of t:*: created: 10 keys, ready\n");
 }
 

@@ -91,7 +91,7 @@ async fn schedule_prunes_only_expired_backups_from_a_target_that_rejects_uploads
         fs::write(tables.join(format!("{prefix:02x}")), "").expect("written");
     }
 
-    fixture.run("backup schedule --every 7d --keep-last 1").done();
+    fixture.run("backup schedule --every 7d --keep-last 1 --yes").done();
 
     let backups = fixture.target.path().join("backups");
     eventually("the expired backup is removed", || async { !backups.join("first").exists() }).await;

@@ -131,12 +131,15 @@ async fn leases_are_revoked_by_owner() {
     run("lease grant 1h").done();
 
     assert_eq!(run("lease revoke").code, 2);
+    assert_eq!(run("lease revoke --dry-run").code, 2);
     assert_eq!(run("lease revoke 7 --dry-run").code, 2);
     assert_eq!(run("lease revoke --owner ada").done(), "revoked 0 leases\n");
     assert_eq!(run("lease revoke --owner= --dry-run").done(), "would revoke 2 leases\n");
     assert_eq!(run("count").done(), "1\n");
 
-    assert_eq!(run("lease revoke --owner=").done(), "revoked 2 leases\n");
+    let revoked = run("lease revoke --owner=");
+    assert!(revoked.err.contains("warning: this will revoke 2 leases without an owner"));
+    assert_eq!((revoked.code, revoked.out.as_slice()), (0, &b"revoked 2 leases\n"[..]));
     assert_eq!(run("lease revoke --owner= -o json").json()["leases"], 0);
 }
 

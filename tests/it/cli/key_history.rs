@@ -19,12 +19,12 @@ pub(super) fn mark_time(node: &TestNode) -> String {
 }
 
 /// Runs a write, and returns the new version.
-fn write(node: &TestNode, line: &str) -> u64 {
+pub(super) fn write(node: &TestNode, line: &str) -> u64 {
     cli(node, &format!("{line} -o json")).json()["version"].as_u64().expect("a version")
 }
 
 /// Returns one field of each change that `history show` lists.
-fn column(node: &TestNode, selection: &str, field: &str) -> Vec<Value> {
+pub(super) fn column(node: &TestNode, selection: &str, field: &str) -> Vec<Value> {
     let lines = cli(node, &format!("history show {selection} -o json")).done();
     let changes = lines.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
     changes.map(|change| change[field].clone()).collect()
@@ -161,7 +161,10 @@ async fn prefix_rollback_previews_and_reports_unreachable_keys() {
 async fn policy_is_changed_listed_and_disabled() {
     let node = node_with_history().await;
     let run = |line: &str| cli(&node, line);
-    assert_eq!(run("history enable --prefix config/ --keep 36h -o json").json()["created"], false);
+    assert_eq!(
+        run("history enable --prefix config/ --keep 36h --yes -o json").json()["created"],
+        false
+    );
     assert!(run("history list").done().contains("config/  20        36h   ready"));
     assert!(run("history enable --all").failed(1).contains("FAILED_PRECONDITION"));
 

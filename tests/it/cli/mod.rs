@@ -3,13 +3,16 @@
 mod batch;
 mod bench;
 mod commands;
+mod confirmation;
 mod dev;
 pub(crate) mod documents;
 pub(crate) mod engine;
+mod full_tenant;
 mod indexes;
 mod key_history;
 pub(crate) mod lock;
 mod narrow_link;
+mod past_state;
 mod retries;
 mod terminal;
 mod test_server;

@@ -8,11 +8,12 @@ use std::process::{Child, Command, Stdio};
 use kvstore::proto::v1::kv_service_client::KvServiceClient;
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::cli::documents::cli;
 use crate::cli::key_history::{mark_time, node_with_history};
 use crate::harness::{CLI_TIMEOUT, PROGRAM};
 use crate::server::signals::wait_for;
 use crate::support::cli::{kvstore, program};
-use crate::support::node::{TestNode, get, put};
+use crate::support::node::{TestNode, eventually, get, put};
 
 /// Starts the binary with `arguments` on a new pseudo-terminal.
 fn on_terminal(arguments: &str, prepare: impl FnOnce(&mut Command)) -> Child {
@@ -79,6 +80,34 @@ async fn prefix_rollback_applies_only_the_plan_that_was_confirmed() {
 
     assert_eq!(said(client_on_terminal(&node, &rollback), "y\n").0, Some(0));
     kvstore(&node, &["get", "config/a"], b"").failed(3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lower_limits_and_purges_show_their_effect_and_ask() {
+    let node = node_with_history().await;
+    for value in ["1", "2", "3", "4"] {
+        kvstore(&node, &["put", "config/a", value], b"").done();
+    }
+    let state = || {
+        let lines = ["history list -o json", "history show config/a -o json", "quota list"];
+        lines.map(|line| cli(&node, line).out.split(|byte| *byte == b'\n').count())
+    };
+
+    for (line, question) in [
+        ("history enable --prefix config/ --versions 3", "delete 1 past version of 1 key already"),
+        ("history purge --prefix config/", "of 1 key under \"config/\"? [y/N] "),
+        ("quota set --all --max-keys 1", "add data to the entire cluster"),
+        ("history disable --prefix config/", "with 0 past versions? [y/N] "),
+    ] {
+        let before = state();
+        let (code, shown) = said(client_on_terminal(&node, line), "n\n");
+        assert!(code == Some(1) && shown.contains(question), "{shown}");
+        assert_eq!(state(), before, "{line}");
+
+        let (code, shown) = said(client_on_terminal(&node, line), "y\n");
+        assert!(code == Some(0) && !shown.contains("apply until"), "{shown}");
+        eventually(line, || async { state() != before }).await;
+    }
 }
 
 #[test]

@@ -11,7 +11,8 @@ async fn full_tenant_can_only_read_and_delete() {
     let etcd = EtcdNode::start().await;
     let mut kv = etcd.kv().await;
     kv.put(put("/t/a/1", [0; 100])).await.expect("stored");
-    kvstore(&etcd.node, &["quota", "set", "--pattern", "/t/*/", "--max-bytes", "100"], b"").done();
+    kvstore(&etcd.node, &["quota", "set", "--pattern=/t/*/", "--max-bytes=100", "--yes"], b"")
+        .done();
 
     let no_space = "mvcc: database space exceeded";
     let in_txn = txn([Request::RequestPut(put("/t/a/2", "x"))]);

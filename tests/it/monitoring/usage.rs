@@ -133,7 +133,7 @@ async fn doctor_names_the_largest_folders_as_soon_as_a_write_is_rejected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn doctor_names_the_tenants_near_and_at_their_quotas() {
     let node = node_with_tenants("lsm").await;
-    kvstore(&node, &["quota", "set", "--pattern=t/*/", "--max-keys=2"], b"").done();
+    kvstore(&node, &["quota", "set", "--pattern=t/*/", "--max-keys=2", "--yes"], b"").done();
     kvstore(&node, &["quota", "set", "--prefix=t/", "--max-keys=5"], b"").done();
 
     eventually("doctor names both tenants", || async {

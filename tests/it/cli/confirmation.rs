@@ -1,0 +1,188 @@
+//! Tests the convention of the destructive commands without a terminal. `terminal` tests the questions.
+
+use serde_json::{Value, json};
+
+use crate::cli::documents::cli;
+use crate::cli::full_tenant::{advised_command, shell};
+use crate::cli::key_history::{column, node_with_history};
+use crate::support::cli::Ended;
+use crate::support::node::{TestNode, eventually};
+
+/// Runs a command that must succeed, and returns its standard error.
+fn warning(node: &TestNode, line: &str) -> String {
+    let Ended { code, err, .. } = cli(node, line);
+    assert_eq!(code, 0, "{line}: {err}");
+    err
+}
+
+fn put_versions(node: &TestNode, key: &str, versions: u32) {
+    for value in 0..versions {
+        cli(node, &format!("put {key} {value}")).done();
+    }
+}
+
+fn policy(node: &TestNode) -> Value {
+    cli(node, "history list -o json").json()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wildcard_in_a_prefix_warns_and_a_pattern_records() {
+    let node = TestNode::start().await;
+    let run = |line: &str| cli(&node, line);
+    assert!(warning(&node, "history enable --prefix tenants/*/config/").contains("pattern"));
+    run("history disable --prefix tenants/*/config/ --yes").done();
+
+    run("history enable --pattern tenants:*:config: --delimiter :").done();
+    put_versions(&node, "tenants:acme:config:a", 3);
+    assert_eq!(column(&node, "tenants:acme:config:a", "value"), [2, 1, 0]);
+    assert!(run("history list").done().ends_with("  pattern\n"));
+
+    assert!(run("history disable --prefix tenants:*:config:").done().contains("no policy"));
+    let disable = "history disable --pattern tenants:*:config:";
+    assert!(run(disable).failed(2).contains("with 2 past versions of 1 key"));
+    assert_eq!(run(&format!("{disable} --dry-run -o json")).json()["pastVersions"], 2);
+    assert_eq!(run(&format!("{disable} --yes -o json")).json()["disabled"], true);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unconfirmed_lower_limit_can_be_undone_with_the_printed_command() {
+    let node = node_with_history().await;
+    put_versions(&node, "config/a", 5);
+    let lower = "history enable --prefix config/ --versions 2 --keep 7";
+
+    let preview = cli(&node, "history enable --prefix config/ --versions 2 --dry-run").done();
+    assert!(preview.contains("delete 3 past versions of 1 key"), "{preview}");
+    assert_eq!(policy(&node)["versions"], 20);
+
+    let warned = warning(&node, lower);
+    for part in ["means 7 seconds", "from 20 versions, 90d to 2 versions, 7s", "apply until"] {
+        assert!(warned.contains(part), "{warned}");
+    }
+    assert!(cli(&node, "history list").done().contains("earlier limits until"));
+
+    // A repeated script stays in the grace period, and a write trims nothing during it.
+    let deadline = || policy(&node)["graceUntilMs"].as_u64().expect("a grace period");
+    let first_deadline = deadline();
+    warning(&node, lower);
+    assert!(deadline().abs_diff(first_deadline) < 60_000);
+    put_versions(&node, "config/a", 1);
+
+    shell(&node, advised_command(&warned, "kvstore history enable").expect("an undo")).done();
+    let restored = policy(&node);
+    assert_eq!(json!([restored["versions"], restored["graceUntilMs"]]), json!([20, null]));
+    assert_eq!(column(&node, "config/a", "version").len(), 6);
+
+    cli(&node, "history enable --prefix config/ --versions 2 --yes").done();
+    eventually("the limit applies", || async { column(&node, "config/a", "version").len() == 2 })
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn released_history_commands_work_at_cluster_version_6() {
+    let node = TestNode::with(&["kvstore.cluster.version-max=6"]).await;
+    let run = |line: &str| cli(&node, line);
+    run("history enable --prefix config/").done();
+    put_versions(&node, "config/a", 2);
+
+    let warned = warning(&node, "history enable --prefix config/ --versions 5");
+    assert!(warned.contains("an unknown number of past versions"), "{warned}");
+    assert_eq!(policy(&node)["versions"], 5);
+
+    assert!(run("history purge --prefix config/ --yes").failed(1).contains("cluster version 7"));
+    assert_eq!(run("history purge config/a --yes").done(), "purged 1 past version\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn purge_of_a_folder_fails_and_names_the_prefix_option() {
+    let node = TestNode::start().await;
+    let run = |line: &str| cli(&node, line);
+    run("history enable --prefix tenants/").done();
+    put_versions(&node, "tenants/acme/secret", 2);
+    put_versions(&node, "tenants/acme/secret2", 2);
+    run("delete tenants/acme/secret").done();
+
+    for key in ["tenants/acme/", "tenants/acme", "tenants/nobody/"] {
+        assert!(
+            run(&format!("history purge {key} --yes")).failed(3).contains("--prefix 'tenants/")
+        );
+    }
+    assert_eq!(run("history purge tenants/acme/sec --yes").done(), "purged 0 past versions\n");
+
+    let purge = "history purge --prefix tenants/acme/";
+    assert!(run(purge).failed(2).contains("--yes"));
+    let preview = run(&format!("{purge} --dry-run")).done();
+    assert_eq!(preview, "would delete 3 past versions of 2 keys under \"tenants/acme/\"\n");
+
+    assert_eq!(run(&format!("{purge} --yes")).done(), "purged 3 past versions\n");
+    assert_eq!(column(&node, "--prefix tenants/", "key"), ["tenants/acme/secret2"]);
+    assert_eq!(run("history purge --all --yes").done(), "purged 0 past versions\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn quota_that_blocks_existing_data_says_so_first() {
+    let node = TestNode::start().await;
+    let run = |line: &str| cli(&node, line);
+    run("txn --put t/a/x/1=1 --put t/a/x/2=1 --put t/b/x/1=1 --put t/b/y/1=1 --put t/b/y/2=1")
+        .done();
+
+    let blocked = |options: &str| {
+        run(&format!("quota set {options} --dry-run -o json")).json()["blockedTenants"].clone()
+    };
+    for (options, tenants) in [
+        ("--all --max-keys 6", 0),
+        ("--prefix t/b/ --max-bytes 10", 1),
+        ("--pattern t/*/ --max-keys 2", 2),
+        ("--pattern t/*/x/ --max-keys 2", 1),
+    ] {
+        assert_eq!(blocked(options), tenants, "{options}");
+    }
+    assert_eq!(run("quota list -o json").done(), "");
+
+    // A tenant with its own quota is exempt from the pattern, whether the pattern exists or not.
+    run("quota set --prefix t/b/ --max-keys 9").done();
+    assert_eq!(blocked("--pattern t/*/ --max-keys 2"), 1);
+    run("quota set --pattern t/*/ --max-keys 9").done();
+    assert!(warning(&node, "quota set --pattern t/*/ --max-keys 2").contains("to \"t/a/\", which"));
+
+    let warned = warning(&node, "quota set --prefix= --max-keys 5");
+    for part in ["--prefix is empty", "--all", "the entire cluster", "5 keys"] {
+        assert!(warned.contains(part), "{warned}");
+    }
+    assert_eq!(run("quota delete --all").done(), "quota of (all keys) deleted\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn range_delete_and_backup_retention_have_previews() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let target = directory.path().display();
+    let node = TestNode::with(&[&format!("kvstore.backup.url={target}")]).await;
+    let run = |line: &str| cli(&node, line);
+
+    run("txn --put a/1=1 --put a/2=1 --put b=1").done();
+    assert_eq!(
+        run("delete --prefix a/ --dry-run").done(),
+        "would delete 2 keys that begin with \"a/\"\n"
+    );
+    assert_eq!(run("count").done(), "3\n");
+
+    for name in ["first", "second", "third"] {
+        run(&format!("backup create {target} --name {name}")).done();
+    }
+    let schedule = "backup schedule --every 7d --keep-last 1";
+    assert_eq!(
+        run(&format!("{schedule} --dry-run")).done(),
+        "would let the nodes delete up to 2 backups\n"
+    );
+    assert!(run("backup schedule").done().contains("no backups are scheduled"));
+
+    let warned = warning(&node, &format!("backup prune {target} --keep-last 2"));
+    assert!(warned.contains("warning: this will remove 1 backup"), "{warned}");
+    assert!(warning(&node, schedule).contains("warning: this will let the nodes delete"));
+
+    warning(&node, "backup schedule --continuous 7d");
+    let warned = warning(&node, "backup schedule --continuous 3600");
+    assert!(
+        warned.contains("means 3600 seconds") && warned.contains("between 1h and 7d"),
+        "{warned}"
+    );
+}
