@@ -583,6 +583,27 @@ def large_key_group(stage: Stage) -> None:
     node.clears("shard_skew", lambda: node.run("compact"))
 
 
+def full_tenant(stage: Stage) -> None:
+    """Fills a tenant's quota with the history of one key, and then purges that history."""
+    node = stage.one()
+    node.run("history", "enable", "--prefix", "tenant/")
+    node.run("quota", "set", "--prefix", "tenant/", "--max-bytes", "20000")
+
+    def store(size: int) -> None:
+        assert "version" in node.ask("/api/v1/json/tenant/k", b'"%s"' % (b"x" * size))
+
+    for _ in range(15):
+        store(1_000)
+    node.raises("quota_filling")
+    assert node.has("quota_reached") is False
+    store(5_000)
+    node.raises("quota_reached")
+
+    node.run("history", "purge", "--prefix", "tenant/", "--yes")
+    node.clears("quota_reached")
+    node.clears("quota_filling")
+
+
 def leaked_leases(stage: Stage) -> None:
     """Grants 80,000 leases, and then revokes them in bulk."""
     node = stage.one()
@@ -597,7 +618,7 @@ def leaked_leases(stage: Stage) -> None:
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(grant, [20_000] * 4))
     node.raises("many_leases")
-    node.run("lease", "revoke", "--owner", "")
+    node.run("lease", "revoke", "--owner", "", "--yes")
     node.clears("many_leases")
 
 
@@ -605,7 +626,7 @@ STORIES = [
     *(killed_nodes, slow_and_full_disks, stalled_follower, filling_disk, failed_disk, flipped_bit, bad_memory),
     *(blocked_backups, unfinished_upgrade, wrong_clock, old_certificate, few_files, open_address, large_key_group),
     *(blocked_restore_points, stale_index, stalled_quorum, blocked_link, copied_volume, wiped_seed, neglected_authority),
-    stalled_resharding,
+    *(stalled_resharding, full_tenant),
 ]
 #: Stories that need minutes of CPU in a debug build, by their alarm. They run only when named.
 LONG_STORIES = {"many_leases": leaked_leases}
