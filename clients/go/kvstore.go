@@ -100,12 +100,13 @@ type stubs struct {
 	pb.QueryServiceClient
 	pb.HistoryServiceClient
 	pb.AggregationServiceClient
+	pb.PastStateServiceClient
 }
 
 func newStubs(connection grpc.ClientConnInterface) stubs {
 	return stubs{
 		pb.NewKvServiceClient(connection), pb.NewQueryServiceClient(connection),
-		pb.NewHistoryServiceClient(connection), pb.NewAggregationServiceClient(connection),
+		pb.NewHistoryServiceClient(connection), pb.NewAggregationServiceClient(connection), pb.NewPastStateServiceClient(connection),
 	}
 }
 

@@ -60,6 +60,7 @@ class Fake(
     kv_pb2_grpc.QueryServiceServicer,
     kv_pb2_grpc.HistoryServiceServicer,
     kv_pb2_grpc.AggregationServiceServicer,
+    kv_pb2_grpc.PastStateServiceServicer,
 ):
     """One endpoint. Handles calls with `acts` in order, repeating the last."""
 
@@ -85,6 +86,7 @@ class Fake(
         kv_pb2_grpc.add_QueryServiceServicer_to_server(self, self._server)
         kv_pb2_grpc.add_HistoryServiceServicer_to_server(self, self._server)
         kv_pb2_grpc.add_AggregationServiceServicer_to_server(self, self._server)
+        kv_pb2_grpc.add_PastStateServiceServicer_to_server(self, self._server)
         health: Any = grpc.unary_unary_rpc_method_handler(self._health)
         handlers = grpc.method_handlers_generic_handler("grpc.health.v1.Health", {"Check": health})
         self._server.add_generic_rpc_handlers((handlers,))

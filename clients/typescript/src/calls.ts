@@ -5,7 +5,7 @@
 
 import { ConnectError, createClient, type CallOptions as AttemptOptions, type Client, type Transport } from "@connectrpc/connect";
 
-import { AggregationService, HistoryService, KvService, QueryService, type GetRingResponse } from "../gen/kvstore/v1/kv_pb.js";
+import { AggregationService, HistoryService, KvService, PastStateService, QueryService, type GetRingResponse } from "../gen/kvstore/v1/kv_pb.js";
 import { cancelled, failureOf, invalid, KvError, settles } from "./errors.js";
 import type { Router } from "./routing.js";
 
@@ -36,6 +36,7 @@ export interface Channel {
 export type Stub = Client<typeof KvService> &
   Client<typeof QueryService> &
   Client<typeof HistoryService> &
+  Client<typeof PastStateService> &
   Client<typeof AggregationService>;
 
 /** The target of an attempt: an endpoint, by index, or a shard's replica, by URL. */
@@ -266,6 +267,7 @@ export class Calls {
         ...createClient(KvService, channel.transport),
         ...createClient(QueryService, channel.transport),
         ...createClient(HistoryService, channel.transport),
+        ...createClient(PastStateService, channel.transport),
         ...createClient(AggregationService, channel.transport),
       };
       open = { channel, stub };

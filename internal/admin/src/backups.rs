@@ -217,7 +217,7 @@ impl Handler<'_> {
         request: LoadHistoryPoliciesRequest,
     ) -> Result<LoadHistoryPoliciesResponse> {
         self.begin(CLUSTER, &format!("{} policies", request.policies.len())).map(drop)?;
-        self.admin.operations.agent.load_history_policies(request.run, &request.policies).await?;
+        self.admin.operations.agent.load_history_policies(&request).await?;
         Ok(LoadHistoryPoliciesResponse::default())
     }
 

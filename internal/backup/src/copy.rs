@@ -30,6 +30,7 @@
 //! | `index_version` | the cluster version that the index rows need, omitted below 5; release 0.4.0 rejects a backup that has it |
 //! | `index_catalog_version` | the cluster version that the index definitions need, omitted below 6; release 0.5.0 rejects a backup that has it |
 //! | `has_key_history` | `true` if a shard has a history catalog, or omitted; release 0.5.0 rejects a backup that has it |
+//! | `has_history_times` | `true` if such a catalog has clock epochs, or omitted; release 0.6.0 rejects a backup that has it |
 //! | `has_quotas` | the same for a catalog of quotas, whose counters that release would leave stale |
 //! | `etcd` | `true`, or omitted; releases without etcd mode reject a backup that has it |
 //! | `files` | array of `{"path", "bytes", "crc32c"}`, sorted by path; paths are relative and use `/` |
@@ -138,6 +139,9 @@ pub struct Manifest {
     /// True if a shard has ever had a history policy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_key_history: bool,
+    /// True if the key history has the formats of cluster version 7.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_history_times: bool,
     /// True if a shard has ever had a quota.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_quotas: bool,
@@ -330,6 +334,7 @@ fn write(source: &CopySource<'_>, path: &Path) -> Result<CopySummary> {
     let (mut keys, mut has_leases) = (0, false);
     let mut index_version = None;
     let mut has_key_history = false;
+    let mut has_history_times = false;
     let mut has_quotas = false;
     let mut etcd = false;
     for (number, shard) in (0..).zip(shards) {
@@ -347,7 +352,9 @@ fn write(source: &CopySource<'_>, path: &Path) -> Result<CopySummary> {
         source.checkpoint(&*engine, path, number)?;
         has_leases |= copied_leases::has_leases(&*engine)?;
         index_version = index_version.max(version_of_indexes(&*engine)?);
-        has_key_history |= read_catalog(&*engine)?.is_some();
+        let history = read_catalog(&*engine)?;
+        has_key_history |= history.is_some();
+        has_history_times |= history.is_some_and(|catalog| catalog.needs_version_7());
         has_quotas |= quotas::rows::read_catalog(&*engine)?.is_some();
         etcd |= ChangeLogBounds::read(&*engine)?.is_some_and(|bounds| bounds.is_etcd());
         keys += super::key_count::count_keys(&*engine, shards.len());
@@ -369,6 +376,7 @@ fn write(source: &CopySource<'_>, path: &Path) -> Result<CopySummary> {
         index_version: index_version.filter(|version| *version > Capability::Indexes.since()),
         index_catalog_version: index_version.filter(|it| *it >= Capability::KeyPatterns.since()),
         has_key_history,
+        has_history_times,
         has_quotas,
         etcd,
         files,

@@ -11,7 +11,7 @@ use super::prepared::VerifiedBackup;
 use crate::command::{PrepareNumber, TxnId};
 use crate::error::{Error, Result};
 use crate::shard::export::UnfinishedVersions;
-use crate::state_machine::locks::{Decision, ResolvedIntent, decided_rows, locked_rows};
+use crate::state_machine::locks::{Decision, ResolvedIntent, Verdict, decided_rows, locked_rows};
 use crate::storage::{Checkpoint, EntryRef};
 use crate::types::ShardId;
 
@@ -41,7 +41,7 @@ impl Decisions {
         let mut fates = BTreeMap::new();
         rows.read(locked_rows(), |entry: EntryRef<'_>| {
             ResolvedIntent::read(entry.key, entry.value, &mut fates, |home, id, vote| {
-                self.outcome(shard, home, id, vote)
+                self.verdict(shard, home, id, vote).map(|verdict| verdict.succeeded)
             })
         })?;
         Ok(fates)
@@ -56,14 +56,20 @@ impl Decisions {
         let mut versions = UnfinishedVersions::default();
         rows.read(locked_rows(), |entry: EntryRef<'_>| {
             versions
-                .add(entry.key, entry.value, |home, id, vote| self.outcome(shard, home, id, vote))
+                .add(entry.key, entry.value, |home, id, vote| self.verdict(shard, home, id, vote))
         })?;
         Ok(versions)
     }
 
-    /// If the transaction has committed with this Prepare, returns whether its conditions held.
-    fn outcome(&self, shard: u32, home: ShardId, id: TxnId, vote: PrepareNumber) -> Option<bool> {
+    /// If the transaction has committed with this Prepare, returns its verdict.
+    fn verdict(
+        &self,
+        shard: u32,
+        home: ShardId,
+        id: TxnId,
+        vote: PrepareNumber,
+    ) -> Option<Verdict> {
         let decision = self.0.get(&(home, id))?;
-        decision.votes.contains(&(ShardId(shard), vote)).then(|| decision.succeeded())
+        decision.votes.contains(&(ShardId(shard), vote)).then(|| decision.verdict())
     }
 }

@@ -10,7 +10,7 @@ use super::in_doubt::Decisions;
 use super::manifest::ManifestShard;
 use super::prepared::VerifiedBackup;
 use super::{BackupError, Progress, etcd_mode_of, leases};
-use crate::cluster::{Capability, HistoryCatalog, HistoryPolicy};
+use crate::cluster::{Capability, HistoryCatalog, HistoryPolicy, KeyPattern, KeyScope};
 use crate::error::{Error, Reason, Result};
 use crate::net::{Client, Failure};
 use crate::proto::admin::{LoadHistoryPoliciesRequest, LoadedHistoryPolicy, LoadedHistoryRecord};
@@ -21,6 +21,7 @@ use crate::state_machine::key_history::rows::{
     CATALOG, END, HistoryRowKey, TIMELINE, Timeline, VERSION, decode_catalog, malformed,
 };
 use crate::storage::{Checkpoint, EntryRef, KeyRange};
+use crate::util::time::Timestamp;
 
 /// Returns the backup's newest catalog, because a change may have reached only some shards. Blocks on
 /// disk reads.
@@ -46,17 +47,29 @@ pub(super) fn catalog(prepared: &VerifiedBackup) -> Result<HistoryCatalog> {
     Ok(newest)
 }
 
-/// Returns the policies of the backup's [`catalog`].
-pub(super) fn policies(prepared: &VerifiedBackup) -> Result<Vec<LoadedHistoryPolicy>> {
-    let convert = |policy: HistoryPolicy| {
+/// Returns the request that creates the policies of `catalog` for the restore `run`.
+pub(super) fn load_request(catalog: &HistoryCatalog, run: u64) -> LoadHistoryPoliciesRequest {
+    // A restore often follows a mistake, so lower limits that were still pending are dropped.
+    let convert = |policy: &HistoryPolicy| {
         let mut loaded = LoadedHistoryPolicy::default();
-        loaded.prefix = policy.prefix;
+        let name = if policy.scope.is_prefix() { &mut loaded.prefix } else { &mut loaded.pattern };
+        policy.scope.as_str().clone_into(name);
         loaded.versions = policy.versions;
         loaded.keep_seconds = policy.keep_seconds;
-        loaded.complete_since_ms = policy.complete_since;
+        loaded.complete_since_ms =
+            policy.complete_since.map(|time| catalog.times.to_millis(Timestamp::from_millis(time)));
         loaded
     };
-    Ok(catalog(prepared)?.policies.into_iter().map(convert).collect())
+
+    let mut request = LoadHistoryPoliciesRequest::default();
+    request.run = run;
+    request.policies = catalog.policies.iter().map(convert).collect();
+    if !catalog.times.is_empty() {
+        let mut records = Vec::new();
+        catalog.times.put(&mut records);
+        request.time_records = records.into();
+    }
+    request
 }
 
 /// Calls `visit` once for each timeline, and for each version that a timeline lists.
@@ -119,7 +132,9 @@ fn read_shard(
         for (version, row) in unfinished.finish(key, timeline, policy) {
             visit(name(Some(version)), row.encode().into())?;
         }
-        visit(name(None), timeline.encode().into())?;
+        if !timeline.entries.is_empty() {
+            visit(name(None), timeline.encode().into())?;
+        }
     }
 
     scan(rows, catalog, KeyRange::new(&VERSION, Some(&END)), |name, row| {
@@ -169,16 +184,16 @@ pub(super) async fn policies_of(client: &Client) -> Result<Vec<v1::HistoryPolicy
     }
 }
 
-/// Returns the backup's policies, or an error if the cluster cannot keep their history. Warns about
+/// Returns the backup's catalog, or an error if the cluster cannot keep their history. Warns about
 /// the cluster's own policies that a restore replaces.
 pub(super) async fn check_target(
     client: &Client,
     prepared: &VerifiedBackup,
     progress: &dyn Progress,
-) -> Result<Vec<LoadedHistoryPolicy>, BackupError> {
-    let policies = blocking(|| policies(prepared))?;
-    if policies.is_empty() {
-        return Ok(policies);
+) -> Result<HistoryCatalog, BackupError> {
+    let catalog = blocking(|| catalog(prepared))?;
+    if catalog.policies.is_empty() {
+        return Ok(catalog);
     }
 
     let reject = |cause: &str| -> BackupError {
@@ -192,7 +207,12 @@ pub(super) async fn check_target(
     }
 
     let version = leases::cluster_version(client).await?;
-    let needed = Capability::KeyHistory.since();
+    let capability = if catalog.needs_version_7() {
+        Capability::ConsistentHistory
+    } else {
+        Capability::KeyHistory
+    };
+    let needed = capability.since();
     if version < needed {
         return Err(reject(&format!(
             "which needs cluster version {needed}, but this cluster has version {version}; run `kvstore cluster upgrade`"
@@ -200,33 +220,31 @@ pub(super) async fn check_target(
     }
 
     for own in policies_of(client).await? {
-        let replaces = |it: &LoadedHistoryPolicy| {
-            (it.prefix.starts_with(&own.prefix) || own.prefix.starts_with(&it.prefix))
-                && (&it.prefix, it.versions, it.keep_seconds)
-                    != (&own.prefix, own.versions, own.keep_seconds)
+        let pattern = KeyPattern::new(&own.pattern, &own.delimiter).ok();
+        let scope = pattern.map_or_else(|| own.prefix.as_str().into(), KeyScope::Pattern);
+        let replaces = |it: &HistoryPolicy| {
+            it.scope.overlaps(&scope)
+                && (&it.scope, it.versions, it.keep_seconds)
+                    != (&scope, own.versions, own.keep_seconds)
         };
-        if policies.iter().any(replaces) {
+        if catalog.policies.iter().any(replaces) {
             progress.warn(&format!(
                 "a full restore replaces the cluster's history policy of {:?}, because it overlaps a policy of the backup",
                 own.prefix
             ));
         }
     }
-    Ok(policies)
+    Ok(catalog)
 }
 
-/// Creates `policies` for the restore `run`, and returns their number. Idempotent.
+/// Creates the policies of `catalog` for the restore `run`, and returns their number. Idempotent.
 pub(super) async fn recreate(
     client: &Client,
     run: u64,
-    policies: Vec<LoadedHistoryPolicy>,
+    catalog: &HistoryCatalog,
 ) -> Result<u64, Failure> {
-    let count = policies.len() as u64;
-    if count > 0 {
-        let mut request = LoadHistoryPoliciesRequest::default();
-        request.run = run;
-        request.policies = policies;
-        client.load_history_policies(request).await?;
+    if !catalog.policies.is_empty() {
+        client.load_history_policies(load_request(catalog, run)).await?;
     }
-    Ok(count)
+    Ok(catalog.policies.len() as u64)
 }

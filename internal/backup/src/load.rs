@@ -232,6 +232,7 @@ impl Agent {
         let now = self.node()?.meta().route().wall_clock()?;
         let floor = if self.node()?.is_etcd_mode() { revision_floor } else { version_floor };
         let last_version = floor(last_version, now);
+        self.report_history_time(&shards).await?;
         self.step_all(&shards, &Split::Serve { attempt, last_version }).await?;
         if !give_up && self.request_ids_run().load(Ordering::Relaxed) != run {
             logging::warn!(

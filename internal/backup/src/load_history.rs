@@ -5,16 +5,20 @@ use futures::future::try_join_all;
 
 use super::agent::Agent;
 use super::load::STEP_TIMEOUT;
+use crate::cluster::history_time::TimeRecords;
 use crate::cluster::{
-    ClusterState, ClusterStateHistoryExt as _, HistoryCatalog, HistoryLimits, TransitionError,
+    Capability, ClusterState, ClusterStateHistoryExt as _, HistoryCatalog, HistoryLimits,
+    KeyPattern, KeyScope, TransitionError, VersionGate as _,
 };
 use crate::command::{Command, CopiedRow, KeyHistoryCommand};
 use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
-use crate::proto::admin::{LoadedHistoryPolicy, LoadedHistoryRecord};
+use crate::proto::admin::{LoadHistoryPoliciesRequest, LoadedHistoryPolicy, LoadedHistoryRecord};
 use crate::state_machine::copied_history;
 use crate::state_machine::key_history::rows::HistoryRowKey;
 use crate::types::{Key, Version};
+use crate::util::coding::Cursor;
+use crate::util::time::Timestamp;
 
 const POLICY_REMOVED: &str = "a history policy of the backup was removed during the restore; abort the restore with --give-up, and repeat it";
 
@@ -25,13 +29,33 @@ impl Agent {
         state.is_some_and(|state| !state.key_history().policies.is_empty())
     }
 
+    /// True if this node knows that the key history has the formats of cluster version 7.
+    pub(crate) fn has_history_times(&self) -> bool {
+        let state = self.node().ok().and_then(|node| node.meta().state());
+        state.is_some_and(|state| state.key_history().needs_version_7())
+    }
+
+    /// Reports the time to the history clocks of `shards`, so that no expiry is dated before the
+    /// restore.
+    pub(super) async fn report_history_time(&self, shards: &[u32]) -> Result<()> {
+        let Some(command) = self.node()?.history_time_report() else { return Ok(()) };
+        self.send_to_all(shards, &command).await
+    }
+
+    async fn send_to_all(&self, shards: &[u32], command: &Command) -> Result<()> {
+        let send = async |shard: &u32| {
+            self.route(*shard)?.commit_step(command.clone(), STEP_TIMEOUT).await
+        };
+        try_join_all(shards.iter().map(send)).await.map(drop)
+    }
+
     /// Recreates the cluster's own policies before a restore, so that they record the restored values.
     pub(super) async fn restart_history_policies(&self) -> Result<()> {
         let restart = |state: &mut ClusterState| {
             for policy in state.key_history().policies.clone() {
-                state.disable_history(&policy.prefix);
+                state.disable_history(&policy.scope);
                 state.enable_history(
-                    &policy.prefix,
+                    &policy.scope,
                     limits(policy.versions, policy.keep_seconds),
                     0,
                 )?;
@@ -60,11 +84,12 @@ pub impl Agent {
     }
 
     /// Creates a backup's policies, and waits until all shards have them. Idempotent.
-    async fn load_history_policies(
-        &self,
-        run: u64,
-        policies: &[LoadedHistoryPolicy],
-    ) -> Result<()> {
+    async fn load_history_policies(&self, request: &LoadHistoryPoliciesRequest) -> Result<()> {
+        let run = request.run;
+        let times = time_records(&request.time_records, self.node()?.cluster_time())?;
+        let scopes = request.policies.iter().map(|policy| Ok((scope_of(policy)?, policy)));
+        let policies = scopes.collect::<Result<Vec<_>>>()?;
+
         let shards = self.serving()?;
         let states = self.restore_states(&shards).await?;
         if states.iter().any(|it| it.attempt != run) || states.iter().all(|it| it.parts.is_none()) {
@@ -74,14 +99,24 @@ pub impl Agent {
 
         let has_rows = states.iter().any(|it| it.parts != Some(0));
         let change = |state: &mut ClusterState| {
+            if !request.time_records.is_empty()
+                && !state.has_capability(Capability::ConsistentHistory)
+            {
+                return Err(TransitionError(
+                    "the history of the backup needs cluster version 7".to_owned(),
+                ));
+            }
             if !has_rows {
-                policies.iter().try_for_each(|policy| restore_policy(state, policy))?;
+                state.change_history_times(&|own| own.clone_from(&times));
+                policies
+                    .iter()
+                    .try_for_each(|(scope, policy)| restore_policy(state, scope, policy))?;
             }
 
             let catalog = state.key_history();
-            let is_intact = |policy: &LoadedHistoryPolicy| {
+            let is_intact = |(scope, policy): &(KeyScope, &LoadedHistoryPolicy)| {
                 catalog
-                    .find(&policy.prefix)
+                    .find(scope)
                     .is_some_and(|it| it.is_ready() || policy.complete_since_ms.is_none())
             };
             if !policies.iter().all(is_intact) {
@@ -91,34 +126,56 @@ pub impl Agent {
             state.check_key_history().map(|()| catalog.clone())
         };
         let catalog = self.node()?.meta().change(change).await?;
-
-        let command = Command::from(KeyHistoryCommand::SetCatalog(catalog));
-        let send = async |shard: &u32| {
-            self.route(*shard)?.commit_step(command.clone(), STEP_TIMEOUT).await
-        };
-        try_join_all(shards.iter().map(send)).await.map(drop)
+        self.send_to_all(&shards, &KeyHistoryCommand::SetCatalog(catalog).into()).await
     }
 }
 
 const fn limits(versions: u32, keep_seconds: u32) -> HistoryLimits {
-    HistoryLimits { versions: Some(versions), keep_seconds: Some(keep_seconds) }
+    HistoryLimits { versions: Some(versions), keep_seconds: Some(keep_seconds), grace_seconds: 0 }
 }
 
-/// Adds `policy`. A policy with the same prefix keeps its id, so that a late retry deletes no rows.
+/// Decodes a backup's time records. A backup of cluster version 6 has none, so its versions precede an
+/// epoch that begins `now`.
+fn time_records(encoded: &[u8], now: Timestamp) -> Result<TimeRecords> {
+    let decoded = if encoded.is_empty() {
+        Some(TimeRecords::default())
+    } else {
+        TimeRecords::read(&mut Cursor::new(encoded))
+    };
+    let message = "time_records is not in the backup's encoding";
+    let mut times = decoded.ok_or_else(|| Error::new(Reason::InvalidRequest, message))?;
+
+    if times.current_epoch().is_none() {
+        times.begin_epoch(now.as_millis(), Timestamp::BEGINNING);
+    }
+    Ok(times)
+}
+
+fn scope_of(policy: &LoadedHistoryPolicy) -> Result<KeyScope> {
+    if policy.pattern.is_empty() {
+        return Ok(policy.prefix.as_str().into());
+    }
+    let pattern = KeyPattern::try_from(policy.pattern.clone());
+    pattern.map(KeyScope::Pattern).map_err(|problem| Error::new(Reason::InvalidRequest, problem))
+}
+
+/// Adds `policy`. A policy with the same scope keeps its id, so that a late retry deletes no rows.
 fn restore_policy(
     state: &mut ClusterState,
+    scope: &KeyScope,
     policy: &LoadedHistoryPolicy,
 ) -> Result<(), TransitionError> {
     for own in state.key_history().policies.clone() {
-        if own.prefix != policy.prefix && own.overlaps(policy.prefix.as_bytes()) {
-            state.disable_history(&own.prefix);
+        if own.scope != *scope && own.scope.overlaps(scope) {
+            state.disable_history(&own.scope);
         }
     }
 
-    state.enable_history(&policy.prefix, limits(policy.versions, policy.keep_seconds), 0)?;
-    let id = state.key_history().find(&policy.prefix).expect("the policy was just enabled").id;
+    state.enable_history(scope, limits(policy.versions, policy.keep_seconds), 0)?;
+    let id = state.key_history().find(scope).expect("the policy was just enabled").id;
     if let Some(since_ms) = policy.complete_since_ms {
-        state.complete_history(id, since_ms);
+        let since = state.key_history().times.cut_at(since_ms);
+        state.complete_history(id, since.as_millis());
     }
     Ok(())
 }

@@ -5,7 +5,7 @@
 //!
 //! | field | contents |
 //! |---|---|
-//! | `magic`, `version` | `"kvstore-backup"`; `2`, `3` with `keyGroups` or leases, `4` with `anchor`, `5` with `etcd`, `6` with shard ids above generation 0, or `7` with history policies |
+//! | `magic`, `version` | `"kvstore-backup"`; `2`, `3` with `keyGroups` or leases, `4` with `anchor`, `5` with `etcd`, `6` with shard ids above generation 0, `7` with history policies, or `8` with those of cluster version 7 |
 //! | `cluster`, `engine` | the source; the backup can be restored into any cluster with any engine |
 //! | `madeMs` | start time, in milliseconds since the Unix epoch |
 //! | `consistent` | true if the backup is consistent across shards |
@@ -52,6 +52,9 @@ const VERSION_GENERATIONS: u32 = 6;
 
 /// The version of a backup with key history, which older releases would silently leave out.
 const VERSION_KEY_HISTORY: u32 = 7;
+
+/// The version of a backup whose key history has clock epochs.
+const VERSION_HISTORY_TIMES: u32 = 8;
 
 /// The contents of a backup.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -192,6 +195,14 @@ impl BackupManifest {
         self
     }
 
+    /// Makes release 0.6.0 reject the backup if its key history has clock epochs.
+    pub(super) fn with_history_times(mut self, has_epochs: bool) -> Self {
+        if has_epochs {
+            self.version = self.version.max(VERSION_HISTORY_TIMES);
+        }
+        self
+    }
+
     /// Makes older releases reject the backup if it has history policies.
     pub(super) fn with_key_history(mut self, has_policies: bool) -> Self {
         if has_policies {
@@ -248,10 +259,10 @@ impl BackupManifest {
         let read = serde_json::from_slice::<Self>(json);
         let listed =
             read.map_err(|error| format!("the manifest has an unsupported format: {error}"))?;
-        if listed.magic != MAGIC || !(VERSION..=VERSION_KEY_HISTORY).contains(&listed.version) {
+        if listed.magic != MAGIC || !(VERSION..=VERSION_HISTORY_TIMES).contains(&listed.version) {
             let version = listed.version;
             return Err(format!(
-                "the manifest has version {version}; this release reads versions {VERSION} to {VERSION_KEY_HISTORY}"
+                "the manifest has version {version}; this release reads versions {VERSION} to {VERSION_HISTORY_TIMES}"
             ));
         }
         let names = listed.shards.iter().flat_map(|shard| &shard.files).map(|file| &file.name);

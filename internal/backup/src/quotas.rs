@@ -5,7 +5,7 @@
 
 use super::prepared::VerifiedBackup;
 use super::{BackupError, Progress};
-use crate::cluster::{Quota, QuotaCatalog, QuotaScope};
+use crate::cluster::{KeyScope, Quota, QuotaCatalog};
 use crate::error::{Error, Reason, Result};
 use crate::net::Client;
 use crate::proto::v1::SetQuotaRequest;
@@ -73,8 +73,8 @@ pub(super) async fn recreate(
 fn set_request(quota: &Quota) -> SetQuotaRequest {
     let mut request = SetQuotaRequest::default();
     match &quota.scope {
-        QuotaScope::Prefix(prefix) => request.prefix = Some(prefix.clone()),
-        QuotaScope::Pattern(pattern) => {
+        KeyScope::Prefix(prefix) => request.prefix = Some(prefix.clone()),
+        KeyScope::Pattern(pattern) => {
             request.pattern = pattern.to_string();
             request.delimiter = pattern.delimiter().into();
         }

@@ -185,7 +185,7 @@ pub async fn preview_all(
     progress: &dyn Progress,
 ) -> Result<RestoreReport, BackupError> {
     let history_policies =
-        key_history::check_target(client, &prepared, progress).await?.len() as u64;
+        key_history::check_target(client, &prepared, progress).await?.policies.len() as u64;
     etcd_mode::check_target(client, &prepared).await?;
     leases::check_target(client, &prepared).await?;
     let probe = RangeRequest { limit: Some(1), keys_only: true, ..RangeRequest::default() };
@@ -237,12 +237,12 @@ pub fn load_all(
     progress: Arc<dyn Progress>,
 ) -> BoxFuture<'_, Result<(RestoreReport, EndRestoreRequest), BackupError>> {
     Box::pin(async move {
-        let policies = key_history::check_target(client, &prepared, &*progress).await?;
+        let history = key_history::check_target(client, &prepared, &*progress).await?;
         etcd_mode::check_target(client, &prepared).await?;
         leases::check_target(client, &prepared).await?;
         let (begun, target) = begin(client, &prepared, aging.is_counted).await?;
         let indexes = indexes::recreate(client, &prepared, &*progress).await?;
-        let history_policies = key_history::recreate(client, begun.run, policies).await?;
+        let history_policies = key_history::recreate(client, begun.run, &history).await?;
         let quotas = quotas::recreate(client, &prepared, &*progress).await?;
 
         let (run, last_version) = (begun.run, prepared.contents.last_version());

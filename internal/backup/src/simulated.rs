@@ -16,14 +16,14 @@ use super::{
     Agent, ConsistentCut, LoadRow, ShardCheckpoint, VerifiedBackup, indexes, key_history, quotas,
 };
 use crate::cluster::{
-    Capability, ClusterState, ClusterStateQuotasExt as _, IndexDefinition, KeyGroups, Quota,
-    ShardLayout,
+    Capability, ClusterState, ClusterStateQuotasExt as _, HistoryCatalog, IndexDefinition,
+    KeyGroups, Quota, ShardLayout,
 };
 use crate::command::etcd::{Record, RecordMeta};
 use crate::error::{Reason, Result};
 use crate::prelude::*;
 use crate::proto::admin::loaded_row::Value as LoadedValue;
-use crate::proto::admin::{EndRestoreRequest, LoadedEtcdRow, LoadedHistoryPolicy, LoadedRow};
+use crate::proto::admin::{EndRestoreRequest, LoadedEtcdRow, LoadedRow};
 use crate::storage::Checkpoint;
 use crate::types::{Key, LeaseId, Value, Version};
 use crate::util::fs::FileSystem;
@@ -32,7 +32,7 @@ use crate::util::fs::FileSystem;
 pub struct SimBackup {
     parts: Vec<RestorePart>,
     indexes: Vec<IndexDefinition>,
-    policies: Vec<LoadedHistoryPolicy>,
+    history: HistoryCatalog,
     quotas: Vec<Quota>,
     slices: usize,
     last_version: Version,
@@ -74,7 +74,7 @@ impl SimBackup {
     pub(super) fn of(prepared: &VerifiedBackup, target: ShardLayout) -> Result<Self> {
         let last_version = Version(prepared.contents.last_version());
         let indexes = indexes::definitions(prepared, &())?;
-        let policies = key_history::policies(prepared)?;
+        let history = key_history::catalog(prepared)?;
         let quotas = quotas::catalog(prepared, &())?.quotas;
 
         let mut parts = Vec::new();
@@ -82,7 +82,7 @@ impl SimBackup {
             parts.push(part);
             Ok(())
         })?;
-        Ok(Self { parts, indexes, policies, quotas, slices: target.shards as usize, last_version })
+        Ok(Self { parts, indexes, history, quotas, slices: target.shards as usize, last_version })
     }
 
     /// Returns the indexes that a restore recreates.
@@ -121,8 +121,11 @@ impl SimBackup {
             }
         }
 
-        if !self.policies.is_empty() {
-            Box::pin(agent.load_history_policies(loading.run, &self.policies)).await?;
+        if !self.history.policies.is_empty() {
+            Box::pin(
+                agent.load_history_policies(&key_history::load_request(&self.history, loading.run)),
+            )
+            .await?;
         }
 
         for Quota { scope, max_bytes, max_keys, .. } in &self.quotas {

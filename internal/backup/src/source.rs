@@ -49,15 +49,17 @@ impl<'a> Source<'a> {
                 let settings = SavedSettings::of_cluster(client).await?;
                 let is_etcd = etcd_mode_of(client).await?.enabled;
                 // A failed listing must not prevent the backup, whose checkpoints have the policies anyway.
-                let has_history =
-                    key_history::policies_of(client).await.is_ok_and(|it| !it.is_empty());
+                let policies = key_history::policies_of(client).await.unwrap_or_default();
+                let has_epochs = policies.iter().any(|policy| policy.consistent_since_ms.is_some());
                 let begun =
                     client.begin_backup(BeginBackupRequest { supports_key_groups: true }).await?;
                 let run = Uuid::try_parse(&begun.run)
                     .map_err(|_| invalid_response("without a valid run id"))?;
 
-                let mut contents =
-                    listed(&begun, made_ms)?.with_etcd_mode(is_etcd).with_key_history(has_history);
+                let mut contents = listed(&begun, made_ms)?
+                    .with_etcd_mode(is_etcd)
+                    .with_key_history(!policies.is_empty())
+                    .with_history_times(has_epochs);
                 contents.scheduled = Some(false);
                 contents.settings = Some(settings);
                 Ok(StartedBackup { run, contents })
@@ -79,6 +81,7 @@ impl<'a> Source<'a> {
                     .with_key_groups(agent.key_groups())
                     .with_leases(has_leases)
                     .with_key_history(had_history || agent.has_history_policies())
+                    .with_history_times(agent.has_history_times())
                     .with_anchor(*anchor)
                     .with_etcd_mode(agent.node()?.is_etcd_mode());
                 contents.scheduled = Some(*scheduled);

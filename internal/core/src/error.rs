@@ -384,7 +384,7 @@ struct Inner {
     /// An explanation that is logged but never sent to the client.
     why: Option<&'static str>,
     /// The usage of a full tenant, which is sent only to clients that may read the tenant's keys.
-    tenant_usage: Option<u64>,
+    tenant_usage: Option<(u64, u64)>,
 }
 
 impl Error {

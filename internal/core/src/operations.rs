@@ -78,11 +78,16 @@ macro_rules! operation_table {
                     ListHistoryPolicies list_history_policies(ListHistoryPoliciesRequest) -> ListHistoryPoliciesResponse [Known, Monitoring];
                     ListVersions        list_versions(ListVersionsRequest) -> ListVersionsResponse                       [Known, Read];
                     GetVersion          get_version(GetVersionRequest) -> GetVersionResponse                             [Known, Read];
-                    ReadAt              read_at(ReadAtRequest) -> ReadAtResponse                                         [Known, Read];
-                    CountVersions       count_versions(CountVersionsRequest) -> CountVersionsResponse                    [Known, Read];
                     PlanRollback        plan_rollback(PlanRollbackRequest) -> PlanRollbackResponse                       [Known, Read];
                     Rollback            rollback(RollbackRequest) -> RollbackResponse                                    [Known, Write];
                     PurgeHistory        purge_history(PurgeHistoryRequest) -> PurgeHistoryResponse                       [Admins, Monitoring];
+                }
+                streaming {}
+            }
+            service past_state_service_server::PastStateService {
+                unary {
+                    ReadAt        read_at(ReadAtRequest) -> ReadAtResponse                      [Known, Read];
+                    CountVersions count_versions(CountVersionsRequest) -> CountVersionsResponse [Known, Read];
                 }
                 streaming {}
             }

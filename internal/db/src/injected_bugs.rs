@@ -274,6 +274,12 @@ pub enum Bug {
     UnforwardedExpiry,
     /// The key history omits the writes of a cross-shard transaction in its participants.
     UnrecordedIntent,
+    /// A version has the time at which its write arrived, and not that of the history clock.
+    DatedOnArrival,
+    /// A read of a past time does not stop the writes in flight from being dated before that time.
+    UnclosedPastRead,
+    /// A history clock that a wrong wall clock has pushed into the future is never reset.
+    FrozenHistoryClock,
     /// A prepared transaction does not store its user and comment.
     UnattributedIntent,
     /// The key history omits the removal of a key whose TTL or lease has run out.

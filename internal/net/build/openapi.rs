@@ -12,12 +12,13 @@ use serde_json::{Map, Value, json};
 use crate::PACKAGES;
 
 /// The services whose methods have REST routes.
-const SERVICES: [&str; 7] = [
+const SERVICES: [&str; 8] = [
     "KvService",
     "QueryService",
     "AggregationService",
     "UsageService",
     "HistoryService",
+    "PastStateService",
     "AdminService",
     "SecurityService",
 ];
@@ -57,7 +58,7 @@ const WRITTEN: &str = include_str!("openapi.json");
 const CONDITIONS: [&str; 2] = ["IfMatch", "IfNoneMatch"];
 
 /// The methods whose messages contain JSON text, and which therefore accept the `values` parameter.
-pub(crate) const WITH_DOCUMENTS: [&str; 15] = [
+pub(crate) const WITH_DOCUMENTS: [&str; 16] = [
     "Put",
     "Get",
     "Patch",
@@ -73,6 +74,7 @@ pub(crate) const WITH_DOCUMENTS: [&str; 15] = [
     "Aggregate",
     "ListVersions",
     "GetVersion",
+    "ReadAt",
 ];
 
 /// Merges the `generated` documents, one per package, into a single document.

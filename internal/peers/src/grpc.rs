@@ -175,6 +175,11 @@ impl Transport for PeerTransport {
         open || !down
     }
 
+    #[expect(clippy::cast_possible_truncation, reason = "fractions of a millisecond are noise")]
+    fn clock_offsets_ms(&self) -> Vec<i64> {
+        self.clock_offsets().into_iter().map(|(_, seconds)| (seconds * 1e3) as i64).collect()
+    }
+
     fn crash_hints(&self) -> CrashHints {
         self.local.crash_detector.hints()
     }

@@ -93,6 +93,12 @@ pub trait Transport: Send + Sync + 'static {
         CrashHints::default()
     }
 
+    /// Returns how many milliseconds the wall clock of each connected peer is ahead of this node's.
+    #[doc(hidden)]
+    fn clock_offsets_ms(&self) -> Vec<i64> {
+        Vec::new()
+    }
+
     /// Returns the total size of the calls to `node` that were answered, including their replies.
     fn delivered_bytes(&self, _node: &NodeName) -> u64 {
         0

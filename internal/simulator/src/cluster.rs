@@ -552,7 +552,7 @@ impl Cluster {
             disk_speed,
             StdRng::seed_from_u64(seed),
         ));
-        let transport = SimTransport::new(&self.network, index, shared.clone());
+        let transport = SimTransport::new(&self.network, index, shared.clone(), clock.clone());
         let settings = raft::Settings {
             cluster: Uuid::from_u128(7),
             node: self.names[index].clone(),

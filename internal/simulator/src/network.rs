@@ -35,6 +35,7 @@ use crate::raft::message::{Reply, Request};
 use crate::raft::process::Process;
 use crate::raft::types::{GroupId, NodeName};
 use crate::util::fs::{FileSystem, read_file};
+use crate::util::time::Clock;
 
 /// Maximum number of in-flight messages per channel.
 const LANE_MESSAGES_MAX: usize = 4096;
@@ -98,6 +99,8 @@ struct State {
     refusals: BTreeSet<(NodeIndex, NodeIndex)>,
     /// The hints of each node's latest transport.
     crash_hints: BTreeMap<NodeIndex, CrashHints>,
+    /// The wall clock of each node that has ever started.
+    clocks: BTreeMap<NodeIndex, Arc<dyn Clock>>,
     link_delays: BTreeMap<(NodeIndex, NodeIndex), Duration>,
     packet_loss: PacketLoss,
     /// The size of the completed calls, by sender and receiver.
@@ -136,6 +139,7 @@ impl SimNetwork {
             stalled: None,
             refusals: BTreeSet::new(),
             crash_hints: BTreeMap::new(),
+            clocks: BTreeMap::new(),
             link_delays: BTreeMap::new(),
             packet_loss: PacketLoss::default(),
             delivered_bytes: BTreeMap::new(),
@@ -433,7 +437,9 @@ impl SimTransport {
         network: &Arc<SimNetwork>,
         own: NodeIndex,
         fs: Arc<dyn FileSystem>,
+        clock: Arc<dyn Clock>,
     ) -> Arc<Self> {
+        network.state.lock().clocks.insert(own, clock);
         let crash_hints = CrashHints::default();
         network.state.lock().crash_hints.insert(own, crash_hints.clone());
 
@@ -555,6 +561,17 @@ impl Transport for SimTransport {
 
     fn crash_hints(&self) -> CrashHints {
         self.crash_hints.clone()
+    }
+
+    fn clock_offsets_ms(&self) -> Vec<i64> {
+        let state = self.network.state.lock();
+        let millis = |node: &NodeIndex| state.clocks[node].now().as_millis().cast_signed();
+        let is_connected =
+            |node: &&NodeIndex| **node != self.own && !state.cuts.contains(&(**node, self.own));
+
+        let peers =
+            state.endpoints.keys().filter(is_connected).filter(|it| state.clocks.contains_key(it));
+        peers.map(|peer| millis(peer) - millis(&self.own)).collect()
     }
 
     fn delivered_bytes(&self, node: &NodeName) -> u64 {

@@ -50,7 +50,7 @@ async fn policy_is_enabled_changed_and_disabled() {
     assert_eq!(values(&client).await, json!(["2", "1"]));
 
     let purged = client.send("POST history/purge", &json!({"key": "c/a"})).await;
-    assert_eq!(purged, Ok(json!({"purged": 1})));
+    assert_eq!(purged, Ok(json!({"purged": 1, "nextPageToken": ""})));
     assert_eq!(values(&client).await, json!(["2"]));
 
     let changed = enable(&client, json!({"prefix": "c/", "keepSeconds": 1})).await;

@@ -129,6 +129,7 @@ async fn reflection_lists_the_services_in_both_versions() {
     let names: Vec<String> = list.service.into_iter().map(|service| service.name).collect();
     for wanted in [
         "kvstore.v1.KvService",
+        "kvstore.v1.PastStateService",
         "kvstore.v1.QueryService",
         "kvstore.v1.AggregationService",
         "kvstore.v1.UsageService",

@@ -108,6 +108,34 @@ fn encrypted_node_opens_intact_and_enforces_its_quota() {
 }
 
 #[test]
+fn only_the_times_after_the_upgrade_are_consistent() {
+    let directory = unpacked(ARCHIVE);
+    let node = Program::start(directory.path(), &SETTINGS);
+    assert_history(&node);
+    let earliest = kvstore(&node, "history list").done();
+    let earliest = earliest.split_whitespace().find(|it| it.ends_with('Z')).expect("a time");
+    assert_eq!(kvstore(&node, "cluster upgrade --now").code, 0);
+
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let read_now = || {
+        let mut command = program();
+        command.args(["get", "config/pool", "--at", "1s ago"]).env("KVSTORE_ENDPOINTS", &node.grpc);
+        run(&mut command, b"")
+    };
+    while read_now().code != 0 {
+        assert!(Instant::now() < deadline, "{}", read_now().err);
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    assert_eq!(read_now().done(), "10");
+    assert_history(&node);
+
+    let error = kvstore(&node, &format!("get config/pool --at {earliest}")).failed(1);
+    assert!(error.contains("the earliest possible time"), "{error}");
+    let plan = kvstore(&node, &format!("rollback --prefix config/ --to-time {earliest} --dry-run"));
+    assert!(plan.code == 0 && plan.err.contains("approximate"), "{}", plan.err);
+}
+
+#[test]
 fn encrypted_node_copy_restores_intact() {
     let directory = unpacked(ARCHIVE);
     std::fs::remove_dir_all(directory.path().join("alone")).expect("removed");

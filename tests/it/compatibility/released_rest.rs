@@ -28,7 +28,7 @@ const VARYING: [&str; 12] = [
 ];
 
 /// The entries that later releases have added to the map of operation counts in `kv/stats`.
-const NEW_OPERATIONS: [&str; 19] = [
+const NEW_OPERATIONS: [&str; 21] = [
     "query",
     "create_index",
     "list_indexes",
@@ -38,6 +38,8 @@ const NEW_OPERATIONS: [&str; 19] = [
     "list_history_policies",
     "list_versions",
     "get_version",
+    "read_at",
+    "count_versions",
     "plan_rollback",
     "rollback",
     "purge_history",

@@ -18,7 +18,13 @@ from kvstore._drain import DrainingInterceptor
 from kvstore._fork import FORKS, GRPC_FORK_SUPPORT
 from kvstore._security import Security
 from kvstore._streams import STREAMS_PER_CHANNEL
-from kvstore.v1.kv_pb2_grpc import AggregationServiceStub, HistoryServiceStub, KvServiceStub, QueryServiceStub
+from kvstore.v1.kv_pb2_grpc import (
+    AggregationServiceStub,
+    HistoryServiceStub,
+    KvServiceStub,
+    PastStateServiceStub,
+    QueryServiceStub,
+)
 
 #: A gRPC channel argument.
 Option = tuple[str, int | str]
@@ -60,7 +66,7 @@ LOOP_INTERCEPTORS: tuple[type, ...] = (
 )
 
 
-class Stub(KvServiceStub, QueryServiceStub, HistoryServiceStub, AggregationServiceStub):
+class Stub(KvServiceStub, QueryServiceStub, HistoryServiceStub, AggregationServiceStub, PastStateServiceStub):
     """The methods of all key services on one channel."""
 
     def __init__(self, channel: grpc.Channel | grpc.aio.Channel) -> None:
@@ -68,6 +74,7 @@ class Stub(KvServiceStub, QueryServiceStub, HistoryServiceStub, AggregationServi
         QueryServiceStub.__init__(self, channel)
         HistoryServiceStub.__init__(self, channel)
         AggregationServiceStub.__init__(self, channel)
+        PastStateServiceStub.__init__(self, channel)
 
 
 @dataclass(frozen=True)

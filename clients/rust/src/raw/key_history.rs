@@ -1,4 +1,4 @@
-//! The calls of `HistoryService`.
+//! The calls of `HistoryService` and `PastStateService`.
 
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
@@ -9,6 +9,7 @@ use super::version::{KEY_HISTORY_VERSION, PAST_READS_VERSION, versioned_calls};
 use super::{Channel, Client, Failure, RESPONSE_BYTES_MAX, request_id};
 use crate::proto::working::v1 as pb;
 use crate::proto::working::v1::history_service_client::HistoryServiceClient;
+use crate::proto::working::v1::past_state_service_client::PastStateServiceClient;
 
 impl Client {
     versioned_calls! {
@@ -26,11 +27,15 @@ impl Client {
     }
 
     versioned_calls! {
-        history, PAST_READS_VERSION;
+        past_states, PAST_READS_VERSION;
         /// Reads a key, or one page of a prefix, as it was at a past time.
         pub fn read_at: read_at(ReadAtRequest) -> ReadAtResponse, read;
         /// Counts one page of the versions that a purge or lower limits would delete.
         pub fn count_versions: count_versions(CountVersionsRequest) -> CountVersionsResponse, read;
+    }
+
+    versioned_calls! {
+        history, PAST_READS_VERSION;
         fn enable_history_v7: enable_history(EnableHistoryRequest) -> EnableHistoryResponse, write;
         fn disable_history_v7: disable_history(DisableHistoryRequest) -> DisableHistoryResponse, write;
         fn purge_history_v7: purge_history(PurgeHistoryRequest) -> PurgeHistoryResponse, write;
@@ -148,6 +153,10 @@ impl Client {
 
 fn history(channel: Channel) -> HistoryServiceClient<Channel> {
     HistoryServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
+}
+
+fn past_states(channel: Channel) -> PastStateServiceClient<Channel> {
+    PastStateServiceClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
 fn not_ready(prefix: &str) -> Failure {

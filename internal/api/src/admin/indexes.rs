@@ -1,13 +1,8 @@
 //! Creates, lists and drops secondary indexes.
-//!
-//! A change takes effect when the meta group commits it. The shards' leaders then apply the new
-//! catalog and build the index by themselves, so nothing depends on the node that took the request.
-
-use std::time::Duration;
 
 use futures::future::join;
 use kvstore_internal_core::operations::Rpc;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout_at;
 
 use super::changes;
 use super::member::Member;
@@ -27,10 +22,8 @@ use crate::proto::v1::{
     CreateIndexRequest, CreateIndexResponse, DropIndexRequest, DropIndexResponse, Index,
     ListIndexesRequest, ListIndexesResponse,
 };
+use crate::router::catalogs::shard_deadline;
 use crate::router::{IndexProgress, Router};
-
-/// How long a call waits for a shard that it can do without.
-const SHARD_WAIT_MAX: Duration = Duration::from_secs(3);
 
 impl Api {
     /// Creates an index, without waiting for its build.
@@ -50,11 +43,11 @@ impl Api {
             let (created, mut catalog) = self.change_indexes(router, create, &call).await?;
             describe_change(format!("{description}, created {created}"));
             change_committed();
-            router.publish_indexes(&catalog, shard_deadline(&call)).await;
+            router.publish_catalog(&catalog, call.deadline).await;
 
             // The index exists, so a failure to read its progress must not fail the call.
             catalog.indexes.retain(|_, index| index.name() == request.name);
-            let progress = router.index_progress(&catalog, shard_deadline(&call)).await;
+            let progress = router.index_progress(&catalog, call.deadline).await;
             let progress = progress.unwrap_or_default();
 
             let mut response = CreateIndexResponse::default();
@@ -87,8 +80,8 @@ impl Api {
 
             let measured = measurable(&state, &call.caller);
             let members: Vec<_> = state.members.keys().cloned().collect();
-            let deadline = shard_deadline(&call);
-            let progress = router.index_progress(&catalog, deadline);
+            let deadline = shard_deadline(call.deadline);
+            let progress = router.index_progress(&catalog, call.deadline);
             let statistics = router.index_statistics(&measured, &members, deadline);
             let (progress, statistics) = join(progress, statistics).await;
             let progress = progress?;
@@ -130,7 +123,7 @@ impl Api {
             let (dropped, catalog) = self.change_indexes(router, remove, &call).await?;
             describe_change(format!("dropped {dropped}"));
             change_committed();
-            router.publish_indexes(&catalog, shard_deadline(&call)).await;
+            router.publish_catalog(&catalog, call.deadline).await;
 
             let mut response = DropIndexResponse::default();
             response.dropped = dropped;
@@ -143,24 +136,10 @@ impl Api {
     async fn change_indexes(
         &self,
         router: &Router,
-        transition: impl Fn(&mut ClusterState) -> Result<bool, TransitionError> + Send + 'static,
+        transition: impl Fn(&mut ClusterState) -> Result<bool, TransitionError> + Sync,
         call: &Call,
     ) -> Result<(bool, IndexCatalog)> {
-        let member = self.index_member()?;
-
-        // After a recovery, only the shards know their indexes. Adopt them first, because the shards
-        // would ignore a catalog with a lower generation.
-        let is_untouched = member.state()?.indexes().generation == 0;
-        let inherited =
-            if is_untouched { Some(router.newest_catalog(call.deadline).await?) } else { None };
-
-        let changed = member.propose(move |state| {
-            if let Some(inherited) = &inherited {
-                state.adopt_indexes(inherited);
-            }
-            Ok((transition(state)?, state.indexes().clone()))
-        });
-        changed.await
+        router.change_catalog(self.index_member()?.node()?, &transition, call.deadline).await
     }
 
     /// Returns the local member, if its cluster supports indexes.
@@ -223,12 +202,6 @@ fn partition(segments: u32, delimiter: &str) -> Result<Option<KeyGroups>> {
     KeyGroups::new(delimiter, segments).map(Some).map_err(|_| {
         invalid("delimiter", "delimiter must be one ASCII punctuation character".to_owned())
     })
-}
-
-/// Returns when to stop waiting for shards, early enough to respond before the call's deadline.
-fn shard_deadline(call: &Call) -> Instant {
-    let now = Instant::now();
-    now + SHARD_WAIT_MAX.min(call.deadline.saturating_duration_since(now) / 2)
 }
 
 /// Returns the ids of the indexes whose size and use the cluster can report to `caller`. The totals

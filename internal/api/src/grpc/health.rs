@@ -25,18 +25,20 @@ use crate::proto::admin;
 use crate::proto::v1::aggregation_service_server::AggregationServiceServer;
 use crate::proto::v1::history_service_server::HistoryServiceServer;
 use crate::proto::v1::kv_service_server::KvServiceServer;
+use crate::proto::v1::past_state_service_server::PastStateServiceServer;
 use crate::proto::v1::query_service_server::QueryServiceServer;
 use crate::proto::v1::usage_service_server::UsageServiceServer;
 use crate::telemetry::{self, Health};
 
 /// The service names that can be checked.
-const NAMES: [&str; 12] = [
+const NAMES: [&str; 13] = [
     "",
     KvServiceServer::<Api>::NAME,
     QueryServiceServer::<Api>::NAME,
     AggregationServiceServer::<Api>::NAME,
     UsageServiceServer::<Api>::NAME,
     HistoryServiceServer::<Api>::NAME,
+    PastStateServiceServer::<Api>::NAME,
     admin::admin_service_server::SERVICE_NAME,
     admin::maintenance_service_server::SERVICE_NAME,
     admin::etcd_admin_service_server::SERVICE_NAME,

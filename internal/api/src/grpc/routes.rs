@@ -26,6 +26,7 @@ use crate::proto::DESCRIPTORS;
 use crate::proto::v1::aggregation_service_server::AggregationServiceServer;
 use crate::proto::v1::history_service_server::HistoryServiceServer;
 use crate::proto::v1::kv_service_server::KvServiceServer;
+use crate::proto::v1::past_state_service_server::PastStateServiceServer;
 use crate::proto::v1::query_service_server::QueryServiceServer;
 use crate::proto::v1::usage_service_server::UsageServiceServer;
 use crate::telemetry::Health;
@@ -80,7 +81,8 @@ pub fn public_services(api: &Api, health: Arc<Health>) -> Routes {
         .add_service(data_service!(QueryServiceServer))
         .add_service(data_service!(AggregationServiceServer))
         .add_service(data_service!(UsageServiceServer))
-        .add_service(data_service!(HistoryServiceServer));
+        .add_service(data_service!(HistoryServiceServer))
+        .add_service(data_service!(PastStateServiceServer));
     add_standard_services(&mut routes, api, health, DESCRIPTORS);
     routes.routes()
 }

@@ -49,8 +49,15 @@ impl Api {
     }
 }
 
-/// True if a history policy covers a part of `range`.
+/// True if a history policy covers a part of `range`. A pattern may also match only keys near its bounds.
 fn has_policy(range: KeyRange<'_>, catalog: &HistoryCatalog) -> bool {
-    let mut policies = catalog.policies.iter();
-    policies.any(|policy| policy.covers(range.start) || range.contains(policy.prefix.as_bytes()))
+    // All keys of the range start with the part that its bounds share.
+    let end = range.end.unwrap_or_default();
+    let shared = range.start.iter().zip(end).take_while(|(start, end)| start == end).count();
+
+    catalog.policies.iter().map(|policy| &policy.scope).any(|scope| {
+        let literal = scope.literal_prefix().as_bytes();
+        (range.start.starts_with(literal) || range.contains(literal))
+            && scope.overlaps_prefix(&range.start[..shared])
+    })
 }

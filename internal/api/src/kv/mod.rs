@@ -24,6 +24,7 @@ mod quotas;
 pub(super) mod range;
 pub(super) mod range_reply;
 pub(super) mod scan;
+mod scopes;
 pub(super) mod selection;
 pub(super) mod snapshots;
 pub(super) mod txn;
@@ -81,18 +82,29 @@ impl RunningCall {
         Self { op, subject, at: std::time::Instant::now() }
     }
 
-    /// Adds the metadata `used` to the error of a full tenant, if the client may read all of the
+    /// Adds the usage to the error of a full tenant, if the client may read all of the
     /// tenant's keys. A tenant such as `tenants/` includes the data of other users.
     #[cold]
     fn disclose_usage(&self, error: Error) -> Error {
-        let Some(used) = error.tenant_usage() else { return error };
+        let Some((used, history_bytes)) = error.tenant_usage() else { return error };
         let tenant = error.metadata().iter().find(|(name, _)| *name == "tenant");
         let Some((_, tenant)) = tenant else { return error };
 
         // A long name is truncated, possibly within a character. The rest is a wider prefix.
         let prefix = tenant.trim_end_matches(char::REPLACEMENT_CHARACTER).as_bytes();
         let rights = self.subject.user.rights();
-        if query::covers_prefix(rights, prefix) { error.with("used", used) } else { error }
+        if !query::covers_prefix(rights, prefix) {
+            return error;
+        }
+        if history_bytes == 0 {
+            return error.with("used", used);
+        }
+
+        let message = format!(
+            "{}; it uses {used} bytes, of which {history_bytes} are history",
+            error.message()
+        );
+        error.reworded(message).with("used", used).with("history", history_bytes)
     }
 }
 

@@ -33,9 +33,10 @@ impl Api {
         let started = RunningCall::now(Rpc::Touch, call.subject(&request.key));
         let TouchRequest { key, ttl, if_version, request_id } = request;
         let touch = Kind::Touch(TouchOperation { key, ttl });
-        // A touch creates no version, and so needs no attribution.
+        // A touch creates no version, so the history needs only its time.
+        let attribution = self.attribution(&call.caller).or(Ok(None));
         let proposed =
-            self.propose_update(touch, if_version, request_id.as_deref(), Ok(None), &call);
+            self.propose_update(touch, if_version, request_id.as_deref(), attribution, &call);
         let api = self.clone();
         async move {
             let touched = async { Ok(TouchResponse { version: proposed?.await?.0 }) };

@@ -30,6 +30,11 @@ pub impl Manifest {
                 Capability::KeyHistory.since(),
                 "has the history of keys, which needs",
             ),
+            (
+                self.has_history_times,
+                Capability::ConsistentHistory.since(),
+                "has a history with clock epochs, which needs",
+            ),
             (self.has_quotas, Capability::Quotas.since(), "has quotas, which need"),
         ];
 

@@ -39,6 +39,9 @@ pub(super) const VERSION_SWITCHES: u32 = 2;
 /// The version of a point whose segments may have the history of keys.
 pub(super) const VERSION_KEY_HISTORY: u32 = 3;
 
+/// The version of a point whose key history has clock epochs.
+pub(super) const VERSION_HISTORY_TIMES: u32 = 4;
+
 /// Maximum size of a segment's rows. Written segments are much smaller.
 const ROW_BYTES_MAX: usize = 256 << 20;
 
@@ -234,9 +237,9 @@ impl PointManifest {
         let manifest: Option<Self> = read_json(target, &path).await?;
         let manifest = manifest.ok_or_else(|| corrupt(target, &path, "the file is missing"))?;
 
-        if !(VERSION..=VERSION_KEY_HISTORY).contains(&manifest.version) {
+        if !(VERSION..=VERSION_HISTORY_TIMES).contains(&manifest.version) {
             let cause = format!(
-                "the restore point has version {}; this release reads versions {VERSION} to {VERSION_KEY_HISTORY}",
+                "the restore point has version {}; this release reads versions {VERSION} to {VERSION_HISTORY_TIMES}",
                 manifest.version
             );
             return Err(corrupt(target, &path, &cause));

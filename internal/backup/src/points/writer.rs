@@ -13,7 +13,8 @@ use uuid::Uuid;
 use super::clocks::PointSwitch;
 use super::divergence::DivergenceDetector;
 use super::format::{
-    Base, PointManifest, PointName, VERSION, VERSION_KEY_HISTORY, VERSION_SWITCHES, unless_corrupt,
+    Base, PointManifest, PointName, VERSION, VERSION_HISTORY_TIMES, VERSION_KEY_HISTORY,
+    VERSION_SWITCHES, unless_corrupt,
 };
 use super::history::WriterId;
 use super::index::{CLOCK_TOLERANCE_MS, IDLE_INTERVAL_MS};
@@ -394,7 +395,9 @@ impl PointWriter {
             next.switches = switches.iter().map(PointSwitch::from).collect();
         }
         if next.history_generation() > 0 {
-            next.version = VERSION_KEY_HISTORY;
+            let mut marks = next.shards.iter().filter_map(|shard| shard.summary.key_history);
+            let has_epochs = marks.any(|mark| mark.has_epochs);
+            next.version = if has_epochs { VERSION_HISTORY_TIMES } else { VERSION_KEY_HISTORY };
         }
 
         let uncovered = Duration::from_millis(round.time_ms.saturating_sub(self.covered_ms));

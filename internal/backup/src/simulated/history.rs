@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::SimBackup;
+use crate::cluster::HistoryPolicy;
 use crate::parts::PartRows;
 use crate::state_machine::key_history::rows::{Timeline, VersionRow};
 
@@ -38,8 +39,7 @@ impl SimBackup {
 
         for (row, _) in self.documents() {
             let key = row.key.as_bytes();
-            let mut ready = self.policies.iter().filter(|it| it.complete_since_ms.is_some());
-            if ready.any(|it| key.starts_with(it.prefix.as_bytes()))
+            if self.history.covering(key).is_some_and(HistoryPolicy::is_ready)
                 && live_versions.get(key) != Some(&row.version)
             {
                 return Err(format!("the history does not end with {row:?}"));

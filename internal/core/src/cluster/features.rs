@@ -125,6 +125,11 @@ pub enum Capability {
     Usage,
     /// Quotas, and the rows and commands that enforce them.
     Quotas,
+    /// The key history is dated by a hybrid logical clock, and has patterns, touches, grace periods,
+    /// reads at a past time and purges of a prefix.
+    ConsistentHistory,
+    /// A quota judges a transaction by the sum of its operations.
+    QuotaBalances,
 }
 
 impl Capability {
@@ -182,6 +187,7 @@ impl Capability {
             | Self::Aggregates
             | Self::Usage
             | Self::Quotas => 6,
+            Self::ConsistentHistory | Self::QuotaBalances => 7,
         }
     }
 
@@ -239,6 +245,8 @@ impl Capability {
             Self::Aggregates => "totals",
             Self::Usage => "usage reports",
             Self::Quotas => "quotas",
+            Self::ConsistentHistory => "past reads, patterns and prefix purges of the history",
+            Self::QuotaBalances => "transactions that free a full tenant",
         }
     }
 }

@@ -26,10 +26,12 @@
 //! identity of a data directory).
 
 mod features;
+pub mod history_time;
 mod indexes;
 mod key_groups;
 mod key_history;
 mod key_pattern;
+mod key_scope;
 mod layout;
 mod members;
 mod placement;
@@ -51,13 +53,15 @@ pub use self::indexes::{
 };
 pub use self::indexes::{IndexLimit, IndexPatternExt};
 pub use self::key_groups::{KeyGroups, placement_hash};
-pub use self::key_history::{HISTORY_POLICIES_MAX, HistoryCatalog, HistoryPolicy};
+pub use self::key_history::{HISTORY_POLICIES_MAX, HistoryCatalog, HistoryPolicy, PendingLimits};
 pub use self::key_pattern::KeyPattern;
+#[doc(hidden)]
+pub use self::key_scope::KeyScope;
 #[doc(hidden)]
 pub use self::layout::{ShardGroups, ShardLayout, describe_key_groups};
 pub use self::members::{Member, Members, Weight, Zone};
 pub use self::placement::{Epoch, Placement, Topology};
-pub use self::quotas::{QUOTAS_MAX, Quota, QuotaCatalog, QuotaScope, TENANTS_PER_KEY_MAX};
+pub use self::quotas::{QUOTAS_MAX, Quota, QuotaCatalog, TENANTS_PER_KEY_MAX};
 pub use self::ring::{key_hash, slice_of};
 pub use self::state::InitialVersionExt;
 #[doc(hidden)]

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::KeyPattern;
+use super::{KeyPattern, KeyScope};
 use crate::util::coding::{Cursor, put_slice, put_varint};
 
 /// Maximum number of quotas in a cluster.
@@ -18,23 +18,13 @@ const NESTED_PREFIXES_MAX: usize = 4;
 /// Maximum number of tenants that contain the same key.
 pub const TENANTS_PER_KEY_MAX: usize = PATTERNS_MAX + NESTED_PREFIXES_MAX;
 
-/// The tenants of a quota.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum QuotaScope {
-    /// The keys with this prefix form one tenant.
-    Prefix(String),
-    /// Each prefix that matches the pattern is a tenant.
-    Pattern(KeyPattern),
-}
-
 /// The limits of each tenant in a scope.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quota {
     /// The catalog generation that created the quota, so an id is never reused.
     pub id: u64,
     /// The tenants.
-    pub scope: QuotaScope,
+    pub scope: KeyScope,
     /// The limit on a tenant's bytes, including its index rows and key history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_bytes: Option<u64>,
@@ -52,51 +42,10 @@ pub struct QuotaCatalog {
     pub quotas: Vec<Quota>,
 }
 
-impl QuotaScope {
-    /// Maximum length of a prefix or a pattern.
-    pub const BYTES_MAX: usize = 256;
-
-    /// Returns the prefix or the pattern.
-    pub fn as_str(&self) -> &str {
-        match self {
-            Self::Prefix(prefix) => prefix,
-            Self::Pattern(pattern) => pattern.as_str(),
-        }
-    }
-
-    /// Returns `prefix` or `pattern`.
-    pub const fn kind(&self) -> &'static str {
-        if self.is_prefix() { "prefix" } else { "pattern" }
-    }
-
-    /// True if the scope is a single tenant.
-    pub const fn is_prefix(&self) -> bool {
-        matches!(self, Self::Prefix(_))
-    }
-
-    /// Returns the prefix that all keys in the scope share.
-    pub fn literal_prefix(&self) -> &str {
-        match self {
-            Self::Prefix(prefix) => prefix,
-            Self::Pattern(pattern) => pattern.literal_prefix(),
-        }
-    }
-
-    /// Returns the prefix of the tenant that contains `key`.
-    pub fn tenant<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
-        match self {
-            Self::Prefix(prefix) => key.get(..prefix.len()).filter(|it| *it == prefix.as_bytes()),
-            Self::Pattern(pattern) => pattern.scope(key),
-        }
-    }
-
-    /// Returns the scope's position in a catalog.
-    pub(super) fn sort_key(&self) -> (bool, &str) {
-        (self.is_prefix(), self.as_str())
-    }
-}
-
 impl Quota {
+    /// Maximum length of a prefix or a pattern.
+    pub const SCOPE_BYTES_MAX: usize = 256;
+
     fn text(&self) -> &[u8] {
         self.scope.as_str().as_bytes()
     }
@@ -107,8 +56,8 @@ impl Quota {
         put_varint(buffer, self.id);
         buffer.push((!self.scope.is_prefix()).into());
         match &self.scope {
-            QuotaScope::Prefix(prefix) => put_slice(buffer, prefix.as_bytes()),
-            QuotaScope::Pattern(pattern) => pattern.put(buffer),
+            KeyScope::Prefix(prefix) => put_slice(buffer, prefix.as_bytes()),
+            KeyScope::Pattern(pattern) => pattern.put(buffer),
         }
 
         for limit in [self.max_bytes, self.max_keys] {
@@ -122,8 +71,8 @@ impl Quota {
     fn read(cursor: &mut Cursor<'_>) -> Option<Self> {
         let id = cursor.varint()?;
         let scope = match cursor.u8()? {
-            0 => QuotaScope::Prefix(std::str::from_utf8(cursor.slice()?).ok()?.to_owned()),
-            1 => QuotaScope::Pattern(KeyPattern::read(cursor)?),
+            0 => KeyScope::Prefix(std::str::from_utf8(cursor.slice()?).ok()?.to_owned()),
+            1 => KeyScope::Pattern(KeyPattern::read(cursor)?),
             _ => return None,
         };
 
@@ -148,7 +97,7 @@ impl QuotaCatalog {
     }
 
     /// Returns the quota that has exactly this scope.
-    pub fn find(&self, scope: &QuotaScope) -> Option<&Quota> {
+    pub fn find(&self, scope: &KeyScope) -> Option<&Quota> {
         self.quotas.iter().find(|quota| quota.scope == *scope)
     }
 
@@ -174,7 +123,7 @@ impl QuotaCatalog {
         let is_valid = |quota: &Quota| {
             (1..=self.generation).contains(&quota.id)
                 && self.get(quota.id) == Some(quota)
-                && quota.text().len() <= QuotaScope::BYTES_MAX
+                && quota.text().len() <= Quota::SCOPE_BYTES_MAX
                 && quota.max_bytes.or(quota.max_keys).is_some()
         };
 
@@ -265,8 +214,8 @@ fn prefixes_of<'c, 'k>(
 }
 
 /// True if both scopes are patterns, and some prefix matches both in full.
-fn share_a_tenant(left: &QuotaScope, right: &QuotaScope) -> bool {
-    let (QuotaScope::Pattern(left), QuotaScope::Pattern(right)) = (left, right) else {
+fn share_a_tenant(left: &KeyScope, right: &KeyScope) -> bool {
+    let (KeyScope::Pattern(left), KeyScope::Pattern(right)) = (left, right) else {
         return false;
     };
     left.delimiter() == right.delimiter()
@@ -285,8 +234,8 @@ mod tests {
 
     fn catalog(prefixes: BTreeSet<String>) -> QuotaCatalog {
         let patterns = ["*/", "a/*/"].map(|text| KeyPattern::new(text, "").expect("valid"));
-        let scopes = patterns.map(QuotaScope::Pattern).into_iter();
-        let scopes = scopes.chain(prefixes.into_iter().map(QuotaScope::Prefix));
+        let scopes = patterns.map(KeyScope::Pattern).into_iter();
+        let scopes = scopes.chain(prefixes.into_iter().map(KeyScope::Prefix));
         let quota = |(scope, id)| Quota { id, scope, max_bytes: Some(id << 9), max_keys: None };
         QuotaCatalog { generation: 99, quotas: scopes.zip(1..).map(quota).collect() }
     }

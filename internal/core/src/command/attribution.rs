@@ -26,7 +26,8 @@ const ROLLBACK_TO_VERSION: u8 = 2;
 /// The content of an [`Attribution`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AttributionFields<'a> {
-    /// The wall clock of the node that received the write.
+    /// In a client's write, the wall time of the node that received it. In a version, and in a step
+    /// that carries the time of its transaction, a history time (`cluster/history_time.rs`).
     pub time: Timestamp,
     /// The authenticated user, or empty.
     pub user: &'a str,
@@ -84,6 +85,12 @@ impl Attribution {
         put_slice(&mut bytes, fields.user.as_bytes());
         put_slice(&mut bytes, fields.comment.as_bytes());
         Self(bytes.into())
+    }
+
+    /// Returns `attribution` with another time, or an attribution without a user if it is `None`.
+    pub fn dated(attribution: Option<&Self>, time: Timestamp) -> Self {
+        let fields = attribution.map_or(AttributionFields::at(time), Self::fields);
+        Self::new(AttributionFields { time, ..fields })
     }
 
     /// Wraps an encoding. Returns `None` if it is malformed.

@@ -4,7 +4,7 @@
 //!
 //! | bytes | what |
 //! |---|---|
-//! | 0 | version: `1`; `2` if its transactions follow the rules of cluster version 4; `3` in etcd mode; `4` in etcd mode from cluster version 5; `5` if its index commands and begin steps follow the rules of cluster version 5 |
+//! | 0 | version: `1`; `2` if its transactions follow the rules of cluster version 4; `3` in etcd mode; `4` in etcd mode from cluster version 5; `5` if its index commands and begin steps follow the rules of cluster version 5; `6` if its transactions and batches follow the rules of cluster version 7 |
 //! | 1..9 | stamp: the leader's time when it proposed, in milliseconds since 1970 |
 //! | varint | number of commands, at least 1 |
 //! | rest | the commands, one after the other |
@@ -13,7 +13,7 @@
 //!
 //! | bytes | what |
 //! |---|---|
-//! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` change log update, `8` two-phase commit step, `9` delete many, `10` consistency check, `11` a command with a subtag, `12` reshard, `13` key history, `14` quotas, `15` commit with violations |
+//! | 0 | tag: `1` put, `2` delete, `3` put many, `4` tick, `5` split, `6` transaction, `7` change log update, `8` two-phase commit step, `9` delete many, `10` consistency check, `11` a command with a subtag, `12` reshard, `13` key history, `14` quotas, `15` commit with quota findings |
 //! | 1 | flags: bit 0 a request id follows, bit 1 a ttl, bit 2 a condition, bit 3 an attribution |
 //! | slice | attribution, see `attribution.rs` |
 //! | slice | request id |
@@ -32,7 +32,7 @@
 //! | align clock | elapsed milliseconds (varint) |
 //! | transaction | see `txn_encoding.rs` |
 //! | two-phase commit step | see `txn_step.rs` |
-//! | commit with violations | the step, then the participants' violations, see `quota_violation.rs` |
+//! | commit with quota findings | the step, then the participants' findings, see `quota_violation.rs` |
 //! | consistency check | id (varint) |
 //! | with a subtag | subtag (1): `1` to `6` lease commands, see `lease.rs`; `7` etcd, see `etcd/encoding.rs`; `8` index, see `index.rs` |
 //! | change log update | oldest change to keep (varint), key list is complete (1), number of keys (varint), each a slice |
@@ -60,8 +60,8 @@ pub use self::outcomes::{decode_outcomes, encode_outcomes};
 use super::etcd::EtcdCommand;
 use super::fields::{put_value, read_bool, read_key, read_many, read_text, read_value};
 use super::{
-    Attribution, BranchViolations, Change, ChangeLogUpdate, Command, CopiedRow, IndexCommand,
-    KeyHistoryCommand, LeaseCommand, QuotaCommand, Split, TtlSeconds, Txn, TxnStep,
+    Attribution, Change, ChangeLogUpdate, Command, CopiedRow, IndexCommand, KeyHistoryCommand,
+    LeaseCommand, QuotaCommand, QuotaFindings, Split, TtlSeconds, Txn, TxnStep,
 };
 use crate::types::{Key, RequestId, Value, Version};
 use crate::util::coding::{Cursor, put_slice, put_varint};
@@ -72,6 +72,7 @@ const VERSION_WITH_RULES_4: u8 = 2;
 const VERSION_IN_ETCD_MODE: u8 = 3;
 const VERSION_IN_ETCD_MODE_5: u8 = 4;
 const VERSION_WITH_RULES_5: u8 = 5;
+const VERSION_WITH_RULES_7: u8 = 6;
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -88,7 +89,7 @@ const SUBTAGGED: u8 = 11;
 const RESHARD: u8 = 12;
 const KEY_HISTORY: u8 = 13;
 const QUOTA: u8 = 14;
-const COMMIT_WITH_VIOLATIONS: u8 = 15;
+const COMMIT_WITH_FINDINGS: u8 = 15;
 
 const SUBTAG_ETCD: u8 = 7;
 const SUBTAG_INDEX: u8 = 8;
@@ -113,7 +114,7 @@ const WITH_ATTRIBUTION: u8 = 8;
 #[error("cannot decode {0} bytes: invalid data or unsupported encoding version")]
 pub struct DecodeError(pub(crate) usize);
 
-/// The cluster version whose rules apply to the transactions, two-phase commit steps, index
+/// The cluster version whose rules apply to the transactions, batches, two-phase commit steps, index
 /// commands and [`Split::Begin`] steps of a log entry. The entry records this, because replicas learn
 /// the cluster version at different times. Outside etcd mode, the results of other commands must not
 /// depend on it.
@@ -127,6 +128,8 @@ pub enum EntryRules {
     /// As `Version4`, and setting the index catalog upgrades the format of the shard's indexes. A
     /// shard that is receiving rows rejects [`Split::Begin`].
     Version5,
+    /// As `Version5`, and a quota judges a transaction or a batch by the sum of its operations.
+    Version7,
     /// As `Version4`, and the entry puts a shard that has never been written into etcd mode. No
     /// write can therefore precede the mode.
     Etcd,
@@ -141,15 +144,16 @@ impl EntryRules {
         match proposal.0.first() {
             Some(&VERSION_IN_ETCD_MODE_5) => Self::Etcd5,
             Some(&VERSION_IN_ETCD_MODE) => Self::Etcd,
+            Some(&VERSION_WITH_RULES_7) => Self::Version7,
             Some(&VERSION_WITH_RULES_5) => Self::Version5,
             Some(&VERSION_WITH_RULES_4) => Self::Version4,
             _ => Self::Version3,
         }
     }
 
-    /// True if these are rules of cluster version 5, in either mode.
+    /// True if these are rules of cluster version 5 or later, in either mode.
     pub const fn is_version_5(self) -> bool {
-        matches!(self, Self::Version5 | Self::Etcd5)
+        matches!(self, Self::Version5 | Self::Version7 | Self::Etcd5)
     }
 
     /// True if these are rules of etcd mode.
@@ -175,7 +179,7 @@ impl Proposal {
 
     fn read(&self) -> Option<(Timestamp, Vec<Command>)> {
         let mut cursor = Cursor::new(&self.0);
-        if !matches!(cursor.u8()?, VERSION..=VERSION_WITH_RULES_5) {
+        if !matches!(cursor.u8()?, VERSION..=VERSION_WITH_RULES_7) {
             return None;
         }
         let stamp = Timestamp::from_millis(cursor.u64()?);
@@ -232,10 +236,10 @@ impl Proposal {
             TXN_STEP if ttl.is_none() && if_version.is_none() => {
                 Change::txn_step(TxnStep::read(&self.0, cursor)?)
             }
-            COMMIT_WITH_VIOLATIONS if flags <= WITH_REQUEST_ID => {
+            COMMIT_WITH_FINDINGS if flags <= WITH_REQUEST_ID => {
                 let step =
                     TxnStep::read(&self.0, cursor).filter(|it| matches!(it, TxnStep::Commit(_)))?;
-                Change::TxnStep(Box::new(step), Some(Box::new(BranchViolations::read(cursor)?)))
+                Change::TxnStep(Box::new(step), Some(Box::new(QuotaFindings::read(cursor)?)))
             }
             _ => return None,
         };
@@ -316,7 +320,14 @@ pub fn encode_proposal_with<'a>(
     buffer.push(match rules {
         EntryRules::Etcd5 => VERSION_IN_ETCD_MODE_5,
         EntryRules::Etcd => VERSION_IN_ETCD_MODE,
-        EntryRules::Version5
+        EntryRules::Version7
+            if commands
+                .clone()
+                .any(|it| it.txn().is_some() || matches!(it.change, Change::PutMany { .. })) =>
+        {
+            VERSION_WITH_RULES_7
+        }
+        EntryRules::Version5 | EntryRules::Version7
             if commands.clone().any(|it| {
                 matches!(it.change, Change::Index(_) | Change::Split(Split::Begin { .. }))
             }) =>
@@ -358,7 +369,7 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
         Change::Quota(_) => (QUOTA, None, None),
         Change::Txn(_) => (TXN, None, None),
         Change::TxnStep(_, None) => (TXN_STEP, None, None),
-        Change::TxnStep(_, Some(_)) => (COMMIT_WITH_VIOLATIONS, None, None),
+        Change::TxnStep(_, Some(_)) => (COMMIT_WITH_FINDINGS, None, None),
         Change::History(_) => (HISTORY, None, None),
         Change::DeleteMany { upto, .. } => (DELETE_MANY, None, *upto),
     };
@@ -405,11 +416,11 @@ fn put_command(buffer: &mut Vec<u8>, command: &Command) {
             command.put(buffer);
         }
         Change::Txn(txn) => txn.put(buffer),
-        Change::TxnStep(step, violations) => {
+        Change::TxnStep(step, findings) => {
             step.put(buffer);
-            if let Some(violations) = violations {
-                debug_assert!(matches!(**step, TxnStep::Commit(_)), "only a Commit has violations");
-                violations.put(buffer);
+            if let Some(findings) = findings {
+                debug_assert!(matches!(**step, TxnStep::Commit(_)), "only a Commit has findings");
+                findings.put(buffer);
             }
         }
         Change::History(ChangeLogUpdate { from, expiring, is_whole }) => {

@@ -5,6 +5,8 @@
 //! | set catalog | `1`, the catalog (`HistoryCatalog::put`) |
 //! | reconcile | `2`, wall time, records values (1), number of keys, each a slice |
 //! | purge | `3`, key (slice) |
+//! | purge keys | `4`, history time, number of keys, each a slice |
+//! | advance clock | `5`, history time |
 //!
 //! Numbers are varints.
 
@@ -19,6 +21,8 @@ use crate::util::time::Timestamp;
 const SET_CATALOG: u8 = 1;
 const RECONCILE: u8 = 2;
 const PURGE: u8 = 3;
+const PURGE_KEYS: u8 = 4;
+const ADVANCE_CLOCK: u8 = 5;
 
 /// A change to the key history of one shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,9 +45,25 @@ pub enum KeyHistoryCommand {
         /// The key.
         key: Key,
     },
+    /// As `Purge`, for many keys. The shard may stop before the end of the list, which
+    /// `Outcome::PurgedKeys` reports. Needs cluster version 7.
+    PurgeKeys {
+        /// The keys.
+        keys: Vec<Key>,
+        /// A key that was deleted by this history time also loses its newest version.
+        removed_by: Timestamp,
+    },
+    /// Reports the current history time to the shard's history clock, even in a closed shard. The
+    /// outcome is `Outcome::HistoryTime`. Needs cluster version 7.
+    AdvanceClock(Timestamp),
 }
 
 impl KeyHistoryCommand {
+    /// True if the command deletes versions at an administrator's request.
+    pub const fn is_purge(&self) -> bool {
+        matches!(self, Self::Purge { .. } | Self::PurgeKeys { .. })
+    }
+
     pub(super) fn size_bytes(&self) -> usize {
         match self {
             Self::SetCatalog(catalog) => {
@@ -51,7 +71,10 @@ impl KeyHistoryCommand {
                 catalog.put(&mut encoded);
                 encoded.len()
             }
-            Self::Reconcile { keys, .. } => keys.iter().map(|key| key.as_bytes().len()).sum(),
+            Self::Reconcile { keys, .. } | Self::PurgeKeys { keys, .. } => {
+                keys.iter().map(|key| key.as_bytes().len()).sum()
+            }
+            Self::AdvanceClock(_) => 0,
             Self::Purge { key } => key.as_bytes().len(),
         }
     }
@@ -72,6 +95,15 @@ impl KeyHistoryCommand {
                 buffer.push(PURGE);
                 put_slice(buffer, key.as_bytes());
             }
+            Self::PurgeKeys { keys, removed_by } => {
+                buffer.push(PURGE_KEYS);
+                put_varint(buffer, removed_by.as_millis());
+                put_keys(buffer, keys);
+            }
+            Self::AdvanceClock(time) => {
+                buffer.push(ADVANCE_CLOCK);
+                put_varint(buffer, time.as_millis());
+            }
         }
     }
 
@@ -84,6 +116,11 @@ impl KeyHistoryCommand {
                 keys: read_many(cursor, read_key)?,
             },
             PURGE => Self::Purge { key: read_key(cursor)? },
+            PURGE_KEYS => Self::PurgeKeys {
+                removed_by: Timestamp::from_millis(cursor.varint()?),
+                keys: read_many(cursor, read_key)?,
+            },
+            ADVANCE_CLOCK => Self::AdvanceClock(Timestamp::from_millis(cursor.varint()?)),
             _ => return None,
         })
     }
@@ -113,6 +150,11 @@ mod tests {
                 KeyHistoryCommand::Reconcile { keys, time, records_values: true },
                 &[13, 0, 2, 9, 1, 1, 1, b'k'],
             ),
+            (
+                KeyHistoryCommand::PurgeKeys { keys: vec![key.clone()], removed_by: time },
+                &[13, 0, 4, 9, 1, 1, b'k'],
+            ),
+            (KeyHistoryCommand::AdvanceClock(time), &[13, 0, 5, 9]),
             (KeyHistoryCommand::Purge { key }, &[13, 0, 3, 1, b'k']),
         ] {
             let commands = vec![Command::from(command)];
@@ -130,5 +172,9 @@ mod tests {
         let outcomes = vec![Outcome::Reconciled { done: 3 }, Outcome::Purged { count: 4 }];
         assert_eq!(encode_outcomes(&outcomes)[..], [1, 2, 19, 3, 20, 4]);
         assert_eq!(decode_outcomes(&[1, 2, 19, 3, 20, 4]), Ok(outcomes));
+
+        let outcomes = vec![Outcome::PurgedKeys { done: 3, count: 4 }, Outcome::HistoryTime(time)];
+        assert_eq!(encode_outcomes(&outcomes)[..], [1, 2, 24, 3, 4, 25, 9]);
+        assert_eq!(decode_outcomes(&[1, 2, 24, 3, 4, 25, 9]), Ok(outcomes));
     }
 }

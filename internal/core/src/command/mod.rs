@@ -8,6 +8,7 @@
 
 mod attribution;
 mod change_log;
+mod detailed_step;
 mod encoding;
 #[doc(hidden)]
 pub mod etcd;
@@ -29,6 +30,8 @@ mod txn_update;
 pub use self::attribution::{Attribution, AttributionFields, COMMENT_BYTES_MAX};
 pub use self::change_log::ChangeLogUpdate;
 #[doc(hidden)]
+pub use self::detailed_step::DetailedStep;
+#[doc(hidden)]
 pub use self::encoding::EntryRules;
 pub use self::encoding::{
     DecodeError, Proposal, decode_outcomes, decode_proposal, encode_outcomes, encode_proposal,
@@ -47,7 +50,7 @@ pub use self::lease::{
 pub use self::lease_scope::LeaseScope;
 #[doc(hidden)]
 pub use self::quota_violation::{
-    BranchViolations, OperationViolation, PreparedOverQuota, QuotaLimit, QuotaViolation,
+    OperationViolation, QuotaBalance, QuotaFindings, QuotaLimit, QuotaViolation,
 };
 #[doc(hidden)]
 pub use self::quotas::{QuotaCommand, QuotaMark, RecountStep};
@@ -66,6 +69,7 @@ pub use self::txn_update::Update;
 
 use self::etcd::{EtcdCommand, EtcdOutcome};
 use crate::types::{Key, RequestId, Value, Version};
+use crate::util::time::Timestamp;
 
 /// Seconds until a key expires, at least 1.
 pub type TtlSeconds = std::num::NonZeroU32;
@@ -147,7 +151,7 @@ impl Command {
             Change::Etcd(_) => false,
             Change::Index(_) | Change::Quota(_) => true,
             // A second purge would report that it has deleted nothing.
-            Change::KeyHistory(command) => !matches!(**command, KeyHistoryCommand::Purge { .. }),
+            Change::KeyHistory(command) => !command.is_purge(),
             Change::Lease(command) => !command.is_grant() || self.request_id.is_some(),
             Change::Put { .. }
             | Change::Delete { .. }
@@ -210,8 +214,8 @@ pub enum Change {
     /// Executes a single-shard transaction.
     Txn(Box<Txn>),
     /// Executes a two-phase commit step of a cross-shard transaction. Only a Commit can have
-    /// violations, which are those of the participants, and need cluster version 6.
-    TxnStep(Box<TxnStep>, Option<Box<BranchViolations>>),
+    /// quota findings, which are those of the participants, and need cluster version 6.
+    TxnStep(Box<TxnStep>, Option<Box<QuotaFindings>>),
     /// Only advances the shard's clock, so that keys expire even when there are no writes.
     Tick,
     /// Executes a step of a resharding or a restore.
@@ -240,7 +244,7 @@ pub enum Change {
 }
 
 impl Change {
-    /// Returns a two-phase commit step without quota violations.
+    /// Returns a two-phase commit step without quota findings.
     pub fn txn_step(step: TxnStep) -> Self {
         Self::TxnStep(Box::new(step), None)
     }
@@ -293,8 +297,8 @@ impl Change {
             }
             Self::DeleteMany { keys, .. } => keys.iter().map(|key| key.as_bytes().len()).sum(),
             Self::Txn(txn) => txn.size_bytes(),
-            Self::TxnStep(step, violations) => {
-                step.size_bytes() + violations.as_deref().map_or(0, BranchViolations::size_bytes)
+            Self::TxnStep(step, findings) => {
+                step.size_bytes() + findings.as_deref().map_or(0, QuotaFindings::size_bytes)
             }
             Self::Tick | Self::Check { .. } => 0,
             Self::Reshard(step) => step.size_bytes(),
@@ -392,8 +396,17 @@ pub enum Outcome {
     },
     /// The write would add data to a tenant that has reached its quota; nothing changed.
     OverQuota(Box<QuotaViolation>),
-    /// The transaction is prepared, but a quota rejects at least one of its branches.
-    PreparedOverQuota(Box<PreparedOverQuota>),
+    /// The result of a two-phase commit step that has quota findings or a history time.
+    DetailedStep(Box<DetailedStep>),
+    /// The result of [`KeyHistoryCommand::PurgeKeys`].
+    PurgedKeys {
+        /// The number of keys processed, at least 1 unless the list is empty.
+        done: u32,
+        /// The number of past versions that were deleted.
+        count: u32,
+    },
+    /// The shard's history clock after [`KeyHistoryCommand::AdvanceClock`].
+    HistoryTime(Timestamp),
 }
 
 impl Outcome {

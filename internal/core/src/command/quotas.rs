@@ -3,7 +3,7 @@
 //! | command | tag (1), then |
 //! |---|---|
 //! | set catalog | `1`, the catalog (`QuotaCatalog::put`) |
-//! | mark | `2`, sequence, number of tenants, each: prefix (slice), is marked (1), and if so keys and bytes |
+//! | mark | `2`, sequence, number of tenants, each: prefix (slice), `0` to clear the mark, `1` with keys and bytes, or from cluster version 7 `2` with keys, bytes and history bytes |
 //! | recount | `3`, pass, cursor (slice), number of keys, each a slice, has a next cursor (1), and if so that cursor (slice) |
 //!
 //! Numbers are varints.
@@ -42,6 +42,8 @@ pub struct QuotaMark {
     pub keys: u64,
     /// The bytes, including index rows and key history.
     pub bytes: u64,
+    /// The part of `bytes` that is key history, for error messages. It is 0 below cluster version 7.
+    pub history_bytes: u64,
 }
 
 /// One step of a recount. A shard ignores the step unless its pass and cursor match.
@@ -62,11 +64,18 @@ impl QuotaMark {
     pub fn put(self, buffer: &mut Vec<u8>) {
         put_varint(buffer, self.keys);
         put_varint(buffer, self.bytes);
+        if self.history_bytes > 0 {
+            put_varint(buffer, self.history_bytes);
+        }
     }
 
-    /// Reads what [`Self::put`] wrote. Returns `None` if it is malformed.
+    /// Reads what [`Self::put`] wrote at the end of a row. Returns `None` if it is malformed.
     pub fn read(cursor: &mut Cursor<'_>) -> Option<Self> {
-        Some(Self { keys: cursor.varint()?, bytes: cursor.varint()? })
+        Some(Self {
+            keys: cursor.varint()?,
+            bytes: cursor.varint()?,
+            history_bytes: if cursor.is_empty() { 0 } else { cursor.varint()? },
+        })
     }
 }
 
@@ -90,7 +99,7 @@ impl QuotaCommand {
 
                 for (tenant, mark) in marks {
                     put_slice(buffer, tenant.as_bytes());
-                    buffer.push(mark.is_some().into());
+                    buffer.push(mark.map_or(0, |mark| 1 + u8::from(mark.history_bytes > 0)));
                     if let Some(mark) = mark {
                         mark.put(buffer);
                     }
@@ -127,7 +136,15 @@ impl QuotaCommand {
 
 fn read_mark(cursor: &mut Cursor<'_>) -> Option<(String, Option<QuotaMark>)> {
     let tenant = read_text(cursor).filter(|tenant| tenant.len() <= KEY_BYTES_MAX)?;
-    let mark = if read_bool(cursor)? { Some(QuotaMark::read(cursor)?) } else { None };
+    let mark = match cursor.u8()? {
+        0 => None,
+        kind @ (1 | 2) => Some(QuotaMark {
+            keys: cursor.varint()?,
+            bytes: cursor.varint()?,
+            history_bytes: if kind == 2 { cursor.varint()? } else { 0 },
+        }),
+        _ => return None,
+    };
     Some((tenant.to_owned(), mark))
 }
 

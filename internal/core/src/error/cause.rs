@@ -53,15 +53,16 @@ pub impl Error {
         self.0.cause == Some(cause)
     }
 
-    /// Attaches the usage of a full tenant. Unlike metadata, it is not sent to the client.
-    fn with_tenant_usage(self, used: u64) -> Error {
+    /// Attaches the usage of a full tenant, and the history's share of it. Unlike metadata, they are
+    /// not sent to the client.
+    fn with_tenant_usage(self, used: u64, history_bytes: u64) -> Error {
         let mut error = self;
-        error.0.tenant_usage = Some(used);
+        error.0.tenant_usage = Some((used, history_bytes));
         error
     }
 
     /// Returns the usage that [`Self::with_tenant_usage`] has attached.
-    fn tenant_usage(&self) -> Option<u64> {
+    fn tenant_usage(&self) -> Option<(u64, u64)> {
         self.0.tenant_usage
     }
 

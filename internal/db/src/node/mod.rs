@@ -46,6 +46,7 @@
 
 pub(crate) mod activity;
 pub mod check;
+pub(crate) mod cluster_time;
 mod coalesced_heartbeats;
 pub(crate) mod controller;
 pub(crate) mod corruption;
@@ -85,7 +86,7 @@ mod write_barrier;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
@@ -245,6 +246,8 @@ pub struct Node {
     /// The shard clocks as they were last written to disk.
     saved_clocks: Mutex<SavedClocks>,
     downtime: Downtime,
+    /// How far the median of all nodes' wall clocks is ahead of this node's.
+    clock_correction_ms: AtomicI64,
     /// The data directory.
     directory: PathBuf,
     /// True if the node was standalone in the last reconciliation round.
@@ -473,6 +476,7 @@ pub impl Node {
                 )),
                 saved_clocks: Mutex::new(SavedClocks::load(&settings, &directory)),
                 downtime,
+                clock_correction_ms: AtomicI64::new(0),
                 settings,
                 routes,
                 peer_handlers: OnceLock::new(),

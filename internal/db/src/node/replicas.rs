@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Node;
 use crate::access::Document;
-use crate::cluster::{ClusterState, Replicas, ShardGroups};
+use crate::cluster::{Capability, ClusterState, Replicas, ShardGroups, VersionGate as _};
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
@@ -151,6 +151,7 @@ impl Node {
             blocking(|| self.restore_clock(&state, log_term));
             state.set_version_4_rules(self.has_version_4_rules());
             state.set_version_5_rules(self.has_version_5_rules());
+            state.set_version_7_rules(self.has_capability(Capability::QuotaBalances));
             if self.has_entered_etcd_mode() {
                 state.require_etcd_mode();
             }
@@ -216,6 +217,7 @@ impl Node {
         for replica in self.replicas() {
             replica.state().set_version_4_rules(self.has_version_4_rules());
             replica.state().set_version_5_rules(self.has_version_5_rules());
+            replica.state().set_version_7_rules(state.has_capability(Capability::QuotaBalances));
         }
 
         // Erase even if a creation fails, because it may need the space.

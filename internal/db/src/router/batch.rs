@@ -420,7 +420,14 @@ mod tests {
     #[test]
     fn partial_write_names_a_full_tenant_once_no_part_is_unknown() {
         let [quota, tenant] = ["*/", "a/"].map(str::to_owned);
-        let full = QuotaViolation { quota, tenant, limit: QuotaLimit::Keys, max: 1, used: 1 };
+        let full = QuotaViolation {
+            quota,
+            tenant,
+            limit: QuotaLimit::Keys,
+            max: 1,
+            used: 1,
+            history_bytes: 0,
+        };
 
         for (other, is_final) in [(Reason::NoLeader, true), (Reason::OutcomeUnknown, false)] {
             let answers = [
@@ -433,7 +440,7 @@ mod tests {
 
             assert_eq!(error.reason(), Reason::OutcomeUnknown);
             assert_eq!(error.metadata().contains(&("tenant", "a/".to_owned())), is_final);
-            assert_eq!(error.tenant_usage(), is_final.then_some(1));
+            assert_eq!(error.tenant_usage(), is_final.then_some((1, 0)));
             assert_eq!(error.retry_after().is_some(), is_final);
             assert_eq!(error.is_caused_by(Cause::TenantFull), is_final);
         }

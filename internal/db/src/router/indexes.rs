@@ -1,30 +1,21 @@
-//! Distributes the catalog of secondary indexes to the shards, runs their builds, and collects their
-//! progress.
+//! The catalog of secondary indexes: runs their builds, and collects their progress.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::future::join_all;
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 
+use super::Router;
+use super::catalogs::{Catalog, Pacer, StepResult, shard_deadline, state_to_follow};
 use super::typed_read::Read;
-use super::{Freshness, Router, wait};
-use crate::cluster::{Capability, ClusterState, IndexCatalog, VersionGate as _};
-use crate::command::IndexCommand;
+use crate::cluster::{Capability, ClusterState, IndexCatalog};
+use crate::command::{Command, IndexCommand};
 use crate::error::Result;
 use crate::node::Node;
 use crate::prelude::*;
+use crate::raft::Replica;
 use crate::shard::{BuildState, Shard};
 use crate::state_machine::indexes::ShardCatalog;
-use crate::telemetry::Metrics;
-
-/// How long a request waits for an unavailable shard.
-const SHARD_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Timeout of one step of a build, so that a shard without a quorum does not block other builds.
-const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of build steps that one node runs at a time. This bounds the memory of builds.
 pub(super) const STEPS_MAX: usize = 4;
@@ -41,38 +32,37 @@ pub struct IndexProgress {
     pub documents: u64,
 }
 
-impl Router {
-    /// Returns the number of shards, and the catalogs of those that respond.
-    async fn shard_catalogs(&self, deadline: Instant) -> Result<(u32, Vec<ShardCatalog>)> {
-        let read = Read::index_catalogs();
-        let deadline = shard_deadline(deadline);
+impl Catalog for IndexCatalog {
+    const CAPABILITY: Capability = Capability::Indexes;
 
-        self.across_switches(async |slices| {
-            let shards = (slices, slices.shards().collect());
-            let gathered = self.gather(&read, shards, Freshness::Stale, deadline).await?;
-            Ok((slices.count, gathered.result.into_iter().flatten().collect()))
-        })
-        .await
+    fn of(state: &ClusterState) -> &Self {
+        state.indexes()
+    }
+
+    fn of_replica(replica: &Replica) -> Option<Arc<Self>> {
+        Some(Arc::new(replica.state().indexes()?.definitions()))
+    }
+
+    async fn of_shards(router: &Router, deadline: Instant) -> Result<Vec<Self>> {
+        let (_, catalogs) = router.read_available(&Read::index_catalogs(), deadline).await?;
+        Ok(catalogs.iter().flatten().map(ShardCatalog::definitions).collect())
+    }
+
+    fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    fn adopt_into(&self, state: &mut ClusterState) {
+        state.adopt_indexes(self);
+    }
+
+    fn command(&self) -> Command {
+        IndexCommand::SetCatalog(self.clone()).into()
     }
 }
 
 #[easy_ext::ext(RouterIndexesExt)]
 pub impl Router {
-    /// Sends a changed catalog to all shards, so that the next query sees the change, even after a
-    /// switch. Errors are ignored, because `maintain_catalogs` updates the remaining shards.
-    async fn publish_indexes(&self, catalog: &IndexCatalog, deadline: Instant) {
-        if catalog.is_unused() {
-            return;
-        }
-
-        let deadline = shard_deadline(deadline);
-        let published = self.live_shards().map(async |shard| {
-            wait(shard.propose_command(IndexCommand::SetCatalog(catalog.clone()).into())?, deadline)
-                .await
-        });
-        join_all(published).await;
-    }
-
     /// Returns the progress of each index in `catalog`, by id.
     ///
     /// # Errors
@@ -87,7 +77,9 @@ pub impl Router {
             return Ok(BTreeMap::new());
         }
 
-        let (shards, catalogs) = self.shard_catalogs(deadline).await?;
+        let read = Read::index_catalogs();
+        let (shards, catalogs) = self.read_available(&read, shard_deadline(deadline)).await?;
+        let catalogs: Vec<_> = catalogs.into_iter().flatten().collect();
         let responded = u32::try_from(catalogs.len()).expect("the shard count fits in a u32");
 
         let progress = catalog.indexes.iter().map(|(&id, definition)| {
@@ -101,69 +93,21 @@ pub impl Router {
         });
         Ok(progress.collect())
     }
-
-    /// Returns the newest catalog that an available shard has applied.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::index_progress`].
-    async fn newest_catalog(&self, deadline: Instant) -> Result<IndexCatalog> {
-        let (_, catalogs) = self.shard_catalogs(deadline).await?;
-        let newest = catalogs.iter().max_by_key(|catalog| catalog.generation);
-        Ok(newest.map(ShardCatalog::definitions).unwrap_or_default())
-    }
-}
-
-/// Leaves time to respond to the client after a shard has timed out.
-fn shard_deadline(deadline: Instant) -> Instant {
-    let now = Instant::now();
-    now + SHARD_TIMEOUT.min(deadline.saturating_duration_since(now) / 3)
 }
 
 /// Takes steps until the shard needs no more, or until one fails.
-pub(super) async fn maintain_shard(
-    shard: &Shard,
-    node: Arc<Node>,
-    metrics: &Metrics,
-    steps: &Semaphore,
-) {
+pub(super) async fn maintain_shard(shard: &Shard, node: &Node, pacer: &Pacer<'_>) -> Result<()> {
     let mut build = BuildState::default();
-    loop {
-        let permit = steps.acquire().await;
-        let started = Instant::now();
-        let step = timeout(STEP_TIMEOUT, step(shard, &node, &mut build)).await;
-        drop(permit);
-
-        match step {
-            Ok(Ok(true)) if node.has_active_clients(metrics) => {
-                // Pausing for as long as the step took leaves half of the shard's time to clients.
-                build.is_pipelined = false;
-                sleep(started.elapsed()).await;
-            }
-            Ok(Ok(true)) => build.is_pipelined = true,
-            Ok(Err(error)) => {
-                logging::debug!(shard = %shard.id(), %error, "index maintenance failed; will retry");
-                return;
-            }
-            Ok(Ok(false)) | Err(_) => return,
-        }
+    while pacer.run(node, step(shard, node, &mut build)).await? {
+        build.is_pipelined = !pacer.has_clients(node);
     }
+    Ok(())
 }
 
-/// Takes the next step for one shard. Returns false if there was nothing to do.
-async fn step(shard: &Shard, node: &Node, build: &mut BuildState) -> Result<bool> {
-    let state = node.meta().state().filter(|state| state.has_capability(Capability::Indexes));
-    let Some(state) = state else { return Ok(false) };
-
-    // Usually this node's copy of the cluster state only lags, and the transition changes nothing.
-    if let Some(newer) = shard.newer_catalog(state.indexes()) {
-        let adopt = |state: &mut ClusterState| {
-            state.adopt_indexes(&newer);
-            Ok(())
-        };
-        node.meta().change(adopt).await?;
-        return Ok(false);
-    }
-
-    shard.advance_indexes(state.indexes(), build).await
+async fn step(shard: &Shard, node: &Node, build: &mut BuildState) -> Result<StepResult> {
+    let has_advanced = match state_to_follow::<IndexCatalog>(shard, node).await? {
+        Some(state) => shard.advance_indexes(state.indexes(), build).await?,
+        None => false,
+    };
+    Ok(if has_advanced { StepResult::Advanced } else { StepResult::Idle })
 }

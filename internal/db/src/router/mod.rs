@@ -37,6 +37,7 @@ pub mod maintenance;
 pub mod merge;
 mod offload;
 mod ordered;
+mod page_tokens;
 mod plan;
 mod point_in_time;
 pub(crate) mod query;
@@ -64,6 +65,7 @@ pub(crate) mod watch;
 use std::borrow::Cow;
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use tokio::time::{Instant, timeout_at};
 
@@ -76,12 +78,13 @@ pub use self::etcd::{EtcdFailure, RangeReader, ReplicaHash, RevisionBounds};
 pub use self::index_statistics::IndexStatistics;
 use self::index_statistics::IndexUses;
 pub use self::indexes::IndexProgress;
+pub use self::key_history::clocks::AHEAD_MAX_MS;
 pub use self::key_history::rollback::{Restoration, RollbackOutcome, RollbackStep};
-pub use self::key_history::tokens::VersionTokens;
 use self::layouts::ShardTable;
 use self::leases::shares::CensusCache;
 pub use self::leases::shares::LeaseLimit;
 pub use self::merge::{ReadItem, ReadPage};
+pub use self::page_tokens::{PageTokens, TokenLayout};
 pub use self::query::{PageLimits, Query};
 pub use self::quotas::reads::{ListedTenant, TenantPage};
 pub use self::remote::ShardStatistics;
@@ -129,6 +132,8 @@ pub struct Router {
     etcd_counts: Arc<CountCache>,
     index_uses: Arc<IndexUses>,
     lease_censuses: Arc<CensusCache>,
+    /// A history time that this node has reported to all shards; see `key_history/clocks.rs`.
+    history_closed_at: Arc<AtomicU64>,
     /// The client's memory budget account, for background work; see [`Self::charging`].
     account: Option<Arc<Account>>,
     /// The author of this router's writes; see [`Self::attributed`].
@@ -194,6 +199,7 @@ impl Router {
             scan_pacer: Arc::default(),
             etcd_counts: Arc::default(),
             index_uses: Arc::default(),
+            history_closed_at: Arc::default(),
             lease_censuses: Arc::default(),
             account: None,
             attribution: None,

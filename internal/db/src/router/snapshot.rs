@@ -475,7 +475,7 @@ impl Router {
                     decision_of(view.reader(), *id)?
                 };
                 if let Some(decision) = decision {
-                    committed.push((*id, decision.succeeded(), decision.votes));
+                    committed.push((*id, decision.verdict(), decision.votes));
                 }
             }
             let clocks = [view.reader().clock(); 2];

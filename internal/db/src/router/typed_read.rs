@@ -24,6 +24,7 @@ use crate::shard::usage::{UsageQuery, UsageReport};
 use crate::shard::{ReadDocument, ViewInfo};
 use crate::state_machine::etcd::KeyHistoryQuery;
 use crate::state_machine::indexes::ShardCatalog;
+use crate::state_machine::locks::Verdict;
 use crate::types::{Key, ShardId};
 
 /// A read request with a typed response: each node that serves a part of the read returns a `T`.
@@ -179,7 +180,7 @@ impl Read<Vec<(ShardId, ViewInfo)>> {
     }
 
     /// Applies the `committed` transactions to the snapshot `id`. The response is an empty list.
-    pub(super) fn resolve_intents(id: Uuid, committed: Vec<(TxnId, bool)>) -> Self {
+    pub(super) fn resolve_intents(id: Uuid, committed: Vec<(TxnId, Verdict)>) -> Self {
         read!(ReadRequest::Snapshot { id, step: Step::Decide(committed) } => Taken)
     }
 }

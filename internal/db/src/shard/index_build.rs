@@ -43,12 +43,6 @@ impl Shard {
         !is_complete && replica.is_leader()
     }
 
-    /// Returns the local replica's catalog if it is newer than `catalog`.
-    pub(crate) fn newer_catalog(&self, catalog: &IndexCatalog) -> Option<IndexCatalog> {
-        let own = self.route.local_replica()?.state().indexes()?;
-        (own.generation > catalog.generation).then(|| own.definitions())
-    }
-
     async fn backfill(
         &self,
         replica: &Replica,

@@ -12,6 +12,7 @@ use crate::error::{Error, Reason, Result};
 use crate::prelude::*;
 use crate::raft::state::views::{PinnedMemory, View};
 use crate::state_machine::ChangeLogBounds;
+use crate::state_machine::locks::Verdict;
 use crate::state_machine::locks::{ResolvedIntent, locked_rows, prepared_before};
 use crate::storage::{Direction, EntryRef, KeyRange};
 use crate::types::{Key, ShardId};
@@ -98,18 +99,18 @@ impl ShardReader {
 }
 
 /// Resolves the write intents in a `view` of `shard`. `committed` lists the transactions that their
-/// primary shards have committed, and whether their conditions held.
+/// primary shards have committed.
 ///
 /// # Errors
 ///
 /// Engine read errors.
-pub(crate) fn decide(shard: &Shard, view: &View, committed: &[(TxnId, bool)]) -> Result<()> {
+pub(crate) fn decide(shard: &Shard, view: &View, committed: &[(TxnId, Verdict)]) -> Result<()> {
     let mut fates = BTreeMap::new();
     let mut rows = view.reader().scan(locked_rows(), Direction::Forward)?;
     while let Some(EntryRef { key, value, .. }) = rows.next()? {
         let decided = |id| committed.iter().find(|(other, _)| *other == id);
         ResolvedIntent::read(key, value, &mut fates, |_, id, _| {
-            decided(id).map(|(_, picked)| *picked)
+            decided(id).map(|(_, verdict)| verdict.succeeded)
         })?;
     }
     drop(rows);

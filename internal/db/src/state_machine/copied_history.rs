@@ -103,7 +103,12 @@ impl CommandBatch<'_> {
                 for entry in &mut timeline.entries {
                     let shifted_ms = entry.clock.as_millis().saturating_add(origin.as_millis());
                     entry.clock = Timestamp::from_millis(shifted_ms.saturating_sub(source_ms));
+                    self.raise_history_clock(entry.time);
                 }
+                if let Some(touch) = timeline.touches.last() {
+                    self.raise_history_clock(touch.time);
+                }
+
                 self.put_row(key, timeline.encode(), None);
                 self.count_history(name.id, name.key, &timeline)?;
             }
@@ -133,5 +138,6 @@ impl CommandBatch<'_> {
         if self.head.key_history.is_some() {
             self.batch.delete_range(&rows::TIMELINE, &rows::END);
         }
+        self.head.history_clock = None;
     }
 }

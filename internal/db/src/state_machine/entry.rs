@@ -36,9 +36,7 @@ use super::quotas::ChangedTenants;
 use super::retention::Retention;
 use super::{CommandBatch, EntryLimit, ShardHeader};
 use crate::command::etcd::EtcdCommand;
-use crate::command::{
-    Change, Command, EntryRules, KeyHistoryCommand, Outcome, Reshard, Split, TxnStep,
-};
+use crate::command::{Change, Command, EntryRules, Outcome, Reshard, Split, TxnStep};
 use crate::error::Error;
 use crate::injected_bugs::{self, Bug};
 use crate::storage::{BATCH_BYTES_MAX, Reader, VALUE_BYTES_MAX, WriteBatch};
@@ -237,7 +235,7 @@ fn may_advance_clock(command: &Command) -> bool {
 }
 
 fn is_purge(command: &Command) -> bool {
-    matches!(&command.change, Change::KeyHistory(it) if matches!(**it, KeyHistoryCommand::Purge { .. }))
+    matches!(&command.change, Change::KeyHistory(it) if it.is_purge())
 }
 
 fn is_etcd_txn(command: &Command) -> bool {

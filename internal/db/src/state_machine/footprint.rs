@@ -6,12 +6,14 @@ use super::indexes::{ShardCatalog, ShardIndex};
 use super::key_history::rows as history_rows;
 use super::leases::rows as lease_rows;
 use super::quotas::rows as quota_rows;
-use super::record::{self, DOCUMENT, DOCUMENTS_END};
+use super::record::{self, DOCUMENT};
+use super::row_kinds::{Cost, ROW_KINDS};
 use super::row_router::RowRouter;
 use crate::cluster::ShardLayout;
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::storage::{Direction, KeyRange, RangeSize, Step, StorageEngine};
+use crate::types::beyond_prefix;
 
 /// The size of a row in a table or a log entry, beyond its key and value.
 const ROW_OVERHEAD_BYTES: u64 = 16;
@@ -54,17 +56,16 @@ impl Footprint {
 
         let mut footprint = Self {
             // The logical size ignores compression, and the stored size includes garbage.
-            documents: logical.min(stored(size(engine, &[DOCUMENT], &DOCUMENTS_END)?)),
+            documents: logical.min(stored(size_of_rows(engine, Cost::Documents)?)),
             logged: logical + stored(leases) + leases.entries * ROW_OVERHEAD_BYTES,
-            lifetimes: stored(size(engine, &record::EXPIRY, &record::EXPIRIES_END)?)
-                + stored(size(engine, &lease_rows::LEASE, &lease_rows::END)?),
-            change_log: size(engine, &record::HISTORY, &record::CHANGES_END)?.bytes,
+            lifetimes: stored(size_of_rows(engine, Cost::Lifetimes)?),
+            change_log: size_of_rows(engine, Cost::ChangeLog)?.bytes,
             ..Self::default()
         };
         footprint.measure_requests(engine)?;
         footprint.measure_history(engine)?;
         if quota_rows::read_catalog(engine)?.is_some() {
-            footprint.indexes += stored(size(engine, &quota_rows::LEDGER, &quota_rows::END)?);
+            footprint.indexes += stored(size_of_rows(engine, Cost::Quotas)?);
         }
 
         if !injected_bugs::is(Bug::EstimateWithoutIndexes) {
@@ -91,7 +92,7 @@ impl Footprint {
             return Ok(());
         }
 
-        let bytes = stored(size(engine, &history_rows::TIMELINE, &history_rows::END)?);
+        let bytes = stored(size_of_rows(engine, Cost::KeyHistory)?);
         let expansion = self.logged.div_ceil(self.documents.max(1)).max(1);
         self.documents += bytes;
         self.logged = self.logged.saturating_add(bytes.saturating_mul(expansion));
@@ -102,7 +103,7 @@ impl Footprint {
     fn measure_requests(&mut self, engine: &dyn StorageEngine) -> Result<()> {
         let halves = RowRouter::new(0, ShardLayout::ungrouped(1), ShardLayout::ungrouped(2));
         let range = KeyRange::new(&record::REQUEST, Some(&record::REQUESTS_END));
-        let entries = engine.approximate_size(range)?.entries;
+        let entries = size_of_rows(engine, Cost::Requests)?.entries;
 
         let mut scan = engine.scan(range, Direction::Forward)?;
         let mut live = 0;
@@ -140,6 +141,18 @@ fn index_bytes(engine: &dyn StorageEngine, index: &ShardIndex) -> Result<u64> {
     let end = [&[DOCUMENT], index.definition.prefix().as_bytes(), &[u8::MAX]].concat();
     let remaining = size(engine, &record::document_key(cursor), &end)?.entries;
     Ok(built + remaining * built.checked_div(reverse.entries).unwrap_or(INDEX_ROWS_BYTES))
+}
+
+/// Returns the size of the rows of all kinds that count towards `cost`.
+fn size_of_rows(engine: &dyn StorageEngine, cost: Cost) -> Result<RangeSize> {
+    let mut total = RangeSize::default();
+    for kind in ROW_KINDS.iter().filter(|kind| kind.cost == cost) {
+        let end = beyond_prefix(kind.prefix);
+        let part = engine.approximate_size(KeyRange::new(kind.prefix, end.as_deref()))?;
+        total.bytes += part.bytes;
+        total.entries += part.entries;
+    }
+    Ok(total)
 }
 
 fn size(engine: &dyn StorageEngine, start: &[u8], end: &[u8]) -> Result<RangeSize> {

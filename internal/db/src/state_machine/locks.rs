@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | prepared transaction | `00 6c`, id (16) | prepare number, prepare time, commit deadline (8 each), primary shard (4), keys (count, slices), writes of both branches (each: count, writes) |
 //! | lock | `00 6b`, key | id (16), prepare number, age, commit deadline (8 each), primary shard (4), written (1), the document's suspended expiry time (8, 0 for none) |
-//! | decision | `00 64`, id | `0` aborted; or `1` committed, commit time, commit deadline (8 each), prepare numbers, outcome |
+//! | decision | `00 64`, id | `0` aborted; or `1` committed, commit time, commit deadline (8 each), prepare numbers, outcome, and from cluster version 7 optionally the history time (8) |
 //!
 //! A write consists of key (slice), version, expiry (varints, 0 for none), and the document's row
 //! (slice, empty for a delete). The id is big-endian, other numbers are little-endian, and counts
@@ -24,7 +24,8 @@ use bytes::Bytes;
 use super::key_history::rows::VersionOperation;
 use super::record::{RowKey, StoredDocument, document_row};
 use crate::command::{
-    Attribution, PrepareNumber, PrepareNumbers, TxnId, TxnOutcome, put_votes, read_votes,
+    Attribution, Change, Command, CommitDecision, PrepareNumber, PrepareNumbers, TxnId, TxnOutcome,
+    TxnStep, put_votes, read_votes,
 };
 use crate::error::{Error, Reason, Result};
 use crate::storage::{Direction, KeyRange, RESERVED_PREFIX, Reader};
@@ -108,6 +109,30 @@ pub struct Decision {
     pub votes: PrepareNumbers,
     /// The transaction's outcome, without the documents that its get operations returned.
     pub(crate) outcome: TxnOutcome,
+    /// See [`Verdict::time`].
+    pub(crate) time: Option<Timestamp>,
+}
+
+/// What a participant needs to know about a committed transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Verdict {
+    /// True if all of its conditions held.
+    pub succeeded: bool,
+    /// The history time of all of its changes, if the shards use their history clocks.
+    pub time: Option<Timestamp>,
+}
+
+impl Verdict {
+    /// Returns the Finish step of the transaction `id`. `committed` has the participant's prepare
+    /// number, and is `None` for an abort.
+    pub(crate) fn finish_command(id: TxnId, committed: Option<(Self, PrepareNumber)>) -> Command {
+        let decided = committed.map(|(it, vote)| CommitDecision { succeeded: it.succeeded, vote });
+        let time = committed.and_then(|(verdict, _)| verdict.time);
+        Command {
+            attribution: time.map(|time| Attribution::dated(None, time)),
+            ..Change::txn_step(TxnStep::Finish { id, decided }).into()
+        }
+    }
 }
 
 impl UnresolvedCounts {
@@ -276,6 +301,7 @@ impl Decision {
         row.extend_from_slice(&self.not_after.as_millis().to_le_bytes());
         put_votes(&mut row, &self.votes);
         self.outcome.put(&mut row);
+        row.extend(self.time.into_iter().flat_map(|time| time.as_millis().to_le_bytes()));
         row
     }
 
@@ -297,6 +323,11 @@ impl Decision {
             not_after: Timestamp::from_millis(cursor.u64()?),
             votes: read_votes(&mut cursor)?,
             outcome: TxnOutcome::read(&mut cursor)?,
+            time: if cursor.is_empty() {
+                None
+            } else {
+                Some(Timestamp::from_millis(cursor.u64()?))
+            },
         };
         cursor.is_empty().then_some(decision)
     }
@@ -314,6 +345,11 @@ impl Decision {
     /// Returns true if all of the transaction's conditions were met.
     pub const fn succeeded(&self) -> bool {
         self.outcome.succeeded()
+    }
+
+    /// Returns the part of the decision that the participants need.
+    pub const fn verdict(&self) -> Verdict {
+        Verdict { succeeded: self.succeeded(), time: self.time }
     }
 }
 
@@ -596,8 +632,15 @@ mod tests {
             results: vec![OperationResult::Put(Version(4))],
         };
         let votes = vec![(ShardId(1), 300), (ShardId(2), 8)];
-        let decision = Decision { since: TIME, not_after: TIME, votes, outcome };
+        let decision = Decision { since: TIME, not_after: TIME, votes, outcome, time: None };
         check(decision.clone(), &decision.encode(), Decision::decode);
+
+        let dated = Decision { time: Some(TIME), ..decision.clone() };
+        assert_eq!(
+            dated.encode(),
+            [decision.encode(), TIME.as_millis().to_le_bytes().to_vec()].concat()
+        );
+        assert_eq!(Decision::decode(&dated.encode()), Some(dated));
         assert_eq!(Decision::read(&Decision::ABORTED).ok(), Some(None));
         assert!(Decision::read(&[]).is_err());
         assert_eq!(id_of(&prepared_key(id)), Some(id));

@@ -34,6 +34,7 @@ pub mod request_rows;
 pub(crate) mod resumption;
 mod retention;
 mod retries;
+pub mod row_kinds;
 pub mod row_router;
 pub(crate) mod speculation;
 pub mod split;
@@ -298,8 +299,9 @@ impl<'a> CommandBatch<'a> {
             return Ok(rejection);
         }
 
-        if self.head.key_history.is_some() {
-            self.history_work.attribution.clone_from(&command.attribution);
+        self.history_work.attribution.clone_from(&command.attribution);
+        if let Some(attribution) = &command.attribution {
+            self.observe_time(attribution.fields().time);
         }
         let history_bytes = self.history_work.written_bytes;
 
@@ -340,6 +342,11 @@ impl<'a> CommandBatch<'a> {
             catalog.put(&mut row);
             self.batch.put(&[&key_history::rows::CATALOG], &[&row], None);
         }
+        match self.head.history_clock {
+            clock if clock == before.history_clock => {}
+            Some(clock) => self.batch.put(&[&key_history::rows::CLOCK], &[&clock.encode()], None),
+            None => self.batch.delete(&[&key_history::rows::CLOCK]),
+        }
 
         let tenants = self.write_quota_rows(before);
         (self.batch.into_last_part(), self.head, tenants)
@@ -360,8 +367,8 @@ impl<'a> CommandBatch<'a> {
                 if let Some(mismatch) = self.mismatch(key, *if_version)? {
                     return Ok(mismatch);
                 }
-                if let Some(rejection) = self.over_quota([(key, value)])? {
-                    return Ok(rejection);
+                if let Err(violation) = self.admit_put(key, value)? {
+                    return Ok(violation.into());
                 }
                 Ok(Outcome::Put { version: self.put(key, value, *ttl)? })
             }
@@ -372,7 +379,7 @@ impl<'a> CommandBatch<'a> {
                 Ok(Outcome::Delete { deleted: self.delete_if_there(key)? })
             }
             Change::PutMany { entries, ttl } => {
-                if let Some(rejection) = self.over_quota(entries.iter().map(|it| (&it.0, &it.1)))? {
+                if let Some(rejection) = self.batch_over_quota(entries)? {
                     return Ok(rejection);
                 }
                 for (key, value) in entries {
@@ -383,9 +390,7 @@ impl<'a> CommandBatch<'a> {
             Change::Lease(command) => Ok(Outcome::Lease(Box::new(self.lease_command(command)?))),
             Change::DeleteMany { keys, upto } => self.delete_many(keys, *upto),
             Change::Txn(txn) => self.txn(txn),
-            Change::TxnStep(step, violations) => {
-                self.txn_step(command, step, violations.as_deref())
-            }
+            Change::TxnStep(step, findings) => self.txn_step(command, step, findings.as_deref()),
             Change::Etcd(command) => self.etcd_command(command),
             Change::Index(command) => self.index_command(command).map(|()| Outcome::Done),
             Change::KeyHistory(command) => self.key_history_command(command),

@@ -370,8 +370,10 @@ impl RecordedOutcome {
             | Outcome::Draining
             | Outcome::Reconciled { .. }
             | Outcome::Purged { .. }
+            | Outcome::PurgedKeys { .. }
+            | Outcome::HistoryTime(_)
             | Outcome::OverQuota(_)
-            | Outcome::PreparedOverQuota(_)
+            | Outcome::DetailedStep(_)
             | Outcome::Locked => return None,
         }
 

@@ -66,7 +66,7 @@ impl CommandBatch<'_> {
         if self.is_locked(change)? {
             return Ok(Outcome::Locked);
         }
-        if let Some(rejection) = self.over_quota(unwritten.iter().map(|it| (&it.0, &it.1)))? {
+        if let Some(rejection) = self.batch_over_quota(&unwritten)? {
             return Ok(rejection);
         }
 

@@ -14,11 +14,10 @@ use std::sync::Arc;
 
 use super::change_log::ChangeLogBounds;
 use super::indexes::ShardCatalog;
-use super::key_history::rows::{TIMELINE, VERSION};
-use super::leases::rows as lease_rows;
+use super::key_history::HistoryClock;
 use super::locks::UnresolvedCounts;
 use super::quotas::rows::ShardQuotas;
-use super::record::{DOCUMENT, REQUEST, RowKey, SPLIT};
+use super::record::{RowKey, SPLIT};
 use crate::cluster::HistoryCatalog;
 use crate::command::{Reshard, Split};
 use crate::error::{Error, Reason, Result};
@@ -49,6 +48,8 @@ pub(crate) struct ShardHeader {
     pub(crate) indexes: Option<Arc<ShardCatalog>>,
     /// The history policies; `None` if the shard never had one.
     pub(crate) key_history: Option<Arc<HistoryCatalog>>,
+    /// The clock that dates the key history; `None` below cluster version 7.
+    pub(crate) history_clock: Option<HistoryClock>,
     /// The quotas; `None` if the shard never had one.
     pub(crate) quotas: Option<Arc<ShardQuotas>>,
 }
@@ -85,11 +86,21 @@ impl ShardHeader {
         let unfinished = UnresolvedCounts::read(engine)?;
         let indexes = ShardCatalog::read(engine)?.map(Arc::new);
         let key_history = super::key_history::rows::read_catalog(engine)?.map(Arc::new);
+        let history_clock = HistoryClock::read(engine)?;
         let quotas = ShardQuotas::read(engine)?.map(Arc::new);
         let row = engine.get(&SPLIT)?;
         let mark =
             row.map(|row| SplitState::decode(&row.value).ok_or_else(malformed)).transpose()?;
-        Ok(Self { last_version, mark, history, unfinished, indexes, key_history, quotas })
+        Ok(Self {
+            last_version,
+            mark,
+            history,
+            unfinished,
+            indexes,
+            key_history,
+            history_clock,
+            quotas,
+        })
     }
 
     /// If a split has closed the shard to writes, returns the sequence number of that split
@@ -243,15 +254,6 @@ impl SplitState {
     pub(super) const fn is_merging(self) -> bool {
         self.stage == MERGING
     }
-}
-
-/// The key prefixes of the rows that a resharding copies, in ascending order.
-pub(crate) const COPIED_PREFIXES: [&[u8]; 5] =
-    [&TIMELINE, &VERSION, &lease_rows::LEASE, &REQUEST, &[DOCUMENT]];
-
-/// Returns true if a resharding copies the row with this key.
-pub fn is_copied(key: &[u8]) -> bool {
-    COPIED_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
 }
 
 #[cfg(test)]

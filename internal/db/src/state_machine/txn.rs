@@ -5,6 +5,7 @@
 //! makes a transaction atomic.
 
 use super::key_history::rows::VersionOperation;
+use super::quotas::check_balances;
 use super::update::json_of;
 use super::{CommandBatch, Lifetime, PendingRow, record};
 use crate::command::{
@@ -89,6 +90,7 @@ impl CommandBatch<'_> {
 
         let mut ready = Vec::with_capacity(operations.len());
         let mut room = txn.found_bytes_max;
+        let mut balances = Vec::new();
         for (position, operation) in (0..).zip(operations) {
             let operation = match self.validate(operation, &mut room)? {
                 Ok(operation) => operation,
@@ -97,10 +99,13 @@ impl CommandBatch<'_> {
                     return Ok(Outcome::Txn(Box::new(refused)));
                 }
             };
-            if let Err(violation) = self.admit_operation(&operation)? {
+            if let Err(violation) = self.admit_operation(&operation, &mut balances)? {
                 return Ok(violation.into());
             }
             ready.push(operation);
+        }
+        if let Err(violation) = check_balances(balances) {
+            return Ok(violation.into());
         }
 
         let mut results = Vec::with_capacity(ready.len());
@@ -247,6 +252,7 @@ impl CommandBatch<'_> {
             ValidatedOperation::Touch { key, value, version, expires_at } => {
                 self.set_expiry(key, &value, version, expires_at)?;
                 self.note_touched(key, version);
+                self.record_touch(key, version, expires_at)?;
                 OperationResult::Touch(version)
             }
         })

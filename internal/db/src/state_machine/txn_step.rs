@@ -17,20 +17,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::key_history::NewVersion;
+use super::key_history::IntentChange;
 use super::key_history::rows::VersionOperation;
 use super::locks::{
     Decision, Lock, PreparedTxn, Write, decision_key, lock_key, malformed, prepared_key,
 };
+use super::quotas::check_balances;
 use super::record::{DOCUMENT, RecordedOutcome, RowKey};
 use super::request_rows::RequestRecord;
 use super::retries::merged_commit;
 use super::txn::{LiveDocument, ValidatedOperation};
 use super::{CommandBatch, Lifetime, Removal};
 use crate::command::{
-    BranchViolations, Change, Command, Commit, CommitDecision, EntryRules, OperationResult,
-    Outcome, Prepare, PrepareNumbers, PreparedOverQuota, QuotaViolation, TxnId, TxnOutcome,
-    TxnStep, TxnStepResult,
+    Change, Command, Commit, CommitDecision, DetailedStep, EntryRules, OperationResult, Outcome,
+    Prepare, PrepareNumbers, QuotaFindings, QuotaViolation, TxnId, TxnOutcome, TxnStep,
+    TxnStepResult,
 };
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
@@ -49,7 +50,7 @@ impl CommandBatch<'_> {
         &mut self,
         command: &Command,
         step: &TxnStep,
-        violations: Option<&BranchViolations>,
+        findings: Option<&QuotaFindings>,
     ) -> Result<Outcome> {
         let answer = match step {
             TxnStep::Prepare(_) if self.head.drained_by().is_some() => {
@@ -57,9 +58,9 @@ impl CommandBatch<'_> {
             }
             TxnStep::Prepare(_) if self.is_locked(&command.change)? => return Ok(Outcome::Locked),
             TxnStep::Prepare(prepare) => return self.prepare_txn(command, prepare),
-            TxnStep::Commit(commit) => return self.commit_txn(command, commit, violations),
-            TxnStep::Finish { id, decided } => self.finish_txn(*id, *decided)?,
-            TxnStep::Settle { id, not_after } => self.settle_txn(*id, *not_after)?,
+            TxnStep::Commit(commit) => return self.commit_txn(command, commit, findings),
+            TxnStep::Finish { id, decided } => self.finish_txn(command, *id, *decided)?,
+            TxnStep::Settle { id, not_after } => return self.settle_txn(*id, *not_after),
             TxnStep::Forget { ids } => self.forget_txns(ids)?,
         };
         Ok(answered(answer))
@@ -104,17 +105,19 @@ impl CommandBatch<'_> {
         // Plan both branches, because the conditions of other shards also choose between them.
         let mut lists = [Vec::new(), Vec::new()];
         let mut writes = [Vec::<Write>::new(), Vec::new()];
-        let mut violations = BranchViolations::default();
+        let mut findings = QuotaFindings::default();
         for (list, operations) in [&part.operations, &part.otherwise].into_iter().enumerate() {
             let mut room = part.found_bytes_max;
             for (position, operation) in (0..).zip(operations) {
                 let validated = self.validate(operation, &mut room)?;
-                if let Ok(ValidatedOperation::Store { key, value, kind, .. }) = &validated
+                if let Ok(operation) = &validated
                     && !injected_bugs::is(Bug::UncheckedPrepare)
-                    && let Err(violation) = self.admit(key, value)?
+                    && let Err(violation) =
+                        self.admit_operation(operation, &mut findings.balances[list])?
+                    && let ValidatedOperation::Store { kind, .. } = operation
                 {
                     // This branch cannot commit, so the operation needs no write intent.
-                    violations.add(list, position, violation);
+                    findings.add(list, position, violation);
                     lists[list].push(Ok(kind.result(self.next_version())));
                     continue;
                 }
@@ -177,10 +180,7 @@ impl CommandBatch<'_> {
 
         // Only the primary shard can determine the branch, and whether the request is a retry.
         let result = TxnStepResult::Prepared { vote, failed, lists };
-        if violations.is_empty() {
-            return Ok(answered(result));
-        }
-        Ok(Outcome::PreparedOverQuota(Box::new(PreparedOverQuota { result, violations })))
+        Ok(DetailedStep { result, findings, time: self.command_time() }.into())
     }
 
     /// Computes an operation's result without applying it. Also returns the write intent to apply
@@ -219,7 +219,13 @@ impl CommandBatch<'_> {
         })
     }
 
-    fn finish_txn(&mut self, id: TxnId, decided: Option<CommitDecision>) -> Result<TxnStepResult> {
+    /// Applies a decision. The attribution of `command` has the time of a committed transaction.
+    fn finish_txn(
+        &mut self,
+        command: &Command,
+        id: TxnId,
+        decided: Option<CommitDecision>,
+    ) -> Result<TxnStepResult> {
         let Some(mut held) = self.prepared_txn(id)? else { return Ok(TxnStepResult::Done) };
         debug_assert!(self.head.unfinished.held > 0, "each prepared transaction is counted");
         debug_assert!(held.vote <= self.head.last_version.0, "a prepare number is a version");
@@ -228,8 +234,14 @@ impl CommandBatch<'_> {
         let is_named =
             |it: &CommitDecision| it.vote == held.vote || injected_bugs::is(Bug::UncomparedVote);
         if let Some(decided) = decided.filter(is_named) {
+            // A transaction has no time if it committed before the first clock epoch.
+            let time = command.attribution.as_ref().map(|attribution| attribution.fields().time);
+            let time = time
+                .filter(|_| !injected_bugs::is(Bug::DatedOnArrival))
+                .or_else(|| self.time_of_prepared(&held));
+
             for write in std::mem::take(&mut held.writes[usize::from(!decided.succeeded)]) {
-                self.apply_intent(&write, &held)?;
+                self.apply_intent(&write, &held, time)?;
                 written.insert(write.key);
             }
         }
@@ -257,6 +269,15 @@ impl CommandBatch<'_> {
         Ok(TxnStepResult::Done)
     }
 
+    /// Dates the write intents of `txn` as if they were a command of this shard alone.
+    fn time_of_prepared(&mut self, txn: &PreparedTxn) -> Option<Timestamp> {
+        self.history_work.attribution.clone_from(&txn.attribution);
+        if let Some(attribution) = &txn.attribution {
+            self.observe_time(attribution.fields().time);
+        }
+        self.command_time()
+    }
+
     /// Reads a prepared transaction without copying its row, which can be huge and never expires.
     fn prepared_txn(&self, id: TxnId) -> Result<Option<PreparedTxn>> {
         let decode = |row: &[u8]| {
@@ -274,16 +295,21 @@ impl CommandBatch<'_> {
         found.transpose()
     }
 
-    /// Applies a write intent of the committed transaction `txn`.
-    fn apply_intent(&mut self, write: &Write, txn: &PreparedTxn) -> Result<()> {
+    /// Applies a write intent of the committed transaction `txn`, which has the history time `time`.
+    fn apply_intent(
+        &mut self,
+        write: &Write,
+        txn: &PreparedTxn,
+        time: Option<Timestamp>,
+    ) -> Result<()> {
         let &Write { ref key, version, expires_at, lease, ref value, .. } = write;
         // Only a touch has a version from before the prepare step.
         let is_touch = version.0 < txn.vote;
 
-        if let Some(change) = NewVersion::of_intent(write, txn)
+        if let Some(change) = IntentChange::of(write, txn, time)
             && !injected_bugs::is(Bug::UnrecordedIntent)
         {
-            self.record_version(key, |_| change)?;
+            self.record_intent(key, change)?;
         }
 
         // The TTL may already have elapsed, for example during downtime. Watchers still see the put.
@@ -318,12 +344,14 @@ impl CommandBatch<'_> {
         &mut self,
         command: &Command,
         commit: &Commit,
-        violations: Option<&BranchViolations>,
+        findings: Option<&QuotaFindings>,
     ) -> Result<Outcome> {
         if let Some(row) = self.row(&decision_key(commit.id))? {
             return Ok(match Decision::read(&row)? {
                 // A retry: the coordinator did not receive the first response.
-                Some(decision) => self.repeat_commit(commit, true, decision.outcome)?,
+                Some(decision) => {
+                    self.repeat_commit(commit, true, decision.outcome, decision.time)?
+                }
                 None => answered(TxnStepResult::Over),
             });
         }
@@ -357,7 +385,7 @@ impl CommandBatch<'_> {
                 return Ok(Outcome::Locked);
             }
             return Ok(match earlier.outcome {
-                Outcome::Txn(outcome) => self.repeat_commit(commit, false, *outcome)?,
+                Outcome::Txn(outcome) => self.repeat_commit(commit, false, *outcome, None)?,
                 other => other,
             });
         }
@@ -366,17 +394,18 @@ impl CommandBatch<'_> {
             return Ok(Outcome::Locked);
         }
 
-        let outcome = match self.decide(commit, violations)? {
+        let outcome = match self.decide(commit, findings)? {
             Ok(outcome) => outcome,
             Err(violation) => return Ok(violation.into()),
         };
 
         let committed = matches!(outcome, TxnOutcome::Done { .. });
+        let time = if committed { self.command_time() } else { None };
         if committed {
             let votes = commit.votes.clone();
             let outcome = outcome.clone().without_found();
             let decision =
-                Decision { since: self.now, not_after: commit.not_after, votes, outcome };
+                Decision { since: self.now, not_after: commit.not_after, votes, outcome, time };
             self.put_row(decision_key(commit.id), decision.encode(), None);
             self.head.unfinished.decided += 1;
         }
@@ -385,7 +414,7 @@ impl CommandBatch<'_> {
             let outcome = Outcome::Txn(Box::new(outcome.clone()));
             self.record_outcome(id, RecordedOutcome::new(outcome, &command.change));
         }
-        Ok(answered(TxnStepResult::Answered { committed, outcome }))
+        Ok(dated(TxnStepResult::Answered { committed, outcome }, time))
     }
 
     /// Evaluates the conditions to choose a branch (`operations` or `otherwise`). Executes the
@@ -393,7 +422,7 @@ impl CommandBatch<'_> {
     fn decide(
         &mut self,
         commit: &Commit,
-        violations: Option<&BranchViolations>,
+        findings: Option<&QuotaFindings>,
     ) -> Result<Result<TxnOutcome, QuotaViolation>> {
         let Commit { part, rest, .. } = commit;
         let mut failed = rest.failed.clone();
@@ -405,7 +434,8 @@ impl CommandBatch<'_> {
         let succeeded = failed.is_empty();
         let list = usize::from(!succeeded);
         let mut own = if succeeded { &part.operations } else { &part.otherwise }.iter();
-        let rejected = violations.and_then(|it| it.0[list].as_ref());
+        let rejected = findings.and_then(|it| it.violations[list].as_ref());
+        let mut balances = Vec::new();
 
         // `ready` holds `Ok` for an operation to execute, and `Err` for another shard's result.
         let mut room = rest.room[list];
@@ -423,7 +453,7 @@ impl CommandBatch<'_> {
                 },
             };
             if let Ok(Ok(validated)) = &foreseen
-                && let Err(violation) = self.admit_operation(validated)?
+                && let Err(violation) = self.admit_operation(validated, &mut balances)?
             {
                 return Ok(Err(violation));
             }
@@ -434,6 +464,13 @@ impl CommandBatch<'_> {
                     return Ok(Ok(TxnOutcome::Refused { succeeded, operation: position, why }));
                 }
             }
+        }
+
+        for balance in findings.iter().flat_map(|it| &it.balances[list]) {
+            balance.clone().add_to(&mut balances);
+        }
+        if let Err(violation) = check_balances(balances) {
+            return Ok(Err(violation));
         }
 
         let mut results = Vec::with_capacity(ready.len());
@@ -454,6 +491,7 @@ impl CommandBatch<'_> {
         commit: &Commit,
         committed: bool,
         outcome: TxnOutcome,
+        time: Option<Timestamp>,
     ) -> Result<Outcome> {
         let part = &commit.part;
         let succeeded = outcome.succeeded();
@@ -462,12 +500,12 @@ impl CommandBatch<'_> {
         let operations = list.map(|other| if other.is_none() { own.next() } else { None });
 
         Ok(match self.read_again(operations, part.found_bytes_max, outcome)? {
-            Some(outcome) => answered(TxnStepResult::Answered { committed, outcome }),
+            Some(outcome) => dated(TxnStepResult::Answered { committed, outcome }, time),
             None => Outcome::RetryTooLarge,
         })
     }
 
-    fn settle_txn(&mut self, id: TxnId, not_after: Timestamp) -> Result<TxnStepResult> {
+    fn settle_txn(&mut self, id: TxnId, not_after: Timestamp) -> Result<Outcome> {
         let key = decision_key(id);
         let decision = if let Some(row) = self.row(&key)? {
             Decision::read(&row)?
@@ -482,8 +520,9 @@ impl CommandBatch<'_> {
         };
 
         let succeeded = decision.as_ref().map(Decision::succeeded);
+        let time = decision.as_ref().and_then(|decision| decision.time);
         let votes = decision.map_or_else(PrepareNumbers::new, |decision| decision.votes);
-        Ok(TxnStepResult::Settled { succeeded, votes })
+        Ok(dated(TxnStepResult::Settled { succeeded, votes }, time))
     }
 
     fn forget_txns(&mut self, ids: &[TxnId]) -> Result<TxnStepResult> {
@@ -579,4 +618,8 @@ impl CommandBatch<'_> {
 
 fn answered(answer: TxnStepResult) -> Outcome {
     Outcome::TxnStep(Box::new(answer))
+}
+
+fn dated(result: TxnStepResult, time: Option<Timestamp>) -> Outcome {
+    DetailedStep { time, ..result.into() }.into()
 }

@@ -217,12 +217,12 @@ async fn a_metric_is_summed_over_the_tags_that_match() {
         "baseUnit": "operations",
         "measurements": [{"statistic": "COUNT", "value": 3.0}],
         "availableTags": [{"tag": "op", "values": [
-            "aggregate", "batch_get", "batch_put", "count", "create_index", "delete",
+            "aggregate", "batch_get", "batch_put", "count", "count_versions", "create_index", "delete",
             "delete_quota", "delete_range", "disable_history", "drop_index", "enable_history",
             "get", "get_activity", "get_lease", "get_usage", "get_version", "grant_lease",
             "list_history_policies", "list_indexes", "list_leases", "list_quotas", "list_tenants",
             "list_versions", "patch", "plan_rollback", "poll", "purge_history", "put", "query",
-            "range", "renew_leases", "revoke_lease", "rollback", "scan", "set_quota", "stats",
+            "range", "read_at", "renew_leases", "revoke_lease", "rollback", "scan", "set_quota", "stats",
             "touch", "txn", "watch",
         ]}],
     });

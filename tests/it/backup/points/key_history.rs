@@ -3,6 +3,7 @@
 use kvstore::proto::admin::{BeginBackupRequest, EndBackupRequest};
 use kvstore::proto::v1::history_service_client::HistoryServiceClient;
 use kvstore::proto::v1::{KeyVersion, ListVersionsRequest};
+use kvstore::util::time::{Clock as _, SystemClock};
 
 use super::*;
 
@@ -47,6 +48,7 @@ async fn history_is_restored_into_another_layout_or_rejected() {
         succeed(&target, "history enable --prefix other");
         succeed(&target, "history enable --prefix user/a");
 
+        let started_ms = SystemClock.now().as_millis();
         let (out, err) = warned(archived.backup(&target, "restore", options));
         assert!(out.contains("2 history policies"), "{out}");
         assert!(err.contains(r#"replaces the cluster's history policy of "user/a""#), "{err}");
@@ -58,6 +60,10 @@ async fn history_is_restored_into_another_layout_or_rejected() {
         })
         .await;
 
+        // The restore point may already have the expiry.
+        let expired_ms = versions(&target, "brief").await[0].time_ms;
+        assert!(expired_ms >= started_ms || options == at, "{expired_ms} is before {started_ms}");
+
         // A partial restore is an ordinary write.
         succeed(&target, "delete other");
         warned(archived.backup(&target, "restore", "--name b --prefix other"));
@@ -65,7 +71,7 @@ async fn history_is_restored_into_another_layout_or_rejected() {
     }
 
     for (settings, cause) in [
-        (&["kvstore.cluster.version-max=5"][..], "needs cluster version 6"),
+        (&["kvstore.cluster.version-max=6"][..], "needs cluster version 7"),
         (&["kvstore.etcd.enabled=true", "kvstore.etcd.port=0"], "etcd mode cannot store"),
     ] {
         let target = TestNode::with(settings).await;

@@ -383,3 +383,10 @@ fn shard_that_ignores_quota_marks_is_found() {
     let run = |seed| run_with(seed, Extent::Full, workloads::of_quotas);
     assert_found_by(Bug::IgnoredQuotaMark, run, 1, &["is not stopped"]);
 }
+
+#[test]
+#[ignore = "long"]
+fn history_that_is_dated_on_arrival_is_found() {
+    let run = |seed| run_with(seed, Extent::Continuity(None), workloads::of_past_states);
+    assert_found_by(Bug::DatedOnArrival, run, 0, &["never existed"]);
+}

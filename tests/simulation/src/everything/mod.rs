@@ -265,6 +265,17 @@ fn key_history_equals_the_acknowledged_writes() {
 
 #[test]
 #[ignore = "long"]
+fn every_recorded_time_keeps_the_total_of_the_bank() {
+    let run = |seed: u64| {
+        let extents = [Extent::Continuity(None), Extent::Full, Extent::WithoutHistory(None)];
+        run_with(seed, extents[(seed / 2 % 3) as usize], workloads::of_past_states)
+    };
+    let events = ["history: recorded time", "history: past read"];
+    run_seeds("everything::every_recorded_time", 1, run, &events);
+}
+
+#[test]
+#[ignore = "long"]
 fn quotas_stop_and_resume_tenants() {
     let run = |seed: u64| {
         let extents = [Extent::Continuity(None), Extent::Full, Extent::WithoutHistory(None)];

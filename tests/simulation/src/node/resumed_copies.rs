@@ -27,7 +27,7 @@ use crate::sim::run::simulate;
 use crate::sim::{NodeIndex, access};
 use crate::state_machine::key_history::rows::VERSION;
 use crate::state_machine::record::{DOCUMENT, document_key};
-use crate::state_machine::split::is_copied;
+use crate::state_machine::row_kinds::is_copied;
 use crate::storage::{Direction, KeyRange};
 use crate::types::{LeaseId, ShardId};
 

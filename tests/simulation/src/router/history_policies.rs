@@ -35,9 +35,16 @@ async fn start(shape: Shape) -> Nodes {
 
 /// Changes only the cluster state, as if the node that took the request had crashed.
 async fn enable(cluster: &Cluster, versions: u32, keep_seconds: u32) {
-    let limits = HistoryLimits { versions: Some(versions), keep_seconds: Some(keep_seconds) };
+    let limits = HistoryLimits {
+        versions: Some(versions),
+        keep_seconds: Some(keep_seconds),
+        grace_seconds: 0,
+    };
     let node = cluster.running(0).expect("up").node;
-    node.meta().change(|state| state.enable_history("d/", limits, 0)).await.expect("enabled");
+    node.meta()
+        .change(|state| state.enable_history(&"d/".into(), limits, 0))
+        .await
+        .expect("enabled");
 }
 
 fn is_ready(cluster: &Cluster) -> bool {
@@ -135,7 +142,7 @@ fn cluster_adopts_the_catalog_of_a_recovered_shard() {
         write(&nodes.router(0), &outdated[0]).await;
 
         let mut earlier = ClusterState::clone(&nodes.cluster.state().expect("a state"));
-        earlier.enable_history("", HistoryLimits::default(), 0).expect("enabled");
+        earlier.enable_history(&"".into(), HistoryLimits::default(), 0).expect("enabled");
         earlier.complete_history(ID, 7);
         let catalog = earlier.key_history();
         let command = KeyHistoryCommand::SetCatalog(catalog.clone());
@@ -151,7 +158,7 @@ fn cluster_adopts_the_catalog_of_a_recovered_shard() {
         let remote = nodes.router(nodes.node_without_replica(ShardId(1)));
         write(&remote, &outdated[0]).await;
         assert!(remote.history_sizes(&[ID], within(PATIENCE)).await[&ID] > 0);
-        assert_eq!(remote.purge_history(&outdated[0], within(PATIENCE)).await.expect("purged"), 1);
+        assert_eq!(remote.purge_key(&outdated[0], within(PATIENCE)).await.expect("purged"), 1);
 
         drop(remote);
         nodes.cluster.end().await;
@@ -182,7 +189,7 @@ fn policy_that_is_created_during_a_resharding_covers_all_keys() {
         let purges = async {
             while router.shard_count() == 2 {
                 write(&router, &keys[0]).await;
-                let purged = router.purge_history(&keys[0], within(PATIENCE)).await;
+                let purged = router.purge_key(&keys[0], within(PATIENCE)).await;
                 assert_eq!(purged.expect("purged"), 1);
             }
         };

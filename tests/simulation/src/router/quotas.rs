@@ -6,7 +6,7 @@ use super::harness::seeds;
 use super::nodes::{Nodes, wide, within};
 use super::resharding_races::Race;
 use super::*;
-use crate::cluster::{ClusterState, ClusterStateQuotasExt as _, KeyPattern, QuotaScope};
+use crate::cluster::{ClusterState, ClusterStateQuotasExt as _, KeyPattern, KeyScope};
 use crate::db::node::TenantCounts;
 use crate::db::router::maintenance::{maintain_catalogs, maintain_change_logs};
 use crate::prelude::*;
@@ -50,7 +50,7 @@ fn run(max_keys: u64, scenario: impl AsyncFn(&Nodes)) {
 
 /// Changes only the cluster state, as if the node that took the request had crashed.
 async fn set_limit(cluster: &Cluster, max_keys: u64) {
-    let scope = QuotaScope::Pattern(KeyPattern::new("t/*/", "").expect("valid"));
+    let scope = KeyScope::Pattern(KeyPattern::new("t/*/", "").expect("valid"));
     let set = |state: &mut ClusterState| state.set_quota(&scope, None, Some(max_keys));
     cluster.running(0).expect("up").node.meta().change(set).await.expect("set");
 }

@@ -179,14 +179,9 @@ fn history_includes_a_committed_transaction_that_still_holds_its_lock() {
         |key| VersionScope::Keys(vec![VersionedKey::new(1, key.clone(), Version::ABSENT)]),
         |key| VersionScope::Prefixes(vec![(1, key.as_str().to_owned())]),
     ];
-    let policy = HistoryPolicy {
-        id: 1,
-        prefix: String::new(),
-        versions: 2,
-        keep_seconds: 60,
-        complete_since: Some(0),
-    };
-    let catalog = HistoryCatalog { generation: 1, policies: vec![policy] };
+    let policy = HistoryPolicy { complete_since: Some(0), ..HistoryPolicy::new(1, "".into()) };
+    let catalog =
+        HistoryCatalog { generation: 1, policies: vec![policy], ..HistoryCatalog::default() };
     let filter =
         VersionFilter { since: Timestamp::BEGINNING, deleted_only: false, omit_values: false };
 
@@ -204,7 +199,7 @@ fn history_includes_a_committed_transaction_that_still_holds_its_lock() {
                 page.expect("it reads").items.len()
             };
 
-            scenario.router.publish_history(&catalog, within(PATIENCE)).await;
+            scenario.router.publish_catalog(&catalog, within(PATIENCE)).await;
             let vote = scenario.prepare(Vec::new()).await;
             assert_eq!(versions().await, 0);
 

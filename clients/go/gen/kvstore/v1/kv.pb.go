@@ -10858,19 +10858,20 @@ const file_kvstore_v1_kv_proto_rawDesc = "" +
 	"\x05Query\x12\x18.kvstore.v1.QueryRequest\x1a\x19.kvstore.v1.QueryResponse\")\x82\xd3\xe4\x93\x02#Z\x12:\x01*\"\r/api/v1/query\x12\r/api/v1/query\x12j\n" +
 	"\vCreateIndex\x12\x1e.kvstore.v1.CreateIndexRequest\x1a\x1f.kvstore.v1.CreateIndexResponse\"\x1a\x82\xd3\xe4\x93\x02\x14:\x01*\"\x0f/api/v1/indexes\x12g\n" +
 	"\vListIndexes\x12\x1e.kvstore.v1.ListIndexesRequest\x1a\x1f.kvstore.v1.ListIndexesResponse\"\x17\x82\xd3\xe4\x93\x02\x11\x12\x0f/api/v1/indexes\x12h\n" +
-	"\tDropIndex\x12\x1c.kvstore.v1.DropIndexRequest\x1a\x1d.kvstore.v1.DropIndexResponse\"\x1e\x82\xd3\xe4\x93\x02\x18*\x16/api/v1/indexes/{name}2\x98\t\n" +
+	"\tDropIndex\x12\x1c.kvstore.v1.DropIndexRequest\x1a\x1d.kvstore.v1.DropIndexResponse\"\x1e\x82\xd3\xe4\x93\x02\x18*\x16/api/v1/indexes/{name}2\xc6\a\n" +
 	"\x0eHistoryService\x12w\n" +
 	"\rEnableHistory\x12 .kvstore.v1.EnableHistoryRequest\x1a!.kvstore.v1.EnableHistoryResponse\"!\x82\xd3\xe4\x93\x02\x1b:\x01*\"\x16/api/v1/history/enable\x12{\n" +
 	"\x0eDisableHistory\x12!.kvstore.v1.DisableHistoryRequest\x1a\".kvstore.v1.DisableHistoryResponse\"\"\x82\xd3\xe4\x93\x02\x1c:\x01*\"\x17/api/v1/history/disable\x12\x88\x01\n" +
 	"\x13ListHistoryPolicies\x12&.kvstore.v1.ListHistoryPoliciesRequest\x1a'.kvstore.v1.ListHistoryPoliciesResponse\" \x82\xd3\xe4\x93\x02\x1a\x12\x18/api/v1/history/policies\x12j\n" +
 	"\fListVersions\x12\x1f.kvstore.v1.ListVersionsRequest\x1a .kvstore.v1.ListVersionsResponse\"\x17\x82\xd3\xe4\x93\x02\x11\x12\x0f/api/v1/history\x12l\n" +
 	"\n" +
-	"GetVersion\x12\x1d.kvstore.v1.GetVersionRequest\x1a\x1e.kvstore.v1.GetVersionResponse\"\x1f\x82\xd3\xe4\x93\x02\x19\x12\x17/api/v1/history/version\x12[\n" +
-	"\x06ReadAt\x12\x19.kvstore.v1.ReadAtRequest\x1a\x1a.kvstore.v1.ReadAtResponse\"\x1a\x82\xd3\xe4\x93\x02\x14\x12\x12/api/v1/history/at\x12s\n" +
-	"\rCountVersions\x12 .kvstore.v1.CountVersionsRequest\x1a!.kvstore.v1.CountVersionsResponse\"\x1d\x82\xd3\xe4\x93\x02\x17\x12\x15/api/v1/history/count\x12x\n" +
+	"GetVersion\x12\x1d.kvstore.v1.GetVersionRequest\x1a\x1e.kvstore.v1.GetVersionResponse\"\x1f\x82\xd3\xe4\x93\x02\x19\x12\x17/api/v1/history/version\x12x\n" +
 	"\fPlanRollback\x12\x1f.kvstore.v1.PlanRollbackRequest\x1a .kvstore.v1.PlanRollbackResponse\"%\x82\xd3\xe4\x93\x02\x1f\x12\x1d/api/v1/history/rollback-plan\x12j\n" +
 	"\bRollback\x12\x1b.kvstore.v1.RollbackRequest\x1a\x1c.kvstore.v1.RollbackResponse\"#\x82\xd3\xe4\x93\x02\x1d:\x01*\"\x18/api/v1/history/rollback\x12s\n" +
-	"\fPurgeHistory\x12\x1f.kvstore.v1.PurgeHistoryRequest\x1a .kvstore.v1.PurgeHistoryResponse\" \x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/api/v1/history/purge2\x91\x01\n" +
+	"\fPurgeHistory\x12\x1f.kvstore.v1.PurgeHistoryRequest\x1a .kvstore.v1.PurgeHistoryResponse\" \x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/api/v1/history/purge2\xe4\x01\n" +
+	"\x10PastStateService\x12[\n" +
+	"\x06ReadAt\x12\x19.kvstore.v1.ReadAtRequest\x1a\x1a.kvstore.v1.ReadAtResponse\"\x1a\x82\xd3\xe4\x93\x02\x14\x12\x12/api/v1/history/at\x12s\n" +
+	"\rCountVersions\x12 .kvstore.v1.CountVersionsRequest\x1a!.kvstore.v1.CountVersionsResponse\"\x1d\x82\xd3\xe4\x93\x02\x17\x12\x15/api/v1/history/count2\x91\x01\n" +
 	"\x12AggregationService\x12{\n" +
 	"\tAggregate\x12\x1c.kvstore.v1.AggregateRequest\x1a\x1d.kvstore.v1.AggregateResponse\"1\x82\xd3\xe4\x93\x02+Z\x16:\x01*\"\x11/api/v1/aggregate\x12\x11/api/v1/aggregate2\x83\x05\n" +
 	"\fUsageService\x12\\\n" +
@@ -11157,11 +11158,11 @@ var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	82,  // 131: kvstore.v1.HistoryService.ListHistoryPolicies:input_type -> kvstore.v1.ListHistoryPoliciesRequest
 	85,  // 132: kvstore.v1.HistoryService.ListVersions:input_type -> kvstore.v1.ListVersionsRequest
 	87,  // 133: kvstore.v1.HistoryService.GetVersion:input_type -> kvstore.v1.GetVersionRequest
-	89,  // 134: kvstore.v1.HistoryService.ReadAt:input_type -> kvstore.v1.ReadAtRequest
-	91,  // 135: kvstore.v1.HistoryService.CountVersions:input_type -> kvstore.v1.CountVersionsRequest
-	94,  // 136: kvstore.v1.HistoryService.PlanRollback:input_type -> kvstore.v1.PlanRollbackRequest
-	96,  // 137: kvstore.v1.HistoryService.Rollback:input_type -> kvstore.v1.RollbackRequest
-	98,  // 138: kvstore.v1.HistoryService.PurgeHistory:input_type -> kvstore.v1.PurgeHistoryRequest
+	94,  // 134: kvstore.v1.HistoryService.PlanRollback:input_type -> kvstore.v1.PlanRollbackRequest
+	96,  // 135: kvstore.v1.HistoryService.Rollback:input_type -> kvstore.v1.RollbackRequest
+	98,  // 136: kvstore.v1.HistoryService.PurgeHistory:input_type -> kvstore.v1.PurgeHistoryRequest
+	89,  // 137: kvstore.v1.PastStateService.ReadAt:input_type -> kvstore.v1.ReadAtRequest
+	91,  // 138: kvstore.v1.PastStateService.CountVersions:input_type -> kvstore.v1.CountVersionsRequest
 	100, // 139: kvstore.v1.AggregationService.Aggregate:input_type -> kvstore.v1.AggregateRequest
 	104, // 140: kvstore.v1.UsageService.GetUsage:input_type -> kvstore.v1.GetUsageRequest
 	107, // 141: kvstore.v1.UsageService.GetActivity:input_type -> kvstore.v1.GetActivityRequest
@@ -11200,11 +11201,11 @@ var file_kvstore_v1_kv_proto_depIdxs = []int32{
 	83,  // 174: kvstore.v1.HistoryService.ListHistoryPolicies:output_type -> kvstore.v1.ListHistoryPoliciesResponse
 	86,  // 175: kvstore.v1.HistoryService.ListVersions:output_type -> kvstore.v1.ListVersionsResponse
 	88,  // 176: kvstore.v1.HistoryService.GetVersion:output_type -> kvstore.v1.GetVersionResponse
-	90,  // 177: kvstore.v1.HistoryService.ReadAt:output_type -> kvstore.v1.ReadAtResponse
-	92,  // 178: kvstore.v1.HistoryService.CountVersions:output_type -> kvstore.v1.CountVersionsResponse
-	95,  // 179: kvstore.v1.HistoryService.PlanRollback:output_type -> kvstore.v1.PlanRollbackResponse
-	97,  // 180: kvstore.v1.HistoryService.Rollback:output_type -> kvstore.v1.RollbackResponse
-	99,  // 181: kvstore.v1.HistoryService.PurgeHistory:output_type -> kvstore.v1.PurgeHistoryResponse
+	95,  // 177: kvstore.v1.HistoryService.PlanRollback:output_type -> kvstore.v1.PlanRollbackResponse
+	97,  // 178: kvstore.v1.HistoryService.Rollback:output_type -> kvstore.v1.RollbackResponse
+	99,  // 179: kvstore.v1.HistoryService.PurgeHistory:output_type -> kvstore.v1.PurgeHistoryResponse
+	90,  // 180: kvstore.v1.PastStateService.ReadAt:output_type -> kvstore.v1.ReadAtResponse
+	92,  // 181: kvstore.v1.PastStateService.CountVersions:output_type -> kvstore.v1.CountVersionsResponse
 	101, // 182: kvstore.v1.AggregationService.Aggregate:output_type -> kvstore.v1.AggregateResponse
 	105, // 183: kvstore.v1.UsageService.GetUsage:output_type -> kvstore.v1.GetUsageResponse
 	108, // 184: kvstore.v1.UsageService.GetActivity:output_type -> kvstore.v1.GetActivityResponse
@@ -11374,7 +11375,7 @@ func file_kvstore_v1_kv_proto_init() {
 			NumEnums:      3,
 			NumMessages:   119,
 			NumExtensions: 0,
-			NumServices:   5,
+			NumServices:   6,
 		},
 		GoTypes:           file_kvstore_v1_kv_proto_goTypes,
 		DependencyIndexes: file_kvstore_v1_kv_proto_depIdxs,

@@ -1369,8 +1369,6 @@ const (
 	HistoryService_ListHistoryPolicies_FullMethodName = "/kvstore.v1.HistoryService/ListHistoryPolicies"
 	HistoryService_ListVersions_FullMethodName        = "/kvstore.v1.HistoryService/ListVersions"
 	HistoryService_GetVersion_FullMethodName          = "/kvstore.v1.HistoryService/GetVersion"
-	HistoryService_ReadAt_FullMethodName              = "/kvstore.v1.HistoryService/ReadAt"
-	HistoryService_CountVersions_FullMethodName       = "/kvstore.v1.HistoryService/CountVersions"
 	HistoryService_PlanRollback_FullMethodName        = "/kvstore.v1.HistoryService/PlanRollback"
 	HistoryService_Rollback_FullMethodName            = "/kvstore.v1.HistoryService/Rollback"
 	HistoryService_PurgeHistory_FullMethodName        = "/kvstore.v1.HistoryService/PurgeHistory"
@@ -1399,15 +1397,6 @@ type HistoryServiceClient interface {
 	ListVersions(ctx context.Context, in *ListVersionsRequest, opts ...grpc.CallOption) (*ListVersionsResponse, error)
 	// Reads one version of a key. Returns NOT_FOUND if the history does not have that version.
 	GetVersion(ctx context.Context, in *GetVersionRequest, opts ...grpc.CallOption) (*GetVersionResponse, error)
-	// Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
-	// same state, which has each transaction whole or not at all. Needs cluster version 7. Returns
-	// FAILED_PRECONDITION if no policy covers all of the keys, or if their history does not reach that
-	// time, and INVALID_ARGUMENT if the time is in the future.
-	ReadAt(ctx context.Context, in *ReadAtRequest, opts ...grpc.CallOption) (*ReadAtResponse, error)
-	// Counts the past versions that a purge, or lower limits, would delete. One call examines a bounded
-	// number of keys, so add up the counts until `next_page_token` is empty. Needs cluster version 7,
-	// and the permission to read the keys.
-	CountVersions(ctx context.Context, in *CountVersionsRequest, opts ...grpc.CallOption) (*CountVersionsResponse, error)
 	// Computes one page of the steps that would return a prefix to its state at a time, and changes
 	// nothing. The steps of a page fit into one Rollback. Returns FAILED_PRECONDITION if no policy
 	// covers the entire prefix, or if the policy's history starts after that time.
@@ -1479,26 +1468,6 @@ func (c *historyServiceClient) GetVersion(ctx context.Context, in *GetVersionReq
 	return out, nil
 }
 
-func (c *historyServiceClient) ReadAt(ctx context.Context, in *ReadAtRequest, opts ...grpc.CallOption) (*ReadAtResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ReadAtResponse)
-	err := c.cc.Invoke(ctx, HistoryService_ReadAt_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
-func (c *historyServiceClient) CountVersions(ctx context.Context, in *CountVersionsRequest, opts ...grpc.CallOption) (*CountVersionsResponse, error) {
-	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(CountVersionsResponse)
-	err := c.cc.Invoke(ctx, HistoryService_CountVersions_FullMethodName, in, out, cOpts...)
-	if err != nil {
-		return nil, err
-	}
-	return out, nil
-}
-
 func (c *historyServiceClient) PlanRollback(ctx context.Context, in *PlanRollbackRequest, opts ...grpc.CallOption) (*PlanRollbackResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(PlanRollbackResponse)
@@ -1552,15 +1521,6 @@ type HistoryServiceServer interface {
 	ListVersions(context.Context, *ListVersionsRequest) (*ListVersionsResponse, error)
 	// Reads one version of a key. Returns NOT_FOUND if the history does not have that version.
 	GetVersion(context.Context, *GetVersionRequest) (*GetVersionResponse, error)
-	// Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
-	// same state, which has each transaction whole or not at all. Needs cluster version 7. Returns
-	// FAILED_PRECONDITION if no policy covers all of the keys, or if their history does not reach that
-	// time, and INVALID_ARGUMENT if the time is in the future.
-	ReadAt(context.Context, *ReadAtRequest) (*ReadAtResponse, error)
-	// Counts the past versions that a purge, or lower limits, would delete. One call examines a bounded
-	// number of keys, so add up the counts until `next_page_token` is empty. Needs cluster version 7,
-	// and the permission to read the keys.
-	CountVersions(context.Context, *CountVersionsRequest) (*CountVersionsResponse, error)
 	// Computes one page of the steps that would return a prefix to its state at a time, and changes
 	// nothing. The steps of a page fit into one Rollback. Returns FAILED_PRECONDITION if no policy
 	// covers the entire prefix, or if the policy's history starts after that time.
@@ -1596,12 +1556,6 @@ func (UnimplementedHistoryServiceServer) ListVersions(context.Context, *ListVers
 }
 func (UnimplementedHistoryServiceServer) GetVersion(context.Context, *GetVersionRequest) (*GetVersionResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method GetVersion not implemented")
-}
-func (UnimplementedHistoryServiceServer) ReadAt(context.Context, *ReadAtRequest) (*ReadAtResponse, error) {
-	return nil, status.Errorf(codes.Unimplemented, "method ReadAt not implemented")
-}
-func (UnimplementedHistoryServiceServer) CountVersions(context.Context, *CountVersionsRequest) (*CountVersionsResponse, error) {
-	return nil, status.Errorf(codes.Unimplemented, "method CountVersions not implemented")
 }
 func (UnimplementedHistoryServiceServer) PlanRollback(context.Context, *PlanRollbackRequest) (*PlanRollbackResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method PlanRollback not implemented")
@@ -1723,42 +1677,6 @@ func _HistoryService_GetVersion_Handler(srv interface{}, ctx context.Context, de
 	return interceptor(ctx, in, info, handler)
 }
 
-func _HistoryService_ReadAt_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ReadAtRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(HistoryServiceServer).ReadAt(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: HistoryService_ReadAt_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(HistoryServiceServer).ReadAt(ctx, req.(*ReadAtRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
-func _HistoryService_CountVersions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(CountVersionsRequest)
-	if err := dec(in); err != nil {
-		return nil, err
-	}
-	if interceptor == nil {
-		return srv.(HistoryServiceServer).CountVersions(ctx, in)
-	}
-	info := &grpc.UnaryServerInfo{
-		Server:     srv,
-		FullMethod: HistoryService_CountVersions_FullMethodName,
-	}
-	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(HistoryServiceServer).CountVersions(ctx, req.(*CountVersionsRequest))
-	}
-	return interceptor(ctx, in, info, handler)
-}
-
 func _HistoryService_PlanRollback_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(PlanRollbackRequest)
 	if err := dec(in); err != nil {
@@ -1841,14 +1759,6 @@ var HistoryService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _HistoryService_GetVersion_Handler,
 		},
 		{
-			MethodName: "ReadAt",
-			Handler:    _HistoryService_ReadAt_Handler,
-		},
-		{
-			MethodName: "CountVersions",
-			Handler:    _HistoryService_CountVersions_Handler,
-		},
-		{
 			MethodName: "PlanRollback",
 			Handler:    _HistoryService_PlanRollback_Handler,
 		},
@@ -1859,6 +1769,164 @@ var HistoryService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "PurgeHistory",
 			Handler:    _HistoryService_PurgeHistory_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "kvstore/v1/kv.proto",
+}
+
+const (
+	PastStateService_ReadAt_FullMethodName        = "/kvstore.v1.PastStateService/ReadAt"
+	PastStateService_CountVersions_FullMethodName = "/kvstore.v1.PastStateService/CountVersions"
+)
+
+// PastStateServiceClient is the client API for PastStateService service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Reads past states from the history that HistoryService keeps, and previews its loss. Needs cluster
+// version 7, and the permission to read the keys.
+type PastStateServiceClient interface {
+	// Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
+	// same state, which has each transaction whole or not at all. Returns FAILED_PRECONDITION if no
+	// policy covers all of the keys, or if their history does not reach that time, and
+	// INVALID_ARGUMENT if the time is in the future.
+	ReadAt(ctx context.Context, in *ReadAtRequest, opts ...grpc.CallOption) (*ReadAtResponse, error)
+	// Counts the past versions that a purge, or lower limits, would delete. One call examines a bounded
+	// number of keys, so add up the counts until `next_page_token` is empty.
+	CountVersions(ctx context.Context, in *CountVersionsRequest, opts ...grpc.CallOption) (*CountVersionsResponse, error)
+}
+
+type pastStateServiceClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewPastStateServiceClient(cc grpc.ClientConnInterface) PastStateServiceClient {
+	return &pastStateServiceClient{cc}
+}
+
+func (c *pastStateServiceClient) ReadAt(ctx context.Context, in *ReadAtRequest, opts ...grpc.CallOption) (*ReadAtResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReadAtResponse)
+	err := c.cc.Invoke(ctx, PastStateService_ReadAt_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *pastStateServiceClient) CountVersions(ctx context.Context, in *CountVersionsRequest, opts ...grpc.CallOption) (*CountVersionsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CountVersionsResponse)
+	err := c.cc.Invoke(ctx, PastStateService_CountVersions_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// PastStateServiceServer is the server API for PastStateService service.
+// All implementations must embed UnimplementedPastStateServiceServer
+// for forward compatibility.
+//
+// Reads past states from the history that HistoryService keeps, and previews its loss. Needs cluster
+// version 7, and the permission to read the keys.
+type PastStateServiceServer interface {
+	// Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
+	// same state, which has each transaction whole or not at all. Returns FAILED_PRECONDITION if no
+	// policy covers all of the keys, or if their history does not reach that time, and
+	// INVALID_ARGUMENT if the time is in the future.
+	ReadAt(context.Context, *ReadAtRequest) (*ReadAtResponse, error)
+	// Counts the past versions that a purge, or lower limits, would delete. One call examines a bounded
+	// number of keys, so add up the counts until `next_page_token` is empty.
+	CountVersions(context.Context, *CountVersionsRequest) (*CountVersionsResponse, error)
+	mustEmbedUnimplementedPastStateServiceServer()
+}
+
+// UnimplementedPastStateServiceServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedPastStateServiceServer struct{}
+
+func (UnimplementedPastStateServiceServer) ReadAt(context.Context, *ReadAtRequest) (*ReadAtResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ReadAt not implemented")
+}
+func (UnimplementedPastStateServiceServer) CountVersions(context.Context, *CountVersionsRequest) (*CountVersionsResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method CountVersions not implemented")
+}
+func (UnimplementedPastStateServiceServer) mustEmbedUnimplementedPastStateServiceServer() {}
+func (UnimplementedPastStateServiceServer) testEmbeddedByValue()                          {}
+
+// UnsafePastStateServiceServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to PastStateServiceServer will
+// result in compilation errors.
+type UnsafePastStateServiceServer interface {
+	mustEmbedUnimplementedPastStateServiceServer()
+}
+
+func RegisterPastStateServiceServer(s grpc.ServiceRegistrar, srv PastStateServiceServer) {
+	// If the following call pancis, it indicates UnimplementedPastStateServiceServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&PastStateService_ServiceDesc, srv)
+}
+
+func _PastStateService_ReadAt_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReadAtRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PastStateServiceServer).ReadAt(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PastStateService_ReadAt_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PastStateServiceServer).ReadAt(ctx, req.(*ReadAtRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PastStateService_CountVersions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CountVersionsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PastStateServiceServer).CountVersions(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PastStateService_CountVersions_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PastStateServiceServer).CountVersions(ctx, req.(*CountVersionsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// PastStateService_ServiceDesc is the grpc.ServiceDesc for PastStateService service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var PastStateService_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "kvstore.v1.PastStateService",
+	HandlerType: (*PastStateServiceServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "ReadAt",
+			Handler:    _PastStateService_ReadAt_Handler,
+		},
+		{
+			MethodName: "CountVersions",
+			Handler:    _PastStateService_CountVersions_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -1102,16 +1102,6 @@ class HistoryServiceStub(object):
                 request_serializer=kvstore_dot_v1_dot_kv__pb2.GetVersionRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_kv__pb2.GetVersionResponse.FromString,
                 )
-        self.ReadAt = channel.unary_unary(
-                '/kvstore.v1.HistoryService/ReadAt',
-                request_serializer=kvstore_dot_v1_dot_kv__pb2.ReadAtRequest.SerializeToString,
-                response_deserializer=kvstore_dot_v1_dot_kv__pb2.ReadAtResponse.FromString,
-                )
-        self.CountVersions = channel.unary_unary(
-                '/kvstore.v1.HistoryService/CountVersions',
-                request_serializer=kvstore_dot_v1_dot_kv__pb2.CountVersionsRequest.SerializeToString,
-                response_deserializer=kvstore_dot_v1_dot_kv__pb2.CountVersionsResponse.FromString,
-                )
         self.PlanRollback = channel.unary_unary(
                 '/kvstore.v1.HistoryService/PlanRollback',
                 request_serializer=kvstore_dot_v1_dot_kv__pb2.PlanRollbackRequest.SerializeToString,
@@ -1175,25 +1165,6 @@ class HistoryServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def ReadAt(self, request, context):
-        """Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
-        same state, which has each transaction whole or not at all. Needs cluster version 7. Returns
-        FAILED_PRECONDITION if no policy covers all of the keys, or if their history does not reach that
-        time, and INVALID_ARGUMENT if the time is in the future.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
-    def CountVersions(self, request, context):
-        """Counts the past versions that a purge, or lower limits, would delete. One call examines a bounded
-        number of keys, so add up the counts until `next_page_token` is empty. Needs cluster version 7,
-        and the permission to read the keys.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
     def PlanRollback(self, request, context):
         """Computes one page of the steps that would return a prefix to its state at a time, and changes
         nothing. The steps of a page fit into one Rollback. Returns FAILED_PRECONDITION if no policy
@@ -1247,16 +1218,6 @@ def add_HistoryServiceServicer_to_server(servicer, server):
                     servicer.GetVersion,
                     request_deserializer=kvstore_dot_v1_dot_kv__pb2.GetVersionRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_kv__pb2.GetVersionResponse.SerializeToString,
-            ),
-            'ReadAt': grpc.unary_unary_rpc_method_handler(
-                    servicer.ReadAt,
-                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.ReadAtRequest.FromString,
-                    response_serializer=kvstore_dot_v1_dot_kv__pb2.ReadAtResponse.SerializeToString,
-            ),
-            'CountVersions': grpc.unary_unary_rpc_method_handler(
-                    servicer.CountVersions,
-                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.CountVersionsRequest.FromString,
-                    response_serializer=kvstore_dot_v1_dot_kv__pb2.CountVersionsResponse.SerializeToString,
             ),
             'PlanRollback': grpc.unary_unary_rpc_method_handler(
                     servicer.PlanRollback,
@@ -1371,40 +1332,6 @@ class HistoryService(object):
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 
     @staticmethod
-    def ReadAt(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.HistoryService/ReadAt',
-            kvstore_dot_v1_dot_kv__pb2.ReadAtRequest.SerializeToString,
-            kvstore_dot_v1_dot_kv__pb2.ReadAtResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
-
-    @staticmethod
-    def CountVersions(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.HistoryService/CountVersions',
-            kvstore_dot_v1_dot_kv__pb2.CountVersionsRequest.SerializeToString,
-            kvstore_dot_v1_dot_kv__pb2.CountVersionsResponse.FromString,
-            options, channel_credentials,
-            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
-
-    @staticmethod
     def PlanRollback(request,
             target,
             options=(),
@@ -1452,6 +1379,112 @@ class HistoryService(object):
         return grpc.experimental.unary_unary(request, target, '/kvstore.v1.HistoryService/PurgeHistory',
             kvstore_dot_v1_dot_kv__pb2.PurgeHistoryRequest.SerializeToString,
             kvstore_dot_v1_dot_kv__pb2.PurgeHistoryResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+
+class PastStateServiceStub(object):
+    """Reads past states from the history that HistoryService keeps, and previews its loss. Needs cluster
+    version 7, and the permission to read the keys.
+    """
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.ReadAt = channel.unary_unary(
+                '/kvstore.v1.PastStateService/ReadAt',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.ReadAtRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.ReadAtResponse.FromString,
+                )
+        self.CountVersions = channel.unary_unary(
+                '/kvstore.v1.PastStateService/CountVersions',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.CountVersionsRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.CountVersionsResponse.FromString,
+                )
+
+
+class PastStateServiceServicer(object):
+    """Reads past states from the history that HistoryService keeps, and previews its loss. Needs cluster
+    version 7, and the permission to read the keys.
+    """
+
+    def ReadAt(self, request, context):
+        """Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
+        same state, which has each transaction whole or not at all. Returns FAILED_PRECONDITION if no
+        policy covers all of the keys, or if their history does not reach that time, and
+        INVALID_ARGUMENT if the time is in the future.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CountVersions(self, request, context):
+        """Counts the past versions that a purge, or lower limits, would delete. One call examines a bounded
+        number of keys, so add up the counts until `next_page_token` is empty.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_PastStateServiceServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'ReadAt': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadAt,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.ReadAtRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.ReadAtResponse.SerializeToString,
+            ),
+            'CountVersions': grpc.unary_unary_rpc_method_handler(
+                    servicer.CountVersions,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.CountVersionsRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.CountVersionsResponse.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'kvstore.v1.PastStateService', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+
+
+ # This class is part of an EXPERIMENTAL API.
+class PastStateService(object):
+    """Reads past states from the history that HistoryService keeps, and previews its loss. Needs cluster
+    version 7, and the permission to read the keys.
+    """
+
+    @staticmethod
+    def ReadAt(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.PastStateService/ReadAt',
+            kvstore_dot_v1_dot_kv__pb2.ReadAtRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.ReadAtResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def CountVersions(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/kvstore.v1.PastStateService/CountVersions',
+            kvstore_dot_v1_dot_kv__pb2.CountVersionsRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.CountVersionsResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

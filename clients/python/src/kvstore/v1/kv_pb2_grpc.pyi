@@ -921,25 +921,6 @@ class HistoryServiceStub:
     ]
     """Reads one version of a key. Returns NOT_FOUND if the history does not have that version."""
 
-    ReadAt: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.ReadAtRequest,
-        kvstore.v1.kv_pb2.ReadAtResponse,
-    ]
-    """Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
-    same state, which has each transaction whole or not at all. Needs cluster version 7. Returns
-    FAILED_PRECONDITION if no policy covers all of the keys, or if their history does not reach that
-    time, and INVALID_ARGUMENT if the time is in the future.
-    """
-
-    CountVersions: grpc.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.CountVersionsRequest,
-        kvstore.v1.kv_pb2.CountVersionsResponse,
-    ]
-    """Counts the past versions that a purge, or lower limits, would delete. One call examines a bounded
-    number of keys, so add up the counts until `next_page_token` is empty. Needs cluster version 7,
-    and the permission to read the keys.
-    """
-
     PlanRollback: grpc.UnaryUnaryMultiCallable[
         kvstore.v1.kv_pb2.PlanRollbackRequest,
         kvstore.v1.kv_pb2.PlanRollbackResponse,
@@ -1009,25 +990,6 @@ class HistoryServiceAsyncStub:
         kvstore.v1.kv_pb2.GetVersionResponse,
     ]
     """Reads one version of a key. Returns NOT_FOUND if the history does not have that version."""
-
-    ReadAt: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.ReadAtRequest,
-        kvstore.v1.kv_pb2.ReadAtResponse,
-    ]
-    """Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
-    same state, which has each transaction whole or not at all. Needs cluster version 7. Returns
-    FAILED_PRECONDITION if no policy covers all of the keys, or if their history does not reach that
-    time, and INVALID_ARGUMENT if the time is in the future.
-    """
-
-    CountVersions: grpc.aio.UnaryUnaryMultiCallable[
-        kvstore.v1.kv_pb2.CountVersionsRequest,
-        kvstore.v1.kv_pb2.CountVersionsResponse,
-    ]
-    """Counts the past versions that a purge, or lower limits, would delete. One call examines a bounded
-    number of keys, so add up the counts until `next_page_token` is empty. Needs cluster version 7,
-    and the permission to read the keys.
-    """
 
     PlanRollback: grpc.aio.UnaryUnaryMultiCallable[
         kvstore.v1.kv_pb2.PlanRollbackRequest,
@@ -1110,29 +1072,6 @@ class HistoryServiceServicer(metaclass=abc.ABCMeta):
         """Reads one version of a key. Returns NOT_FOUND if the history does not have that version."""
 
     @abc.abstractmethod
-    def ReadAt(
-        self,
-        request: kvstore.v1.kv_pb2.ReadAtRequest,
-        context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.ReadAtResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.ReadAtResponse]]:
-        """Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
-        same state, which has each transaction whole or not at all. Needs cluster version 7. Returns
-        FAILED_PRECONDITION if no policy covers all of the keys, or if their history does not reach that
-        time, and INVALID_ARGUMENT if the time is in the future.
-        """
-
-    @abc.abstractmethod
-    def CountVersions(
-        self,
-        request: kvstore.v1.kv_pb2.CountVersionsRequest,
-        context: _ServicerContext,
-    ) -> typing.Union[kvstore.v1.kv_pb2.CountVersionsResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.CountVersionsResponse]]:
-        """Counts the past versions that a purge, or lower limits, would delete. One call examines a bounded
-        number of keys, so add up the counts until `next_page_token` is empty. Needs cluster version 7,
-        and the permission to read the keys.
-        """
-
-    @abc.abstractmethod
     def PlanRollback(
         self,
         request: kvstore.v1.kv_pb2.PlanRollbackRequest,
@@ -1165,6 +1104,82 @@ class HistoryServiceServicer(metaclass=abc.ABCMeta):
         """
 
 def add_HistoryServiceServicer_to_server(servicer: HistoryServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
+
+class PastStateServiceStub:
+    """Reads past states from the history that HistoryService keeps, and previews its loss. Needs cluster
+    version 7, and the permission to read the keys.
+    """
+
+    def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
+    ReadAt: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.ReadAtRequest,
+        kvstore.v1.kv_pb2.ReadAtResponse,
+    ]
+    """Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
+    same state, which has each transaction whole or not at all. Returns FAILED_PRECONDITION if no
+    policy covers all of the keys, or if their history does not reach that time, and
+    INVALID_ARGUMENT if the time is in the future.
+    """
+
+    CountVersions: grpc.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.CountVersionsRequest,
+        kvstore.v1.kv_pb2.CountVersionsResponse,
+    ]
+    """Counts the past versions that a purge, or lower limits, would delete. One call examines a bounded
+    number of keys, so add up the counts until `next_page_token` is empty.
+    """
+
+class PastStateServiceAsyncStub:
+    """Reads past states from the history that HistoryService keeps, and previews its loss. Needs cluster
+    version 7, and the permission to read the keys.
+    """
+
+    ReadAt: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.ReadAtRequest,
+        kvstore.v1.kv_pb2.ReadAtResponse,
+    ]
+    """Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
+    same state, which has each transaction whole or not at all. Returns FAILED_PRECONDITION if no
+    policy covers all of the keys, or if their history does not reach that time, and
+    INVALID_ARGUMENT if the time is in the future.
+    """
+
+    CountVersions: grpc.aio.UnaryUnaryMultiCallable[
+        kvstore.v1.kv_pb2.CountVersionsRequest,
+        kvstore.v1.kv_pb2.CountVersionsResponse,
+    ]
+    """Counts the past versions that a purge, or lower limits, would delete. One call examines a bounded
+    number of keys, so add up the counts until `next_page_token` is empty.
+    """
+
+class PastStateServiceServicer(metaclass=abc.ABCMeta):
+    """Reads past states from the history that HistoryService keeps, and previews its loss. Needs cluster
+    version 7, and the permission to read the keys.
+    """
+
+    @abc.abstractmethod
+    def ReadAt(
+        self,
+        request: kvstore.v1.kv_pb2.ReadAtRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.ReadAtResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.ReadAtResponse]]:
+        """Reads a key, or one page of a prefix, as it was at a past time. All reads of one time see the
+        same state, which has each transaction whole or not at all. Returns FAILED_PRECONDITION if no
+        policy covers all of the keys, or if their history does not reach that time, and
+        INVALID_ARGUMENT if the time is in the future.
+        """
+
+    @abc.abstractmethod
+    def CountVersions(
+        self,
+        request: kvstore.v1.kv_pb2.CountVersionsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[kvstore.v1.kv_pb2.CountVersionsResponse, collections.abc.Awaitable[kvstore.v1.kv_pb2.CountVersionsResponse]]:
+        """Counts the past versions that a purge, or lower limits, would delete. One call examines a bounded
+        number of keys, so add up the counts until `next_page_token` is empty.
+        """
+
+def add_PastStateServiceServicer_to_server(servicer: PastStateServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...
 
 class AggregationServiceStub:
     """Computes totals over the documents of a query. Needs cluster version 6."""

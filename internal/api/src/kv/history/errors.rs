@@ -44,9 +44,19 @@ pub(super) fn missing_version(wanted: Version, retained: &[Version]) -> Error {
 pub(super) fn too_early(time_ms: u64, earliest_ms: u64) -> Error {
     let [time, earliest] = [time_ms, earliest_ms].map(format_time);
     let message = format!(
-        "the history of the prefix does not reach back to {time}; the earliest possible time is {earliest}"
+        "the history does not reach back to {time}; the earliest possible time is {earliest}"
     );
     Error::new(Reason::FailedPrecondition, message).with("earliest_ms", earliest_ms)
+}
+
+/// Reports that the versions of a key, or of the deleted keys with a prefix, were trimmed or purged.
+pub(super) fn unreachable(keys: &str, time_ms: u64) -> Error {
+    let shown = &keys[..keys.floor_char_boundary(KEY_BYTES_SHOWN)];
+    let message = format!(
+        "the history of {shown:?} does not reach back to {}, because versions were trimmed or purged; choose a later time, or other keys",
+        format_time(time_ms)
+    );
+    Error::new(Reason::FailedPrecondition, message).with("key", shown)
 }
 
 pub(super) fn unexpected_item() -> Error {

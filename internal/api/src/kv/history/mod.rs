@@ -1,7 +1,10 @@
-//! The handlers of `HistoryService`.
+//! The handlers of `HistoryService` and `PastStateService`.
 
 mod errors;
+mod pages;
+mod past;
 mod policies;
+mod purge;
 mod rollback;
 mod versions;
 

@@ -1,36 +1,28 @@
-//! Enables, disables and lists history policies, and purges the history of a key.
-//!
-//! A change takes effect when the meta group commits it. The shards' leaders then apply the new
-//! catalog and run the backfill, so nothing depends on the node that took the request.
-
-use std::time::Duration;
+//! Enables, disables and lists history policies.
 
 use kvstore_internal_core::operations::Rpc;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout_at;
 
 use crate::Api;
 use crate::access::{Permission, allow};
+use crate::backup::points::format_time;
 use crate::call::Call;
 use crate::cluster::{
     ClusterState, ClusterStateHistoryExt as _, HistoryCatalog, HistoryLimits, HistoryPolicy,
-    TransitionError,
+    KeyScope, TransitionError,
 };
-use crate::error::{Error, Kind, Reason, Result};
-use crate::kv::query::{may_read_prefix, may_read_some};
-use crate::kv::validate;
+use crate::error::Result;
+use crate::kv::query::may_read_prefix;
+use crate::kv::scopes::{concerns, invalid, parse_scope, stored_scope, warning};
 use crate::middleware::admin_call::{change_committed, describe_change};
 use crate::node::Node;
-use crate::node::events::{Event, EventKind};
 use crate::prelude::*;
 use crate::proto::v1::{
     self, DisableHistoryRequest, DisableHistoryResponse, EnableHistoryRequest,
     EnableHistoryResponse, ListHistoryPoliciesRequest, ListHistoryPoliciesResponse,
-    PurgeHistoryRequest, PurgeHistoryResponse,
 };
 use crate::router::Router;
-
-/// How long a call waits for shards that it can do without.
-const SHARD_WAIT_MAX: Duration = Duration::from_secs(2);
+use crate::router::catalogs::shard_deadline;
 
 impl Api {
     /// Creates a policy or changes its limits, and waits briefly for its backfill.
@@ -39,33 +31,41 @@ impl Api {
         request: EnableHistoryRequest,
         call: Call,
     ) -> Result<EnableHistoryResponse> {
-        let prefix = request.prefix.as_deref().unwrap_or_default();
-        self.observed(Rpc::EnableHistory, call.subject(prefix), async {
-            let limits =
-                HistoryLimits { versions: request.versions, keep_seconds: request.keep_seconds };
+        let EnableHistoryRequest { versions, keep_seconds, grace_seconds, .. } = request;
+        let prefix = request.prefix.as_deref();
+        let name = prefix.unwrap_or(&request.pattern);
+        self.observed(Rpc::EnableHistory, call.subject(name), async {
+            let limits = HistoryLimits { versions, keep_seconds, grace_seconds };
             let requested = describe_request(limits);
-            let granted = self.begin_cluster_change(&call.caller, prefix, &requested).await?;
-            let router = self.router(granted);
-            check_prefix(request.prefix.as_deref())?;
+            let router =
+                self.router(self.begin_cluster_change(&call.caller, name, &requested).await?);
+            let scope = parse_scope(
+                prefix,
+                &request.pattern,
+                &request.delimiter,
+                HistoryPolicy::SCOPE_BYTES_MAX,
+            )?;
             check_limits(limits)?;
 
             let node = self.history_member()?.node()?;
             let enable =
-                |state: &mut ClusterState| state.enable_history(prefix, limits, now_ms(node));
-            let (created, catalog) = change_policy(node, router, prefix, enable, &call).await?;
-            let policy = catalog.find(prefix).expect("the transition has stored the policy");
+                |state: &mut ClusterState| state.enable_history(&scope, limits, now_ms(node));
+            let (created, catalog) = change_policy(node, router, &scope, &enable, &call).await?;
+            let id = catalog.find(&scope).expect("the transition has stored the policy").id;
 
             // The policy exists, so an unavailable shard must not fail the call.
-            let deadline = shard_deadline(&call);
-            router.publish_history(&catalog, deadline).await;
-            let ready = timeout_at(deadline, until_ready(node, policy.id, catalog.generation));
-            let ready = ready.await.ok().flatten();
-            let sizes = router.history_sizes(&[policy.id], shard_deadline(&call)).await;
+            let ready = timeout_at(
+                shard_deadline(call.deadline),
+                until_ready(node, id, catalog.generation),
+            );
+            let catalog = ready.await.ok().flatten().unwrap_or(catalog);
+            let sizes = router.history_sizes(&[id], shard_deadline(call.deadline)).await;
 
-            let policy = ready.as_ref().unwrap_or(policy);
             let mut response = EnableHistoryResponse::default();
-            response.policy = Some(to_message(policy, sizes.get(&policy.id).copied(), node));
+            response.policy =
+                catalog.get(id).map(|it| to_message(&catalog, it, sizes.get(&id).copied(), node));
             response.created = created;
+            response.warning = warning(prefix);
             Ok(response)
         })
         .await
@@ -77,18 +77,17 @@ impl Api {
         request: DisableHistoryRequest,
         call: Call,
     ) -> Result<DisableHistoryResponse> {
-        let prefix = request.prefix.as_deref().unwrap_or_default();
-        self.observed(Rpc::DisableHistory, call.subject(prefix), async {
-            let router = self.router(self.begin_cluster_change(&call.caller, prefix, "").await?);
-            check_prefix(request.prefix.as_deref())?;
+        let prefix = request.prefix.as_deref();
+        let name = prefix.unwrap_or(&request.pattern);
+        self.observed(Rpc::DisableHistory, call.subject(name), async {
+            let router = self.router(self.begin_cluster_change(&call.caller, name, "").await?);
+            let scope = stored_scope(prefix, &request.pattern, HistoryPolicy::SCOPE_BYTES_MAX)?;
 
             let node = self.history_member()?.node()?;
-            let disable = |state: &mut ClusterState| Ok(state.disable_history(prefix));
-            let (disabled, catalog) = change_policy(node, router, prefix, disable, &call).await?;
-            router.publish_history(&catalog, shard_deadline(&call)).await;
+            let disable = |state: &mut ClusterState| Ok(state.disable_history(&scope));
 
             let mut response = DisableHistoryResponse::default();
-            response.disabled = disabled;
+            response.disabled = change_policy(node, router, &scope, &disable, &call).await?.0;
             Ok(response)
         })
         .await
@@ -105,133 +104,79 @@ impl Api {
             let caller = &call.caller;
             let router = self.router(allow(caller, Permission::Known)?);
             let node = self.history_member()?.node()?;
-            let mut policies = self.confirmed_history(call.deadline).await?.policies;
-            policies.retain(|policy| may_read_some(caller, &policy.prefix));
+            let catalog = self.confirmed_history(call.deadline).await?;
+            let mut policies: Vec<_> =
+                catalog.policies.iter().filter(|it| concerns(caller, &it.scope)).collect();
+            policies.sort_by_key(|policy| policy.scope.as_str());
 
             // The size of a shared policy would reveal the activity of other users.
-            let readable = |it: &&HistoryPolicy| may_read_prefix(caller, it.prefix.as_bytes());
-            let measured: Vec<_> = policies.iter().filter(readable).map(|it| it.id).collect();
-            let sizes = router.history_sizes(&measured, shard_deadline(&call)).await;
+            let readable = policies
+                .iter()
+                .filter(|it| may_read_prefix(caller, it.scope.literal_prefix().as_bytes()));
+            let measured: Vec<_> = readable.map(|it| it.id).collect();
+            let sizes = router.history_sizes(&measured, shard_deadline(call.deadline)).await;
 
             let mut response = ListHistoryPoliciesResponse::default();
-            for policy in &policies {
-                response.policies.push(to_message(policy, sizes.get(&policy.id).copied(), node));
+            for policy in policies {
+                response.policies.push(to_message(
+                    &catalog,
+                    policy,
+                    sizes.get(&policy.id).copied(),
+                    node,
+                ));
             }
             Ok(call.memory.hold(response))
         })
         .await
     }
-
-    /// Deletes the past versions of one key.
-    pub async fn purge_history(
-        &self,
-        request: PurgeHistoryRequest,
-        call: Call,
-    ) -> Result<PurgeHistoryResponse> {
-        self.observed(Rpc::PurgeHistory, call.subject(&request.key), async {
-            let granted = self.begin_cluster_change(&call.caller, &request.key, "").await?;
-            let router = self.router(granted);
-            let key = validate::key(request.key.clone(), self.limits())?;
-            describe_change(format!("key {:?}", key.as_str()));
-
-            let node = self.history_member()?.node()?;
-            if self.confirmed_history(call.deadline).await?.covering(key.as_bytes()).is_none() {
-                let message = "no history policy covers the key, so it has no versions to purge";
-                return Err(Error::new(Reason::FailedPrecondition, message));
-            }
-
-            let result = router.purge_history(&key, call.deadline).await;
-            if let Some(event) = purge_event(&result) {
-                node.events().record(event.with_restricted("key", key.as_str()));
-            }
-
-            let mut response = PurgeHistoryResponse::default();
-            response.purged = result?;
-            describe_change(format!("key {:?}: purged {}", key.as_str(), response.purged));
-            Ok(response)
-        })
-        .await
-    }
 }
 
-/// Commits and audits a `transition` of the policy of `prefix`. Returns its result with the
+/// Commits, audits and publishes a `transition` of the policy of `scope`. Returns its result with the
 /// resulting catalog.
 async fn change_policy(
     node: &Node,
     router: &Router,
-    prefix: &str,
-    transition: impl Fn(&mut ClusterState) -> Result<bool, TransitionError> + Send + Sync,
+    scope: &KeyScope,
+    transition: &(dyn Fn(&mut ClusterState) -> Result<bool, TransitionError> + Sync),
     call: &Call,
 ) -> Result<(bool, HistoryCatalog)> {
-    // After a recovery, only the shards have the policies. Adopt them first, because the shards
-    // would ignore a catalog with a lower generation.
-    let inherited = if node.meta().state().is_none_or(|state| state.key_history().is_unused()) {
-        router.newest_history_catalog(call.deadline).await?
-    } else {
-        HistoryCatalog::default()
-    };
-
     let change = |state: &mut ClusterState| {
-        state.adopt_history(&inherited);
-        let before = describe_policy(state.key_history().find(prefix));
-        Ok((before, transition(state)?, state.key_history().clone()))
+        Ok((describe_policy(state.key_history().find(scope)), transition(state)?))
     };
-    let (before, result, catalog) = node.meta().change(change).await?;
+    let ((before, result), catalog) =
+        router.change_catalog::<HistoryCatalog, _>(node, &change, call.deadline).await?;
 
-    let after = describe_policy(catalog.find(prefix));
-    describe_change(format!("prefix {prefix:?}: {before} -> {after}"));
+    let after = describe_policy(catalog.find(scope));
+    describe_change(format!("{} {:?}: {before} -> {after}", scope.kind(), scope.as_str()));
     change_committed();
+
+    router.publish_catalog(&catalog, call.deadline).await;
     Ok((result, catalog))
 }
 
-/// Waits until the policy `id` of the catalog `generation` is ready. Returns `None` if it is removed.
-async fn until_ready(node: &Node, id: u64, generation: u64) -> Option<HistoryPolicy> {
+/// Waits until the policy `id` of the catalog `generation` is ready, and returns the catalog of that
+/// moment. Returns `None` if the policy is removed.
+async fn until_ready(node: &Node, id: u64, generation: u64) -> Option<HistoryCatalog> {
     loop {
         let version = node.meta().version();
         let state = node.meta().state()?;
         let catalog = state.key_history();
         if catalog.generation >= generation && catalog.get(id)?.is_ready() {
-            return catalog.get(id).cloned();
+            return Some(catalog.clone());
         }
         node.meta().changed(version).await;
     }
 }
 
-/// Returns the event of a purge, unless the purge has certainly failed.
-fn purge_event(result: &Result<u32>) -> Option<Event> {
-    let event = |text| Event::new(EventKind::History, text).with("change", "purged");
-    match result {
-        Ok(count) => Some(event("the history of a key was purged").with("purged", count)),
-        Err(error) if error.kind() == Kind::Unknown => {
-            Some(event("the history of a key may have been purged").with("outcome", "unknown"))
-        }
-        Err(_) => None,
-    }
-}
-
-fn invalid(field: &'static str, problem: &str) -> Error {
-    Error::new(Reason::InvalidRequest, format!("{field} {problem}")).with("field", field)
-}
-
-fn check_prefix(prefix: Option<&str>) -> Result<()> {
-    let most = HistoryPolicy::PREFIX_BYTES_MAX;
-    match prefix.map(str::len) {
-        None => Err(invalid("prefix", "is required; the empty prefix covers all keys")),
-        Some(bytes) if bytes > most => {
-            Err(invalid("prefix", &format!("has {bytes} bytes; a policy allows at most {most}")))
-        }
-        Some(_) => Ok(()),
-    }
-}
-
-fn check_limits(limits: HistoryLimits) -> Result<()> {
+pub(super) fn check_limits(limits: HistoryLimits) -> Result<()> {
     if let Some(versions) = limits.versions.filter(|it| !HistoryPolicy::VERSIONS.contains(it)) {
         let (least, most) = HistoryPolicy::VERSIONS.into_inner();
-        let problem = format!("is {versions}; a key keeps {least} to {most}, including the newest");
-        return Err(invalid("versions", &problem));
+        let message =
+            format!("versions is {versions}; a key keeps {least} to {most}, including the newest");
+        return Err(invalid("versions", &message));
     }
     if limits.keep_seconds == Some(0) {
-        return Err(invalid("keep_seconds", "is 0; it must be at least 1"));
+        return Err(invalid("keep_seconds", "keep_seconds is 0; it must be at least 1"));
     }
     Ok(())
 }
@@ -243,31 +188,37 @@ fn describe_request(limits: HistoryLimits) -> String {
 }
 
 fn describe_policy(policy: Option<&HistoryPolicy>) -> String {
-    match policy {
-        Some(policy) => {
-            format!("versions {}, keep_seconds {}", policy.versions, policy.keep_seconds)
-        }
-        None => "no policy".to_owned(),
-    }
+    let Some(policy) = policy else { return "no policy".to_owned() };
+    let (versions, keep_seconds) = policy.requested_limits();
+    let delay = policy.pending.map(|it| format!(" from {}", format_time(it.from_ms)));
+    format!("versions {versions}, keep_seconds {keep_seconds}{}", delay.unwrap_or_default())
 }
 
-fn to_message(policy: &HistoryPolicy, size_bytes: Option<u64>, node: &Node) -> v1::HistoryPolicy {
+fn to_message(
+    catalog: &HistoryCatalog,
+    policy: &HistoryPolicy,
+    size_bytes: Option<u64>,
+    node: &Node,
+) -> v1::HistoryPolicy {
     let mut message = v1::HistoryPolicy::default();
-    message.prefix.clone_from(&policy.prefix);
-    message.versions = policy.versions;
-    message.keep_seconds = policy.keep_seconds;
+    policy.scope.as_str().clone_into(&mut message.prefix);
+    if let KeyScope::Pattern(pattern) = &policy.scope {
+        message.pattern = pattern.to_string();
+        message.delimiter = pattern.delimiter().into();
+    }
+
+    (message.versions, message.keep_seconds) = policy.requested_limits();
+    message.grace_until_ms = policy.pending.map(|pending| pending.from_ms);
     message.ready = policy.is_ready();
-    message.earliest_ms = policy.earliest_ms(now_ms(node));
+    message.earliest_ms = catalog.earliest_ms(policy, now_ms(node));
+    message.consistent_since_ms = message
+        .earliest_ms
+        .zip(catalog.times.consistent_since_ms())
+        .map(|(earliest_ms, since_ms)| earliest_ms.max(since_ms));
     message.size_bytes = size_bytes;
     message
 }
 
 fn now_ms(node: &Node) -> u64 {
-    node.events().now().as_millis()
-}
-
-/// Returns when to stop waiting for shards, early enough to respond before the call's deadline.
-fn shard_deadline(call: &Call) -> Instant {
-    let now = Instant::now();
-    now + SHARD_WAIT_MAX.min(call.deadline.saturating_duration_since(now) / 2)
+    node.cluster_time().as_millis()
 }

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use kvstore_internal_core::operations::Rpc;
 
 use super::errors::{of_key, unexpected_item};
-use super::versions::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX, locate, lookup, retained};
+use super::pages::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX, locate};
+use super::versions::{lookup, retained};
 use crate::access::{Permission, allow};
 use crate::cluster::HistoryCatalog;
 use crate::command::{Attribution, Outcome, TtlSeconds};
@@ -19,7 +20,7 @@ use crate::proto::v1::{self, RollbackRequest, RollbackResponse};
 use crate::router::{
     Freshness, Restoration, RollbackOutcome, RollbackStep, Router, rejection_error,
 };
-use crate::shard::key_history::query::VersionItem;
+use crate::shard::key_history::query::{RetainedVersion, VersionItem};
 use crate::types::{LeaseId, RequestId, RequestLimits, Version};
 use crate::{Api, call::Call};
 
@@ -106,7 +107,7 @@ impl Api {
                 });
                 keys.collect::<Result<_>>().map(lookup)
             };
-            let items = self.read_history(router, query, call.deadline).await?.items;
+            let items = self.read_history(router, query, call.deadline).await?.0.items;
             let parts = unread.split_at_checked(items.len()).filter(|_| !items.is_empty());
             let (read, rest) = parts.ok_or_else(unexpected_item)?;
 
@@ -175,10 +176,10 @@ fn restoration(
     }
 
     if step.to_version != Version::ABSENT {
-        let row = retained(step.to_version, item.detail)?.row;
+        let RetainedVersion { row, touched_ttl, .. } = retained(step.to_version, item.detail)?;
         if let Some(value) = row.value {
             validate::value_size(value.bytes().len(), limits)?;
-            return Ok(match (step.ttl, row.lease) {
+            return Ok(match (step.ttl.or(touched_ttl), row.lease) {
                 (Some(seconds), _) => Restoration::Put { value, ttl: TtlSeconds::new(seconds) },
                 (None, Some(lease)) => Restoration::Leased { value, lease },
                 (None, None) => Restoration::Put { value, ttl: row.ttl },

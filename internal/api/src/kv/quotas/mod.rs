@@ -1,25 +1,21 @@
 //! Sets, deletes and lists quotas.
-//!
-//! A change takes effect when the meta group commits it. The shards' leaders then apply the catalog
-//! and count their keys, so nothing depends on the node that took the request.
 
 mod tenants;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use kvstore_internal_core::operations::Rpc;
 use tokio::time::{Instant, timeout_at};
 
 use crate::Api;
-use crate::access::{Caller, Permission, allow};
+use crate::access::{Permission, allow};
 use crate::call::Call;
 use crate::cluster::{
-    Capability, ClusterState, ClusterStateQuotasExt as _, KeyPattern, Quota, QuotaCatalog,
-    QuotaScope, TransitionError,
+    Capability, ClusterState, ClusterStateQuotasExt as _, KeyScope, Quota, QuotaCatalog,
+    TransitionError,
 };
 use crate::error::{Error, Reason, Result};
-use crate::kv::query::may_read_some;
+use crate::kv::scopes::{concerns, invalid, parse_scope, stored_scope, warning};
 use crate::middleware::admin_call::{change_committed, describe_change};
 use crate::node::Node;
 use crate::prelude::*;
@@ -28,9 +24,7 @@ use crate::proto::v1::{
     SetQuotaRequest, SetQuotaResponse,
 };
 use crate::router::Router;
-
-/// How long a call waits for shards that it can do without.
-const SHARD_WAIT_MAX: Duration = Duration::from_secs(2);
+use crate::router::catalogs::shard_deadline;
 
 type Transition<'a> = dyn Fn(&mut ClusterState) -> Result<bool, TransitionError> + Sync + 'a;
 
@@ -46,8 +40,12 @@ impl Api {
         self.observed(Rpc::SetQuota, call.subject(name), async {
             let limits = describe_limits(max_bytes, max_keys);
             let router = self.router(self.begin_cluster_change(&call.caller, name, &limits).await?);
-            let scope =
-                parse_scope(request.prefix.as_deref(), &request.pattern, &request.delimiter)?;
+            let scope = parse_scope(
+                request.prefix.as_deref(),
+                &request.pattern,
+                &request.delimiter,
+                Quota::SCOPE_BYTES_MAX,
+            )?;
             if max_bytes.or(max_keys).is_none() {
                 return Err(invalid("max_bytes", "a quota needs max_bytes, max_keys or both"));
             }
@@ -56,16 +54,12 @@ impl Api {
             let change = change_quota(self.quota_node()?, router, &scope, &set, &call);
             let (created, catalog) = Box::pin(change).await?;
             let quota = catalog.find(&scope).expect("the transition has stored the quota");
-            let is_ready = router.has_counted(&catalog, shard_deadline(&call)).await;
+            let is_ready = router.has_counted(&catalog, shard_deadline(call.deadline)).await;
 
             let mut response = SetQuotaResponse::default();
             response.quota = Some(to_message(quota, is_ready));
             response.created = created;
-            response.warning = request
-                .prefix
-                .as_deref()
-                .and_then(KeyPattern::warning_for_prefix)
-                .unwrap_or_default();
+            response.warning = warning(request.prefix.as_deref());
             Ok(response)
         })
         .await
@@ -80,12 +74,8 @@ impl Api {
         let name = request.prefix.as_deref().unwrap_or(&request.pattern);
         self.observed(Rpc::DeleteQuota, call.subject(name), async {
             let router = self.router(self.begin_cluster_change(&call.caller, name, "").await?);
-
-            // A pattern ends with its delimiter.
-            let last = request.pattern.chars().last();
-            let delimiter = last.filter(|it| it.is_ascii_punctuation() && *it != '*');
-            let delimiter = delimiter.map(String::from).unwrap_or_default();
-            let scope = parse_scope(request.prefix.as_deref(), &request.pattern, &delimiter)?;
+            let scope =
+                stored_scope(request.prefix.as_deref(), &request.pattern, Quota::SCOPE_BYTES_MAX)?;
 
             let delete = |state: &mut ClusterState| Ok(state.delete_quota(&scope));
             let change = change_quota(self.quota_node()?, router, &scope, &delete, &call);
@@ -111,8 +101,8 @@ impl Api {
             let visible = catalog.quotas.iter().filter(|it| concerns(&call.caller, &it.scope));
             let mut visible: Vec<_> = visible.collect();
             visible.sort_by(|left, right| left.scope.as_str().cmp(right.scope.as_str()));
-            let is_ready =
-                !visible.is_empty() && router.has_counted(catalog, shard_deadline(&call)).await;
+            let is_ready = !visible.is_empty()
+                && router.has_counted(catalog, shard_deadline(call.deadline)).await;
 
             let mut response = ListQuotasResponse::default();
             response.quotas = visible.into_iter().map(|it| to_message(it, is_ready)).collect();
@@ -148,75 +138,24 @@ impl Api {
 async fn change_quota(
     node: &Node,
     router: &Router,
-    scope: &QuotaScope,
+    scope: &KeyScope,
     transition: &Transition<'_>,
     call: &Call,
 ) -> Result<(bool, QuotaCatalog)> {
-    // After a recovery, only the shards have the quotas. Adopt them first, because the shards would
-    // ignore a catalog with a lower generation.
-    let inherited = if node.meta().state().is_none_or(|state| state.quotas().is_unused()) {
-        router.newest_quota_catalog(call.deadline).await?
-    } else {
-        QuotaCatalog::default()
-    };
-
     let describe = |catalog: &QuotaCatalog| match catalog.find(scope) {
         Some(quota) => describe_limits(quota.max_bytes, quota.max_keys),
         None => "no quota".to_owned(),
     };
-    let change = |state: &mut ClusterState| {
-        state.adopt_quotas(&inherited);
-        let before = describe(state.quotas());
-        Ok((before, transition(state)?, state.quotas().clone()))
-    };
-    let (before, result, catalog) = node.meta().change(change).await?;
+    let change = |state: &mut ClusterState| Ok((describe(state.quotas()), transition(state)?));
+    let ((before, result), catalog) =
+        router.change_catalog::<QuotaCatalog, _>(node, &change, call.deadline).await?;
 
     let after = describe(&catalog);
     describe_change(format!("{} {:?}: {before} -> {after}", scope.kind(), scope.as_str()));
     change_committed();
 
-    router.publish_quotas(&catalog, shard_deadline(call)).await;
+    router.publish_catalog(&catalog, call.deadline).await;
     Ok((result, catalog))
-}
-
-fn parse_scope(prefix: Option<&str>, pattern: &str, delimiter: &str) -> Result<QuotaScope> {
-    if prefix.is_some() != pattern.is_empty() {
-        return Err(invalid(
-            "prefix",
-            "set either prefix or pattern; the empty prefix covers all keys",
-        ));
-    }
-
-    let (field, bytes) = prefix.map_or(("pattern", pattern.len()), |it| ("prefix", it.len()));
-    let most = QuotaScope::BYTES_MAX;
-    if bytes > most {
-        return Err(invalid(
-            field,
-            &format!("{field} has {bytes} bytes; a quota allows at most {most}"),
-        ));
-    }
-
-    match prefix {
-        Some(_) if !delimiter.is_empty() => Err(invalid("delimiter", "delimiter needs a pattern")),
-        Some(prefix) => Ok(QuotaScope::Prefix(prefix.to_owned())),
-        None => KeyPattern::new(pattern, delimiter)
-            .map(QuotaScope::Pattern)
-            .map_err(|problem| invalid(field, &problem)),
-    }
-}
-
-fn invalid(field: &'static str, message: &str) -> Error {
-    Error::new(Reason::InvalidRequest, message.to_owned()).with("field", field)
-}
-
-/// True if `caller` may read some key in `scope`.
-fn concerns(caller: &Caller, scope: &QuotaScope) -> bool {
-    match scope {
-        QuotaScope::Prefix(prefix) => may_read_some(caller, prefix),
-        QuotaScope::Pattern(pattern) => caller.rights().is_none_or(|rights| {
-            rights.read.prefixes().iter().any(|own| pattern.overlaps_prefix(own.as_bytes()))
-        }),
-    }
 }
 
 fn describe_limits(max_bytes: Option<u64>, max_keys: Option<u64>) -> String {
@@ -228,8 +167,8 @@ fn describe_limits(max_bytes: Option<u64>, max_keys: Option<u64>) -> String {
 fn to_message(quota: &Quota, is_ready: bool) -> v1::Quota {
     let mut message = v1::Quota::default();
     match &quota.scope {
-        QuotaScope::Prefix(prefix) => message.prefix = Some(prefix.clone()),
-        QuotaScope::Pattern(pattern) => {
+        KeyScope::Prefix(prefix) => message.prefix = Some(prefix.clone()),
+        KeyScope::Pattern(pattern) => {
             message.pattern = pattern.to_string();
             message.delimiter = pattern.delimiter().into();
         }
@@ -239,10 +178,4 @@ fn to_message(quota: &Quota, is_ready: bool) -> v1::Quota {
     message.max_keys = quota.max_keys;
     message.ready = is_ready;
     message
-}
-
-/// Returns when to stop waiting for shards, early enough to respond before the call's deadline.
-fn shard_deadline(call: &Call) -> Instant {
-    let now = Instant::now();
-    now + SHARD_WAIT_MAX.min(call.deadline.saturating_duration_since(now) / 2)
 }

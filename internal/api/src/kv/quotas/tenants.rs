@@ -1,23 +1,20 @@
 //! ListTenants. It reads only below the prefixes that the caller may read, so neither a page token nor
 //! the length of a page reveals another tenant.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kvstore_internal_core::operations::Rpc;
 use prost::Message as _;
 use tokio::time::Instant;
-use xxhash_rust::xxh64::xxh64;
 
 use super::{invalid, to_message};
 use crate::Api;
 use crate::access::{Caller, Permission, allow};
 use crate::call::Call;
 use crate::cluster::{ClusterStateQuotasExt as _, QuotaCatalog};
-use crate::error::{Error, Reason, Result};
+use crate::error::Result;
 use crate::kv::query::may_read_prefix;
 use crate::prelude::*;
 use crate::proto::v1::{ListTenantsRequest, ListTenantsResponse, TenantUsage};
-use crate::router::{ListedTenant, Router};
+use crate::router::{ListedTenant, PageTokens, Router, TokenLayout};
 use crate::types::KEY_BYTES_MAX;
 
 const LIMIT_DEFAULT: u32 = 1_000;
@@ -48,7 +45,8 @@ impl Api {
                     format!("prefix has {} bytes; the maximum is {KEY_BYTES_MAX}", prefix.len());
                 return Err(invalid("prefix", &message));
             }
-            let start = decode_token(prefix, &request.page_token)?;
+            let read_start = |position: &[u8]| String::from_utf8(position.to_vec()).ok();
+            let start = tokens(prefix).decode(&request.page_token, read_start)?.unwrap_or_default();
 
             let state = self.state_with_quotas(call.deadline).await?;
             if state.quotas().quotas.is_empty() {
@@ -82,7 +80,7 @@ async fn read_page(
         let mut next = Some(part.max(&start).clone());
         while let Some(start) = next {
             if is_finished {
-                response.next_page_token = encode_token(prefix, &start);
+                response.next_page_token = tokens(prefix).encode(start.as_bytes());
                 return Ok(response);
             }
 
@@ -123,23 +121,7 @@ fn describe(tenant: ListedTenant<'_>, is_counted: bool) -> TenantUsage {
     message
 }
 
-/// Encodes a checksum, which ties the token to `prefix`, and the first tenant of the next page.
-fn encode_token(prefix: &str, start: &str) -> String {
-    let checksum = xxh64(start.as_bytes(), xxh64(prefix.as_bytes(), 0));
-    URL_SAFE_NO_PAD.encode([&checksum.to_le_bytes()[..], start.as_bytes()].concat())
-}
-
-fn decode_token(prefix: &str, token: &str) -> Result<String> {
-    if token.is_empty() {
-        return Ok(String::new());
-    }
-
-    let is_short = token.len() <= 2 * KEY_BYTES_MAX;
-    let bytes = if is_short { URL_SAFE_NO_PAD.decode(token).ok() } else { None };
-    let start = bytes.and_then(|bytes| String::from_utf8(bytes.get(8..)?.to_vec()).ok());
-    start.filter(|start| encode_token(prefix, start) == token).ok_or_else(|| {
-        let message =
-            "the page token is malformed, or belongs to another prefix; start without a token";
-        Error::new(Reason::InvalidPageToken, message)
-    })
+/// Returns the codec of the tokens, which have the first tenant of the next page.
+fn tokens(prefix: &str) -> PageTokens {
+    PageTokens::new(TokenLayout::ChecksumFirst, prefix, &[])
 }

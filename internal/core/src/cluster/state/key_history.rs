@@ -1,10 +1,14 @@
 //! Changes to the catalog of history policies. The leader of each shard follows this catalog.
 
 use super::{ClusterState, ClusterStateReshardingExt as _, TransitionError, refuse};
+use crate::cluster::history_time::TimeRecords;
+use crate::cluster::key_history::PATTERNS_MAX;
 use crate::cluster::{
-    Capability, HISTORY_POLICIES_MAX, HistoryCatalog, HistoryPolicy, VersionGate as _,
+    Capability, HISTORY_POLICIES_MAX, HistoryCatalog, HistoryPolicy, KeyScope, PendingLimits,
+    VersionGate as _,
 };
 use crate::types::ShardId;
+use crate::util::time::Timestamp;
 
 /// The requested limits of a policy. An absent limit keeps its current value, or gets the default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -13,6 +17,8 @@ pub struct HistoryLimits {
     pub versions: Option<u32>,
     /// See [`HistoryPolicy::keep_seconds`].
     pub keep_seconds: Option<u32>,
+    /// The delay before a lower limit applies.
+    pub grace_seconds: u32,
 }
 
 /// The history policies of a [`ClusterState`].
@@ -27,30 +33,40 @@ pub trait ClusterStateHistoryExt {
     /// Fails in etcd mode, and if the cluster version is too old.
     fn check_key_history(&self) -> Result<(), TransitionError>;
 
-    /// Creates the policy of `prefix`, or changes its limits. Returns true if the policy is new.
+    /// Creates the policy of `scope`, or changes its limits. Returns true if the policy is new.
     ///
     /// # Errors
     ///
     /// Fails like [`Self::check_key_history`], if another policy overlaps, or at a limit.
     fn enable_history(
         &mut self,
-        prefix: &str,
+        scope: &KeyScope,
         limits: HistoryLimits,
         now_ms: u64,
     ) -> Result<bool, TransitionError>;
 
-    /// Removes the policy of `prefix`. Returns false if there is none.
-    fn disable_history(&mut self, prefix: &str) -> bool;
+    /// Removes the policy of `scope`. Returns false if there is none.
+    fn disable_history(&mut self, scope: &KeyScope) -> bool;
+
+    /// Changes the clock epochs or the purges. Has no effect below cluster version 7.
+    fn change_history_times(&mut self, change: &dyn Fn(&mut TimeRecords));
+
+    /// True if [`Self::update_history`] would change the catalog.
+    fn is_history_update_due(&self, now_ms: u64) -> bool;
+
+    /// Ends the grace periods and forgets the purges that have expired. After an upgrade to cluster
+    /// version 7, also begins the first clock epoch.
+    fn update_history(&mut self, now_ms: u64);
 
     /// True if the policy `id` is waiting for the backfill of `shard`.
     fn awaits_backfill(&self, id: u64, shard: ShardId) -> bool;
 
     /// Records that `shard` has finished the backfill of a policy, which is ready after the last
     /// shard. Has no effect during a resharding, because the targets may not have the policy yet.
-    fn record_backfill(&mut self, id: u64, shard: ShardId, now_ms: u64);
+    fn record_backfill(&mut self, id: u64, shard: ShardId, time: u64);
 
-    /// Marks a policy as ready, once all shards have finished its backfill.
-    fn complete_history(&mut self, id: u64, now_ms: u64);
+    /// Marks a policy as ready from the history time `time`, when all shards had finished its backfill.
+    fn complete_history(&mut self, id: u64, time: u64);
 
     /// Replaces the catalog with a shard's if that is newer, which happens only if the shard's data
     /// comes from another cluster, as after a recovery.
@@ -79,26 +95,36 @@ impl ClusterStateHistoryExt for ClusterState {
 
     fn enable_history(
         &mut self,
-        prefix: &str,
+        scope: &KeyScope,
         limits: HistoryLimits,
         now_ms: u64,
     ) -> Result<bool, TransitionError> {
         self.check_key_history()?;
-        let catalog = &mut self.key_history;
-        let position = catalog.policies.binary_search_by(|it| it.prefix.as_str().cmp(prefix));
-        let mut policy = match position {
-            Ok(position) => catalog.policies[position].clone(),
-            Err(_) => default_policy(catalog, prefix)?,
-        };
-
-        // A longer retention does not bring back the deleted keys that have aged out.
-        if limits.keep_seconds.is_some_and(|seconds| seconds > policy.keep_seconds) {
-            policy.complete_since = policy.earliest_ms(now_ms);
+        let is_version_7 = self.has_capability(Capability::ConsistentHistory);
+        if !is_version_7 && (!scope.is_prefix() || limits.grace_seconds > 0) {
+            return refuse(format!(
+                "a pattern or a grace period needs version {} of the cluster; run `kvstore cluster upgrade` to find nodes with an older release",
+                Capability::ConsistentHistory.since()
+            ));
         }
-        policy.versions = limits.versions.unwrap_or(policy.versions);
-        policy.keep_seconds = limits.keep_seconds.unwrap_or(policy.keep_seconds);
+
+        let catalog = &mut self.key_history;
+        let position =
+            catalog.policies.binary_search_by_key(&scope.sort_key(), |it| it.scope.sort_key());
+        let (current, grace_seconds) = match position {
+            Ok(position) => (catalog.policies[position].clone(), limits.grace_seconds),
+            // A new policy has no versions that a grace period could save.
+            Err(_) => (default_policy(catalog, scope)?, 0),
+        };
+        let limits = HistoryLimits { grace_seconds, ..limits };
+        let policy = with_limits(current, limits, &catalog.times, now_ms);
         if !policy.is_valid() {
             return refuse(format!("the history policy is outside the limits: {policy:?}"));
+        }
+
+        // No earlier epoch has versions, so the first epoch covers all times.
+        if is_version_7 && catalog.policies.is_empty() && catalog.times.current_epoch().is_none() {
+            catalog.times.begin_epoch(0, Timestamp::BEGINNING);
         }
 
         match position {
@@ -111,14 +137,57 @@ impl ClusterStateHistoryExt for ClusterState {
         Ok(position.is_err())
     }
 
-    fn disable_history(&mut self, prefix: &str) -> bool {
+    fn disable_history(&mut self, scope: &KeyScope) -> bool {
         let catalog = &mut self.key_history;
-        let Some(policy) = catalog.find(prefix) else { return false };
+        let Some(policy) = catalog.find(scope) else { return false };
 
         self.history_backfills.remove(&policy.id);
-        catalog.policies.retain(|policy| policy.prefix != prefix);
+        catalog.policies.retain(|policy| policy.scope != *scope);
         catalog.generation += 1;
         true
+    }
+
+    fn change_history_times(&mut self, change: &dyn Fn(&mut TimeRecords)) {
+        let mut times = self.key_history.times.clone();
+        change(&mut times);
+
+        if times == self.key_history.times || !self.has_capability(Capability::ConsistentHistory) {
+            return;
+        }
+        debug_assert!(times.is_valid());
+
+        let catalog = &mut self.key_history;
+        catalog.times = times;
+        catalog.generation += 1;
+    }
+
+    fn is_history_update_due(&self, now_ms: u64) -> bool {
+        let HistoryCatalog { policies, times, .. } = &self.key_history;
+        let lacks_epoch = !policies.is_empty() && times.current_epoch().is_none();
+        let ends_grace = policies.iter().filter_map(|it| it.pending).any(|it| it.from_ms <= now_ms);
+
+        self.has_capability(Capability::ConsistentHistory)
+            && (lacks_epoch || ends_grace || times.has_expired_purges(now_ms))
+    }
+
+    fn update_history(&mut self, now_ms: u64) {
+        if !self.is_history_update_due(now_ms) {
+            return;
+        }
+
+        let catalog = &mut self.key_history;
+        for policy in &mut catalog.policies {
+            if let Some(pending) = policy.pending.take_if(|it| it.from_ms <= now_ms) {
+                policy.versions = pending.versions;
+                policy.keep_seconds = pending.keep_seconds;
+            }
+        }
+
+        if catalog.times.current_epoch().is_none() {
+            catalog.times.begin_epoch(now_ms, Timestamp::BEGINNING);
+        }
+        catalog.times.forget_purges(now_ms);
+        catalog.generation += 1;
     }
 
     fn awaits_backfill(&self, id: u64, shard: ShardId) -> bool {
@@ -127,7 +196,7 @@ impl ClusterStateHistoryExt for ClusterState {
             && self.history_backfills.get(&id).is_none_or(|done| !done.contains(&shard.0))
     }
 
-    fn record_backfill(&mut self, id: u64, shard: ShardId, now_ms: u64) {
+    fn record_backfill(&mut self, id: u64, shard: ShardId, time: u64) {
         if self.is_splitting() || !self.awaits_backfill(id, shard) {
             return;
         }
@@ -137,16 +206,16 @@ impl ClusterStateHistoryExt for ClusterState {
         done.retain(|earlier| current.contains(ShardId(*earlier)));
         done.insert(shard.0);
         if current.ids().all(|shard| done.contains(&shard.0)) {
-            self.complete_history(id, now_ms);
+            self.complete_history(id, time);
         }
     }
 
-    fn complete_history(&mut self, id: u64, now_ms: u64) {
+    fn complete_history(&mut self, id: u64, time: u64) {
         self.history_backfills.remove(&id);
 
         let catalog = &mut self.key_history;
         if let Some(policy) = catalog.policies.iter_mut().find(|it| it.id == id && !it.is_ready()) {
-            policy.complete_since = Some(now_ms);
+            policy.complete_since = Some(time);
             catalog.generation += 1;
         }
     }
@@ -162,15 +231,50 @@ impl ClusterStateHistoryExt for ClusterState {
     }
 }
 
-/// Returns a new policy with the default limits, if `catalog` can take one for `prefix`.
+/// Applies `limits` to `policy`. An absent limit keeps its value, and also its grace period.
+fn with_limits(
+    mut policy: HistoryPolicy,
+    limits: HistoryLimits,
+    times: &TimeRecords,
+    now_ms: u64,
+) -> HistoryPolicy {
+    let before = policy.requested_limits();
+    let versions = limits.versions.unwrap_or(before.0);
+    let keep_seconds = limits.keep_seconds.unwrap_or(before.1);
+
+    // A longer retention does not bring back the deleted keys that have aged out.
+    if keep_seconds > policy.keep_seconds {
+        policy.complete_since = policy.earliest(times, now_ms).map(Timestamp::as_millis);
+    }
+
+    let effective = |current: u32, requested: Option<u32>| match requested {
+        Some(limit) if limits.grace_seconds == 0 || limit > current => limit,
+        _ => current,
+    };
+    policy.versions = effective(policy.versions, limits.versions);
+    policy.keep_seconds = effective(policy.keep_seconds, limits.keep_seconds);
+
+    // A script that repeats its request must not postpone the end of the grace period forever.
+    let is_lowered = limits.grace_seconds > 0 && (versions < before.0 || keep_seconds < before.1);
+    let running = policy.pending.filter(|_| !is_lowered).map(|pending| pending.from_ms);
+    let from_ms = running.unwrap_or(now_ms.saturating_add(u64::from(limits.grace_seconds) * 1_000));
+
+    let is_pending = (versions, keep_seconds) != (policy.versions, policy.keep_seconds);
+    policy.pending = is_pending.then_some(PendingLimits { versions, keep_seconds, from_ms });
+    policy
+}
+
+/// Returns a new policy with the default limits, if `catalog` can take one for `scope`.
 fn default_policy(
     catalog: &HistoryCatalog,
-    prefix: &str,
+    scope: &KeyScope,
 ) -> Result<HistoryPolicy, TransitionError> {
-    if let Some(other) = catalog.policies.iter().find(|it| it.overlaps(prefix.as_bytes())) {
+    if let Some(other) = catalog.policies.iter().find(|it| it.scope.overlaps(scope)) {
+        let kind = scope.kind();
         return refuse(format!(
-            "the prefix {prefix:?} overlaps the history policy of {:?}, and a key can have only one policy; choose another prefix, or disable that policy, which deletes its history",
-            other.prefix
+            "the {kind} {:?} overlaps the history policy of {:?}, and a key can have only one policy; choose another {kind}, or disable that policy, which deletes its history",
+            scope.as_str(),
+            other.scope.as_str()
         ));
     }
     if catalog.policies.len() >= HISTORY_POLICIES_MAX {
@@ -178,14 +282,13 @@ fn default_policy(
             "the cluster already has the maximum of {HISTORY_POLICIES_MAX} history policies; disable one first"
         ));
     }
+    if !scope.is_prefix() && catalog.by_kind().0.len() >= PATTERNS_MAX {
+        return refuse(format!(
+            "the cluster already has the maximum of {PATTERNS_MAX} history policies with a pattern; disable one first"
+        ));
+    }
 
-    Ok(HistoryPolicy {
-        id: catalog.generation + 1,
-        prefix: prefix.to_owned(),
-        versions: HistoryPolicy::DEFAULT_VERSIONS,
-        keep_seconds: HistoryPolicy::DEFAULT_KEEP_SECONDS,
-        complete_since: None,
-    })
+    Ok(HistoryPolicy::new(catalog.generation + 1, scope.clone()))
 }
 
 #[cfg(test)]
@@ -199,7 +302,7 @@ mod tests {
     }
 
     fn enable(state: &mut ClusterState, prefix: &str) -> Result<bool, String> {
-        state.enable_history(prefix, HistoryLimits::default(), 0).map_err(|error| error.0)
+        state.enable_history(&prefix.into(), HistoryLimits::default(), 0).map_err(|error| error.0)
     }
 
     #[test]
@@ -210,7 +313,7 @@ mod tests {
         assert_eq!(enable(&mut state, "a/"), Ok(false));
         let old = state.key_history().clone();
 
-        assert!(state.disable_history("a/") && !state.disable_history("a/"));
+        assert!(state.disable_history(&"a/".into()) && !state.disable_history(&"a/".into()));
         state.adopt_history(&old);
         assert_eq!(enable(&mut state, "a/"), Ok(true));
         state.complete_history(1, 5);
@@ -249,16 +352,39 @@ mod tests {
     #[test]
     fn longer_retention_does_not_extend_the_history_backwards() {
         let mut state = state(6);
-        let short = HistoryLimits { versions: Some(5), keep_seconds: Some(10) };
-        let long = HistoryLimits { versions: None, keep_seconds: Some(1000) };
-        assert_eq!(state.enable_history("", short, 0), Ok(true));
+        let short = HistoryLimits { versions: Some(5), keep_seconds: Some(10), grace_seconds: 0 };
+        let long = HistoryLimits { versions: None, keep_seconds: Some(1000), grace_seconds: 0 };
+        assert_eq!(state.enable_history(&"".into(), short, 0), Ok(true));
         state.complete_history(1, 2_000);
         state.complete_history(1, 3_000);
-        assert_eq!(state.key_history().policies[0].earliest_ms(4_000), Some(2_000));
+        assert_eq!(
+            state.key_history().earliest_ms(&state.key_history().policies[0], 4_000),
+            Some(2_000)
+        );
 
-        assert_eq!(state.enable_history("", long, 60_000), Ok(false));
-        assert_eq!(state.key_history().policies[0].earliest_ms(90_000), Some(50_000));
+        assert_eq!(state.enable_history(&"".into(), long, 60_000), Ok(false));
+        assert_eq!(
+            state.key_history().earliest_ms(&state.key_history().policies[0], 90_000),
+            Some(50_000)
+        );
         assert_eq!(state.key_history().policies[0].versions, 5);
+    }
+
+    #[test]
+    fn upgrade_begins_the_first_epoch_after_the_versions_of_cluster_version_6() {
+        let mut state = state(6);
+        assert_eq!(enable(&mut state, "a/"), Ok(true));
+        let grace = HistoryLimits { grace_seconds: 1, ..HistoryLimits::default() };
+        assert!(state.enable_history(&"a/".into(), grace, 0).is_err());
+        state.update_history(50);
+        assert!(!state.key_history().needs_version_7());
+
+        state.version = 7;
+        assert_eq!(enable(&mut state, "b/"), Ok(true));
+        state.update_history(90);
+        assert_eq!(state.key_history().times.consistent_since_ms(), Some(90));
+        assert!(!state.is_history_update_due(99));
+        assert_eq!(ClusterState::from_json(&state.to_json()), Ok(state));
     }
 
     #[test]

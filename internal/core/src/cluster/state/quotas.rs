@@ -1,7 +1,7 @@
 //! Changes to the catalog of quotas. The leader of each shard follows this catalog.
 
 use super::{ClusterState, TransitionError, refuse};
-use crate::cluster::{Capability, Quota, QuotaCatalog, QuotaScope, VersionGate as _};
+use crate::cluster::{Capability, KeyScope, Quota, QuotaCatalog, VersionGate as _};
 
 /// The quotas of a [`ClusterState`].
 pub trait ClusterStateQuotasExt {
@@ -15,13 +15,13 @@ pub trait ClusterStateQuotasExt {
     /// Fails if the cluster version is too old, if two patterns share a tenant, or at a limit.
     fn set_quota(
         &mut self,
-        scope: &QuotaScope,
+        scope: &KeyScope,
         max_bytes: Option<u64>,
         max_keys: Option<u64>,
     ) -> Result<bool, TransitionError>;
 
     /// Removes the quota of `scope`. Returns false if there is none.
-    fn delete_quota(&mut self, scope: &QuotaScope) -> bool;
+    fn delete_quota(&mut self, scope: &KeyScope) -> bool;
 
     /// Replaces the catalog with a shard's if that is newer, which happens only if the shard's data
     /// comes from another cluster, as after a recovery.
@@ -35,7 +35,7 @@ impl ClusterStateQuotasExt for ClusterState {
 
     fn set_quota(
         &mut self,
-        scope: &QuotaScope,
+        scope: &KeyScope,
         max_bytes: Option<u64>,
         max_keys: Option<u64>,
     ) -> Result<bool, TransitionError> {
@@ -61,14 +61,14 @@ impl ClusterStateQuotasExt for ClusterState {
 
         catalog.check_scopes().map_err(TransitionError)?;
         if !catalog.is_valid() {
-            let most = QuotaScope::BYTES_MAX;
+            let most = Quota::SCOPE_BYTES_MAX;
             return refuse(format!("a quota needs a limit, and a scope of at most {most} bytes"));
         }
         self.quotas = catalog;
         Ok(position.is_err())
     }
 
-    fn delete_quota(&mut self, scope: &QuotaScope) -> bool {
+    fn delete_quota(&mut self, scope: &KeyScope) -> bool {
         if self.quotas.find(scope).is_none() {
             return false;
         }
@@ -97,9 +97,9 @@ mod tests {
         ClusterState { version, ..ClusterState::empty(Vec::new(), 2, Settings::default()) }
     }
 
-    fn scope(text: &str) -> QuotaScope {
-        let prefix = |_| QuotaScope::Prefix(text.to_owned());
-        KeyPattern::new(text, "").map_or_else(prefix, QuotaScope::Pattern)
+    fn scope(text: &str) -> KeyScope {
+        let prefix = |_| KeyScope::Prefix(text.to_owned());
+        KeyPattern::new(text, "").map_or_else(prefix, KeyScope::Pattern)
     }
 
     fn set(state: &mut ClusterState, text: &str, keys: u64) -> Result<bool, String> {

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | 0 | version, `1` |
 //! | varint | number of outcomes |
-//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` done; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn_encoding.rs`; `10` two-phase commit step, see `txn_step.rs`; `11` locked; `12` delete many: keys processed, keys deleted, highest version to delete (varints); `13` deferred; `14` too large; `15` retry too large; `16` and a subtag (1): `1` to `6` lease outcomes, see `lease.rs`; `7` etcd, see `etcd/encoding.rs`; `17` draining; `18` retry in doubt; `19` reconciled, keys processed (varint); `20` purged, count (varint); `21` over quota and `22` prepared over quota, see `quota_violation.rs` |
+//! | each | tag (1): `1` put, version (varint); `2` delete, deleted (1); `3` put many, count (varint); `4` done; `5` mismatch, expected and actual version (varints); `6` request id used for another kind of write; `7` split, done (1); `8` closed; `9` transaction, see `txn_encoding.rs`; `10` two-phase commit step, see `txn_step.rs`; `11` locked; `12` delete many: keys processed, keys deleted, highest version to delete (varints); `13` deferred; `14` too large; `15` retry too large; `16` and a subtag (1): `1` to `6` lease outcomes, see `lease.rs`; `7` etcd, see `etcd/encoding.rs`; `17` draining; `18` retry in doubt; `19` reconciled, keys processed (varint); `20` purged, count (varint); `21` over quota, see `quota_violation.rs`; `22` a step's result and quota findings; `23` the same and a history time (varint); `24` purged keys: keys processed, count (varints); `25` history time (varint) |
 
 use bytes::Bytes;
 
@@ -12,10 +12,11 @@ use super::{DecodeError, SUBTAG_ETCD, VERSION};
 use crate::command::etcd::EtcdOutcome;
 use crate::command::fields::read_many;
 use crate::command::{
-    LeaseOutcome, Outcome, PreparedOverQuota, QuotaViolation, TxnOutcome, TxnStepResult,
+    DetailedStep, LeaseOutcome, Outcome, QuotaFindings, QuotaViolation, TxnOutcome, TxnStepResult,
 };
 use crate::types::Version;
 use crate::util::coding::{Cursor, put_varint};
+use crate::util::time::Timestamp;
 
 const OUTCOME_PUT: u8 = 1;
 const OUTCOME_DELETE: u8 = 2;
@@ -38,7 +39,10 @@ const OUTCOME_RETRY_IN_DOUBT: u8 = 18;
 const OUTCOME_RECONCILED: u8 = 19;
 const OUTCOME_PURGED: u8 = 20;
 const OUTCOME_OVER_QUOTA: u8 = 21;
-const OUTCOME_PREPARED_OVER_QUOTA: u8 = 22;
+const OUTCOME_STEP_WITH_FINDINGS: u8 = 22;
+const OUTCOME_STEP_WITH_TIME: u8 = 23;
+const OUTCOME_PURGED_KEYS: u8 = 24;
+const OUTCOME_HISTORY_TIME: u8 = 25;
 
 /// Encodes outcomes, in the order of their commands.
 pub fn encode_outcomes(outcomes: &[Outcome]) -> Bytes {
@@ -105,9 +109,15 @@ pub fn encode_outcomes(outcomes: &[Outcome]) -> Bytes {
                 buffer.push(OUTCOME_OVER_QUOTA);
                 violation.put(&mut buffer);
             }
-            Outcome::PreparedOverQuota(prepared) => {
-                buffer.push(OUTCOME_PREPARED_OVER_QUOTA);
-                prepared.put(&mut buffer);
+            Outcome::DetailedStep(step) => put_detailed_step(&mut buffer, step),
+            Outcome::PurgedKeys { done, count } => {
+                buffer.push(OUTCOME_PURGED_KEYS);
+                put_varint(&mut buffer, (*done).into());
+                put_varint(&mut buffer, (*count).into());
+            }
+            Outcome::HistoryTime(time) => {
+                buffer.push(OUTCOME_HISTORY_TIME);
+                put_varint(&mut buffer, time.as_millis());
             }
             Outcome::Purged { count } => {
                 buffer.push(OUTCOME_PURGED);
@@ -116,6 +126,15 @@ pub fn encode_outcomes(outcomes: &[Outcome]) -> Bytes {
         }
     }
     buffer.into()
+}
+
+fn put_detailed_step(buffer: &mut Vec<u8>, DetailedStep { result, findings, time }: &DetailedStep) {
+    buffer.push(if time.is_some() { OUTCOME_STEP_WITH_TIME } else { OUTCOME_STEP_WITH_FINDINGS });
+    result.put(buffer);
+    findings.put(buffer);
+    if let Some(time) = time {
+        put_varint(buffer, time.as_millis());
+    }
 }
 
 /// Reads what [`encode_outcomes`] wrote.
@@ -167,9 +186,18 @@ fn outcome(cursor: &mut Cursor<'_>) -> Option<Outcome> {
         OUTCOME_RETRY_IN_DOUBT => Outcome::RetryInDoubt,
         OUTCOME_RECONCILED => Outcome::Reconciled { done: u32::try_from(cursor.varint()?).ok()? },
         OUTCOME_OVER_QUOTA => Outcome::OverQuota(Box::new(QuotaViolation::read(cursor)?)),
-        OUTCOME_PREPARED_OVER_QUOTA => {
-            Outcome::PreparedOverQuota(Box::new(PreparedOverQuota::read(cursor)?))
+        tag @ (OUTCOME_STEP_WITH_FINDINGS | OUTCOME_STEP_WITH_TIME) => {
+            let result = TxnStepResult::read(cursor)?;
+            let findings = QuotaFindings::read(cursor)?;
+            let time = if tag == OUTCOME_STEP_WITH_TIME { Some(cursor.varint()?) } else { None };
+            let time = time.map(Timestamp::from_millis);
+            Outcome::DetailedStep(Box::new(DetailedStep { result, findings, time }))
         }
+        OUTCOME_PURGED_KEYS => Outcome::PurgedKeys {
+            done: u32::try_from(cursor.varint()?).ok()?,
+            count: u32::try_from(cursor.varint()?).ok()?,
+        },
+        OUTCOME_HISTORY_TIME => Outcome::HistoryTime(Timestamp::from_millis(cursor.varint()?)),
         OUTCOME_PURGED => Outcome::Purged { count: u32::try_from(cursor.varint()?).ok()? },
         _ => return None,
     })

@@ -6,7 +6,7 @@ use super::*;
 use crate::command::txn::tests::{outcomes as txn_outcomes, transactions};
 use crate::command::txn_step::tests::{answers, steps};
 use crate::command::{
-    OperationViolation, Outcome, PreparedOverQuota, QuotaLimit, QuotaViolation, Reshard,
+    DetailedStep, OperationViolation, Outcome, QuotaBalance, QuotaLimit, QuotaViolation, Reshard,
 };
 use crate::types::SHARDS_MAX;
 
@@ -20,16 +20,33 @@ fn values() -> impl Strategy<Value = Value> {
     })
 }
 
-fn violations() -> impl Strategy<Value = BranchViolations> {
-    let branch = || {
+fn findings() -> impl Strategy<Value = QuotaFindings> {
+    let violation = || {
         let limit = prop::sample::select(vec![QuotaLimit::Bytes, QuotaLimit::Keys]);
-        let fields = (any::<(u32, String, String, u64, u64)>(), limit);
-        prop::option::of(fields.prop_map(|((position, quota, tenant, max, used), limit)| {
-            let violation = QuotaViolation { quota, tenant, limit, max, used };
-            OperationViolation { position, violation }
-        }))
+        let fields = (any::<(String, String, u64, u64)>(), limit, 0..2_u64);
+        fields.prop_map(|((quota, tenant, max, used), limit, history_bytes)| QuotaViolation {
+            quota,
+            tenant,
+            limit,
+            max,
+            used,
+            history_bytes,
+        })
     };
-    [branch(), branch()].prop_map(BranchViolations).boxed()
+    let rejected = || {
+        let fields = (any::<u32>(), violation());
+        prop::option::of(
+            fields.prop_map(|(position, violation)| OperationViolation { position, violation }),
+        )
+    };
+    let balances = || {
+        let balance = (violation(), any::<i64>())
+            .prop_map(|(violation, growth)| QuotaBalance { violation, growth });
+        prop::collection::vec(balance, 0..3)
+    };
+
+    let branches = ([rejected(), rejected()], [balances(), balances()]);
+    branches.prop_map(|(violations, balances)| QuotaFindings { violations, balances }).boxed()
 }
 
 fn commands() -> impl Strategy<Value = Command> {
@@ -45,7 +62,7 @@ fn commands() -> impl Strategy<Value = Command> {
         (proptest::collection::vec(keys(), 0..4), version())
             .prop_map(|(keys, upto)| Change::DeleteMany { keys, upto }),
         transactions().prop_map(|txn| Change::Txn(Box::new(txn))),
-        (steps(), proptest::option::of(violations())).prop_map(|(step, violations)| {
+        (steps(), proptest::option::of(findings())).prop_map(|(step, violations)| {
             let violations = violations.filter(|_| matches!(step, TxnStep::Commit(_)));
             Change::TxnStep(Box::new(step), violations.map(Box::new))
         }),
@@ -104,13 +121,13 @@ proptest! {
 
     #[test]
     fn transaction_outcomes_round_trip(
-        outcome in txn_outcomes(), answer in answers(), violations in violations(),
+        outcome in txn_outcomes(), answer in answers(), findings in findings(), time: Option<u64>,
     ) {
-        let prepared = PreparedOverQuota { result: answer.clone(), violations };
+        let prepared = DetailedStep { result: answer.clone(), findings, time: time.map(Timestamp::from_millis) };
         let outcomes = [
             Outcome::Txn(Box::new(outcome)),
             Outcome::TxnStep(Box::new(answer)),
-            Outcome::PreparedOverQuota(Box::new(prepared)),
+            Outcome::DetailedStep(Box::new(prepared)),
         ];
         let bytes = encode_outcomes(&outcomes);
         prop_assert_eq!(decode_outcomes(&bytes), Ok(outcomes.to_vec()));

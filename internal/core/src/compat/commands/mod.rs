@@ -22,7 +22,9 @@ impl Proposal {
     pub fn rules(&self) -> EntryRules {
         match working::EntryRules::of(self) {
             working::EntryRules::Version3 => EntryRules::Version3,
-            working::EntryRules::Version4 | working::EntryRules::Version5 => EntryRules::Version4,
+            working::EntryRules::Version4
+            | working::EntryRules::Version5
+            | working::EntryRules::Version7 => EntryRules::Version4,
             working::EntryRules::Etcd | working::EntryRules::Etcd5 => EntryRules::Etcd,
         }
     }

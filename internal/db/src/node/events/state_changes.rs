@@ -97,17 +97,18 @@ fn index_events(catalog: &IndexCatalog, other: &IndexCatalog, change: &str) -> V
 /// Returns an event for each history policy that was removed or added, or has new limits.
 fn policy_events(before: &HistoryCatalog, after: &HistoryCatalog) -> Vec<Event> {
     let describe = |policy: &HistoryPolicy, change: &str| {
+        let (versions, keep_seconds) = policy.requested_limits();
         Event::new(EventKind::History, &format!("a history policy was {change}"))
             .with("change", change)
-            .with("versions", policy.versions)
-            .with("keep_seconds", policy.keep_seconds)
-            .with_restricted("prefix", &policy.prefix)
+            .with("versions", versions)
+            .with("keep_seconds", keep_seconds)
+            .with_restricted(policy.scope.kind(), policy.scope.as_str())
     };
 
     let removed = before.policies.iter().filter(|old| after.get(old.id).is_none());
     let changed = after.policies.iter().filter_map(|new| match before.get(new.id) {
         None => Some(describe(new, "enabled")),
-        Some(old) if old.versions == new.versions && old.keep_seconds == new.keep_seconds => None,
+        Some(old) if old.requested_limits() == new.requested_limits() => None,
         Some(_) => Some(describe(new, "changed")),
     });
     removed.map(|old| describe(old, "disabled")).chain(changed).collect()

@@ -53,7 +53,11 @@ impl Fullness {
 /// Returns the usage that the shard of `row` enforces: the larger of its counters and its mark.
 pub(crate) fn known_usage(row: &TenantRow) -> QuotaMark {
     let mark = row.mark.unwrap_or_default();
-    QuotaMark { keys: row.usage.keys.max(mark.keys), bytes: row.usage.bytes.max(mark.bytes) }
+    QuotaMark {
+        keys: row.usage.keys.max(mark.keys),
+        bytes: row.usage.bytes.max(mark.bytes),
+        ..mark
+    }
 }
 
 /// True if the tenant has a mark in the shard of `row`, or is filling that shard's equal share of

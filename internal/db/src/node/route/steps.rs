@@ -105,7 +105,7 @@ impl ShardRoute {
 }
 
 fn check_accepted(outcome: &Outcome) -> Result<()> {
-    if matches!(outcome, Outcome::Split { done: true } | Outcome::Done) {
+    if matches!(outcome, Outcome::Split { done: true } | Outcome::Done | Outcome::HistoryTime(_)) {
         return Ok(());
     }
 

@@ -134,6 +134,11 @@ impl ReplicaState {
         self.has_version_5_rules.store(is_supported, Ordering::Relaxed);
     }
 
+    /// Sets whether every node can apply [`EntryRules::Version7`].
+    pub(crate) fn set_version_7_rules(&self, is_supported: bool) {
+        self.has_version_7_rules.store(is_supported, Ordering::Relaxed);
+    }
+
     /// Makes this replica propose entries with [`EntryRules::Etcd`]. Call this before it proposes any.
     pub(crate) fn require_etcd_mode(&self) {
         self.requires_etcd_mode.store(true, Ordering::Relaxed);
@@ -446,6 +451,8 @@ pub impl ReplicaState {
             EntryRules::Etcd5
         } else if is_etcd {
             EntryRules::Etcd
+        } else if self.has_version_7_rules.load(Ordering::Relaxed) {
+            EntryRules::Version7
         } else if self.has_version_5_rules.load(Ordering::Relaxed) {
             EntryRules::Version5
         } else if self.has_version_4_rules.load(Ordering::Relaxed) {

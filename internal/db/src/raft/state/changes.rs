@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use super::{ReplicaState, rows};
 use crate::error::{Error, Reason, Result};
 use crate::state_machine::expired_rows;
-use crate::state_machine::split::is_copied;
+use crate::state_machine::row_kinds::is_copied;
 use crate::storage::{KeyRange, Operation, Reader, WriteBatch};
 
 /// Maximum memory for the changed keys of all replicas of a node. If the limit is exceeded, the

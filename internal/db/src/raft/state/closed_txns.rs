@@ -4,10 +4,10 @@
 //! in the other shards may therefore still be write intents.
 
 use super::{CatchUpReport, is_engine_of};
-use crate::command::{Change, Command, CommitDecision, EntryRules, TxnStep};
+use crate::command::EntryRules;
 use crate::error::Result;
 use crate::raft::types::GroupId;
-use crate::state_machine::locks::{decision_of, prepared_before};
+use crate::state_machine::locks::{Verdict, decision_of, prepared_before};
 use crate::state_machine::{ShardHeader, apply_entry};
 use crate::storage::Reader as _;
 use crate::storage::lsm::ClosedEngine;
@@ -32,9 +32,8 @@ pub fn finish_committed(
 
         let engine = &mut engines[participant];
         let own = decision.votes.iter().find(|(it, _)| is_engine_of(GroupId(it.0), engine.name()));
-        let decided =
-            own.map(|&(_, vote)| CommitDecision { succeeded: decision.succeeded(), vote });
-        let finish = [Command::from(Change::txn_step(TxnStep::Finish { id, decided }))];
+        let finish =
+            [Verdict::finish_command(id, own.map(|&(_, vote)| (decision.verdict(), vote)))];
 
         let head = ShardHeader::read(engine)?;
         let effect =
@@ -49,7 +48,10 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::command::{Commit, Outcome, ParticipantResults, Prepare, Txn, TxnId, TxnStepResult};
+    use crate::command::{
+        Change, Command, Commit, Outcome, ParticipantResults, Prepare, Txn, TxnId, TxnStep,
+        TxnStepResult,
+    };
     use crate::state_machine::record::document_key;
     use crate::storage::Environment as _;
     use crate::storage::lsm::{Inspection, LsmEnvironment, LsmOptions};

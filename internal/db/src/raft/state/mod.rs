@@ -97,6 +97,7 @@ use super::types::{GroupId, LeaderId, LogId, Membership, ReplicaId, StoredMember
 use crate::cluster::HistoryCatalog;
 use crate::error::{Error, Reason, Result};
 use crate::state_machine::indexes::ShardCatalog;
+use crate::state_machine::key_history::HistoryClock;
 use crate::state_machine::locks::UnresolvedCounts;
 use crate::state_machine::quotas::rows::ShardQuotas;
 use crate::state_machine::{self, ChangeLogBounds, CopyProgress, ShardHeader};
@@ -145,6 +146,7 @@ pub struct ReplicaState {
     has_version_4_rules: AtomicBool,
     /// True if new entries may use the rules of cluster version 5.
     has_version_5_rules: AtomicBool,
+    has_version_7_rules: AtomicBool,
     /// True if the shard belongs to a cluster in etcd mode.
     requires_etcd_mode: AtomicBool,
     /// True if the last snapshot failed for lack of disk space.
@@ -211,6 +213,7 @@ impl ReplicaState {
             locked: LockFlag::new(head.unfinished.held > 0),
             has_version_4_rules: AtomicBool::new(false),
             has_version_5_rules: AtomicBool::new(false),
+            has_version_7_rules: AtomicBool::new(false),
             requires_etcd_mode: AtomicBool::new(false),
             snapshot_lacks_space: AtomicBool::new(false),
             #[cfg(any(test, feature = "simulation"))]
@@ -411,6 +414,11 @@ impl ReplicaState {
     /// Returns the history policies as of the last applied entry, or `None` if the shard never had one.
     pub(crate) fn key_history(&self) -> Option<Arc<HistoryCatalog>> {
         self.head().key_history
+    }
+
+    /// Returns the history clock as of the last applied entry, if the shard has one.
+    pub(crate) fn history_clock(&self) -> Option<HistoryClock> {
+        self.head().history_clock
     }
 
     /// Returns the quotas as of the last applied entry, or `None` if the shard never had one.

@@ -9,7 +9,7 @@ use super::changes::ChangeTracker;
 use crate::state_machine::expired_rows;
 use crate::state_machine::key_history::rows::HistoryRowKey;
 use crate::state_machine::record::DOCUMENT;
-use crate::state_machine::split::is_copied;
+use crate::state_machine::row_kinds::is_copied;
 use crate::storage::{Operation, WriteBatch};
 use crate::types::Version;
 

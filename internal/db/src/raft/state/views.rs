@@ -21,6 +21,7 @@ use uuid::Uuid;
 use crate::command::TxnId;
 use crate::error::{Error, Result};
 use crate::state_machine::locks::ResolvedIntent;
+use crate::state_machine::locks::Verdict;
 use crate::storage::{Reader, Seqno, StorageEngine};
 use crate::util::time::Timestamp;
 
@@ -50,7 +51,7 @@ pub struct View {
 /// The outcomes of the cross-shard transactions that are prepared in a view.
 struct DecidedTxns {
     fates: BTreeMap<String, ResolvedIntent>,
-    committed: Vec<(TxnId, bool)>,
+    committed: Vec<(TxnId, Verdict)>,
 }
 
 /// A replica's retained views, by snapshot id.
@@ -113,8 +114,8 @@ impl View {
         self.decided.get().map(|decided| &decided.fates)
     }
 
-    /// Returns the prepared transactions that have committed, and whether their conditions held.
-    pub(crate) fn committed(&self) -> &[(TxnId, bool)] {
+    /// Returns the prepared transactions that have committed.
+    pub(crate) fn committed(&self) -> &[(TxnId, Verdict)] {
         self.decided.get().map_or(&[], |decided| &decided.committed)
     }
 
@@ -122,7 +123,7 @@ impl View {
     pub(crate) fn decide(
         &self,
         fates: BTreeMap<String, ResolvedIntent>,
-        committed: &[(TxnId, bool)],
+        committed: &[(TxnId, Verdict)],
     ) {
         let _ = self.decided.set(DecidedTxns { fates, committed: committed.to_vec() });
     }

@@ -7,11 +7,14 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::cluster::{ClusterState, ClusterStateHistoryExt as _, HistoryPolicy};
 use crate::error::Result;
 use crate::node::Node;
 use crate::prelude::*;
+use crate::router::Router;
+use crate::router::catalogs::StepResult;
 use crate::shard::Shard;
 use crate::shard::key_history::maintenance::PassKind;
 use crate::types::ShardId;
@@ -32,9 +35,17 @@ impl Backfills {
         });
     }
 
-    /// Starts a backfill, even if the policy is ready.
-    pub(super) fn start(&self, shard: ShardId, id: u64) {
-        self.0.lock().insert((shard, id), Some(Vec::new()));
+    /// Starts the backfills of the ready policies that a serving shard lacks, because it was recovered
+    /// from an outdated replica.
+    pub(super) fn start_missed(&self, shard: &Shard, state: &ClusterState) {
+        let Some(replica) = shard.open_leader() else { return };
+        let own = replica.state().key_history().unwrap_or_default();
+
+        for policy in state.key_history().policies.iter().filter(|policy| policy.is_ready()) {
+            if own.generation <= state.key_history().generation && own.get(policy.id).is_none() {
+                self.0.lock().insert((shard.id(), policy.id), Some(Vec::new()));
+            }
+        }
     }
 
     /// Returns the policy and the first key of the next step in `shard`, if this node can take one.
@@ -57,17 +68,17 @@ impl Backfills {
         next.filter(|_| !replica.lacks_disk_space())
     }
 
-    /// Takes the next step in `shard`. Returns false if there was nothing to do.
-    pub(super) async fn step(&self, shard: &Shard, node: &Node) -> Result<bool> {
-        let Some(state) = node.meta().state() else { return Ok(false) };
-        let Some((policy, start)) = self.next(shard, &state) else { return Ok(false) };
+    /// Takes the next step in `shard`.
+    pub(super) async fn step(&self, shard: &Shard, node: &Node) -> Result<StepResult> {
+        let Some(state) = node.meta().state() else { return Ok(StepResult::Idle) };
+        let Some((policy, start)) = self.next(shard, &state) else { return Ok(StepResult::Idle) };
 
-        let now = node.events().now();
+        let now = node.cluster_time();
         let examined = shard.examine_history(PassKind::Backfill, policy, start, now).await?;
         let cursor = shard.reconcile_history(&examined).await?;
 
         self.0.lock().insert((shard.id(), policy.id), cursor);
-        Ok(true)
+        Ok(StepResult::Advanced)
     }
 
     /// Returns the finished backfills that `state` lacks, and can record now.
@@ -82,10 +93,25 @@ impl Backfills {
     }
 
     /// Records all of this node's finished backfills in one change of the cluster state.
-    pub(super) async fn report(&self, node: &Node) -> Result<()> {
+    pub(super) async fn report(
+        &self,
+        router: &Router,
+        node: &Node,
+        deadline: Instant,
+    ) -> Result<()> {
+        let Some(state) = node.meta().state() else { return Ok(()) };
+        let catalog = state.key_history();
+
+        // A transaction may be recorded in one shard and backfilled in another. The history is therefore
+        // complete only from the latest time of any shard.
+        let mut time = catalog.times.time_of(node.cluster_time());
+        if catalog.uses_clock() {
+            time = router.synchronize_clocks(time, deadline).await?;
+        }
+
         let record = |state: &mut ClusterState| {
             for (shard, id) in self.unreported(state) {
-                state.record_backfill(id, shard, node.events().now().as_millis());
+                state.record_backfill(id, shard, time.as_millis());
             }
             Ok(())
         };

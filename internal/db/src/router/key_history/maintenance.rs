@@ -1,23 +1,21 @@
-//! Finds and paces the background jobs of the key history. `router/catalogs.rs` runs them.
+//! Finds the background jobs of the key history. `router/catalogs` runs them.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus::IntGauge;
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::backfills::Backfills;
-use super::sweeps::{SweepStep, Sweeps};
+use super::clocks::{self, ClockFaults, ClockRepair};
+use super::sweeps::Sweeps;
 use crate::cluster::{ClusterState, ClusterStateHistoryExt as _, HistoryCatalog};
-use crate::command::KeyHistoryCommand;
 use crate::error::{Error, Reason, Result};
 use crate::node::Node;
 use crate::prelude::*;
 use crate::raft::blocking::offload;
 use crate::router::Router;
-use crate::router::catalogs::{STEP_TIMEOUT, bounded};
-use crate::shard::Shard;
+use crate::router::catalogs::{Pacer, STEP_TIMEOUT, align, bounded};
 use crate::shard::key_history::maintenance::HistoryStatus;
 use crate::telemetry::Metrics;
 use crate::types::ShardId;
@@ -25,9 +23,6 @@ use crate::types::ShardId;
 /// Maximum number of backfill steps, and of sweep steps, that one node runs at a time.
 const BACKFILL_STEPS_MAX: usize = 4;
 const SWEEP_STEPS_MAX: usize = 2;
-
-/// After a step that found nothing, a sweep pauses this many times as long as the step took.
-const SEARCH_PAUSE_FACTOR: u32 = 19;
 
 /// Interval between updates of the size metric.
 const SIZE_INTERVAL: Duration = Duration::from_secs(10);
@@ -39,6 +34,9 @@ pub(in crate::router) enum HistoryJob {
     Catalog(ShardId),
     Backfill(ShardId),
     Sweep(ShardId),
+    RepairClock(ShardId, ClockRepair),
+    /// Applies the changes of the catalog that time brings.
+    Update,
     /// Records this node's finished backfills in the cluster state.
     Report,
     /// Updates the size metric.
@@ -48,11 +46,11 @@ pub(in crate::router) enum HistoryJob {
 /// The state of one node's history jobs.
 pub(in crate::router) struct HistoryMaintenance<'a> {
     router: &'a Router,
-    metrics: &'a Metrics,
+    clock_faults: ClockFaults,
     backfills: Backfills,
-    backfill_steps: Semaphore,
+    backfill_steps: Pacer<'a>,
     sweeps: Sweeps,
-    sweep_steps: Semaphore,
+    sweep_steps: Pacer<'a>,
     size: IntGauge,
     /// The catalog generation and the time of the last update of `size`.
     measured: Mutex<(u64, Instant)>,
@@ -67,25 +65,27 @@ impl<'a> HistoryMaintenance<'a> {
 
         Self {
             router,
-            metrics,
+            clock_faults: ClockFaults::default(),
             backfills: Backfills::default(),
-            backfill_steps: Semaphore::new(BACKFILL_STEPS_MAX),
+            backfill_steps: Pacer::new(BACKFILL_STEPS_MAX, metrics),
             sweeps: Sweeps::default(),
-            sweep_steps: Semaphore::new(SWEEP_STEPS_MAX),
+            sweep_steps: Pacer::new(SWEEP_STEPS_MAX, metrics),
             size,
             measured: Mutex::new((0, Instant::now())),
         }
     }
 
     /// Returns the jobs that have work to do. Performs no I/O.
-    pub(in crate::router) fn due_jobs(&self, state: &ClusterState) -> Vec<HistoryJob> {
+    pub(in crate::router) fn due_jobs(&self, node: &Node, state: &ClusterState) -> Vec<HistoryJob> {
         let catalog = state.key_history();
-        let differing =
-            self.router.live_shards().filter(|it| leads_with_other_catalog(it, catalog));
+        let differing = self.router.misaligned_shards(catalog);
         let mut jobs: Vec<_> = differing.map(|shard| HistoryJob::Catalog(shard.id())).collect();
         if catalog.is_unused() {
             return jobs;
         }
+
+        node.measure_cluster_time();
+        let now = node.cluster_time();
 
         let mut led = Vec::new();
         for shard in self.router.shards().iter().filter(|shard| shard.open_leader().is_some()) {
@@ -93,10 +93,20 @@ impl<'a> HistoryMaintenance<'a> {
             led.push(id);
             jobs.extend(self.backfills.next(shard, state).map(|_| HistoryJob::Backfill(id)));
             jobs.extend(self.sweeps.is_due(shard).then_some(HistoryJob::Sweep(id)));
+            if catalog.uses_clock() {
+                let repair = self.clock_faults.due_repair(shard, &catalog.times, now);
+                jobs.extend(repair.map(|repair| HistoryJob::RepairClock(id, repair)));
+            }
         }
+        self.clock_faults.prune(&led);
         self.backfills.prune(state);
         self.sweeps.prune(state, &led);
 
+        // One node is enough, and every layout has a first shard.
+        let leads_first = self.router.shards().first().is_some_and(|it| led.contains(&it.id()));
+        if leads_first && state.is_history_update_due(now.as_millis()) {
+            jobs.push(HistoryJob::Update);
+        }
         if !self.backfills.unreported(state).is_empty() {
             jobs.push(HistoryJob::Report);
         }
@@ -112,85 +122,40 @@ impl<'a> HistoryMaintenance<'a> {
     }
 
     /// Runs `job` until it has no more work, or until a step fails.
-    pub(in crate::router) async fn run(&self, job: HistoryJob, node: &Node) {
-        let result = match job {
-            HistoryJob::Catalog(shard) => bounded(self.align_catalogs(shard, node)).await,
-            HistoryJob::Backfill(shard) => self.backfill(shard, node).await,
-            HistoryJob::Sweep(shard) => self.sweep(shard, node).await,
-            HistoryJob::Report => self.backfills.report(node).await,
-            HistoryJob::Measure => self.measure().await,
-        };
-        if let Err(error) = result {
-            logging::debug!(?job, %error, "history maintenance failed; will retry");
-        }
-    }
+    pub(in crate::router) async fn run(&self, job: HistoryJob, node: &Node) -> Result<()> {
+        let Some(state) = node.meta().state() else { return Ok(()) };
+        let deadline = Instant::now() + STEP_TIMEOUT;
 
-    async fn align_catalogs(&self, id: ShardId, node: &Node) -> Result<()> {
-        let shard = self.router.shard_of_id(id)?;
-        let state = node.meta().state().filter(|state| state.check_key_history().is_ok());
-        let Some((state, replica)) = state.zip(shard.route().local_replica()) else {
-            return Ok(());
-        };
-        let own = replica.state().key_history().unwrap_or_default();
-        let catalog = state.key_history();
-
-        // Usually this node's copy of the cluster state only lags, and the transition changes nothing.
-        if own.generation > catalog.generation {
-            let adopt = |state: &mut ClusterState| {
-                state.adopt_history(&own);
-                Ok(())
-            };
-            return node.meta().change(adopt).await;
-        }
-
-        // A serving shard lacks a ready policy if it was recovered from an outdated replica.
-        if shard.open_leader().is_some() {
-            let missing = catalog.policies.iter().filter(|policy| own.get(policy.id).is_none());
-            for policy in missing.filter(|policy| policy.is_ready()) {
-                self.backfills.start(id, policy.id);
+        match job {
+            HistoryJob::Catalog(id) => {
+                let shard = self.router.shard_of_id(id)?;
+                self.backfills.start_missed(shard, &state);
+                bounded(align::<HistoryCatalog>(shard, node)).await?;
             }
-        }
-
-        let command = KeyHistoryCommand::SetCatalog(catalog.clone());
-        shard.propose_command(command.into())?.await.map(drop)
-    }
-
-    async fn backfill(&self, id: ShardId, node: &Node) -> Result<()> {
-        let shard = self.router.shard_of_id(id)?;
-        loop {
-            let permit = self.backfill_steps.acquire().await;
-            let started = Instant::now();
-            if !bounded(self.backfills.step(shard, node)).await? {
-                return Ok(());
+            HistoryJob::Backfill(id) => {
+                let shard = self.router.shard_of_id(id)?;
+                while self.backfill_steps.run(node, self.backfills.step(shard, node)).await? {}
             }
-
-            drop(permit);
-            self.yield_to_clients(node, started).await;
-        }
-    }
-
-    async fn sweep(&self, id: ShardId, node: &Node) -> Result<()> {
-        let shard = self.router.shard_of_id(id)?;
-        loop {
-            // The permit includes the pause, so the rate does not grow with the number of shards.
-            let _permit = self.sweep_steps.acquire().await;
-            let started = Instant::now();
-
-            match bounded(self.sweeps.step(shard, node)).await? {
-                SweepStep::NotDue => return Ok(()),
-                SweepStep::Trimmed => self.yield_to_clients(node, started).await,
-                SweepStep::OnlyRead => {
-                    sleep(STEP_TIMEOUT.min(started.elapsed() * SEARCH_PAUSE_FACTOR)).await;
-                }
+            HistoryJob::Sweep(id) => {
+                let shard = self.router.shard_of_id(id)?;
+                while self.sweep_steps.run(node, self.sweeps.step(shard, node)).await? {}
             }
+            HistoryJob::RepairClock(id, repair) => {
+                let shard = self.router.shard_of_id(id)?;
+                let times = &state.key_history().times;
+                clocks::repair(self.router, node, shard, repair, times, deadline).await?;
+            }
+            HistoryJob::Update => {
+                let update = |state: &mut ClusterState| {
+                    state.update_history(node.cluster_time().as_millis());
+                    Ok(())
+                };
+                node.meta().change(update).await?;
+            }
+            HistoryJob::Report => self.backfills.report(self.router, node, deadline).await?,
+            HistoryJob::Measure => self.measure().await?,
         }
-    }
-
-    /// Pauses for as long as the step took, which leaves half of the shard's time to clients.
-    async fn yield_to_clients(&self, node: &Node, step_started: Instant) {
-        if node.has_active_clients(self.metrics) {
-            sleep(step_started.elapsed()).await;
-        }
+        Ok(())
     }
 
     async fn measure(&self) -> Result<()> {
@@ -205,13 +170,4 @@ impl<'a> HistoryMaintenance<'a> {
         self.size.set(bytes.try_into().unwrap_or(i64::MAX));
         Ok(())
     }
-}
-
-/// True if this node leads `shard`, whose catalog differs from the cluster's `catalog`.
-fn leads_with_other_catalog(shard: &Shard, catalog: &HistoryCatalog) -> bool {
-    shard.route().local_replica().is_some_and(|replica| {
-        let own = replica.state().key_history();
-        let agrees = own.map_or(catalog.is_unused(), |own| *own == *catalog);
-        !agrees && replica.is_leader()
-    })
 }

@@ -96,11 +96,15 @@ pub(in crate::router) fn check_versions(
         return Err("the page would repeat or skip versions");
     }
 
-    let is_plan = matches!(query.task, VersionTask::Plan(_));
+    let task = query.task;
+    let is_plan = matches!(task, VersionTask::Plan(_));
+    let is_count = matches!(task, VersionTask::Count { .. });
     let has_expected_items = page.items.iter().all(|item| match item.detail {
-        VersionDetail::Retained(_) => !is_plan,
-        VersionDetail::Missing(_) => query.task == VersionTask::Get,
-        VersionDetail::Step { .. } | VersionDetail::Unreachable | VersionDetail::Leased => is_plan,
+        VersionDetail::Retained(_) => !is_plan && !is_count,
+        VersionDetail::Missing(_) => task == VersionTask::Get,
+        VersionDetail::Unreachable => is_plan || matches!(task, VersionTask::ReadAt { .. }),
+        VersionDetail::Step { .. } | VersionDetail::Leased => is_plan,
+        VersionDetail::Surplus { .. } => is_count,
     });
     if has_expected_items { Ok(()) } else { Err("a page item has the wrong type") }
 }

@@ -10,6 +10,7 @@ use crate::cluster::{ClusterState, ClusterStateHistoryExt as _, HistoryPolicy};
 use crate::error::Result;
 use crate::node::Node;
 use crate::prelude::*;
+use crate::router::catalogs::StepResult;
 use crate::shard::Shard;
 use crate::shard::key_history::maintenance::PassKind;
 use crate::types::{ShardId, Version};
@@ -18,14 +19,6 @@ use crate::types::{ShardId, Version};
 const PASSES_PER_RETENTION: u32 = 8;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_hours(6);
-
-/// What one step of a sweep did.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum SweepStep {
-    NotDue,
-    OnlyRead,
-    Trimmed,
-}
 
 /// The sweep of one policy in one shard.
 #[derive(Clone)]
@@ -97,17 +90,17 @@ impl Sweeps {
     }
 
     /// Takes the next step in `shard`.
-    pub(super) async fn step(&self, shard: &Shard, node: &Node) -> Result<SweepStep> {
-        let Some((policy, mut sweep)) = self.next(shard) else { return Ok(SweepStep::NotDue) };
+    pub(super) async fn step(&self, shard: &Shard, node: &Node) -> Result<StepResult> {
+        let Some((policy, mut sweep)) = self.next(shard) else { return Ok(StepResult::Idle) };
         let start = sweep.cursor.take().unwrap_or_default();
-        let now = node.events().now();
+        let now = node.cluster_time();
         let examined = shard.examine_history(PassKind::Sweep, &policy, start, now).await?;
 
         // With outdated limits, the step could drop versions that a longer retention has promised.
         if examined.needs_change() {
             let state = node.meta().confirmed().await?;
             if state.key_history().get(policy.id).map(limits) != Some(limits(&policy)) {
-                return Ok(SweepStep::NotDue);
+                return Ok(StepResult::Idle);
             }
         }
 
@@ -115,6 +108,6 @@ impl Sweeps {
         sweep.stepped_at = Instant::now();
         sweep.settled_at = sweep.settled_at.filter(|_| !examined.has_aging_versions);
         self.0.lock().insert((shard.id(), policy.id), sweep);
-        Ok(if examined.needs_change() { SweepStep::Trimmed } else { SweepStep::OnlyRead })
+        Ok(if examined.needs_change() { StepResult::Advanced } else { StepResult::Searched })
     }
 }

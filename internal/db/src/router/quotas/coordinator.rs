@@ -11,7 +11,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::cluster::{ClusterStateQuotasExt as _, Quota};
+use crate::cluster::{ClusterStateHistoryExt as _, ClusterStateQuotasExt as _, Quota};
 use crate::command::{QuotaCommand, QuotaMark};
 use crate::error::Result;
 use crate::node::Node;
@@ -105,6 +105,12 @@ async fn reconcile(router: &Router, node: &Node, tenants: &[String], straggler_w
         node.events().record(event);
     }
 
+    // Only nodes with history clocks can decode the history's share.
+    if !state.key_history().uses_clock() {
+        let marks = shards.iter_mut().flat_map(|shard| &mut shard.marks);
+        marks.filter_map(|(_, mark)| mark.as_mut()).for_each(|mark| mark.history_bytes = 0);
+    }
+
     shards.retain(|shard| !shard.marks.is_empty());
     let proposals = shards.into_iter().map(|shard| propose_marks(router, shard).boxed()).collect();
     without_stragglers(proposals, straggler_wait).await;
@@ -146,6 +152,7 @@ fn total(rows: &[&TenantRow], is_complete: bool) -> QuotaMark {
     for row in rows {
         used.keys = used.keys.saturating_add(row.usage.keys);
         used.bytes = used.bytes.saturating_add(row.usage.bytes);
+        used.history_bytes = used.history_bytes.saturating_add(row.usage.history_bytes);
     }
 
     for mark in rows.iter().filter_map(|row| row.mark).filter(|_| !is_complete) {

@@ -1,4 +1,4 @@
-//! Finds and paces the background jobs of the quotas. `router/catalogs.rs` runs them.
+//! Finds and paces the background jobs of the quotas. `router/catalogs` runs them.
 
 use std::collections::BTreeMap;
 
@@ -8,15 +8,12 @@ use tokio::time::{Instant, sleep};
 
 use super::coordinator::coordinate;
 use super::reporter::Reporter;
-use crate::cluster::{
-    Capability, ClusterState, ClusterStateQuotasExt as _, QuotaCatalog, VersionGate as _,
-};
-use crate::command::QuotaCommand;
+use crate::cluster::{ClusterState, ClusterStateQuotasExt as _};
 use crate::error::Result;
 use crate::node::Node;
 use crate::prelude::*;
 use crate::router::Router;
-use crate::router::catalogs::bounded;
+use crate::router::catalogs::{Pacer, StepResult};
 use crate::shard::Shard;
 use crate::telemetry::Metrics;
 use crate::types::ShardId;
@@ -28,8 +25,6 @@ const REPORTS_MAX: usize = 8;
 /// A background job of the quotas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::router) enum QuotaJob {
-    /// Makes the catalogs of the shard and of the cluster agree.
-    Catalog(ShardId),
     Recount(ShardId),
     Report(ShardId),
     Coordinate,
@@ -38,8 +33,7 @@ pub(in crate::router) enum QuotaJob {
 /// The state of one node's quota jobs.
 pub(in crate::router) struct QuotaMaintenance<'a> {
     router: &'a Router,
-    metrics: &'a Metrics,
-    recount_steps: Semaphore,
+    recount_steps: Pacer<'a>,
     reports: Semaphore,
     /// The reporter of each shard that this node leads, or `None` while its job runs.
     reporters: Mutex<BTreeMap<ShardId, Option<Reporter>>>,
@@ -49,8 +43,7 @@ impl<'a> QuotaMaintenance<'a> {
     pub(in crate::router) fn new(router: &'a Router, metrics: &'a Metrics) -> Self {
         Self {
             router,
-            metrics,
-            recount_steps: Semaphore::new(RECOUNT_STEPS_MAX),
+            recount_steps: Pacer::new(RECOUNT_STEPS_MAX, metrics),
             reports: Semaphore::new(REPORTS_MAX),
             reporters: Mutex::default(),
         }
@@ -58,11 +51,8 @@ impl<'a> QuotaMaintenance<'a> {
 
     /// Returns the jobs that have work to do. Performs no I/O.
     pub(in crate::router) fn due_jobs(&self, node: &Node, state: &ClusterState) -> Vec<QuotaJob> {
-        let catalog = state.quotas();
-        let differing =
-            self.router.live_shards().filter(|it| leads_with_other_catalog(it, catalog));
-        let mut jobs: Vec<_> = differing.map(|shard| QuotaJob::Catalog(shard.id())).collect();
-        if catalog.is_unused() {
+        let mut jobs = Vec::new();
+        if state.quotas().is_unused() {
             return jobs;
         }
 
@@ -89,57 +79,20 @@ impl<'a> QuotaMaintenance<'a> {
     }
 
     /// Runs `job` until it has no more work, or until a step fails.
-    pub(in crate::router) async fn run(&self, job: QuotaJob, node: &Node) {
-        let result = match job {
-            QuotaJob::Catalog(shard) => bounded(self.align_catalogs(shard, node)).await,
-            QuotaJob::Recount(shard) => self.recount(shard, node).await,
+    pub(in crate::router) async fn run(&self, job: QuotaJob, node: &Node) -> Result<()> {
+        match job {
+            QuotaJob::Recount(id) => {
+                let shard = self.router.shard_of_id(id)?;
+                while self.recount_steps.run(node, recount_step(shard)).await? {}
+            }
             QuotaJob::Report(shard) => {
                 let mut reporter =
                     self.reporters.lock().insert(shard, None).flatten().unwrap_or_default();
                 let result = self.report(shard, &mut reporter, node).await;
                 self.reporters.lock().insert(shard, Some(reporter));
-                result
+                result?;
             }
-            QuotaJob::Coordinate => return coordinate(self.router, node).await,
-        };
-        if let Err(error) = result {
-            logging::debug!(?job, %error, "quota maintenance failed; will retry");
-        }
-    }
-
-    async fn align_catalogs(&self, id: ShardId, node: &Node) -> Result<()> {
-        let shard = self.router.shard_of_id(id)?;
-        let state = node.meta().state().filter(|state| state.has_capability(Capability::Quotas));
-        let Some((state, replica)) = state.zip(shard.route().local_replica()) else {
-            return Ok(());
-        };
-        let catalog = state.quotas();
-
-        // Usually this node's copy of the cluster state only lags, and the transition changes nothing.
-        let own = replica.state().quotas();
-        if let Some(own) = own.filter(|own| own.catalog.generation > catalog.generation) {
-            let adopt = |state: &mut ClusterState| {
-                state.adopt_quotas(&own.catalog);
-                Ok(())
-            };
-            return node.meta().change(adopt).await;
-        }
-
-        shard.propose_command(QuotaCommand::SetCatalog(catalog.clone()).into())?.await.map(drop)
-    }
-
-    async fn recount(&self, id: ShardId, node: &Node) -> Result<()> {
-        let shard = self.router.shard_of_id(id)?;
-        while shard.has_recount_work() {
-            let permit = self.recount_steps.acquire().await;
-            let started = Instant::now();
-            bounded(shard.recount_step()).await?;
-            drop(permit);
-
-            // This leaves half of the shard's time to clients.
-            if node.has_active_clients(self.metrics) {
-                sleep(started.elapsed()).await;
-            }
+            QuotaJob::Coordinate => coordinate(self.router, node).await,
         }
         Ok(())
     }
@@ -162,10 +115,9 @@ impl<'a> QuotaMaintenance<'a> {
     }
 }
 
-/// True if this node leads `shard`, whose catalog differs from the cluster's `catalog`.
-fn leads_with_other_catalog(shard: &Shard, catalog: &QuotaCatalog) -> bool {
-    shard.route().local_replica().is_some_and(|replica| {
-        let own = replica.state().quotas().map_or(0, |own| own.catalog.generation);
-        own != catalog.generation && replica.is_leader()
-    })
+async fn recount_step(shard: &Shard) -> Result<StepResult> {
+    if !shard.has_recount_work() {
+        return Ok(StepResult::Idle);
+    }
+    shard.recount_step().await.map(|()| StepResult::Advanced)
 }

@@ -1,15 +1,18 @@
-//! Sends the catalog of quotas to the shards, and lists the tenants with their usage.
+//! The catalog of quotas, and the list of tenants with their usage.
 
-use futures::future::{BoxFuture, join_all};
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use crate::cluster::{Quota, QuotaCatalog};
-use crate::command::{QuotaCommand, QuotaMark};
+use crate::cluster::{Capability, ClusterState, ClusterStateQuotasExt as _, Quota, QuotaCatalog};
+use crate::command::{Command, QuotaCommand};
 use crate::error::Result;
 use crate::node::quotas::ReachedLimits;
-use crate::prelude::*;
+use crate::raft::Replica;
+use crate::router::catalogs::Catalog;
 use crate::router::typed_read::Read;
-use crate::router::{Freshness, Router, wait};
+use crate::router::{Freshness, Router};
 use crate::shard::ReadHandle;
 use crate::shard::tenant_reads::{PAGE_TENANTS_MAX, QuotaQuery, QuotaReading};
 use crate::state_machine::quotas::rows::{TenantRow, Usage};
@@ -54,6 +57,36 @@ pub(super) fn successor(row: &TenantRow) -> String {
     format!("{}\0", row.tenant)
 }
 
+impl Catalog for QuotaCatalog {
+    const CAPABILITY: Capability = Capability::Quotas;
+
+    fn of(state: &ClusterState) -> &Self {
+        state.quotas()
+    }
+
+    fn of_replica(replica: &Replica) -> Option<Arc<Self>> {
+        Some(Arc::clone(&replica.state().quotas()?.catalog))
+    }
+
+    async fn of_shards(router: &Router, deadline: Instant) -> Result<Vec<Self>> {
+        let (_, readings) =
+            router.read_available(&Read::quotas(QuotaQuery::Catalog), deadline).await?;
+        Ok(readings.into_iter().map(|reading| reading.catalog).collect())
+    }
+
+    fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    fn adopt_into(&self, state: &mut ClusterState) {
+        state.adopt_quotas(self);
+    }
+
+    fn command(&self) -> Command {
+        QuotaCommand::SetCatalog(self.clone()).into()
+    }
+}
+
 impl Router {
     /// Runs `query` on each shard.
     fn read_quotas(
@@ -83,33 +116,10 @@ impl Router {
 
 #[easy_ext::ext(RouterQuotasExt)]
 pub impl Router {
-    /// Sends a changed catalog to the shards of both layouts, so that it applies to the next write.
-    /// Errors are ignored, because each shard's leader also follows the cluster's catalog.
-    async fn publish_quotas(&self, catalog: &QuotaCatalog, deadline: Instant) {
-        if catalog.is_unused() {
-            return;
-        }
-
-        let published = self.live_shards().map(async |shard| {
-            let command = QuotaCommand::SetCatalog(catalog.clone());
-            wait(shard.propose_command(command.into())?, deadline).await
-        });
-        join_all(published).await;
-    }
-
     /// True if every shard confirms in time that it has counted its keys for `catalog`.
     async fn has_counted(&self, catalog: &QuotaCatalog, deadline: Instant) -> bool {
         let reading = self.read_quotas(QuotaQuery::Tenants(Vec::new()), deadline).await;
         reading.is_ok_and(|reading| reading.is_counted(catalog.generation))
-    }
-
-    /// Returns the newest catalog that a shard has applied.
-    ///
-    /// # Errors
-    ///
-    /// The error of a shard that has no available replica.
-    async fn newest_quota_catalog(&self, deadline: Instant) -> Result<QuotaCatalog> {
-        Ok(self.read_quotas(QuotaQuery::Catalog, deadline).await?.catalog)
     }
 
     /// Lists at most `limit` of the tenants that start with `prefix`, from the tenant `start`.
@@ -134,8 +144,7 @@ pub impl Router {
 
         let list = |TenantRow { tenant, usage, .. }| {
             let quota = catalog.quota_of(tenant.as_bytes()).filter(|_| usage.bytes > 0)?;
-            let used = QuotaMark { keys: usage.keys, bytes: usage.bytes };
-            let is_full = ReachedLimits::of(quota, used).any();
+            let is_full = ReachedLimits::of(quota, usage.into()).any();
             Some(ListedTenant { prefix: tenant, quota, usage, is_full })
         };
         Ok(TenantPage {

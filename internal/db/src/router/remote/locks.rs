@@ -4,11 +4,12 @@
 //! | item | bytes |
 //! |---|---|
 //! | lock | shard, primary shard (varints), id (16), prepare number, commit deadline (varints) |
-//! | decisions of a shard | shard, its clock before and after the lookup (varints), number of committed transactions (varint), each: id (16), succeeded (1), prepare numbers |
+//! | decisions of a shard | shard, its clock before and after the lookup (varints), number of committed transactions (varint), each: id (16), verdict, prepare numbers |
+//! | verdict | flags (1): bit 0 succeeded, and from cluster version 7 bit 1 if the history time follows (varint) |
 
-use super::{read_bool, read_many, read_shard};
+use super::{read_many, read_shard};
 use crate::command::{PrepareNumber, PrepareNumbers, TxnId, put_votes, read_votes};
-use crate::state_machine::locks::Lock;
+use crate::state_machine::locks::{Lock, Verdict};
 use crate::types::ShardId;
 use crate::util::coding::{Cursor, put_varint};
 use crate::util::time::Timestamp;
@@ -45,9 +46,8 @@ pub struct Decisions {
     pub(in crate::router) shard: ShardId,
     /// The time on the primary shard's clock before and after the decisions were looked up.
     pub(in crate::router) clocks: [Timestamp; 2],
-    /// The committed transactions, each with its chosen branch (true if its conditions held) and
-    /// the sequence number of each participant's Prepare.
-    pub(in crate::router) committed: Vec<(TxnId, bool, PrepareNumbers)>,
+    /// The committed transactions, each with the sequence number of each participant's Prepare.
+    pub(in crate::router) committed: Vec<(TxnId, Verdict, PrepareNumbers)>,
 }
 
 pub(super) fn put_locks(buffer: &mut Vec<u8>, locks: &[EncounteredLock]) {
@@ -81,9 +81,9 @@ pub(super) fn put_decisions(buffer: &mut Vec<u8>, decisions: &[Decisions]) {
             put_varint(buffer, clock.as_millis());
         }
         put_varint(buffer, committed.len() as u64);
-        for (id, succeeded, votes) in committed {
+        for (id, verdict, votes) in committed {
             put_id(buffer, *id);
-            buffer.push((*succeeded).into());
+            put_verdict(buffer, *verdict);
             put_votes(buffer, votes);
         }
     }
@@ -95,10 +95,23 @@ pub(super) fn read_decisions(cursor: &mut Cursor<'_>) -> Option<Vec<Decisions>> 
             shard: read_shard(cursor)?,
             clocks: [cursor.varint()?, cursor.varint()?].map(Timestamp::from_millis),
             committed: read_many(cursor, |cursor| {
-                Some((read_id(cursor)?, read_bool(cursor)?, read_votes(cursor)?))
+                Some((read_id(cursor)?, read_verdict(cursor)?, read_votes(cursor)?))
             })?,
         })
     })
+}
+
+pub(super) fn put_verdict(buffer: &mut Vec<u8>, Verdict { succeeded, time }: Verdict) {
+    buffer.push(u8::from(succeeded) | (u8::from(time.is_some()) << 1));
+    if let Some(time) = time {
+        put_varint(buffer, time.as_millis());
+    }
+}
+
+pub(super) fn read_verdict(cursor: &mut Cursor<'_>) -> Option<Verdict> {
+    let flags = cursor.u8().filter(|flags| *flags < 4)?;
+    let time = if flags & 2 == 0 { None } else { Some(Timestamp::from_millis(cursor.varint()?)) };
+    Some(Verdict { succeeded: flags & 1 == 1, time })
 }
 
 pub(super) fn put_ids(buffer: &mut Vec<u8>, ids: &[TxnId]) {

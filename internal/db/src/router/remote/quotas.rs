@@ -100,7 +100,8 @@ fn read_row(cursor: &mut Cursor<'_>) -> Option<TenantRow> {
 
     let mut row = TenantRow { tenant, usage, mark: None };
     if read_bool(cursor)? {
-        row.mark = Some(QuotaMark { keys: cursor.varint()?, bytes: cursor.varint()? });
+        row.mark =
+            Some(QuotaMark { keys: cursor.varint()?, bytes: cursor.varint()?, history_bytes: 0 });
     }
     Some(row)
 }
@@ -123,7 +124,7 @@ mod tests {
 
             let [keys, bytes, index_bytes, history_bytes] = numbers;
             let usage = Usage { keys, bytes, index_bytes, history_bytes };
-            let mark = flags[0].then_some(QuotaMark { keys, bytes });
+            let mark = flags[0].then_some(QuotaMark { keys, bytes, history_bytes: 0 });
             let status = QuotaStatus { generation: keys, is_counted: flags[1], mark_sequence: bytes };
             let reading = QuotaReading {
                 statuses: vec![status],

@@ -2,19 +2,20 @@
 //!
 //! | item | bytes |
 //! |---|---|
-//! | step | id (16), tag (1), and its fields: `1` write barrier; `2` take, held (1); `3` decisions, ids as in `locks.rs`; `4` decide, number of transactions (varint), each: id (16), succeeded (1); `5` page, as in a page request; `6` end, milliseconds (varint); `7` export, the request as JSON (slice) |
+//! | step | id (16), tag (1), and its fields: `1` write barrier; `2` take, held (1); `3` decisions, ids as in `locks.rs`; `4` decide, number of transactions (varint), each: id (16), verdict as in `locks.rs`; `5` page, as in a page request; `6` end, milliseconds (varint); `7` export, the request as JSON (slice) |
 //! | export page | its outcome as JSON, its rows (slices) |
 //! | view | shard, next sequence number (varint, 0: no change log), number of prepared transactions (varint), each: id (16), primary shard, prepare number (varints) |
 
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::locks::{put_id, put_ids, read_id, read_ids};
+use super::locks::{put_id, put_ids, put_verdict, read_id, read_ids, read_verdict};
 use super::{put_count, put_query, read_bool, read_count, read_many, read_query, read_shard};
 use crate::command::TxnId;
 use crate::router::query::{PageLimits, Query};
 use crate::shard::ViewInfo;
 use crate::shard::export::{ExportPage, ExportRequest};
+use crate::state_machine::locks::Verdict;
 use crate::types::ShardId;
 use crate::util::coding::{Cursor, put_slice, put_varint};
 
@@ -36,9 +37,8 @@ pub enum Step {
     Take { held: bool },
     /// Returns which of these transactions are committed in the primary shard's view.
     Decisions(Vec<TxnId>),
-    /// Applies these committed transactions to the snapshot's views. Each flag is true if the
-    /// transaction's conditions held, which selects its success branch.
-    Decide(Vec<(TxnId, bool)>),
+    /// Applies these committed transactions to the snapshot's views.
+    Decide(Vec<(TxnId, Verdict)>),
     /// Reads a page from the views.
     Page { query: Query, limits: PageLimits },
     /// Releases the views once they have been idle for this many milliseconds.
@@ -59,9 +59,9 @@ pub(super) fn put_step(buffer: &mut Vec<u8>, id: Uuid, step: &Step) {
         Step::Decide(committed) => {
             buffer.push(DECIDE);
             put_count(buffer, committed.len());
-            for (id, picked) in committed {
+            for (id, verdict) in committed {
                 put_id(buffer, *id);
-                buffer.push((*picked).into());
+                put_verdict(buffer, *verdict);
             }
         }
         Step::Page { query, limits } => {
@@ -87,9 +87,9 @@ pub(super) fn read_step(cursor: &mut Cursor<'_>) -> Option<(Uuid, Step)> {
         HOLD => Step::Hold,
         TAKE => Step::Take { held: read_bool(cursor)? },
         DECISIONS => Step::Decisions(read_ids(cursor)?),
-        DECIDE => {
-            Step::Decide(read_many(cursor, |cursor| Some((read_id(cursor)?, read_bool(cursor)?)))?)
-        }
+        DECIDE => Step::Decide(read_many(cursor, |cursor| {
+            Some((read_id(cursor)?, read_verdict(cursor)?))
+        })?),
         PAGE => {
             let query = read_query(cursor)?;
             let limits = PageLimits { items: read_count(cursor)?, bytes: read_count(cursor)? };

@@ -18,6 +18,7 @@ use crate::router::{Order, Query, ReadItem, ReadPage, ScanReport, Selection};
 use crate::shard::ViewInfo;
 use crate::shard::export::ExportRequest;
 use crate::shard::key_history::maintenance::HistoryStatus;
+use crate::state_machine::locks::Verdict;
 use crate::storage::Direction;
 use crate::types::Key;
 use crate::util::time::Timestamp;
@@ -110,10 +111,9 @@ fn index_report([reads, last_read_ms, bytes]: [u64; 3]) -> ReadResult {
 }
 
 fn one_policy_status([time, bytes]: [u64; 2]) -> ReadResult {
-    let prefix = "a/".to_owned();
-    let policy =
-        HistoryPolicy { id: 1, prefix, versions: 2, keep_seconds: 1, complete_since: Some(time) };
-    let catalog = HistoryCatalog { generation: 2, policies: vec![policy] };
+    let policy = HistoryPolicy { complete_since: Some(time), ..HistoryPolicy::new(1, "a/".into()) };
+    let catalog =
+        HistoryCatalog { generation: 2, policies: vec![policy], ..HistoryCatalog::default() };
     ReadResult::HistoryStatus(vec![HistoryStatus { catalog, sizes: vec![bytes] }])
 }
 
@@ -253,7 +253,11 @@ fn taken() -> impl Strategy<Value = (ShardId, ViewInfo)> {
 
 fn decisions() -> impl Strategy<Value = Decisions> {
     let votes = proptest::collection::vec((any::<u32>().prop_map(ShardId), any::<u64>()), 0..3);
-    let committed = (any::<u128>().prop_map(TxnId), any::<bool>(), votes);
+    let verdict = any::<(bool, Option<u64>)>().prop_map(|(succeeded, time)| Verdict {
+        succeeded,
+        time: time.map(Timestamp::from_millis),
+    });
+    let committed = (any::<u128>().prop_map(TxnId), verdict, votes);
     let committed = proptest::collection::vec(committed, 0..3);
     (any::<u32>(), any::<[u64; 2]>(), committed).prop_map(|(shard, clocks, committed)| Decisions {
         shard: ShardId(shard),
@@ -322,7 +326,7 @@ proptest! {
             Step::Hold,
             Step::Take { held: limits.0 % 2 == 0 },
             Step::Decisions(vec![TxnId(7)]),
-            Step::Decide(vec![(TxnId(1 << 100), true), (TxnId(0), false)]),
+            Step::Decide(vec![(TxnId(1 << 100), Verdict { succeeded: true, time: None }), (TxnId(0), Verdict { succeeded: false, time: Some(Timestamp::from_millis(9)) })]),
             Step::Page { query, limits: PageLimits { items: limits.0, bytes: limits.1 } },
             Step::End { after_ms: millis },
             Step::Export(ExportRequest::Changes { number: millis, skip: limits.0 }),

@@ -4,11 +4,13 @@
 //! |---|---|
 //! | query | scope, task, end of the previous page, maximum items, maximum bytes |
 //! | scope | `0` and a list of: policy, key (slice), version, shard; or `1` and a list of: policy, prefix (slice) |
-//! | task | `0` list: since, deleted only (1), omit values (1); `1` get; `2` plan: time |
+//! | task | `0` list: since, deleted only (1), omit values (1); `1` get; `2` plan: time; `3` read at: time, omit values (1); `4` count: versions, since |
 //! | position | key (slice), version |
 //! | end | `0` for none, or `1` and a position |
 //! | page | a list of: position, detail; then the page's end |
-//! | detail | `0` retained: row (slice), is a removal (1), previous version or 0, is truncated (1); `1` missing: a list of versions; `2` step: current version, bytes; `3` unreachable; `4` leased |
+//! | detail | `0` retained: row (slice), is a removal (1), previous version or 0, is truncated (1); `1` missing: a list of versions; `2` step: current version, bytes; `3` unreachable; `4` leased; `5` and `6` as `0` and `2`, with a TTL at the end; `7` surplus: count, time of the removal or 0 |
+//!
+//! The tasks from `3` and the details from `5` need cluster version 7.
 
 use bytes::Bytes;
 
@@ -29,12 +31,17 @@ const PREFIXES: u8 = 1;
 const LIST: u8 = 0;
 const GET: u8 = 1;
 const PLAN: u8 = 2;
+const READ_AT: u8 = 3;
+const COUNT: u8 = 4;
 
 const RETAINED: u8 = 0;
 const MISSING: u8 = 1;
 const STEP: u8 = 2;
 const UNREACHABLE: u8 = 3;
 const LEASED: u8 = 4;
+const RETAINED_WITH_TTL: u8 = 5;
+const STEP_WITH_TTL: u8 = 6;
+const SURPLUS: u8 = 7;
 
 pub(super) fn put_query(buffer: &mut Vec<u8>, query: &VersionQuery) {
     match &query.scope {
@@ -69,6 +76,16 @@ pub(super) fn put_query(buffer: &mut Vec<u8>, query: &VersionQuery) {
             buffer.push(PLAN);
             put_varint(buffer, time.as_millis());
         }
+        VersionTask::ReadAt { cut, omit_values } => {
+            buffer.push(READ_AT);
+            put_varint(buffer, cut.as_millis());
+            buffer.push(omit_values.into());
+        }
+        VersionTask::Count { versions, since } => {
+            buffer.push(COUNT);
+            put_varint(buffer, versions.into());
+            put_varint(buffer, since.as_millis());
+        }
     }
 
     put_end(buffer, query.after.as_ref());
@@ -100,10 +117,18 @@ pub(super) fn read_query(cursor: &mut Cursor<'_>) -> Option<VersionQuery> {
         }),
         GET => VersionTask::Get,
         PLAN => VersionTask::Plan(Timestamp::from_millis(cursor.varint()?)),
+        READ_AT => VersionTask::ReadAt {
+            cut: Timestamp::from_millis(cursor.varint()?),
+            omit_values: read_bool(cursor)?,
+        },
+        COUNT => VersionTask::Count {
+            versions: read_u32(cursor)?,
+            since: Timestamp::from_millis(cursor.varint()?),
+        },
         _ => return None,
     };
 
-    let after = if read_bool(cursor)? { Some(read_position(cursor)?) } else { None };
+    let after = if read_bool(cursor)? { Some(VersionPosition::read(cursor)?) } else { None };
     let items_max = read_count(cursor)?;
     Some(VersionQuery { scope, task, after, items_max, bytes_max: read_count(cursor)? })
 }
@@ -111,7 +136,7 @@ pub(super) fn read_query(cursor: &mut Cursor<'_>) -> Option<VersionQuery> {
 pub(super) fn put_page(buffer: &mut Vec<u8>, page: &VersionPage) {
     put_count(buffer, page.items.len());
     for VersionItem { position, detail } in &page.items {
-        put_position(buffer, position);
+        position.put(buffer);
         put_detail(buffer, detail);
     }
     put_end(buffer, page.resume_after.as_ref());
@@ -119,20 +144,24 @@ pub(super) fn put_page(buffer: &mut Vec<u8>, page: &VersionPage) {
 
 pub(super) fn read_page(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<VersionPage> {
     let items = read_many(cursor, |cursor| {
-        Some(VersionItem { position: read_position(cursor)?, detail: read_detail(bytes, cursor)? })
+        Some(VersionItem {
+            position: VersionPosition::read(cursor)?,
+            detail: read_detail(bytes, cursor)?,
+        })
     })?;
-    let resume_after = if read_bool(cursor)? { Some(read_position(cursor)?) } else { None };
+    let resume_after = if read_bool(cursor)? { Some(VersionPosition::read(cursor)?) } else { None };
     Some(VersionPage { items, resume_after })
 }
 
 fn put_detail(buffer: &mut Vec<u8>, detail: &VersionDetail) {
     match detail {
         VersionDetail::Retained(version) => {
-            buffer.push(RETAINED);
+            buffer.push(version.touched_ttl.map_or(RETAINED, |_| RETAINED_WITH_TTL));
             put_slice(buffer, &version.row.encode());
             buffer.push(version.is_removal.into());
             put_varint(buffer, version.previous.unwrap_or(Version::ABSENT).0);
             buffer.push(version.is_truncated.into());
+            put_ttl(buffer, version.touched_ttl);
         }
         VersionDetail::Missing(retained) => {
             buffer.push(MISSING);
@@ -141,10 +170,16 @@ fn put_detail(buffer: &mut Vec<u8>, detail: &VersionDetail) {
                 put_varint(buffer, version.0);
             }
         }
-        VersionDetail::Step { current, value_bytes } => {
-            buffer.push(STEP);
+        VersionDetail::Step { current, value_bytes, ttl } => {
+            buffer.push(ttl.map_or(STEP, |_| STEP_WITH_TTL));
             put_varint(buffer, current.0);
             put_count(buffer, *value_bytes);
+            put_ttl(buffer, *ttl);
+        }
+        VersionDetail::Surplus { count, removed_at } => {
+            buffer.push(SURPLUS);
+            put_varint(buffer, (*count).into());
+            put_varint(buffer, removed_at.map_or(0, Timestamp::as_millis));
         }
         VersionDetail::Unreachable => buffer.push(UNREACHABLE),
         VersionDetail::Leased => buffer.push(LEASED),
@@ -153,16 +188,22 @@ fn put_detail(buffer: &mut Vec<u8>, detail: &VersionDetail) {
 
 fn read_detail(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<VersionDetail> {
     Some(match cursor.u8()? {
-        RETAINED => VersionDetail::Retained(RetainedVersion {
+        tag @ (RETAINED | RETAINED_WITH_TTL) => VersionDetail::Retained(RetainedVersion {
             row: VersionRow::decode(&bytes.slice_ref(cursor.slice()?))?,
             is_removal: read_bool(cursor)?,
             previous: Some(Version(cursor.varint()?)).filter(|it| *it != Version::ABSENT),
             is_truncated: read_bool(cursor)?,
+            touched_ttl: if tag == RETAINED { None } else { Some(read_u32(cursor)?) },
         }),
         MISSING => VersionDetail::Missing(read_many(cursor, |it| it.varint().map(Version))?),
-        STEP => VersionDetail::Step {
+        tag @ (STEP | STEP_WITH_TTL) => VersionDetail::Step {
             current: Version(cursor.varint()?),
             value_bytes: read_count(cursor)?,
+            ttl: if tag == STEP { None } else { Some(read_u32(cursor)?) },
+        },
+        SURPLUS => VersionDetail::Surplus {
+            count: read_u32(cursor)?,
+            removed_at: Some(cursor.varint()?).filter(|it| *it > 0).map(Timestamp::from_millis),
         },
         UNREACHABLE => VersionDetail::Unreachable,
         LEASED => VersionDetail::Leased,
@@ -170,20 +211,21 @@ fn read_detail(bytes: &Bytes, cursor: &mut Cursor<'_>) -> Option<VersionDetail> 
     })
 }
 
-fn put_end(buffer: &mut Vec<u8>, end: Option<&VersionPosition>) {
-    buffer.push(end.is_some().into());
-    if let Some(end) = end {
-        put_position(buffer, end);
+fn put_ttl(buffer: &mut Vec<u8>, ttl: Option<u32>) {
+    if let Some(seconds) = ttl {
+        put_varint(buffer, seconds.into());
     }
 }
 
-pub(in crate::router) fn put_position(buffer: &mut Vec<u8>, position: &VersionPosition) {
-    put_slice(buffer, position.key.as_bytes());
-    put_varint(buffer, position.version.0);
+fn read_u32(cursor: &mut Cursor<'_>) -> Option<u32> {
+    cursor.varint()?.try_into().ok()
 }
 
-pub(in crate::router) fn read_position(cursor: &mut Cursor<'_>) -> Option<VersionPosition> {
-    Some(VersionPosition { key: read_key(cursor)?, version: Version(cursor.varint()?) })
+fn put_end(buffer: &mut Vec<u8>, end: Option<&VersionPosition>) {
+    buffer.push(end.is_some().into());
+    if let Some(end) = end {
+        end.put(buffer);
+    }
 }
 
 #[cfg(test)]
@@ -204,11 +246,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn queries_round_trip(position in positions(), task in 0..3_usize, flags: [bool; 4]) {
+        fn queries_round_trip(position in positions(), task in 0..5_usize, flags: [bool; 4]) {
             let VersionPosition { key, version } = position.clone();
             let since = Timestamp::from_millis(version.0 / 2);
             let filter = VersionFilter { since, deleted_only: flags[0], omit_values: flags[1] };
-            let task = [VersionTask::List(filter), VersionTask::Get, VersionTask::Plan(since)][task];
+            let task = [VersionTask::List(filter), VersionTask::Get, VersionTask::Plan(since), VersionTask::ReadAt { cut: since, omit_values: flags[1] }, VersionTask::Count { versions: 3, since }][task];
             let scope = if flags[2] {
                 VersionScope::Keys(vec![VersionedKey::new(3, key, version)])
             } else {
@@ -226,7 +268,7 @@ mod tests {
         }
 
         #[test]
-        fn pages_round_trip(position in positions(), value: Option<Vec<u8>>, flags: [bool; 4]) {
+        fn pages_round_trip(position in positions(), value: Option<Vec<u8>>, ttl: Option<u32>, flags: [bool; 4]) {
             let version = position.version;
             let row = VersionRow {
                 operation: VersionOperation::Put,
@@ -238,9 +280,10 @@ mod tests {
             let [is_removal, is_truncated, has_previous, has_more] = flags;
             let previous = has_previous.then_some(version);
             let details = [
-                VersionDetail::Retained(RetainedVersion { row, is_removal, previous, is_truncated }),
+                VersionDetail::Retained(RetainedVersion { row, is_removal, previous, is_truncated, touched_ttl: ttl }),
                 VersionDetail::Missing(vec![Version(1), version]),
-                VersionDetail::Step { current: version, value_bytes: 300 },
+                VersionDetail::Step { current: version, value_bytes: 300, ttl },
+                VersionDetail::Surplus { count: 2, removed_at: has_more.then_some(Timestamp::from_millis(9)) },
                 VersionDetail::Unreachable,
                 VersionDetail::Leased,
             ];

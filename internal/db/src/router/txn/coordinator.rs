@@ -8,7 +8,8 @@
 //!    keys, and returns a prepare number (`vote`).
 //! 2. **Commit** goes to the primary shard with all prepare numbers. A single log entry chooses the
 //!    branch (`operations` or `otherwise`), applies the primary's sub-transaction, and records the
-//!    decision and the outcome.
+//!    decision and the outcome. It also dates the transaction, no earlier than any participant's
+//!    history clock (`state_machine/key_history/clock.rs`).
 //! 3. The client receives the response.
 //! 4. **Finish** goes to the participants, which apply their sub-transactions and unlock.
 //! 5. **Forget** goes to the primary shard to delete the decision, batched over many transactions.
@@ -42,10 +43,10 @@ use super::super::layouts::switched_error;
 use super::super::shard_map::ShardMap;
 use super::super::{Router, rejection_error, wait};
 use super::sub_txns::{
-    PreparedSubTxn, SubTxn, participant_results, participant_violations, split_by_shard, with_found,
+    PreparedSubTxn, SubTxn, participant_findings, participant_results, split_by_shard, with_found,
 };
 use crate::command::{
-    BranchViolations, Change, Command, Commit, CommitDecision, Operation, Outcome, Prepare,
+    Attribution, Change, Command, Commit, DetailedStep, Operation, Outcome, Prepare, PrepareNumber,
     PrepareNumbers, Txn, TxnId, TxnOutcome, TxnStep, TxnStepResult,
 };
 use crate::error::{Error, Kind, Reason, Result};
@@ -53,7 +54,7 @@ use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
 use crate::raft::types::{random_id, spawn};
 use crate::state_machine::Fingerprint;
-use crate::state_machine::locks::AGE_RANDOM_BITS;
+use crate::state_machine::locks::{AGE_RANDOM_BITS, Verdict};
 use crate::types::{RequestId, ShardId};
 use crate::util::time::Timestamp;
 
@@ -164,7 +165,7 @@ struct Attempt {
 /// The primary shard's response to Commit.
 struct CommitResponse {
     /// An error means that the primary shard will never commit this attempt.
-    answer: Result<TxnStepResult>,
+    answer: Result<DetailedStep>,
     /// True if an earlier Commit of this attempt got no response, and may have been applied.
     was_resent: bool,
 }
@@ -263,11 +264,16 @@ impl Coordinator {
             rest: participant_results(&self.request.txn, &part, &others),
             part: part.txn,
         };
-        let violations = participant_violations(&others).map(Box::new);
+        let findings = participant_findings(&others).map(Box::new);
+        let change = Change::TxnStep(Box::new(TxnStep::Commit(commit)), findings);
+        let mut command = self.router.command(change, self.request.request_id.clone());
+        if let Some(time) = others.iter().filter_map(|other| other.time).max() {
+            command.attribution = Some(Attribution::dated(command.attribution.as_ref(), time));
+        }
 
         // If the outcome of Commit is unknown, leave the participants' locks in place. The
         // participants will query the primary shard for the decision.
-        let response = self.commit(this, commit, violations).await;
+        let response = self.commit(this, command).await;
         if response
             .as_ref()
             .map_or_else(|_| injected_bugs::is(Bug::BlindAbort), |it| it.answer.is_err())
@@ -275,10 +281,10 @@ impl Coordinator {
             self.abort(this.id, &shards);
         }
         let CommitResponse { answer, was_resent } = response?;
-        let answer = answer?;
+        let DetailedStep { result: answer, time, .. } = answer?;
 
         if let TxnStepResult::Answered { committed: true, outcome } = answer {
-            self.broadcast_commit(this, &outcome, votes);
+            self.broadcast_commit(this, Verdict { succeeded: outcome.succeeded(), time }, votes);
             let reads_are_lost = was_resent && primary_reads[usize::from(!outcome.succeeded())];
             if reads_are_lost && !injected_bugs::is(Bug::RereadAfterCommit) {
                 let message = "the transaction was applied, but the values that it read were lost because a response between nodes did not arrive";
@@ -320,13 +326,19 @@ impl Coordinator {
             let outcome =
                 self.router.take_txn_step(shard, TxnStep::Prepare(prepare), until).await?;
 
-            let (result, violations) = match outcome {
-                Outcome::TxnStep(result) => (*result, BranchViolations::default()),
-                Outcome::PreparedOverQuota(prepared) => (prepared.result, prepared.violations),
-                _ => return Ok(None),
+            let Ok(DetailedStep { result, findings, time }) = outcome.try_into() else {
+                return Ok(None);
             };
             let TxnStepResult::Prepared { vote, failed, lists } = result else { return Ok(None) };
-            Ok::<_, Error>(Some(PreparedSubTxn { shard, part, vote, failed, lists, violations }))
+            Ok::<_, Error>(Some(PreparedSubTxn {
+                shard,
+                part,
+                vote,
+                failed,
+                lists,
+                findings,
+                time,
+            }))
         });
 
         let mut prepared = Some(Vec::new());
@@ -348,27 +360,18 @@ impl Coordinator {
 
     /// Sends Commit to the primary shard, which records the decision. Any result other than
     /// "committed" is final: the primary will never commit this attempt. Fails if the decision is unknown.
-    async fn commit(
-        &self,
-        this: Attempt,
-        commit: Commit,
-        violations: Option<Box<BranchViolations>>,
-    ) -> Result<CommitResponse> {
+    async fn commit(&self, this: Attempt, command: Command) -> Result<CommitResponse> {
         let Attempt { id, home, not_after, .. } = this;
-        let step = TxnStep::Commit(commit);
         let mut doubt: Option<Error> = None;
         loop {
-            let change = Change::TxnStep(Box::new(step.clone()), violations.clone());
-            let command = self.router.command(change, self.request.request_id.clone());
-            let answer = match self.router.shard_of_id(home)?.propose_command(command) {
+            let answer = match self.router.shard_of_id(home)?.propose_command(command.clone()) {
                 Ok(ticket) => wait(ticket, self.deadline).await,
                 Err(error) => Err(error),
             };
 
             let lost = answer.as_ref().err().filter(|error| error.kind() == Kind::Unknown).cloned();
             let answer = match answer {
-                Ok(Outcome::TxnStep(answer)) => Ok(*answer),
-                Ok(Outcome::Locked) => Ok(TxnStepResult::Done),
+                Ok(Outcome::Locked) => Ok(TxnStepResult::Done.into()),
                 Ok(Outcome::PutMany { count }) if self.request.is_batch_of(count) => {
                     // The primary shard already applied this batch as a single command. Report
                     // success, without results because a batch has none.
@@ -377,18 +380,19 @@ impl Coordinator {
                         failed: Vec::new(),
                         results: Vec::new(),
                     };
-                    Ok(TxnStepResult::Answered { committed: false, outcome })
+                    Ok(TxnStepResult::Answered { committed: false, outcome }.into())
                 }
                 Ok(Outcome::PutMany { .. }) => {
                     Err(rejection_error(Outcome::RequestIdReused, self.request.request_id.as_ref()))
                 }
-                Ok(other) => Err(rejection_error(other, self.request.request_id.as_ref())),
+                Ok(other) => DetailedStep::try_from(other)
+                    .map_err(|other| rejection_error(other, self.request.request_id.as_ref())),
                 Err(error) => Err(error),
             };
 
             // After an unknown outcome, a rejection is not final: the earlier Commit may yet apply.
             let is_final = matches!(
-                answer,
+                answer.as_ref().map(|answer| &answer.result),
                 Ok(TxnStepResult::Answered { committed: true, .. } | TxnStepResult::Over)
             );
             let response = CommitResponse { answer, was_resent: doubt.is_some() };
@@ -414,13 +418,12 @@ impl Coordinator {
     }
 
     /// Sends the commit decision to the participants in the background.
-    fn broadcast_commit(&self, this: Attempt, outcome: &TxnOutcome, votes: PrepareNumbers) {
-        let TxnOutcome::Done { succeeded, .. } = *outcome else { return };
+    fn broadcast_commit(&self, this: Attempt, verdict: Verdict, votes: PrepareNumbers) {
         let router = self.router.clone();
         spawn(async move {
             let deadline = Instant::now() + FINISH_WITHIN;
             let told = votes.into_iter().map(|(shard, vote)| {
-                router.finish(shard, this.id, Some(CommitDecision { succeeded, vote }), deadline)
+                router.finish(shard, this.id, Some((verdict, vote)), deadline)
             });
             if join_all(told).await.iter().all(Result::is_ok) {
                 router.txns.record_finished(this.home, this.id);
@@ -432,8 +435,7 @@ impl Coordinator {
     /// so it is ordered before later commands.
     fn abort(&self, id: TxnId, shards: &[ShardId]) -> JoinHandle<()> {
         let finish = |shard: &ShardId| {
-            let change = Change::txn_step(TxnStep::Finish { id, decided: None });
-            let command = Command::from(change);
+            let command = Verdict::finish_command(id, None);
             self.router.shard_of_id(*shard).and_then(|shard| shard.propose_command(command)).ok()
         };
         // A participant that misses the abort queries the primary shard later.
@@ -443,7 +445,8 @@ impl Coordinator {
 }
 
 impl Router {
-    /// Sends a transaction's decision to a participant. `None` means abort.
+    /// Sends a transaction's verdict and the participant's prepare number to that participant. `None`
+    /// means abort.
     ///
     /// # Errors
     ///
@@ -452,13 +455,15 @@ impl Router {
         &self,
         shard: ShardId,
         id: TxnId,
-        decided: Option<CommitDecision>,
+        committed: Option<(Verdict, PrepareNumber)>,
         deadline: Instant,
     ) -> Result<()> {
-        self.take_txn_step(shard, TxnStep::Finish { id, decided }, deadline).await.map(drop)
+        let command = Verdict::finish_command(id, committed);
+        let ticket = self.shard_of_id(shard)?.route().propose_until(command, Some(deadline))?;
+        wait(ticket, deadline).await.map(drop)
     }
 
-    /// Resolves a transaction on its primary shard. If it committed, returns the chosen branch and
+    /// Resolves a transaction on its primary shard. If it committed, returns the verdict and
     /// the sequence number of each participant's Prepare. Returns `None` if the transaction did not
     /// commit, in which case it never will.
     ///
@@ -471,16 +476,13 @@ impl Router {
         id: TxnId,
         not_after: Timestamp,
         deadline: Instant,
-    ) -> Result<Option<(bool, PrepareNumbers)>> {
-        let step = TxnStep::Settle { id, not_after };
-        match self.take_txn_step(home, step, deadline).await? {
-            Outcome::TxnStep(answer) => match *answer {
-                TxnStepResult::Settled { succeeded, votes } => {
-                    Ok(succeeded.map(|succeeded| (succeeded, votes)))
-                }
-                other => Err(rejection_error(Outcome::TxnStep(Box::new(other)), None)),
-            },
-            other => Err(rejection_error(other, None)),
+    ) -> Result<Option<(Verdict, PrepareNumbers)>> {
+        let outcome = self.take_txn_step(home, TxnStep::Settle { id, not_after }, deadline).await?;
+        match DetailedStep::try_from(outcome).map_err(|other| rejection_error(other, None))? {
+            DetailedStep { result: TxnStepResult::Settled { succeeded, votes }, time, .. } => {
+                Ok(succeeded.map(|succeeded| (Verdict { succeeded, time }, votes)))
+            }
+            other => Err(rejection_error(other.into(), None)),
         }
     }
 

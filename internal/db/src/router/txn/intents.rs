@@ -25,10 +25,11 @@ use super::super::gather::GatherResult;
 use super::super::remote::{Decisions, EncounteredLock};
 use super::super::shard_map::ShardMap;
 use super::super::typed_read::Read;
-use crate::command::{CommitDecision, TxnId};
+use crate::command::TxnId;
 use crate::error::{Error, Reason, Result};
 use crate::injected_bugs::{self, Bug};
 use crate::shard::{Freshness, ReadHandle};
+use crate::state_machine::locks::Verdict;
 use crate::types::ShardId;
 
 /// Initial backoff before rereading a shard that has yet to apply a decision. It doubles each time.
@@ -142,11 +143,10 @@ impl Router {
         }
 
         committed.retain(|(lock, _)| retries.previous.contains(lock));
-        for (lock, succeeded) in committed {
-            let decided = CommitDecision { succeeded, vote: lock.vote };
+        for (lock, verdict) in committed {
             // Ignore errors, because the coordinator may also deliver the decision. The next read
             // shows whether it was applied.
-            let _ = self.finish(lock.shard, lock.id, Some(decided), deadline).await;
+            let _ = self.finish(lock.shard, lock.id, Some((verdict, lock.vote)), deadline).await;
         }
 
         retries.previous = locks;
@@ -166,7 +166,7 @@ impl Router {
         met: &BTreeSet<EncounteredLock>,
         late: &mut BTreeSet<EncounteredLock>,
         deadline: Instant,
-    ) -> Result<Option<Vec<(EncounteredLock, bool)>>> {
+    ) -> Result<Option<Vec<(EncounteredLock, Verdict)>>> {
         let mut homes = BTreeMap::<ShardId, Vec<EncounteredLock>>::new();
         for lock in met {
             homes.entry(lock.home).or_default().push(*lock);
@@ -185,11 +185,11 @@ impl Router {
                 for lock in &locks {
                     let found = decisions.committed.iter().find(|(id, ..)| *id == lock.id);
                     match found {
-                        Some((_, succeeded, votes)) => {
+                        Some((_, verdict, votes)) => {
                             // The commit decision applies to this lock only if it lists the
                             // sequence number of the Prepare that took the lock.
                             if votes.contains(&(lock.shard, lock.vote)) {
-                                committed.push((*lock, *succeeded));
+                                committed.push((*lock, *verdict));
                                 is_right = false;
                             }
                         }
@@ -221,7 +221,7 @@ pub(in crate::router) fn decisions_of(
     let mut committed = Vec::new();
     for id in ids {
         if let Some(decision) = handle.decision_of(*id)? {
-            committed.push((*id, decision.succeeded(), decision.votes));
+            committed.push((*id, decision.verdict(), decision.votes));
         }
     }
     Ok(Decisions { shard, clocks: [before, handle.clock()], committed })

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::super::Router;
-use crate::command::{CommitDecision, PrepareNumbers, TxnId, TxnStep};
+use crate::command::{PrepareNumbers, TxnId, TxnStep};
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::prelude::*;
@@ -95,9 +95,8 @@ impl Router {
         } else {
             self.resolve_on_primary(held.home, id, held.not_after, deadline).await?
         };
-        let decided = decided.and_then(|(succeeded, votes)| {
-            let is_named = votes.contains(&(shard, held.vote));
-            is_named.then_some(CommitDecision { succeeded, vote: held.vote })
+        let decided = decided.and_then(|(verdict, votes)| {
+            votes.contains(&(shard, held.vote)).then_some((verdict, held.vote))
         });
         self.finish(shard, id, decided, deadline).await
     }
@@ -111,11 +110,11 @@ impl Router {
         decision: Decision,
         deadline: Instant,
     ) -> Result<()> {
-        let succeeded = decision.succeeded();
+        let verdict = decision.verdict();
         let votes: PrepareNumbers = decision.votes;
-        let told = votes.into_iter().map(|(shard, vote)| {
-            self.finish(shard, id, Some(CommitDecision { succeeded, vote }), deadline)
-        });
+        let told = votes
+            .into_iter()
+            .map(|(shard, vote)| self.finish(shard, id, Some((verdict, vote)), deadline));
         if injected_bugs::is(Bug::EarlyForget) {
             self.forget(home, vec![id], deadline).await?;
         }

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use super::super::shard_map::ShardMap;
 use crate::command::{
-    BranchViolations, OperationError, OperationResult, OperationViolation, ParticipantResults,
-    PrepareNumber, PreparedResult, Txn, TxnOutcome,
+    OperationError, OperationResult, OperationViolation, ParticipantResults, PrepareNumber,
+    PreparedResult, QuotaFindings, Txn, TxnOutcome,
 };
 use crate::types::{Key, ShardId};
+use crate::util::time::Timestamp;
 
 /// The part of a transaction that belongs to one shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -31,8 +32,9 @@ pub(super) struct PreparedSubTxn {
     /// The results that the sub-transaction would produce in each of its two branches, that is, if
     /// the conditions hold and if they do not.
     pub(super) lists: [Vec<PreparedResult>; 2],
-    /// The first operation of each branch that a quota rejects.
-    pub(super) violations: BranchViolations,
+    pub(super) findings: QuotaFindings,
+    /// The earliest history time that the transaction may get.
+    pub(super) time: Option<Timestamp>,
 }
 
 /// Splits `txn` into one sub-transaction per shard.
@@ -107,13 +109,16 @@ pub(super) fn participant_results(
     rest
 }
 
-/// Returns the participants' first quota violation in each branch, or `None` if they have none.
-pub(super) fn participant_violations(others: &[PreparedSubTxn]) -> Option<BranchViolations> {
-    let mut merged = BranchViolations::default();
-    for PreparedSubTxn { part, violations, .. } in others {
-        for (list, rejected) in violations.0.iter().enumerate() {
-            if let Some(OperationViolation { position, violation }) = rejected {
+/// Merges the participants' quota findings. Returns `None` if they have none.
+pub(super) fn participant_findings(others: &[PreparedSubTxn]) -> Option<QuotaFindings> {
+    let mut merged = QuotaFindings::default();
+    for PreparedSubTxn { part, findings, .. } in others {
+        for list in 0..2 {
+            if let Some(OperationViolation { position, violation }) = &findings.violations[list] {
                 merged.add(list, part.operations[list][*position as usize], violation.clone());
+            }
+            for balance in &findings.balances[list] {
+                balance.clone().add_to(&mut merged.balances[list]);
             }
         }
     }
@@ -162,27 +167,35 @@ mod tests {
     fn first_violation_of_the_entire_branch_is_reported() {
         let rejected = |position, tenant: &str| {
             let [quota, tenant] = ["*/", tenant].map(str::to_owned);
-            let violation =
-                QuotaViolation { quota, tenant, limit: QuotaLimit::Keys, max: 1, used: 1 };
-            BranchViolations([None, Some(OperationViolation { position, violation })])
+            let violation = QuotaViolation {
+                quota,
+                tenant,
+                limit: QuotaLimit::Keys,
+                max: 1,
+                used: 1,
+                history_bytes: 0,
+            };
+            let violations = [None, Some(OperationViolation { position, violation })];
+            QuotaFindings { violations, ..QuotaFindings::default() }
         };
-        let prepared = |positions, violations| PreparedSubTxn {
+        let prepared = |positions, findings| PreparedSubTxn {
             shard: ShardId(1),
             part: SubTxn { operations: [Vec::new(), positions], ..SubTxn::default() },
             vote: 5,
             failed: Vec::new(),
             lists: [Vec::new(), Vec::new()],
-            violations,
+            findings,
+            time: None,
         };
         let others = [
-            prepared(vec![0], BranchViolations::default()),
+            prepared(vec![0], QuotaFindings::default()),
             prepared(vec![3], rejected(0, "a/")),
             prepared(vec![1, 2], rejected(1, "b/")),
             prepared(vec![4], rejected(0, "c/")),
         ];
 
-        assert_eq!(participant_violations(&others[..1]), None);
-        assert_eq!(participant_violations(&others), Some(rejected(2, "b/")));
+        assert_eq!(participant_findings(&others[..1]), None);
+        assert_eq!(participant_findings(&others), Some(rejected(2, "b/")));
     }
 
     #[test]
@@ -206,8 +219,8 @@ mod tests {
         };
         let prepared = |lists| {
             let (shard, part, failed) = (ShardId(1), part.clone(), vec![1]);
-            let violations = BranchViolations::default();
-            vec![PreparedSubTxn { shard, part, vote: 5, failed, lists, violations }]
+            let findings = QuotaFindings::default();
+            vec![PreparedSubTxn { shard, part, vote: 5, failed, lists, findings, time: None }]
         };
         let lists = [vec![Ok(OperationResult::Delete(true))], vec![Ok(found(10)), Ok(found(20))]];
         let others = prepared(lists.clone());

@@ -11,13 +11,13 @@ use crate::cluster::{HistoryCatalog, HistoryPolicy};
 use crate::command::{PrepareNumber, TxnId};
 use crate::error::Result;
 use crate::raft::state::views::View;
-use crate::state_machine::key_history::NewVersion;
+use crate::state_machine::key_history::IntentChange;
 use crate::state_machine::key_history::rows::{
     CATALOG, Timeline, TimelineEntry, VersionRow, malformed, read_catalog, read_timeline,
     read_version,
 };
 use crate::state_machine::last_version;
-use crate::state_machine::locks::{locked_rows, prepared_before};
+use crate::state_machine::locks::{Verdict, locked_rows, prepared_before};
 use crate::storage::{Direction, Reader};
 use crate::types::{ShardId, Version};
 use crate::util::time::Timestamp;
@@ -29,6 +29,9 @@ use crate::util::time::Timestamp;
 pub struct HistoryMark {
     /// The generation of the shard's catalog.
     pub generation: u64,
+    /// True if the catalog has the formats of cluster version 7.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_epochs: bool,
     /// Later writes, including those of prepared transactions, have higher versions.
     version: u64,
     /// The shard's clock, which identifies the old versions that a later backfill records.
@@ -47,7 +50,7 @@ pub struct HistoryRequest {
 
 /// The versions that a shard's committed transactions will record when they finish, by key.
 #[derive(Debug, Default)]
-pub struct UnfinishedVersions(BTreeMap<String, Vec<NewVersion>>);
+pub struct UnfinishedVersions(BTreeMap<String, Vec<IntentChange>>);
 
 /// The state of one page.
 pub(super) struct HistoryExport {
@@ -64,6 +67,7 @@ impl HistoryMark {
 
         Ok(Some(Self {
             generation: catalog.generation,
+            has_epochs: catalog.needs_version_7(),
             version: prepared
                 .iter()
                 .map(|(_, txn)| txn.vote)
@@ -133,7 +137,7 @@ impl UnfinishedVersions {
         Ok(versions)
     }
 
-    /// Adds the versions of one row; see [`NewVersion::of_prepared_row`].
+    /// Adds the versions of one row; see [`IntentChange::of_prepared_row`].
     ///
     /// # Errors
     ///
@@ -142,9 +146,9 @@ impl UnfinishedVersions {
         &mut self,
         key: &[u8],
         row: &[u8],
-        decide: impl Fn(ShardId, TxnId, PrepareNumber) -> Option<bool>,
+        decide: impl Fn(ShardId, TxnId, PrepareNumber) -> Option<Verdict>,
     ) -> Result<()> {
-        for (key, version) in NewVersion::of_prepared_row(key, row, decide)? {
+        for (key, version) in IntentChange::of_prepared_row(key, row, decide)? {
             self.0.entry(key.into_string()).or_default().push(version);
         }
         Ok(())
@@ -162,10 +166,17 @@ impl UnfinishedVersions {
         policy: &HistoryPolicy,
     ) -> BTreeMap<Version, VersionRow> {
         let mut rows = BTreeMap::new();
-        for new in self.0.get(key).into_iter().flatten() {
-            let (row, dropped) = new.clone().append_to(timeline, policy);
-            rows.insert(new.version, row);
-            rows.retain(|version, _| !dropped.contains(version));
+        for change in self.0.get(key).into_iter().flatten() {
+            match change {
+                IntentChange::Touch(touch) => {
+                    timeline.touch(*touch);
+                }
+                IntentChange::Version(new) => {
+                    let (row, dropped) = new.clone().append_to(timeline, policy);
+                    rows.insert(new.version, row);
+                    rows.retain(|version, _| !dropped.contains(version));
+                }
+            }
         }
         rows
     }

@@ -169,7 +169,7 @@ impl ExaminedKeys {
             PassKind::Backfill => document_key(&[]).to_vec(),
             PassKind::Sweep => row_prefix(TIMELINE, policy.id).to_vec(),
         };
-        let prefix = policy.prefix.as_bytes();
+        let prefix = policy.scope.literal_prefix().as_bytes();
         let start = [&table[..], start.max(prefix)].concat();
         let end = beyond_prefix(&[&table[..], prefix].concat());
         let mut rows = engine.scan(KeyRange::new(&start, end.as_deref()), Direction::Forward)?;
@@ -235,6 +235,10 @@ fn is_unrecorded(
     key: &[u8],
     row: &[u8],
 ) -> Result<bool> {
+    if !policy.scope.contains(key) {
+        return Ok(false);
+    }
+
     let corrupt = || Error::new(Reason::Corruption, "a stored document is malformed");
     let document = StoredDocument::decode(row).ok_or_else(corrupt)?;
     Ok(read_timeline(engine, policy.id, key)?.live_version() != Some(document.version))

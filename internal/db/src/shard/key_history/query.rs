@@ -3,8 +3,11 @@
 
 use std::cmp::Reverse;
 
+use crate::command::TtlSeconds;
+use crate::command::fields::read_key;
 use crate::state_machine::key_history::rows::VersionRow;
 use crate::types::{Key, ShardId, Version};
+use crate::util::coding::{Cursor, put_slice, put_varint};
 use crate::util::time::Timestamp;
 
 /// An upper bound for the numbers and the framing of one item.
@@ -27,7 +30,8 @@ pub struct VersionQuery {
 pub enum VersionScope {
     /// Distinct keys, in order.
     Keys(Vec<VersionedKey>),
-    /// Disjoint prefixes in order, each with the id of the policy that covers it.
+    /// Prefixes in order, each with the id of the policy whose keys it selects. They overlap only if a
+    /// policy has a pattern.
     Prefixes(Vec<(u64, String)>),
 }
 
@@ -50,20 +54,28 @@ pub enum VersionTask {
     List(VersionFilter),
     /// Exactly one item: the requested version, or [`VersionDetail::Missing`].
     Get,
-    /// At most one item, which says how to return the key to its state at this time.
+    /// At most one item, which says how to return the key to its state at this history time.
     Plan(Timestamp),
+    /// At most one item: the version that the key had at the history time `cut`, or
+    /// [`VersionDetail::Unreachable`]. Needs cluster version 7.
+    ReadAt { cut: Timestamp, omit_values: bool },
+    /// One [`VersionDetail::Surplus`], which counts the versions beyond the limit `versions`, and the
+    /// versions that were replaced before the history time `since`. Needs cluster version 7.
+    Count { versions: u32, since: Timestamp },
 }
 
 /// The options of a listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VersionFilter {
+    /// The earliest history time.
     pub since: Timestamp,
     /// Selects only a removal that is its key's newest version.
     pub deleted_only: bool,
     pub omit_values: bool,
 }
 
-/// A position in the results. Version 0 follows all versions of the key.
+/// A position in the results. Version 0 follows all versions of the key, and
+/// [`Self::before`] precedes them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VersionPosition {
     pub key: Key,
@@ -87,8 +99,16 @@ pub enum VersionDetail {
     Step {
         current: Version,
         value_bytes: usize,
+        /// The TTL to restore, where 0 means permanent. `None` if the version is always permanent.
+        ttl: Option<u32>,
     },
-    /// The key's history does not reach the plan's time.
+    /// The result of [`VersionTask::Count`].
+    Surplus {
+        count: u32,
+        /// The history time of the removal, if the key is deleted.
+        removed_at: Option<Timestamp>,
+    },
+    /// The key's history does not reach the query's time.
     Unreachable,
     /// The key has changed, and had a lease then or has one now.
     Leased,
@@ -103,6 +123,8 @@ pub struct RetainedVersion {
     pub previous: Option<Version>,
     /// True for the oldest version, if earlier ones were dropped.
     pub is_truncated: bool,
+    /// The TTL from the version's last touch, where 0 means permanent.
+    pub touched_ttl: Option<u32>,
 }
 
 /// A page of results.
@@ -129,6 +151,22 @@ impl VersionScope {
 }
 
 impl VersionPosition {
+    /// Returns the position at which the results of `key` start.
+    pub const fn before(key: Key) -> Self {
+        Self { key, version: Version(u64::MAX) }
+    }
+
+    /// Appends the encoding for peers and page tokens: the key (slice) and the version (varint).
+    pub fn put(&self, buffer: &mut Vec<u8>) {
+        put_slice(buffer, self.key.as_bytes());
+        put_varint(buffer, self.version.0);
+    }
+
+    /// Reads what [`Self::put`] wrote. Returns `None` if it is malformed.
+    pub fn read(cursor: &mut Cursor<'_>) -> Option<Self> {
+        Some(Self { key: read_key(cursor)?, version: Version(cursor.varint()?) })
+    }
+
     /// Returns a value that sorts in the order of the results.
     pub(crate) const fn rank(&self) -> (&Key, Reverse<Version>) {
         (&self.key, Reverse(self.version))
@@ -146,10 +184,17 @@ impl VersionItem {
             }
             VersionDetail::Missing(retained) => size_of_val(&retained[..]),
             VersionDetail::Step { value_bytes, .. } => value_bytes.saturating_add(key_bytes),
-            VersionDetail::Unreachable | VersionDetail::Leased => key_bytes,
+            VersionDetail::Unreachable | VersionDetail::Leased | VersionDetail::Surplus { .. } => {
+                key_bytes
+            }
         };
         detail_bytes.saturating_add(key_bytes + ITEM_BYTES)
     }
+}
+
+/// Returns `ttl` in seconds, or 0 for a permanent value.
+pub(super) fn seconds(ttl: Option<TtlSeconds>) -> u32 {
+    ttl.map_or(0, TtlSeconds::get)
 }
 
 pub(super) fn value_bytes(row: &VersionRow) -> usize {

@@ -8,14 +8,14 @@ use bytes::Bytes;
 
 use super::query::{
     RetainedVersion, VersionDetail, VersionFilter, VersionItem, VersionPage, VersionPosition,
-    VersionQuery, VersionScope, VersionTask, VersionedKey, value_bytes,
+    VersionQuery, VersionScope, VersionTask, VersionedKey, seconds, value_bytes,
 };
 use crate::command::Attribution;
 use crate::error::Result;
 use crate::shard::{ReadHandle, decode, key_text};
 use crate::state_machine::key_history::rows::{
-    HistoryRowKey, Timeline, VersionOperation, VersionRow, malformed, read_timeline, read_version,
-    timeline_key,
+    CLOCK, HistoryRowKey, Timeline, VersionOperation, VersionRow, malformed, read_timeline,
+    read_version, timeline_key,
 };
 use crate::state_machine::locks::{Lock, lock_of, locks_in};
 use crate::state_machine::record::document_key;
@@ -70,11 +70,7 @@ pub(crate) fn read_version_page(views: &ShardViews, query: &VersionQuery) -> Res
     let mut reader = PageReader { query, page: VersionPage::default(), bytes: 0, work_bytes: 0 };
     match &query.scope {
         VersionScope::Keys(keys) => reader.read_keys(views, keys)?,
-        VersionScope::Prefixes(prefixes) => {
-            for (policy, prefix) in prefixes {
-                reader.read_prefix(views, *policy, prefix)?;
-            }
-        }
+        VersionScope::Prefixes(prefixes) => reader.read_prefixes(views, prefixes)?,
     }
     Ok(reader.page)
 }
@@ -85,6 +81,15 @@ struct KeyHistory<'a> {
     policy: u64,
     key: &'a Key,
     timeline: Timeline,
+}
+
+/// A key at a past time.
+enum PastState {
+    Absent,
+    /// The key had the version at this position in its timeline.
+    Stored(usize),
+    /// The versions of that time were trimmed or purged.
+    Unknown,
 }
 
 /// A page that is being filled.
@@ -109,33 +114,38 @@ impl PageReader<'_> {
         Ok(())
     }
 
-    fn read_prefix(&mut self, views: &ShardViews, policy: u64, prefix: &str) -> Result<()> {
+    fn read_prefixes(&mut self, views: &ShardViews, prefixes: &[(u64, String)]) -> Result<()> {
         let after = self.query.after.as_ref().map_or("", |after| after.key.as_str());
-        let first = after.max(prefix);
-        if self.has_ended() || !first.starts_with(prefix) {
-            return Ok(());
-        }
+        let mut unopened =
+            prefixes.iter().filter(|(_, it)| after.max(it).starts_with(it)).peekable();
 
-        let start = timeline_key(policy, first.as_bytes());
-        let end = beyond_prefix(&timeline_key(policy, prefix.as_bytes()));
-        let rows = KeyRange::new(&start, end.as_deref());
-
-        // The next timeline of each shard, by key.
-        let mut heads = BTreeMap::new();
-        for (shard, view) in views {
-            let mut scan = view.scan(rows, Direction::Forward)?;
-            if let Some((key, timeline)) = next_timeline(&mut *scan)? {
-                heads.insert((key, shard), (timeline, scan));
+        // The next timeline of each shard and open prefix, by key.
+        let mut heads = BTreeMap::<(Key, ShardId, u64), _>::new();
+        while !self.has_ended() {
+            // A prefix is opened only when the merge reaches it, which bounds the number of scans.
+            let next = heads.first_key_value().map(|((key, ..), _)| key.as_str());
+            if let Some((policy, prefix)) =
+                unopened.next_if(|(_, it)| next.is_none_or(|next| **it <= *next))
+            {
+                let start = timeline_key(*policy, after.max(prefix).as_bytes());
+                let end = beyond_prefix(&timeline_key(*policy, prefix.as_bytes()));
+                for (&shard, view) in views {
+                    let mut scan =
+                        view.scan(KeyRange::new(&start, end.as_deref()), Direction::Forward)?;
+                    if let Some((key, timeline)) = next_timeline(&mut *scan)? {
+                        heads.insert((key, shard, *policy), (timeline, scan));
+                    }
+                }
+                continue;
             }
-        }
 
-        while !self.has_ended()
-            && let Some(((key, shard), (timeline, mut scan))) = heads.pop_first()
-        {
-            let history = KeyHistory { view: &*views[shard], policy, key: &key, timeline };
+            let Some(((key, shard, policy), (timeline, mut scan))) = heads.pop_first() else {
+                break;
+            };
+            let history = KeyHistory { view: &*views[&shard], policy, key: &key, timeline };
             self.visit(&history, Version::ABSENT)?;
             if let Some((key, timeline)) = next_timeline(&mut *scan)? {
-                heads.insert((key, shard), (timeline, scan));
+                heads.insert((key, shard, policy), (timeline, scan));
             }
         }
         Ok(())
@@ -145,14 +155,20 @@ impl PageReader<'_> {
     fn visit(&mut self, history: &KeyHistory<'_>, wanted: Version) -> Result<()> {
         let entries = &history.timeline.entries;
         self.work_bytes += ROW_BYTES + history.key.as_bytes().len() + size_of_val(&entries[..]);
-        let is_resumed = self.query.after.as_ref().is_some_and(|after| after.key >= *history.key);
+        let start = (history.key, Reverse(Version(u64::MAX)));
+        let is_resumed = self.query.after.as_ref().is_some_and(|after| after.rank() > start);
 
         match self.query.task {
             VersionTask::List(filter) => self.list(history, filter)?,
             _ if is_resumed => {}
             VersionTask::Get => {
                 let detail = match entries.iter().position(|entry| entry.version == wanted) {
-                    Some(index) => VersionDetail::Retained(self.retained(history, index)?),
+                    Some(index) => VersionDetail::Retained(self.retained(
+                        history,
+                        index,
+                        Timestamp::NEVER,
+                        false,
+                    )?),
                     None => VersionDetail::Missing(entries.iter().map(|it| it.version).collect()),
                 };
                 self.push(history.key, wanted, detail);
@@ -160,6 +176,33 @@ impl PageReader<'_> {
             VersionTask::Plan(time) => {
                 if let Some((version, detail)) = self.plan(history, time)? {
                     self.push(history.key, version, detail);
+                }
+            }
+            VersionTask::ReadAt { cut, omit_values } => match self.state_at(history, cut)? {
+                PastState::Absent => {}
+                PastState::Unknown => {
+                    self.push(history.key, Version::ABSENT, VersionDetail::Unreachable);
+                }
+                PastState::Stored(index) => {
+                    let version = self.retained(history, index, cut, omit_values)?;
+                    self.push(
+                        history.key,
+                        entries[index].version,
+                        VersionDetail::Retained(version),
+                    );
+                }
+            },
+            VersionTask::Count { versions, since } => {
+                if let Some(newest) = entries.last() {
+                    let count =
+                        history.timeline.count_surplus(versions, |entry| entry.time < since);
+                    let count = u32::try_from(count).expect("a timeline is short");
+                    let removed_at = newest.is_removal.then_some(newest.time);
+                    self.push(
+                        history.key,
+                        Version::ABSENT,
+                        VersionDetail::Surplus { count, removed_at },
+                    );
                 }
             }
         }
@@ -182,13 +225,7 @@ impl PageReader<'_> {
                 continue;
             }
 
-            let mut version = self.retained(history, index)?;
-            if filter.omit_values {
-                // The attribution shares the row's buffer, and would keep the value in memory.
-                let copy = Bytes::copy_from_slice(version.row.attribution.as_bytes());
-                version.row.attribution = Attribution::decode(copy).ok_or_else(malformed)?;
-                version.row.value = None;
-            }
+            let version = self.retained(history, index, Timestamp::NEVER, filter.omit_values)?;
             self.push(history.key, entry.version, VersionDetail::Retained(version));
 
             if self.has_ended() || self.work_bytes >= WORK_BYTES_MAX {
@@ -199,27 +236,41 @@ impl PageReader<'_> {
         Ok(())
     }
 
-    /// Compares a key with its state at `time`. Returns `None` if a rollback has nothing to change.
+    /// Finds the version that a key had at the history time `cut`.
+    fn state_at(&mut self, history: &KeyHistory<'_>, cut: Timestamp) -> Result<PastState> {
+        let Timeline { entries, is_truncated, .. } = &history.timeline;
+        Ok(match entries.iter().rposition(|entry| entry.time <= cut) {
+            Some(index) if entries[index].is_removal => PastState::Absent,
+            Some(index) => PastState::Stored(index),
+            None if *is_truncated => PastState::Unknown,
+            None if entries.is_empty() => PastState::Absent,
+            // A backfilled value is older than the policy, even if a fast clock has recorded it.
+            None if self.read_row(history, 0)?.operation == VersionOperation::Existing => {
+                PastState::Stored(0)
+            }
+            None => PastState::Absent,
+        })
+    }
+
+    /// Compares a key with its state at `cut`. Returns `None` if a rollback has nothing to change.
     fn plan(
         &mut self,
         history: &KeyHistory<'_>,
-        time: Timestamp,
+        cut: Timestamp,
     ) -> Result<Option<(Version, VersionDetail)>> {
-        let Timeline { entries, is_truncated } = &history.timeline;
-        if entries.last().is_none_or(|newest| newest.time <= time) {
+        let Timeline { entries, touches, .. } = &history.timeline;
+        let is_touched = touches.last().is_some_and(|touch| touch.time > cut);
+        if !is_touched && entries.last().is_none_or(|newest| newest.time <= cut) {
             return Ok(None);
         }
 
-        let reached = entries.iter().rposition(|entry| entry.time <= time);
-        if reached.is_none() && *is_truncated {
-            return Ok(Some((Version::ABSENT, VersionDetail::Unreachable)));
-        }
-
-        // A backfilled value is older than the policy, even if a fast clock has recorded it.
-        let index = reached.unwrap_or(0);
-        let row = self.read_row(history, index)?;
-        let existed = reached.is_some() || row.operation == VersionOperation::Existing;
-        let past = Some(row).filter(|row| existed && row.value.is_some());
+        let (target, past) = match self.state_at(history, cut)? {
+            PastState::Unknown => return Ok(Some((Version::ABSENT, VersionDetail::Unreachable))),
+            PastState::Absent => (Version::ABSENT, None),
+            PastState::Stored(index) => {
+                (entries[index].version, Some(self.touched_row(history, index, cut)?))
+            }
+        };
 
         let mut current = Ok(None);
         history.view.get_with(&document_key(history.key.as_bytes()), &mut |entry| {
@@ -233,8 +284,10 @@ impl PageReader<'_> {
             let Some(past) = &past else { return Ok(None) };
 
             // A row has the remaining TTL, so the seconds differ even after a write that kept the TTL.
-            let newest = self.read_row(history, entries.len() - 1)?;
-            if past.ttl.is_some() == newest.ttl.is_some() && past.lease == newest.lease {
+            let newest = self.touched_row(history, entries.len() - 1, Timestamp::NEVER)?;
+            let has_same_ttl =
+                past.ttl == newest.ttl || (past.ttl.and(newest.ttl).is_some() && !is_touched);
+            if has_same_ttl && past.lease == newest.lease {
                 return Ok(None);
             }
         }
@@ -244,21 +297,57 @@ impl PageReader<'_> {
             return Ok(Some((Version::ABSENT, VersionDetail::Leased)));
         }
 
-        let target = if past.is_some() { entries[index].version } else { Version::ABSENT };
+        // Without a TTL in the step, a rollback would restore that of the version's last touch. Only
+        // once the shard has a history clock can all nodes decode a TTL.
+        let has_touch = history.timeline.touch_at(target, Timestamp::NEVER).is_some();
+        let has_ttl = past.as_ref().is_some_and(|row| row.ttl.is_some());
+        let sends_ttl = has_touch || (has_ttl && history.view.get(&CLOCK)?.is_some());
         let step = VersionDetail::Step {
             current: current.map_or(Version::ABSENT, |(version, ..)| version),
             value_bytes: past.as_ref().map_or(0, value_bytes),
+            ttl: past.filter(|_| sends_ttl).map(|row| seconds(row.ttl)),
         };
         Ok(Some((target, step)))
     }
 
-    fn retained(&mut self, history: &KeyHistory<'_>, index: usize) -> Result<RetainedVersion> {
-        let Timeline { entries, is_truncated } = &history.timeline;
+    /// Reads a version, with its touches up to the history time `cut`.
+    fn retained(
+        &mut self,
+        history: &KeyHistory<'_>,
+        index: usize,
+        cut: Timestamp,
+        omits_value: bool,
+    ) -> Result<RetainedVersion> {
+        let mut row = self.read_row(history, index)?;
+        if omits_value {
+            // The attribution shares the row's buffer, and would keep the value in memory.
+            let copy = Bytes::copy_from_slice(row.attribution.as_bytes());
+            row.attribution = Attribution::decode(copy).ok_or_else(malformed)?;
+            row.value = None;
+        }
+
+        let Timeline { entries, is_truncated, .. } = &history.timeline;
+        let touch = history.timeline.touch_at(entries[index].version, cut);
         Ok(RetainedVersion {
-            row: self.read_row(history, index)?,
+            row,
             is_removal: entries[index].is_removal,
             previous: entries[..index].last().map(|entry| entry.version),
             is_truncated: *is_truncated && index == 0,
+            touched_ttl: touch.map(|touch| seconds(touch.ttl)),
+        })
+    }
+
+    /// Reads a version's row, with the lifetime that the version had at the history time `cut`.
+    fn touched_row(
+        &mut self,
+        history: &KeyHistory<'_>,
+        index: usize,
+        cut: Timestamp,
+    ) -> Result<VersionRow> {
+        let row = self.read_row(history, index)?;
+        Ok(match history.timeline.touch_at(history.timeline.entries[index].version, cut) {
+            Some(touch) => VersionRow { ttl: touch.ttl, lease: None, ..row },
+            None => row,
         })
     }
 

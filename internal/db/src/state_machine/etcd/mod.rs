@@ -192,7 +192,7 @@ impl CommandBatch<'_> {
 
         self.work.memory.set_scratch(size_of_val(writes.as_slice()));
         for record in writes.iter().filter_map(|(_, record)| record.as_ref()) {
-            if let Err(violation) = self.admit(&record.key, &record.value)? {
+            if let Err(violation) = self.admit_put(&record.key, &record.value)? {
                 return Ok(Err(violation));
             }
         }

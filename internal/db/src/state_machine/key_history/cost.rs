@@ -2,7 +2,7 @@
 //! command. No result depends on stored rows.
 
 use super::maintenance::STEP_BYTES_MAX;
-use super::timeline::{DROPPED_MAX, ENTRY_BYTES_MAX, TIMELINE_BYTES_MAX};
+use super::timeline::{DROPPED_MAX, TIMELINE_BYTES_MAX, timeline_bytes_max};
 use crate::cluster::{HistoryCatalog, HistoryPolicy};
 use crate::command::{Change, Command, KeyHistoryCommand};
 use crate::state_machine::memory::KEY_OVERHEAD_BYTES;
@@ -34,7 +34,7 @@ pub(crate) fn estimate(command: &Command, catalog: &HistoryCatalog) -> usize {
     };
 
     let bytes = sum_over_covered_keys(command, catalog, |key, policy| {
-        let timeline_bytes = policy.versions as usize * ENTRY_BYTES_MAX;
+        let timeline_bytes = timeline_bytes_max(policy.versions as usize);
         changes * change_bytes(key, timeline_bytes, command.attribution_bytes())
     });
     if bytes == 0 { 0 } else { bytes + command.change.size_bytes() }
@@ -60,7 +60,8 @@ fn maintenance_bytes(command: &KeyHistoryCommand) -> usize {
     match command {
         // Each gap between two ids takes two range deletes.
         KeyHistoryCommand::SetCatalog(catalog) => 2 * ROW_BYTES * catalog.policies.len(),
-        KeyHistoryCommand::Reconcile { keys, .. } => {
+        KeyHistoryCommand::AdvanceClock(_) => 0,
+        KeyHistoryCommand::Reconcile { keys, .. } | KeyHistoryCommand::PurgeKeys { keys, .. } => {
             keys.iter().map(of_key).sum::<usize>().min(2 * STEP_BYTES_MAX)
         }
         KeyHistoryCommand::Purge { key } => of_key(key),

@@ -17,8 +17,8 @@ use crate::state_machine::{ChangeLogBounds, CommandBatch};
 use crate::types::{Key, Version};
 use crate::util::time::Timestamp;
 
-/// A reconcile step stops after reading and writing this many bytes. All replicas must stop at the
-/// same key, so changing this needs a new cluster version.
+/// A reconcile step or a purge stops after reading and writing this many bytes. All replicas must
+/// stop at the same key, so changing this needs a new cluster version.
 pub(super) const STEP_BYTES_MAX: usize = 1 << 20;
 
 /// What the lookups of one key count towards a step, besides the document.
@@ -34,13 +34,28 @@ impl CommandBatch<'_> {
                 self.set_history_catalog(catalog);
                 Outcome::Done
             }
+            KeyHistoryCommand::AdvanceClock(time) => {
+                self.report_history_time(*time);
+                Outcome::HistoryTime(self.head.history_clock.map_or(*time, |clock| clock.time))
+            }
             _ if !self.head.is_open() => Outcome::Closed,
             KeyHistoryCommand::Reconcile { keys, time, records_values } => {
-                Outcome::Reconciled { done: self.reconcile(keys, *time, *records_values)? }
+                let done = self.step_through(keys, |batch, key| {
+                    batch.with_policy(key, |batch, policy| {
+                        batch.reconcile_key(policy, key, *time, *records_values)
+                    })
+                })?;
+                Outcome::Reconciled { done }
             }
-            KeyHistoryCommand::Purge { key } => {
-                let count = self.with_policy(key, |batch, policy| batch.purge(policy, key))?;
-                Outcome::Purged { count }
+            KeyHistoryCommand::Purge { key } => Outcome::Purged { count: self.purge(key, None)?.0 },
+            KeyHistoryCommand::PurgeKeys { keys, removed_by } => {
+                let mut count = 0;
+                let done = self.step_through(keys, |batch, key| {
+                    let (versions, read_bytes) = batch.purge(key, Some(*removed_by))?;
+                    count += versions;
+                    Ok(read_bytes)
+                })?;
+                Outcome::PurgedKeys { done, count }
             }
         };
 
@@ -55,7 +70,7 @@ impl CommandBatch<'_> {
         }
 
         let is_dropped =
-            |it: &&HistoryPolicy| catalog.get(it.id).is_none_or(|new| new.prefix != it.prefix);
+            |it: &&HistoryPolicy| catalog.get(it.id).is_none_or(|new| new.scope != it.scope);
         let dropped: Vec<_> = old.policies.iter().filter(is_dropped).map(|it| it.id).collect();
 
         let ids = catalog.policies.iter().map(|policy| policy.id);
@@ -96,15 +111,18 @@ impl CommandBatch<'_> {
         });
     }
 
-    /// Returns the number of keys processed.
-    fn reconcile(&mut self, keys: &[Key], time: Timestamp, records_values: bool) -> Result<u32> {
+    /// Runs `action`, which returns the number of bytes that it has read, on as many of `keys` as
+    /// fit into one step. Returns the number of keys processed.
+    fn step_through(
+        &mut self,
+        keys: &[Key],
+        mut action: impl FnMut(&mut Self, &Key) -> Result<usize>,
+    ) -> Result<u32> {
         let bytes_before = self.batch.size_bytes();
         let mut read_bytes = 0;
         let mut done = 0;
         for key in keys {
-            read_bytes += self.with_policy(key, |batch, policy| {
-                batch.reconcile_key(policy, key, time, records_values)
-            })?;
+            read_bytes += action(self, key)?;
             self.check_memory()?;
 
             done += 1;
@@ -137,7 +155,14 @@ impl CommandBatch<'_> {
         let mut timeline = stored.clone();
         if let Some(change) = missing {
             let attribution = Some(Attribution::new(AttributionFields::at(time)));
-            self.append_version(policy, key, &mut timeline, NewVersion { attribution, ..change });
+            self.observe_time(time);
+            let time = self.head.history_clock.map(|clock| clock.time);
+            self.append_version(
+                policy,
+                key,
+                &mut timeline,
+                NewVersion { attribution, time, ..change },
+            );
         }
 
         let dropped = timeline.trim(policy, self.now, time);
@@ -169,6 +194,7 @@ impl CommandBatch<'_> {
             lease,
             clock: self.now,
             attribution: None,
+            time: None,
         })
     }
 
@@ -195,27 +221,37 @@ impl CommandBatch<'_> {
         row.map(|row| Lock::decode(&row).ok_or_else(locks::malformed)).transpose()
     }
 
-    /// Returns the number of deleted versions.
-    fn purge(&mut self, policy: &HistoryPolicy, key: &Key) -> Result<u32> {
+    /// Deletes the past versions of `key`, and also its removal if that is dated `removed_by` or
+    /// earlier. Returns the number of past versions, and the number of bytes read.
+    fn purge(&mut self, key: &Key, removed_by: Option<Timestamp>) -> Result<(u32, usize)> {
         debug_assert!(self.history_work.reads_versions || self.is_speculative);
+        self.with_policy(key, |batch, policy| {
+            let mut timeline = batch.timeline(policy.id, key.as_bytes())?;
+            let Some(&newest) = timeline.newest() else { return Ok((0, LOOKUP_BYTES)) };
 
-        let mut timeline = self.timeline(policy.id, key.as_bytes())?;
-        let Some(newest) = timeline.newest().map(|entry| entry.version) else { return Ok(0) };
+            // The last value of an absent key must go too.
+            let is_absent = batch.version_of(key)? == Version::ABSENT;
+            let removal = if is_absent { batch.missing_removal(key, &timeline)? } else { None };
+            let count = timeline.entries.len() - usize::from(removal.is_none());
+            let is_forgotten = newest.is_removal && Some(newest.time) <= removed_by;
 
-        // The last value of an absent key must go too.
-        let is_absent = self.version_of(key)? == Version::ABSENT;
-        let removal = if is_absent { self.missing_removal(key, &timeline)? } else { None };
-        let count = timeline.entries.len() - usize::from(removal.is_none());
-        match removal {
-            Some(removal) => self.append_version(policy, key, &mut timeline, removal),
-            None => self.remove_comment(policy.id, key, newest)?,
-        }
+            if let Some(removal) = removal {
+                let time = batch.estimated_time(batch.now);
+                batch.append_version(policy, key, &mut timeline, NewVersion { time, ..removal });
+            } else if !is_forgotten {
+                batch.remove_comment(policy.id, key, newest.version)?;
+            }
 
-        let dropped: Vec<_> = timeline.drop_oldest(timeline.entries.len() - 1).collect();
-        self.delete_versions(policy.id, key, &dropped);
-        self.store_timeline(policy.id, key, &timeline)?;
-        self.note_touched(key, newest);
-        Ok(u32::try_from(count).expect("a timeline is short"))
+            let kept = usize::from(!is_forgotten);
+            let dropped: Vec<_> = timeline.drop_oldest(timeline.entries.len() - kept).collect();
+            batch.delete_versions(policy.id, key, &dropped);
+            batch.store_timeline(policy.id, key, &timeline)?;
+            batch.note_touched(key, newest.version);
+
+            // The document and the newest version both have the value.
+            let read_bytes = LOOKUP_BYTES + 2 * newest.bytes as usize;
+            Ok((u32::try_from(count).expect("a timeline is short"), read_bytes))
+        })
     }
 
     fn remove_comment(&mut self, id: u64, key: &Key, version: Version) -> Result<()> {

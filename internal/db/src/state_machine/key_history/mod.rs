@@ -5,6 +5,7 @@
 //! * Recording reads only the timeline, so a plain put still reads no document.
 //! * Only an open shard records versions.
 
+mod clock;
 pub(crate) mod cost;
 mod maintenance;
 mod new_version;
@@ -12,11 +13,16 @@ pub mod rows;
 #[cfg(test)]
 pub(crate) mod tests;
 mod timeline;
+mod touches;
 
 use std::sync::Arc;
 
-pub use self::new_version::NewVersion;
-use self::rows::{Timeline, VersionOperation, VersionRow, malformed, timeline_key, version_key};
+pub(crate) use self::clock::HistoryClock;
+use self::new_version::ttl_at;
+pub use self::new_version::{IntentChange, NewVersion};
+use self::rows::{
+    Timeline, Touch, VersionOperation, VersionRow, malformed, timeline_key, version_key,
+};
 use super::locks::Write;
 use super::memory::KEY_OVERHEAD_BYTES;
 use super::{CommandBatch, Lifetime};
@@ -30,7 +36,7 @@ use crate::util::time::Timestamp;
 /// The key history state of a batch under construction.
 #[derive(Default)]
 pub(super) struct HistoryWork {
-    /// The attribution of the current command, if the shard has a catalog.
+    /// The attribution of the current command.
     pub(super) attribution: Option<Attribution>,
     /// The size of the rows that recording has added to the batch.
     pub(super) written_bytes: usize,
@@ -67,6 +73,7 @@ impl CommandBatch<'_> {
             lease,
             clock: batch.now,
             attribution: batch.history_work.attribution.clone(),
+            time: batch.command_time(),
         })
     }
 
@@ -79,6 +86,7 @@ impl CommandBatch<'_> {
     ) -> Result<()> {
         self.record_version(key, |batch| NewVersion {
             attribution: batch.history_work.attribution.clone(),
+            time: batch.command_time(),
             ..NewVersion::removal(version, operation, batch.now)
         })
     }
@@ -93,22 +101,62 @@ impl CommandBatch<'_> {
         if injected_bugs::is(Bug::UnrecordedExpiry) {
             return Ok(());
         }
-        self.record_version(key, |batch| NewVersion::removal(batch.next_version(), operation, at))
+        self.record_version(key, |batch| NewVersion {
+            time: batch.estimated_time(at),
+            ..NewVersion::removal(batch.next_version(), operation, at)
+        })
+    }
+
+    /// Records that the current command has changed the expiry time of `version`.
+    pub(super) fn record_touch(
+        &mut self,
+        key: &Key,
+        version: Version,
+        expires_at: Option<Timestamp>,
+    ) -> Result<()> {
+        let ttl = ttl_at(expires_at, self.now);
+        self.update_timeline(key, |batch, _, timeline| {
+            batch.command_time().is_some_and(|time| timeline.touch(Touch { version, time, ttl }))
+        })
+    }
+
+    /// Records the change that a write intent makes.
+    pub(super) fn record_intent(&mut self, key: &Key, change: IntentChange) -> Result<()> {
+        match change {
+            IntentChange::Version(version) => self.record_version(key, |_| version),
+            IntentChange::Touch(touch) => {
+                self.update_timeline(key, |_, _, timeline| timeline.touch(touch))
+            }
+        }
     }
 
     /// Records the version that `change` returns, if a policy covers `key`.
     #[inline]
-    pub(super) fn record_version(
+    fn record_version(
         &mut self,
         key: &Key,
         change: impl FnOnce(&mut Self) -> NewVersion,
     ) -> Result<()> {
+        self.update_timeline(key, |batch, policy, timeline| {
+            let change = change(batch);
+            batch.append_version(policy, key, timeline, change);
+            true
+        })
+    }
+
+    /// If a policy covers `key`, runs `update` on its timeline, and stores that if `update` returns true.
+    #[inline]
+    fn update_timeline(
+        &mut self,
+        key: &Key,
+        update: impl FnOnce(&mut Self, &HistoryPolicy, &mut Timeline) -> bool,
+    ) -> Result<()> {
         self.with_policy(key, |batch, policy| {
             let bytes_before = batch.batch.size_bytes();
-            let change = change(batch);
-
             let mut timeline = batch.timeline(policy.id, key.as_bytes())?;
-            batch.append_version(policy, key, &mut timeline, change);
+            if !update(batch, policy, &mut timeline) {
+                return Ok(());
+            }
             batch.store_timeline(policy.id, key, &timeline)?;
 
             batch.history_work.written_bytes += batch.batch.size_bytes() - bytes_before;

@@ -2,12 +2,12 @@
 
 use smallvec::SmallVec;
 
-use super::rows::{Timeline, TimelineEntry, VersionOperation, VersionRow};
+use super::rows::{Timeline, TimelineEntry, Touch, VersionOperation, VersionRow};
 use super::timeline::DROPPED_MAX;
 use crate::cluster::HistoryPolicy;
-use crate::command::{Attribution, AttributionFields, PrepareNumber, TtlSeconds, TxnId};
+use crate::command::{Attribution, PrepareNumber, TtlSeconds, TxnId};
 use crate::error::Result;
-use crate::state_machine::locks::{self, PreparedTxn, Write};
+use crate::state_machine::locks::{self, PreparedTxn, Verdict, Write};
 use crate::types::{Key, LeaseId, ShardId, Value, Version};
 use crate::util::time::Timestamp;
 
@@ -23,6 +23,73 @@ pub struct NewVersion {
     /// The shard's clock at the change.
     pub clock: Timestamp,
     pub attribution: Option<Attribution>,
+    /// The history time, which replaces that of the attribution.
+    pub time: Option<Timestamp>,
+}
+
+/// What a write intent adds to the history of its key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum IntentChange {
+    Version(NewVersion),
+    Touch(Touch),
+}
+
+/// Returns the TTL of a value that expires at `expires_at`, at the shard time `clock`, rounded up.
+pub(super) fn ttl_at(expires_at: Option<Timestamp>, clock: Timestamp) -> Option<TtlSeconds> {
+    let seconds = expires_at?.saturating_since(clock).as_millis().div_ceil(1_000).max(1);
+    TtlSeconds::new(u32::try_from(seconds).unwrap_or(u32::MAX))
+}
+
+impl IntentChange {
+    /// Returns the change that a write intent of `txn` makes at the transaction's `time`. A touch is
+    /// recorded only with a history time.
+    pub(in crate::state_machine) fn of(
+        write: &Write,
+        txn: &PreparedTxn,
+        time: Option<Timestamp>,
+    ) -> Option<Self> {
+        let &Write { version, operation, expires_at, lease, ref value, .. } = write;
+        if version.0 <= txn.vote {
+            let ttl = ttl_at(expires_at, txn.since);
+            return time.map(|time| Self::Touch(Touch { version, time, ttl }));
+        }
+
+        Some(Self::Version(NewVersion {
+            version,
+            operation,
+            value: value.clone(),
+            expires_at,
+            lease,
+            clock: txn.since,
+            attribution: txn.attribution.clone(),
+            time,
+        }))
+    }
+
+    /// Returns the changes that a committed transaction will make when it finishes. The arguments
+    /// are those of [`locks::ResolvedIntent::read`].
+    ///
+    /// # Errors
+    ///
+    /// CORRUPTION if the row is malformed.
+    pub fn of_prepared_row(
+        key: &[u8],
+        row: &[u8],
+        decide: impl Fn(ShardId, TxnId, PrepareNumber) -> Option<Verdict>,
+    ) -> Result<Vec<(Key, Self)>> {
+        if !key.starts_with(&locks::HELD) {
+            return Ok(Vec::new());
+        }
+
+        let id = locks::id_of(key).ok_or_else(locks::malformed)?;
+        let txn = PreparedTxn::decode(row).ok_or_else(locks::malformed)?;
+        let Some(Verdict { succeeded, time }) = decide(txn.home, id, txn.vote) else {
+            return Ok(Vec::new());
+        };
+
+        let writes = txn.writes[usize::from(!succeeded)].iter();
+        Ok(writes.filter_map(|it| Some((it.key.clone(), Self::of(it, &txn, time)?))).collect())
+    }
 }
 
 impl NewVersion {
@@ -36,43 +103,8 @@ impl NewVersion {
             lease: None,
             clock,
             attribution: None,
+            time: None,
         }
-    }
-
-    /// Returns the version that a write intent of `txn` creates, or `None` for a touch.
-    pub(in crate::state_machine) fn of_intent(write: &Write, txn: &PreparedTxn) -> Option<Self> {
-        (write.version.0 > txn.vote).then(|| Self {
-            version: write.version,
-            operation: write.operation,
-            value: write.value.clone(),
-            expires_at: write.expires_at,
-            lease: write.lease,
-            clock: txn.since,
-            attribution: txn.attribution.clone(),
-        })
-    }
-
-    /// Returns the versions that a committed transaction will create when it finishes. The
-    /// arguments are those of [`locks::ResolvedIntent::read`].
-    ///
-    /// # Errors
-    ///
-    /// CORRUPTION if the row is malformed.
-    pub fn of_prepared_row(
-        key: &[u8],
-        row: &[u8],
-        decide: impl Fn(ShardId, TxnId, PrepareNumber) -> Option<bool>,
-    ) -> Result<Vec<(Key, Self)>> {
-        if !key.starts_with(&locks::HELD) {
-            return Ok(Vec::new());
-        }
-
-        let id = locks::id_of(key).ok_or_else(locks::malformed)?;
-        let txn = PreparedTxn::decode(row).ok_or_else(locks::malformed)?;
-        let Some(succeeded) = decide(txn.home, id, txn.vote) else { return Ok(Vec::new()) };
-
-        let writes = txn.writes[usize::from(!succeeded)].iter();
-        Ok(writes.filter_map(|it| Some((it.key.clone(), Self::of_intent(it, &txn)?))).collect())
     }
 
     /// Appends the change to `timeline`. Returns its row, and the versions whose rows the caller
@@ -82,14 +114,13 @@ impl NewVersion {
         timeline: &mut Timeline,
         policy: &HistoryPolicy,
     ) -> (VersionRow, SmallVec<[Version; DROPPED_MAX]>) {
-        let Self { version, operation, value, expires_at, lease, clock, attribution } = self;
-        let attribution = attribution.unwrap_or_else(|| {
-            Attribution::new(AttributionFields::at(timeline.wall_time_at(clock)))
-        });
-        let ttl = expires_at.and_then(|at| {
-            let seconds = at.saturating_since(clock).as_millis().div_ceil(1_000).max(1);
-            TtlSeconds::new(u32::try_from(seconds).unwrap_or(u32::MAX))
-        });
+        let Self { version, operation, value, expires_at, lease, clock, attribution, time } = self;
+        let attribution = match (attribution, time) {
+            (attribution, Some(time)) => Attribution::dated(attribution.as_ref(), time),
+            (Some(attribution), None) => attribution,
+            (None, None) => Attribution::dated(None, timeline.wall_time_at(clock)),
+        };
+        let ttl = ttl_at(expires_at, clock);
 
         let time = attribution.fields().time;
         let bytes = attribution.as_bytes().len() + value.as_ref().map_or(0, |it| it.bytes().len());

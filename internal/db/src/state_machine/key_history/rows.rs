@@ -5,6 +5,7 @@
 //! | catalog | `00 46` | see `HistoryCatalog::put` |
 //! | timeline | `00 47`, policy id (8), key | see `timeline.rs` |
 //! | version | `00 48`, policy id (8), key, `ff`, version (8) | operation (1), kind (1), TTL and lease (varints, 0 for none), attribution (slice), content |
+//! | clock | `00 49` | see `clock.rs` |
 //!
 //! Kinds: `0` a removal, `1` JSON text, `2` raw bytes. Numbers in keys are big-endian. UTF-8 never
 //! contains `ff`, so the versions of a key are adjacent.
@@ -12,6 +13,7 @@
 use bytes::Bytes;
 
 pub use super::timeline::{Timeline, TimelineEntry};
+pub use super::touches::Touch;
 use crate::cluster::HistoryCatalog;
 use crate::command::{Attribution, TtlSeconds};
 use crate::error::{Error, Reason, Result};
@@ -28,6 +30,8 @@ pub const TIMELINE: [u8; 2] = [RESERVED_PREFIX, b'G'];
 pub const VERSION: [u8; 2] = [RESERVED_PREFIX, b'H'];
 /// The exclusive end of the timeline and version rows.
 pub const END: [u8; 2] = [RESERVED_PREFIX, b'I'];
+/// The key of the history clock's row.
+pub const CLOCK: [u8; 2] = END;
 
 const KEY_END: u8 = 0xff;
 

@@ -15,13 +15,7 @@ use crate::types::LeaseId;
 
 /// Returns a policy that keeps versions for 10 seconds.
 pub(crate) fn policy(id: u64, prefix: &str, versions: u32) -> HistoryPolicy {
-    HistoryPolicy {
-        id,
-        prefix: prefix.to_owned(),
-        versions,
-        keep_seconds: 10,
-        complete_since: None,
-    }
+    HistoryPolicy { versions, keep_seconds: 10, ..HistoryPolicy::new(id, prefix.into()) }
 }
 
 /// Asserts that the timelines match the catalog, the version rows and the existing documents.
@@ -66,7 +60,7 @@ fn entry((version, time, clock, is_removal): (u64, u64, u64, bool)) -> TimelineE
 }
 
 fn timeline(entries: &[(u64, u64, u64, bool)]) -> Timeline {
-    Timeline { entries: entries.iter().copied().map(entry).collect(), is_truncated: false }
+    Timeline { entries: entries.iter().copied().map(entry).collect(), ..Timeline::default() }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! The row starts with one byte that is 1 if the timeline is truncated, and with the number of
 //! entries (1). Each entry starts with a varint of twice its size, plus 1 for a removal. Its version,
 //! its time, and its clock minus its time follow, as zigzag varints of the wrapping difference from
-//! the previous entry.
+//! the previous entry. The row ends with the touches (`touches.rs`).
 //!
 //! Changing a rule or a constant here needs a new cluster version.
 
@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
+use super::touches::{EXTRA_TOUCHES_MAX, TOUCH_BYTES_MAX, Touch};
 use crate::cluster::HistoryPolicy;
+use crate::cluster::history_time::wall_of;
 use crate::command::fields::read_bool;
 use crate::types::Version;
 use crate::util::coding::{Cursor, put_varint};
@@ -23,7 +25,12 @@ const ENTRIES_MAX: usize = *HistoryPolicy::VERSIONS.end() as usize;
 pub(super) const ENTRY_BYTES_MAX: usize = 35;
 
 /// Maximum size of an encoded timeline.
-pub(super) const TIMELINE_BYTES_MAX: usize = 2 + ENTRIES_MAX * ENTRY_BYTES_MAX;
+pub(super) const TIMELINE_BYTES_MAX: usize = timeline_bytes_max(ENTRIES_MAX);
+
+/// Returns the maximum size of an encoded timeline with this many entries.
+pub(super) const fn timeline_bytes_max(entries: usize) -> usize {
+    2 + entries * ENTRY_BYTES_MAX + (entries + EXTRA_TOUCHES_MAX) * TOUCH_BYTES_MAX
+}
 
 /// A write drops at most this many versions, so its cost is bounded even after a limit was lowered.
 pub(super) const DROPPED_MAX: usize = 2;
@@ -35,7 +42,7 @@ const AHEAD_MAX: Duration = Duration::from_mins(1);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TimelineEntry {
     pub version: Version,
-    /// The wall time of the change. Times need not ascend, because they come from different nodes.
+    /// The history time of the change. Those of cluster version 6 need not ascend.
     pub time: Timestamp,
     /// The shard's clock at the change.
     pub clock: Timestamp,
@@ -51,6 +58,8 @@ pub struct Timeline {
     pub entries: Vec<TimelineEntry>,
     /// True if older versions were trimmed or purged.
     pub is_truncated: bool,
+    /// The touches of those versions, oldest first.
+    pub touches: Vec<Touch>,
 }
 
 impl Timeline {
@@ -70,10 +79,11 @@ impl Timeline {
         policy: &HistoryPolicy,
     ) -> SmallVec<[Version; DROPPED_MAX]> {
         self.entries.push(entry);
-        self.drop_oldest(self.excess(policy).min(DROPPED_MAX)).collect()
+        self.drop_oldest(self.excess(policy.versions).min(DROPPED_MAX)).collect()
     }
 
-    /// Estimates the wall time at the shard time `clock`, for a change without an attribution.
+    /// Estimates the wall time at the shard time `clock`, for a change without an attribution in a
+    /// shard without a history clock.
     pub fn wall_time_at(&self, clock: Timestamp) -> Timestamp {
         self.newest().map_or(clock, |it| it.time.saturating_add(clock.saturating_since(it.clock)))
     }
@@ -100,25 +110,32 @@ impl Timeline {
 
     pub(super) fn drop_oldest(&mut self, count: usize) -> impl Iterator<Item = Version> {
         self.is_truncated |= count > 0;
+        let oldest = self.entries.get(count).map(|entry| entry.version);
+        self.touches.retain(|touch| oldest.is_some_and(|oldest| touch.version >= oldest));
         self.entries.drain(..count).map(|entry| entry.version)
     }
 
-    fn excess(&self, policy: &HistoryPolicy) -> usize {
-        self.entries.len().saturating_sub(policy.versions as usize)
+    fn excess(&self, versions: u32) -> usize {
+        self.entries.len().saturating_sub(versions as usize)
     }
 
-    /// Counts the oldest versions that are beyond the limits.
     fn obsolete(&self, policy: &HistoryPolicy, clock: Timestamp, wall: Timestamp) -> usize {
         // Both clocks must agree, so that one wrong clock drops nothing early.
-        let is_old = |entry: &TimelineEntry| {
+        self.count_surplus(policy.versions, |entry| {
+            let time = wall_of(entry.time);
             clock.saturating_since(entry.clock) >= policy.keep()
-                && (entry.time > wall || wall.saturating_since(entry.time) >= policy.keep())
-        };
+                && (time > wall || wall.saturating_since(time) >= policy.keep())
+        })
+    }
+
+    /// Counts the oldest versions that exceed the limit `versions`, or whose successor or removal
+    /// `is_old`.
+    pub fn count_surplus(&self, versions: u32, is_old: impl Fn(&TimelineEntry) -> bool) -> usize {
         if self.newest().is_some_and(|entry| entry.is_removal && is_old(entry)) {
             return self.entries.len();
         }
 
-        let excess = self.excess(policy);
+        let excess = self.excess(versions);
         let successors = self.entries.iter().skip(excess + 1);
         excess + successors.take_while(|entry| is_old(entry)).count()
     }
@@ -145,6 +162,8 @@ impl Timeline {
             }
             previous = fields;
         }
+
+        self.put_touches(&mut row);
         row
     }
 
@@ -176,7 +195,9 @@ impl Timeline {
                 bytes: (header >> 1).try_into().ok()?,
             });
         }
-        cursor.is_empty().then_some(Self { entries, is_truncated })
+
+        let mut timeline = Self { entries, is_truncated, touches: Vec::new() };
+        timeline.read_touches(&mut cursor).map(|()| timeline)
     }
 }
 

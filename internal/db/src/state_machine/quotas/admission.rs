@@ -1,14 +1,16 @@
 //! Rejects the writes that would add to a full tenant.
 //!
-//! A command is checked before its first write, because a batch cannot be rolled back. Each key is
-//! checked separately, so that the result does not depend on which keys share a shard.
+//! A command is checked before its first write, because a batch cannot be rolled back. From cluster
+//! version 7, a transaction or a batch sums its effects on each full tenant in a **balance**, and is
+//! accepted unless a balance is positive. Sums do not depend on which keys share a shard.
 
 use std::sync::Arc;
 
 use super::PendingTenant;
+use super::cost::VERSION_BYTES;
 use super::rows::LedgerRow;
-use crate::cluster::QuotaScope;
-use crate::command::{Outcome, QuotaLimit, QuotaViolation};
+use crate::cluster::Quota;
+use crate::command::{EntryRules, Outcome, QuotaBalance, QuotaLimit, QuotaViolation};
 use crate::error::Result;
 use crate::injected_bugs::{self, Bug};
 use crate::state_machine::txn::ValidatedOperation;
@@ -19,90 +21,176 @@ use crate::types::{Key, Value};
 /// needs more would add data. Changing it needs a new cluster version.
 const EXAMINED_BYTES_MAX: usize = 256 << 20;
 
+/// The number of balances that one branch has in a shard. For further tenants, each operation is
+/// judged separately. Changing it needs a new cluster version.
+const BALANCES_MAX: usize = 16;
+
+/// Returns the violation of the first balance that is positive.
+pub(in crate::state_machine) fn check_balances(
+    balances: Vec<QuotaBalance>,
+) -> Result<(), QuotaViolation> {
+    balances.into_iter().find(|it| it.growth > 0).map_or(Ok(()), |it| Err(it.violation))
+}
+
 impl CommandBatch<'_> {
-    /// Returns the outcome of a command that must not store `values`, if a quota rejects any.
+    /// Returns the violation if a quota rejects a put of `value` on its own.
     #[inline]
-    pub(in crate::state_machine) fn over_quota<'v>(
-        &mut self,
-        values: impl IntoIterator<Item = (&'v Key, &'v Value)>,
-    ) -> Result<Option<Outcome>> {
-        if self.head.quotas.is_some() {
-            for (key, value) in values {
-                if let Err(violation) = self.admit(key, value)? {
-                    return Ok(Some(violation.into()));
-                }
-            }
-        }
-        Ok(None)
-    }
-
-    /// As [`Self::admit`], for the value that `operation` stores, if any.
-    pub(in crate::state_machine) fn admit_operation(
-        &mut self,
-        operation: &ValidatedOperation<'_>,
-    ) -> Result<Result<(), QuotaViolation>> {
-        match operation {
-            ValidatedOperation::Store { key, value, .. } => self.admit(key, value),
-            _ => Ok(Ok(())),
-        }
-    }
-
-    /// Returns the violation if a quota rejects storing `value`.
-    pub(in crate::state_machine) fn admit(
+    pub(in crate::state_machine) fn admit_put(
         &mut self,
         key: &Key,
         value: &Value,
     ) -> Result<Result<(), QuotaViolation>> {
+        if self.head.quotas.is_none() { Ok(Ok(())) } else { self.admit(key, Some(value), None) }
+    }
+
+    /// Returns the outcome of a batch that a quota rejects.
+    pub(in crate::state_machine) fn batch_over_quota(
+        &mut self,
+        entries: &[(Key, Value)],
+    ) -> Result<Option<Outcome>> {
+        let mut balances = Vec::new();
+        for (key, value) in entries {
+            if let Err(violation) = self.admit(key, Some(value), Some(&mut balances))? {
+                return Ok(Some(violation.into()));
+            }
+        }
+        Ok(check_balances(balances).err().map(Outcome::from))
+    }
+
+    /// Adds the effect of `operation` to `balances`. Returns a violation if a quota rejects the
+    /// operation whatever the other operations do.
+    pub(in crate::state_machine) fn admit_operation(
+        &mut self,
+        operation: &ValidatedOperation<'_>,
+        balances: &mut Vec<QuotaBalance>,
+    ) -> Result<Result<(), QuotaViolation>> {
+        match operation {
+            ValidatedOperation::Store { key, value, .. } => {
+                self.admit(key, Some(value), Some(balances))
+            }
+            ValidatedOperation::Delete(key) if self.rules == EntryRules::Version7 => {
+                self.admit(key, None, Some(balances))
+            }
+            _ => Ok(Ok(())),
+        }
+    }
+
+    /// As [`Self::admit_operation`], for a put of `value` or a delete.
+    fn admit(
+        &mut self,
+        key: &Key,
+        value: Option<&Value>,
+        balances: Option<&mut Vec<QuotaBalance>>,
+    ) -> Result<Result<(), QuotaViolation>> {
         let Some(quotas) = self.head.quotas.as_ref().map(Arc::clone) else { return Ok(Ok(())) };
+        let mut balances = balances.filter(|_| self.rules == EntryRules::Version7);
 
         for (prefix, quota) in quotas.catalog.tenants(key.as_bytes()) {
-            let &mut PendingTenant { usage, mark, .. } = self.tenant(prefix)?;
-            let mark = mark.filter(|_| !injected_bugs::is(Bug::IgnoredQuotaMark));
-            let mark = mark.unwrap_or_default();
-            self.check_memory()?;
+            for violation in self.reached_limits(prefix, quota)?.into_iter().flatten() {
+                // A truncated name could stand for several tenants.
+                let sums = balances.as_deref_mut().filter(|balances| {
+                    prefix.len() <= Quota::SCOPE_BYTES_MAX
+                        && (balances.len() < BALANCES_MAX
+                            || balances.iter().any(|it| it.violation.has_limit_of(&violation)))
+                });
 
-            for (limit, max, used) in [
-                (QuotaLimit::Keys, quota.max_keys, usage.keys.max(mark.keys)),
-                (QuotaLimit::Bytes, quota.max_bytes, usage.bytes.max(mark.bytes)),
-            ] {
-                if let Some(max) = max.filter(|max| used >= *max)
-                    && self.would_add(limit, key, value)?
-                {
-                    // A long name is truncated, because errors are sent in headers.
-                    let end = prefix.len().min(QuotaScope::BYTES_MAX);
-                    let tenant = String::from_utf8_lossy(&prefix[..end]).into_owned();
-                    let quota = quota.scope.as_str().to_owned();
-                    return Ok(Err(QuotaViolation { quota, tenant, limit, max, used }));
+                match (self.growth(violation.limit, key, value, sums.is_some())?, sums) {
+                    (Some(0), _) | (Some(..0), None) => {}
+                    (Some(growth), Some(sums)) => QuotaBalance { violation, growth }.add_to(sums),
+                    _ => return Ok(Err(violation)),
                 }
             }
         }
         Ok(Ok(()))
     }
 
-    /// True if storing `value` would raise the usage that `limit` restricts.
+    /// Returns a violation for each limit of `quota` that the tenant `prefix` has reached.
+    fn reached_limits(
+        &mut self,
+        prefix: &[u8],
+        quota: &Quota,
+    ) -> Result<[Option<QuotaViolation>; 2]> {
+        let &mut PendingTenant { usage, mark, .. } = self.tenant(prefix)?;
+        let mark = mark.filter(|_| !injected_bugs::is(Bug::IgnoredQuotaMark)).unwrap_or_default();
+        self.check_memory()?;
+
+        // A shard has a history clock only once all nodes can decode this number.
+        let history_bytes =
+            if mark.bytes > usage.bytes { mark.history_bytes } else { usage.history_bytes };
+        let history_bytes = self.head.history_clock.map_or(0, |_| history_bytes);
+
+        let limits = [
+            (QuotaLimit::Keys, quota.max_keys, usage.keys.max(mark.keys), 0),
+            (QuotaLimit::Bytes, quota.max_bytes, usage.bytes.max(mark.bytes), history_bytes),
+        ];
+        Ok(limits.map(|(limit, max, used, history_bytes)| {
+            let max = max.filter(|max| used >= *max)?;
+
+            // A long name is truncated, because errors are sent in headers.
+            let end = prefix.len().min(Quota::SCOPE_BYTES_MAX);
+            let tenant = String::from_utf8_lossy(&prefix[..end]).into_owned();
+            let quota = quota.scope.as_str().to_owned();
+            Some(QuotaViolation { quota, tenant, limit, max, used, history_bytes })
+        }))
+    }
+
+    /// Returns what a put of `value`, or a delete, adds to the usage that `limit` restricts. `None`
+    /// stands for an unknown positive amount, which saves work unless the result `is_summed`.
     #[cold]
-    fn would_add(&mut self, limit: QuotaLimit, key: &Key, value: &Value) -> Result<bool> {
+    fn growth(
+        &mut self,
+        limit: QuotaLimit,
+        key: &Key,
+        value: Option<&Value>,
+        is_summed: bool,
+    ) -> Result<Option<i64>> {
         let old = self.replaced_sizes(key)?;
-        if limit == QuotaLimit::Keys || old.document_bytes == 0 {
-            return Ok(old.document_bytes == 0);
+        let existed = old.document_bytes > 0;
+        if limit == QuotaLimit::Keys {
+            return Ok(Some(i64::from(value.is_some()) - i64::from(existed)));
         }
 
-        // Even a smaller value adds a version.
         let key = key.as_bytes();
-        if self.history_policy_of(key).is_some() {
-            return Ok(true);
+        let old_bytes = (old.document_bytes + old.index_bytes).cast_signed();
+        let version_bytes = self.charged_version_bytes(key, value, old.document_bytes, is_summed);
+        let Some(value) = value else {
+            // A delete is always accepted, even if the record of the removal outweighs the value.
+            return Ok(Some((version_bytes - old_bytes).min(0)));
+        };
+        if !is_summed && (!existed || version_bytes > 0) {
+            return Ok(None);
         }
 
-        let old_bytes = old.document_bytes + old.index_bytes;
-        let mut bytes = key.len() + value.bytes().len();
+        let mut growth = version_bytes - old_bytes + signed(key.len() + value.bytes().len());
         for index in self.head.indexes.iter().flat_map(|catalog| catalog.covering(key)) {
-            if bytes as u64 > old_bytes || self.quota_work.examined_bytes > EXAMINED_BYTES_MAX {
-                return Ok(true);
+            if (growth > 0 && !is_summed) || self.quota_work.examined_bytes > EXAMINED_BYTES_MAX {
+                return Ok(None);
             }
             self.quota_work.examined_bytes += value.bytes().len() * index.definition.fields().len();
-            bytes += indexes::cost::quota_bytes_of_value(index, key, value);
+            growth += signed(indexes::cost::quota_bytes_of_value(index, key, value));
         }
-        Ok(bytes as u64 > old_bytes)
+        Ok(Some(growth))
+    }
+
+    /// Returns the size of the version that a write adds. The versions that the write trims earn no
+    /// credit, because a full tenant could otherwise keep writing until its history is gone.
+    fn charged_version_bytes(
+        &self,
+        key: &[u8],
+        value: Option<&Value>,
+        replaced_bytes: u64,
+        is_summed: bool,
+    ) -> i64 {
+        let attribution = self.history_work.attribution.as_ref();
+        let bytes = key.len() + value.map_or(0, |value| value.bytes().len());
+
+        // An undo that shrinks its document is free. It cannot be repeated, because growing the
+        // document again is charged in full.
+        let is_undo = is_summed && attribution.is_some_and(|it| it.fields().is_rollback);
+        if self.history_policy_of(key).is_none() || (is_undo && (bytes as u64) < replaced_bytes) {
+            return 0;
+        }
+        signed(VERSION_BYTES + bytes + attribution.map_or(0, |it| it.as_bytes().len()))
     }
 
     /// Returns the ledger row of `key`, or its actual sizes if a recount has yet to reach the key.
@@ -124,4 +212,8 @@ impl ShardHeader {
     pub(crate) fn is_recounting(&self) -> bool {
         self.quotas.as_ref().is_some_and(|quotas| !quotas.is_counted())
     }
+}
+
+const fn signed(bytes: usize) -> i64 {
+    (bytes as u64).cast_signed()
 }

@@ -59,8 +59,9 @@ fn of_command(command: &Command, catalog: &QuotaCatalog, cost: fn(&[u8]) -> usiz
             IndexCommand::Backfill(step) => of_keys(&step.keys),
         },
         Change::KeyHistory(command) => match &**command {
-            KeyHistoryCommand::SetCatalog(_) => 0,
-            KeyHistoryCommand::Reconcile { keys, .. } => of_keys(keys),
+            KeyHistoryCommand::SetCatalog(_) | KeyHistoryCommand::AdvanceClock(_) => 0,
+            KeyHistoryCommand::Reconcile { keys, .. }
+            | KeyHistoryCommand::PurgeKeys { keys, .. } => of_keys(keys),
             KeyHistoryCommand::Purge { key } => of_name(key.as_bytes()),
         },
         Change::Quota(command) => {

@@ -6,7 +6,7 @@
 //! | progress | `00 52` | mark sequence, recount pass, and during a recount its cursor (slice) |
 //! | ledger | `00 53`, key | document, index and history bytes, then the length of each tenant's prefix |
 //! | counter | `00 54`, tenant | keys, total bytes, index bytes, history bytes |
-//! | mark | `00 55`, tenant | keys and bytes in all shards |
+//! | mark | `00 55`, tenant | keys and bytes in all shards, and from cluster version 7 optionally the history bytes |
 
 use std::sync::Arc;
 
@@ -133,6 +133,12 @@ impl Usage {
             index_bytes: row.varint()?,
             history_bytes: row.varint()?,
         })
+    }
+}
+
+impl From<Usage> for QuotaMark {
+    fn from(Usage { keys, bytes, history_bytes, .. }: Usage) -> Self {
+        Self { keys, bytes, history_bytes }
     }
 }
 

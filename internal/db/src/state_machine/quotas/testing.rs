@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::cost::VERSION_BYTES;
 use super::rows::{LEDGER, LedgerRow, Usage, read_tenants};
-use crate::cluster::{KeyPattern, Quota, QuotaCatalog, QuotaScope};
+use crate::cluster::{KeyPattern, KeyScope, Quota, QuotaCatalog};
 use crate::state_machine::key_history::rows::{HistoryRowKey, VersionRow, read_timeline};
 use crate::state_machine::record::{DOCUMENT, StoredDocument};
 use crate::state_machine::{ShardHeader, indexes};
@@ -17,7 +17,7 @@ use crate::util::coding::Cursor;
 pub fn catalog(generation: u64, limits: &[(&str, u64, u64)]) -> QuotaCatalog {
     let quotas = (1..).zip(limits).map(|(id, &(text, bytes, keys))| {
         let scope = KeyPattern::new(text, "")
-            .map_or_else(|_| QuotaScope::Prefix(text.to_owned()), QuotaScope::Pattern);
+            .map_or_else(|_| KeyScope::Prefix(text.to_owned()), KeyScope::Pattern);
         Quota { id, scope, max_bytes: Some(bytes), max_keys: Some(keys) }
     });
     QuotaCatalog { generation, quotas: quotas.collect() }

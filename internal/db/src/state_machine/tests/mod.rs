@@ -1,6 +1,7 @@
 //! Tests resharding and quotas on the state machines alone, with a manual clock.
 
 mod held_expiry;
+mod quota_balances;
 mod quotas;
 mod records;
 mod resumption;

@@ -7,8 +7,8 @@ use super::*;
 use crate::cluster::{HistoryCatalog, IndexCatalog, IndexDefinition};
 use crate::command::etcd::{EtcdCommand, EtcdOperation, EtcdPut, EtcdTxn, PutLease};
 use crate::command::{
-    BranchViolations, Commit, IndexCommand, KeyHistoryCommand, LeaseUser, Operation,
-    OperationResult, ParticipantResults, Proposal, QuotaCommand, QuotaLimit, QuotaMark,
+    Commit, IndexCommand, KeyHistoryCommand, LeaseUser, Operation, OperationResult,
+    ParticipantResults, Proposal, QuotaCommand, QuotaFindings, QuotaLimit, QuotaMark,
     QuotaViolation, TxnStepResult, Update, decode_outcomes, decode_proposal, encode_outcomes,
     encode_proposal,
 };
@@ -19,10 +19,10 @@ use crate::state_machine::quotas::recount::next_step;
 use crate::state_machine::quotas::rows::{CATALOG, END, Usage, read_tenant, read_tenants};
 use crate::state_machine::quotas::testing::{audit, catalog};
 
-const ANY: u64 = u64::MAX;
+pub(super) const ANY: u64 = u64::MAX;
 
 impl Shard {
-    fn with_quota(bytes: u64, keys: u64) -> Self {
+    pub(super) fn with_quota(bytes: u64, keys: u64) -> Self {
         let shard = Self::new();
         shard.apply(limit(bytes, keys));
         shard.recount();
@@ -47,16 +47,16 @@ impl Shard {
     }
 
     /// Applies one entry. Returns `+` for each accepted command, and `-` for each that a quota rejects.
-    fn verdicts(&self, commands: &[Command]) -> String {
+    pub(super) fn verdicts(&self, commands: &[Command]) -> String {
         let outcomes = self.apply_with(EntryRules::Version5, commands);
         assert_eq!(audit(&*self.engine), Ok(()));
 
         let is_rejected =
-            |it: &Outcome| matches!(it, Outcome::OverQuota(_) | Outcome::PreparedOverQuota(_));
+            |it: &Outcome| matches!(it, Outcome::OverQuota(_) | Outcome::DetailedStep(_));
         outcomes.iter().map(|outcome| if is_rejected(outcome) { '-' } else { '+' }).collect()
     }
 
-    fn usage(&self) -> Usage {
+    pub(super) fn usage(&self) -> Usage {
         read_tenant(&*self.engine, "a/").expect("reads").usage
     }
 }
@@ -66,16 +66,17 @@ fn limit(bytes: u64, keys: u64) -> Command {
 }
 
 fn mark(sequence: u64, tenant: &str, keys: Option<u64>) -> Command {
-    let marks = vec![(tenant.to_owned(), keys.map(|keys| QuotaMark { keys, bytes: 7 }))];
+    let marks =
+        vec![(tenant.to_owned(), keys.map(|keys| QuotaMark { keys, bytes: 7, history_bytes: 0 }))];
     QuotaCommand::Mark { sequence, marks }.into()
 }
 
-fn set(name: &str, json: &'static str) -> Command {
+pub(super) fn set(name: &str, json: &'static str) -> Command {
     Change::Put { key: key(name), value: Value::Json(json.into()), ttl: None, if_version: None }
         .into()
 }
 
-fn delete(name: &str) -> Command {
+pub(super) fn delete(name: &str) -> Command {
     Change::Delete { key: key(name), if_version: None }.into()
 }
 
@@ -90,8 +91,15 @@ fn prepare_put(id: u128, name: &str) -> Command {
 /// Returns a Commit that stores `c/1`, and for which a participant has rejected a put in `branch`.
 fn commit_with_violation(id: u128, branch: usize) -> Change {
     let [quota, tenant] = ["*/", "b/"].map(str::to_owned);
-    let violation = QuotaViolation { quota, tenant, limit: QuotaLimit::Keys, max: 1, used: 5 };
-    let mut violations = BranchViolations::default();
+    let violation = QuotaViolation {
+        quota,
+        tenant,
+        limit: QuotaLimit::Keys,
+        max: 1,
+        used: 5,
+        history_bytes: 0,
+    };
+    let mut violations = QuotaFindings::default();
     violations.add(branch, 0, violation);
 
     let stored = || Some(Ok(OperationResult::Put(Version(3))));
@@ -114,9 +122,14 @@ fn index_tags() -> Command {
     IndexCommand::SetCatalog(IndexCatalog { generation: 1, indexes }).into()
 }
 
-fn keep_history() -> Command {
+pub(super) fn keep_history() -> Command {
     let policies = vec![policy(1, "", 20)];
-    KeyHistoryCommand::SetCatalog(HistoryCatalog { generation: 1, policies }).into()
+    KeyHistoryCommand::SetCatalog(HistoryCatalog {
+        generation: 1,
+        policies,
+        ..HistoryCatalog::default()
+    })
+    .into()
 }
 
 #[test]
@@ -249,7 +262,7 @@ fn quota_rows_of_a_plain_put_never_make_the_entry_look_full() {
         batch.index_work.reserved_bytes = entry::ENTRY_WRITE_BYTES_MAX - batch.batch.size_bytes();
         batch.index_work.is_plain_write = is_plain_write;
 
-        assert_eq!(batch.admit(&key("a/1"), &value()).expect("reads"), Ok(()));
+        assert_eq!(batch.admit_put(&key("a/1"), &value()).expect("reads"), Ok(()));
         assert_eq!(batch.is_full(), !is_plain_write);
     }
 }

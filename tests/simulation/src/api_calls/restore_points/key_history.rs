@@ -3,8 +3,8 @@
 use super::*;
 use crate::cluster::{ClusterState, ClusterStateHistoryExt as _, HistoryLimits, ShardLayout};
 use crate::command::{
-    Attribution, AttributionFields, Change, Command, Commit, KeyHistoryCommand, Outcome,
-    ParticipantResults, Prepare, Txn, TxnId, TxnStep, TxnStepResult,
+    Attribution, AttributionFields, Change, Command, Commit, DetailedStep, KeyHistoryCommand,
+    Outcome, ParticipantResults, Prepare, Txn, TxnId, TxnStep, TxnStepResult,
 };
 use crate::prelude::*;
 use crate::raft::types::GroupId;
@@ -57,10 +57,10 @@ impl Scenario<'_> {
     async fn replace_policy(&self) {
         wait("the version is decided", || self.state().check_key_history().is_ok()).await;
         let replace = |state: &mut ClusterState| {
-            state.disable_history("h/");
+            state.disable_history(&"h/".into());
             state.enable_history(
-                "h/",
-                HistoryLimits { versions: Some(4), keep_seconds: None },
+                &"h/".into(),
+                HistoryLimits { versions: Some(4), ..HistoryLimits::default() },
                 0,
             )?;
             Ok(state.key_history().clone())
@@ -143,8 +143,8 @@ fn committed_but_unfinished_transaction_is_in_the_restored_history() {
         let part = Txn::of_batch(vec![(key("a"), value())], None);
         let prepare = TxnStep::Prepare(Prepare { id, age: 1, home, not_after, part });
         let outcome = it.propose(participant, Change::txn_step(prepare), "txn").await;
-        let Outcome::TxnStep(result) = outcome else { panic!("{outcome:?}") };
-        let TxnStepResult::Prepared { vote, .. } = *result else { panic!("{result:?}") };
+        let result = DetailedStep::try_from(outcome).expect("a step").result;
+        let TxnStepResult::Prepared { vote, .. } = result else { panic!("{result:?}") };
 
         // This point is later than the transaction's version and time, but precedes its commit.
         it.nodes.put(1).await;

@@ -22,7 +22,7 @@ const KNOWN: &str = "PROWA";
 const WRITERS: &str = "PWA";
 
 /// The callers allowed to use each gRPC method. Key operations use a key in the prefix.
-pub(super) const METHODS: [(&str, &str); 122] = [
+pub(super) const METHODS: [(&str, &str); 124] = [
     ("/kvstore.v1.KvService/Get", "RA"),
     ("/kvstore.v1.KvService/BatchGet", "RA"),
     ("/kvstore.v1.KvService/Range", "RA"),
@@ -64,6 +64,8 @@ pub(super) const METHODS: [(&str, &str); 122] = [
     ("/kvstore.v1.HistoryService/PlanRollback", "RA"),
     ("/kvstore.v1.HistoryService/Rollback", "A"),
     ("/kvstore.v1.HistoryService/PurgeHistory", "A"),
+    ("/kvstore.v1.PastStateService/ReadAt", "RA"),
+    ("/kvstore.v1.PastStateService/CountVersions", "RA"),
     ("/kvstore.admin.v1.AdminService/Status", "OA"),
     ("/kvstore.admin.v1.AdminService/Observe", "OA"),
     ("/kvstore.admin.v1.AdminService/GetMetricsHistory", "OA"),
@@ -154,7 +156,7 @@ const TXN: &str = r#"{"conditions": [{"key": "a/1", "version": "0"}], "operation
 const ROLLBACK: &str = r#"{"steps": [{"key": "a/1", "toVersion": "1", "ifVersion": "2"}]}"#;
 
 /// The callers allowed to use each HTTP path, with a sample request for a key in the prefix.
-pub(super) const PATHS: [(&str, &str, &str, &str, &str); 91] = [
+pub(super) const PATHS: [(&str, &str, &str, &str, &str); 93] = [
     ("GET", "/api/v1/kv/{key}", "/api/v1/kv/a/1", "", "RA"),
     ("PUT", "/api/v1/kv/{key}", "/api/v1/kv/a/1", r#"{"value": "1"}"#, "WA"),
     ("DELETE", "/api/v1/kv/{key}", "/api/v1/kv/a/2", "", "WA"),
@@ -205,6 +207,8 @@ pub(super) const PATHS: [(&str, &str, &str, &str, &str); 91] = [
         "",
         "RA",
     ),
+    ("GET", "/api/v1/history/at", "/api/v1/history/at?key=a/1&timeMs=1", "", "RA"),
+    ("GET", "/api/v1/history/count", "/api/v1/history/count?key=a/1", "", "RA"),
     ("POST", "/api/v1/history/rollback", "/api/v1/history/rollback", ROLLBACK, "A"),
     ("POST", "/api/v1/history/purge", "/api/v1/history/purge", r#"{"key": "a/2"}"#, "A"),
     ("POST", "/api/v1/watch", "/api/v1/watch", r#"{"prefixes": ["a/"], "token": "x"}"#, "RA"),
@@ -340,7 +344,9 @@ fn message(method: &str) -> Vec<u8> {
             parse::<crate::proto::v1::AggregateRequest>(r#"{"prefix": "a/"}"#).encode_to_vec()
         }
         "Query" => parse::<crate::proto::v1::QueryRequest>(r#"{"prefix": "a/"}"#).encode_to_vec(),
-        "ListVersions" => parse::<ListVersionsRequest>(r#"{"key": "a/1"}"#).encode_to_vec(),
+        "ListVersions" | "ReadAt" | "CountVersions" => {
+            parse::<ListVersionsRequest>(r#"{"key": "a/1"}"#).encode_to_vec()
+        }
         "GetVersion" => {
             parse::<GetVersionRequest>(r#"{"key": "a/1", "version": 1}"#).encode_to_vec()
         }

@@ -3,7 +3,9 @@
 
 mod authors;
 mod pages;
+mod purges;
 mod rollbacks;
+mod times;
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -57,7 +59,7 @@ impl Tester<'_> {
         self.sent.update(|sent| sent + 1);
 
         // A change of a policy authenticates its caller again, but the simulated nodes have no users.
-        let is_admin_call = matches!(rpc, "EnableHistory" | "DisableHistory");
+        let is_admin_call = matches!(rpc, "EnableHistory" | "DisableHistory" | "PurgeHistory");
         let caller = if is_admin_call { Caller::OPEN } else { self.client.caller.clone() };
 
         let api = deployment.services(nodes[self.sent.get() % nodes.len()]).api;

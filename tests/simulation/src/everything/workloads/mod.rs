@@ -29,6 +29,7 @@ mod lists;
 mod metadata;
 mod one_shard;
 mod pages;
+mod past_bank;
 mod patches;
 mod per_shard_batches;
 mod queries;
@@ -108,6 +109,7 @@ pub(super) fn all(seed: u64) -> Vec<Box<dyn Workload>> {
     workloads.push(Box::new(revocations::Revocations::new(clients)));
     if !crate::injected_bugs::is_any() {
         workloads.push(Box::new(key_history::KeyHistory::new(2, 1_500)));
+        workloads.push(Box::new(past_bank::PastBank::new(3, 1_500)));
         workloads.push(Box::new(quotas::Quotas::default()));
         workloads.push(Box::new(activity::Activity));
     }
@@ -236,6 +238,16 @@ pub(super) fn of_indexes() -> Vec<Box<dyn Workload>> {
 pub(super) fn of_key_history() -> Vec<Box<dyn Workload>> {
     vec![
         Box::new(key_history::KeyHistory::new(4, 400)),
+        Box::new(consistency::ConsistencyChecks),
+        Box::new(restore_points::RestorePoints::new(1, 1_500)),
+        Box::new(backups::Backups::default()),
+    ]
+}
+
+/// Like [`of_key_history`], for the states of past times.
+pub(super) fn of_past_states() -> Vec<Box<dyn Workload>> {
+    vec![
+        Box::new(past_bank::PastBank::new(5, 400)),
         Box::new(consistency::ConsistencyChecks),
         Box::new(restore_points::RestorePoints::new(1, 1_500)),
         Box::new(backups::Backups::default()),

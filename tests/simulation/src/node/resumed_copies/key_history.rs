@@ -8,14 +8,10 @@ use crate::state_machine::key_history::rows::{read_timeline, read_version};
 impl Scenario {
     /// Makes `id` the only policy of the sources. It keeps three versions of every key.
     async fn set_policy(&self, id: u64) {
-        let policy = HistoryPolicy {
-            id,
-            prefix: String::new(),
-            versions: 3,
-            keep_seconds: 3_600,
-            complete_since: None,
-        };
-        let catalog = HistoryCatalog { generation: id, policies: vec![policy] };
+        let policy =
+            HistoryPolicy { versions: 3, keep_seconds: 3_600, ..HistoryPolicy::new(id, "".into()) };
+        let catalog =
+            HistoryCatalog { generation: id, policies: vec![policy], ..HistoryCatalog::default() };
         let command = Command::from(KeyHistoryCommand::SetCatalog(catalog));
         for group in group_ids(self.sources) {
             self.propose(group, command.change.clone(), None).await;

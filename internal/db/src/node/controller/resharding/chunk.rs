@@ -17,8 +17,8 @@ use crate::state_machine::copied_leases;
 use crate::state_machine::indexes::cost::copy_surcharge;
 use crate::state_machine::key_history::rows::TIMELINE;
 use crate::state_machine::record::DOCUMENT;
+use crate::state_machine::row_kinds::copied_prefixes;
 use crate::state_machine::row_router::RowRouter;
-use crate::state_machine::split::COPIED_PREFIXES;
 use crate::storage::{Direction, EntryRef, KeyRange, StorageEngine};
 use crate::util::time::Timestamp;
 
@@ -99,7 +99,7 @@ impl ChunkReader {
         let mut chunk = Chunk::default();
         let mut next = end.to_vec();
 
-        'prefixes: for prefix in COPIED_PREFIXES {
+        'prefixes: for prefix in copied_prefixes() {
             let from = prefix.max(start);
             if !from.starts_with(prefix) || from >= end {
                 continue;

@@ -171,6 +171,11 @@ impl<'a> Switch<'a> {
         let ClosedSources { last_version, record, since, limit } = closed;
         let attempt = self.attempt;
         let commit = async {
+            // The targets' history clocks must pass the times that reads have closed in the sources.
+            if let Some(command) = attempt.node.history_time_report() {
+                attempt.commit_to_all(attempt.plan.targets, command.change).await?;
+            }
+
             attempt.step_targets(Split::Serve { attempt: attempt.number, last_version }).await?;
             let switch = |state: &mut ClusterState| match &record {
                 Some(record) => state.switch_with_record(self.number, record.clone()),

@@ -79,7 +79,9 @@ impl Log {
             let stamp =
                 if generator.random.random_ratio(1, 20) { NOON } else { generator.now.as_millis() };
             // Version 5 starts late, so that there are indexes to upgrade.
-            let newest = if index > filled + count / 3 {
+            let newest = if index > filled + count / 2 {
+                EntryRules::Version7
+            } else if index > filled + count / 3 {
                 EntryRules::Version5
             } else {
                 EntryRules::Version4
@@ -96,6 +98,7 @@ impl Log {
             if index >= filled {
                 hashes.insert(index, hash(&state));
                 assert_consistent(&*state.engine());
+                assert_known_kinds(&*state.engine());
                 if workload.is_small() {
                     audit(&*state.engine()).map_err(|why| format!("after entry {index}: {why}"))?;
                 }
@@ -290,9 +293,19 @@ impl Reader for PartialReader<'_> {
     }
 }
 
+/// A row of an unlisted kind would be missing from the copies and the size estimates.
+fn assert_known_kinds(engine: &dyn Reader) {
+    let reserved = KeyRange::new(&[], Some(&[crate::state_machine::record::DOCUMENT]));
+    let mut rows = engine.scan(reserved, Direction::Forward).expect("scans");
+    while let Some(row) = rows.next().expect("reads") {
+        assert!(crate::state_machine::row_kinds::kind_of(row.key).is_some(), "{:?}", row.key);
+    }
+}
+
 pub(super) fn set_rules(state: &ReplicaState, rules: EntryRules) {
     state.set_version_4_rules(rules >= EntryRules::Version4);
     state.set_version_5_rules(rules.is_version_5());
+    state.set_version_7_rules(rules == EntryRules::Version7);
     if rules.is_etcd() {
         state.require_etcd_mode();
     }

@@ -68,8 +68,8 @@ impl Ledger {
                 self.prepaid.values_mut().for_each(|credit| *credit = u64::MAX);
                 0
             }
-            // A purge replaces one version row, even on a full disk.
-            _ if kind == CommandKind::Purge => self.balance,
+            // A purge replaces each key's newest version row, even on a full disk.
+            _ if matches!(kind, CommandKind::Purge | CommandKind::PurgeKeys) => self.balance,
             _ => 0,
         };
         let has_reserved_history = kind == CommandKind::Prepare && state.key_history().is_some();

@@ -4,6 +4,7 @@ use super::super::long_entries::LimitedReader;
 use super::determinism::apply_now;
 use super::updates::{self, LEASE, command, json, key, only, txn};
 use super::*;
+use crate::cluster::history_time::in_epoch;
 use crate::command::{
     Attribution, AttributionFields, CommitDecision, EntryRules, KeyHistoryCommand, LeaseCommand,
     LeaseRef, LeaseUser, Operation, Predicate, Prepare, Split, Txn, TxnId, TxnStep, TxnStepResult,
@@ -17,6 +18,7 @@ use crate::state_machine::key_history::rows::{
     Timeline, VersionRow, read_timeline, read_version, version_key,
 };
 use crate::state_machine::key_history::tests::{assert_consistent, policy};
+use crate::state_machine::locks::Verdict;
 use crate::state_machine::memory::MemoryPlan;
 use crate::types::ShardId;
 
@@ -109,7 +111,12 @@ impl Shard {
 
 pub(super) fn enable(prefix: &str, versions: u32) -> Command {
     let policies = vec![policy(1, prefix, versions)];
-    KeyHistoryCommand::SetCatalog(HistoryCatalog { generation: 1, policies }).into()
+    KeyHistoryCommand::SetCatalog(HistoryCatalog {
+        generation: 1,
+        policies,
+        ..HistoryCatalog::default()
+    })
+    .into()
 }
 
 pub(super) fn by(user: &str, command: impl Into<Command>) -> Command {
@@ -169,6 +176,67 @@ fn expiry_has_its_own_version_and_the_time_at_which_the_ttl_elapsed() {
     assert_eq!(shard.apply(&[by("bob", put("k", "2", 0))]), Outcome::Put { version: Version(4) });
     assert_eq!(shard.history(), ["Put 1 ada", "Expire -", "Put 2 bob"]);
     assert_eq!(shard.timeline().entries[1].time.as_millis(), WALL + 2_000);
+}
+
+/// Returns the history time of the wall time `millis` in the first epoch.
+fn history_time(millis: u64) -> Timestamp {
+    in_epoch(1, Timestamp::from_millis(millis))
+}
+
+fn report(millis: u64) -> Command {
+    KeyHistoryCommand::AdvanceClock(history_time(millis)).into()
+}
+
+#[test]
+fn no_version_is_dated_before_an_earlier_change_of_its_shard() {
+    let mut shard = Shard::with_policy();
+    shard.apply(&[report(WALL + 70), by("late", put("k", "1", 2))]);
+
+    // A restore or uncounted downtime lets the wall clock advance more than the shard's clock.
+    shard.apply(&[report(WALL + 60_000)]);
+    shard.wait(3);
+
+    let Outcome::DetailedStep(prepared) =
+        shard.apply(&[prepare(Txn::of_batch(vec![(key(), json("2"))], None))])
+    else {
+        panic!("it has no time")
+    };
+    let TxnStepResult::Prepared { vote, .. } = prepared.result else { panic!("not prepared") };
+    assert_eq!(prepared.time, Some(history_time(WALL + 62_000)));
+    let verdict = Verdict { succeeded: true, time: Some(history_time(WALL + 99_000)) };
+    shard.apply(&[Verdict::finish_command(TxnId(1), Some((verdict, vote))), by("bob", delete())]);
+
+    let times: Vec<_> = shard.rows().iter().map(|row| row.attribution.fields().time).collect();
+    assert_eq!(times, [70, 62_000, 99_000, 99_000].map(|it| history_time(WALL + it)));
+    assert_eq!(shard.history(), ["Put 1 late", "Expire -", "Put 2 ada", "Delete - bob"]);
+}
+
+#[test]
+fn clock_and_touches_have_a_fixed_encoding() {
+    let shard = Shard::with_policy();
+    shard.apply(&[report(WALL), by("ada", put("k", "1", 0))]);
+    let untouched = shard.timeline().encode();
+    shard.apply(&[by("ada", command(txn(updates::touch(60))))]);
+
+    let touch = b"\x00\x88\xa7\x80\x80\x80\x80\x04\x3c";
+    assert_eq!(shard.timeline().encode(), [&untouched[..], touch].concat());
+
+    let offset = WALL.wrapping_sub(NOON).to_le_bytes();
+    let clock = shard.state.engine().get(b"\x00I").expect("reads").expect("the clock's row");
+    assert_eq!(clock.value, [*b"\x88\x13\0\0\0\x10\0\0", offset, offset].concat());
+}
+
+#[test]
+fn oldest_touches_merge_into_the_longer_lifetime() {
+    let shard = Shard::with_policy();
+    shard.apply(&[report(WALL), put("k", "1", 0)]);
+    for ttl in [50, 90, 90, 10, 11, 12, 13, 14, 15, 16, 17, 18] {
+        shard.apply(&[command(txn(updates::touch(ttl)))]);
+    }
+
+    let ttls: Vec<_> =
+        shard.timeline().touches.iter().filter_map(|it| it.ttl).map(TtlSeconds::get).collect();
+    assert_eq!(ttls, [90, 11, 12, 13, 14, 15, 16, 17, 18]);
 }
 
 #[test]
@@ -302,7 +370,11 @@ fn purge_leaves_the_newest_version_without_its_comment() {
 #[test]
 fn disabling_deletes_the_rows_and_an_older_catalog_is_ignored() {
     let shard = Shard::with_policy();
-    let disable = KeyHistoryCommand::SetCatalog(HistoryCatalog { generation: 2, policies: vec![] });
+    let disable = KeyHistoryCommand::SetCatalog(HistoryCatalog {
+        generation: 2,
+        policies: vec![],
+        ..HistoryCatalog::default()
+    });
 
     shard.apply(&[put("k", "1", 0), disable.into(), enable("k", 20), put("k", "2", 0)]);
     assert!(shard.history().is_empty());

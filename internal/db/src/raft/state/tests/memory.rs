@@ -97,7 +97,7 @@ fn largest_batch_with_history_and_its_expiry_fit_the_smallest_node() {
         let time = Timestamp::from_millis(number * 3_600_000);
         TimelineEntry { version: Version(number), time, clock: time, is_removal: false, bytes: 500 }
     });
-    let full = Timeline { entries: entries.collect(), is_truncated: false }.encode();
+    let full = Timeline { entries: entries.collect(), ..Timeline::default() }.encode();
     let keys: Vec<_> =
         (0..10_000).map(|it| Key::new(format!("{it:0837}")).expect("a key")).collect();
     let mut timelines = WriteBatch::new();

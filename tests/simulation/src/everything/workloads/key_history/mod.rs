@@ -41,7 +41,7 @@ pub(super) struct KeyHistory {
 }
 
 /// Reads all versions under `prefix`, each page at a random node.
-async fn read_versions(client: &Client<'_>, prefix: &str) -> Check<Vec<KeyVersion>> {
+pub(super) async fn read_versions(client: &Client<'_>, prefix: &str) -> Check<Vec<KeyVersion>> {
     let mut request = ListVersionsRequest::default();
     request.prefix = Some(prefix.to_owned());
     request.limit = Some(client.world.random(5..40));

@@ -7,7 +7,7 @@ use super::messages::check_round_trip;
 use super::witness::{PAGE_ROWS_MAX, compare};
 use super::*;
 use crate::state_machine::record::DOCUMENT;
-use crate::state_machine::split::{COPIED_PREFIXES, is_copied};
+use crate::state_machine::row_kinds::{copied_prefixes, is_copied};
 use crate::storage::memory::MemoryEnvironment;
 use crate::storage::{Durability, Environment as _, WriteBatch};
 
@@ -60,7 +60,7 @@ fn copied_keys(own: &Rows, witnessed: &Rows) -> BTreeSet<Vec<u8>> {
 
 fn rows() -> impl Strategy<Value = Rows> {
     let uncopied: [&[u8]; 2] = [b"\x00M", b"\x00x"];
-    let prefixes = [&COPIED_PREFIXES[..], &uncopied[..]].concat();
+    let prefixes = copied_prefixes().chain(uncopied).collect::<Vec<_>>();
     let key = (proptest::sample::select(prefixes), 0..2_u8);
     let key = key.prop_map(|(prefix, last)| [prefix, &[last]].concat());
     let expiry = proptest::option::of(WITNESS_CLOCK_MS..WITNESS_CLOCK_MS + 3);
@@ -83,7 +83,7 @@ proptest! {
 
 #[test]
 fn large_selection_is_compared_in_pages() {
-    assert!(COPIED_PREFIXES.is_sorted(), "pages resume in key order");
+    assert!(copied_prefixes().is_sorted(), "pages resume in key order");
 
     let key = |number: usize| [&[DOCUMENT][..], &number.to_be_bytes()].concat();
     let witnessed: Rows = (0..PAGE_ROWS_MAX + 2).map(|number| (key(number), (0, None))).collect();

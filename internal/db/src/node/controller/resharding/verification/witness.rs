@@ -15,7 +15,7 @@ use crate::node::Node;
 use crate::raft::state::changes::written_index;
 use crate::raft::types::GroupId;
 use crate::state_machine::last_version;
-use crate::state_machine::split::COPIED_PREFIXES;
+use crate::state_machine::row_kinds::copied_prefixes;
 use crate::storage::{Direction, EntryRef, KeyRange, Reader};
 use crate::util::caching::without_caching;
 
@@ -86,7 +86,7 @@ struct Page {
 
 impl Page {
     fn scan(&mut self, engine: &dyn Reader, selection: &Selection) -> Result<Option<Bytes>> {
-        for prefix in COPIED_PREFIXES {
+        for prefix in copied_prefixes() {
             let start = prefix.max(&selection.start[..]);
             let end = selection.end.as_deref();
             if !start.starts_with(prefix) || end.is_some_and(|end| end <= start) {

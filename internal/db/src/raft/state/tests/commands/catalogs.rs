@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rand::Rng as _;
 
 use super::{CommandKind, Generator, key};
+use crate::cluster::history_time::in_epoch;
 use crate::cluster::{
     HistoryCatalog, IndexCatalog, IndexDefinition, IndexPatternExt as _, KeyPattern,
 };
@@ -14,6 +15,7 @@ use crate::state_machine::etcd::tests::EtcdGenerator;
 use crate::state_machine::indexes::ShardIndex;
 use crate::state_machine::key_history::tests::policy;
 use crate::state_machine::quotas;
+use crate::util::time::Timestamp;
 
 impl Generator {
     /// Returns a catalog with some of three indexes. It may be outdated, or redefine an id.
@@ -87,8 +89,11 @@ impl Generator {
                 QuotaCommand::SetCatalog(quotas::testing::catalog(generation, &limits))
             }
             CommandKind::Mark => {
-                let mark =
-                    self.random.random_ratio(1, 2).then_some(QuotaMark { keys: 2, bytes: 300 });
+                let mark = self.random.random_ratio(1, 2).then_some(QuotaMark {
+                    keys: 2,
+                    bytes: 300,
+                    history_bytes: lag,
+                });
                 let marks = limits.iter().map(|limit| (limit.0.to_owned(), mark)).collect();
                 QuotaCommand::Mark {
                     sequence: self.quotas.mark_sequence.saturating_sub(lag),
@@ -103,12 +108,21 @@ impl Generator {
         match kind {
             CommandKind::SetPolicies => KeyHistoryCommand::SetCatalog(self.history_catalog()),
             CommandKind::Purge => KeyHistoryCommand::Purge { key: self.key() },
+            CommandKind::PurgeKeys => {
+                KeyHistoryCommand::PurgeKeys { keys: self.keys(8), removed_by: self.history_time() }
+            }
+            CommandKind::AdvanceClock => KeyHistoryCommand::AdvanceClock(self.history_time()),
             _ => KeyHistoryCommand::Reconcile {
                 keys: self.keys(8),
                 time: self.now,
                 records_values: self.random.random(),
             },
         }
+    }
+
+    /// Returns the current time in one of two epochs.
+    fn history_time(&mut self) -> Timestamp {
+        in_epoch(self.random.random_range(1..3), self.now)
     }
 
     /// Returns a catalog that may be outdated, change a limit, or redefine an id.
@@ -121,6 +135,6 @@ impl Generator {
         };
 
         let generation = self.history_generation.max(3) + self.random.random_range(0..4) - 1;
-        HistoryCatalog { generation, policies }
+        HistoryCatalog { generation, policies, ..HistoryCatalog::default() }
     }
 }

@@ -22,6 +22,7 @@ command_kinds! {
     ContinueLog: 1, Checkpoint: 1, Resume: 1, DropLeases: 1,
     Update: 20, Grant: 5, Renew: 2, Revoke: 2, Expire: 3, Release: 2, Postpone: 2,
     SetCatalog: 2, Backfill: 6, SetPolicies: 3, Reconcile: 4, Purge: 2,
+    PurgeKeys: 2, AdvanceClock: 1,
     SetQuotas: 2, Mark: 1, Recount: 1,
 }
 
@@ -51,6 +52,8 @@ impl CommandKind {
                 KeyHistoryCommand::SetCatalog(_) => Self::SetPolicies,
                 KeyHistoryCommand::Reconcile { .. } => Self::Reconcile,
                 KeyHistoryCommand::Purge { .. } => Self::Purge,
+                KeyHistoryCommand::PurgeKeys { .. } => Self::PurgeKeys,
+                KeyHistoryCommand::AdvanceClock(_) => Self::AdvanceClock,
             },
             Change::Quota(command) => match **command {
                 QuotaCommand::SetCatalog(_) => Self::SetQuotas,

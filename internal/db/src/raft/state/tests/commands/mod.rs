@@ -18,10 +18,10 @@ use super::key_history::by;
 use super::updates;
 use super::*;
 use crate::command::{
-    self, BranchViolations, Commit, CommitDecision, Condition, IndexCommand, LeaseCommand,
-    LeaseRef, LeaseScope, LeaseUser, MIGRATED_OWNER, Operation, ParticipantResults, Postponement,
-    Predicate, Prepare, PrepareNumber, QuotaLimit, QuotaViolation, RecountStep, Reshard, Split,
-    Txn, TxnId, TxnStep, TxnStepResult, Update,
+    self, Commit, CommitDecision, Condition, IndexCommand, LeaseCommand, LeaseRef, LeaseScope,
+    LeaseUser, MIGRATED_OWNER, Operation, ParticipantResults, Postponement, Predicate, Prepare,
+    PrepareNumber, QuotaFindings, QuotaLimit, QuotaViolation, RecountStep, Reshard, Split, Txn,
+    TxnId, TxnStep, TxnStepResult, Update,
 };
 use crate::state_machine::etcd::tests::EtcdGenerator;
 use crate::state_machine::indexes::{ELEMENTS_MAX, ShardCatalog};
@@ -120,7 +120,7 @@ impl Generator {
         for (command, outcome) in commands.iter().zip(&outcomes.0) {
             let answer = match outcome {
                 Outcome::TxnStep(answer) => Some(&**answer),
-                Outcome::PreparedOverQuota(prepared) => Some(&prepared.result),
+                Outcome::DetailedStep(prepared) => Some(&prepared.result),
                 _ => None,
             };
             if let (Change::TxnStep(step, _), Some(answer)) = (&command.change, answer)
@@ -246,9 +246,11 @@ impl Generator {
                 Command::from(IndexCommand::SetCatalog(self.catalog())).change
             }
             CommandKind::Backfill => Command::from(IndexCommand::Backfill(self.backfill())).change,
-            CommandKind::SetPolicies | CommandKind::Reconcile | CommandKind::Purge => {
-                Change::KeyHistory(Box::new(self.history_command(kind)))
-            }
+            CommandKind::SetPolicies
+            | CommandKind::Reconcile
+            | CommandKind::Purge
+            | CommandKind::PurgeKeys
+            | CommandKind::AdvanceClock => Change::KeyHistory(Box::new(self.history_command(kind))),
             CommandKind::Tick => Change::Tick,
             CommandKind::Check => Change::Check { id: self.random.random() },
             CommandKind::History => Change::History(self.change_log_update()),
@@ -317,8 +319,15 @@ impl Generator {
         commit.rest.lists[branch].push(Some(Ok(command::OperationResult::Put(Version(1)))));
 
         let [quota, tenant] = ["*/", "a/"].map(str::to_owned);
-        let violation = QuotaViolation { quota, tenant, limit: QuotaLimit::Keys, max: 1, used: 1 };
-        let mut violations = BranchViolations::default();
+        let violation = QuotaViolation {
+            quota,
+            tenant,
+            limit: QuotaLimit::Keys,
+            max: 1,
+            used: 1,
+            history_bytes: 0,
+        };
+        let mut violations = QuotaFindings::default();
         violations.add(branch, position, violation);
         Change::TxnStep(Box::new(TxnStep::Commit(commit)), Some(Box::new(violations)))
     }

@@ -8,6 +8,7 @@ import io.github.kvstore.v1.GetVersionRequest;
 import io.github.kvstore.v1.HistoryServiceGrpc;
 import io.github.kvstore.v1.ListHistoryPoliciesRequest;
 import io.github.kvstore.v1.ListVersionsRequest;
+import io.github.kvstore.v1.PastStateServiceGrpc;
 import io.github.kvstore.v1.PlanRollbackRequest;
 import io.github.kvstore.v1.PlanRollbackResponse;
 import io.github.kvstore.v1.PurgeHistoryRequest;
@@ -111,7 +112,7 @@ final class HistoryCalls {
     var request =
         ReadAtRequest.newBuilder().setKey(Checks.key(key)).setTimeMs(Checks.unixMillis(time));
     return Call.of(
-        HistoryServiceGrpc.getReadAtMethod(),
+        PastStateServiceGrpc.getReadAtMethod(),
         request.build(),
         response -> PastCursor.entriesOf(response, json).stream().findFirst());
   }

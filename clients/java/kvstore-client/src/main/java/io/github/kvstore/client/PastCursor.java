@@ -1,6 +1,6 @@
 package io.github.kvstore.client;
 
-import io.github.kvstore.v1.HistoryServiceGrpc;
+import io.github.kvstore.v1.PastStateServiceGrpc;
 import io.github.kvstore.v1.ReadAtRequest;
 import io.github.kvstore.v1.ReadAtResponse;
 import java.time.Instant;
@@ -23,7 +23,7 @@ record PastCursor(ReadAtRequest request) implements PageCursor<Entry> {
   @Override
   public Call<?, ?, Page<Entry>> page(AsyncKvClient client) {
     return Call.of(
-        HistoryServiceGrpc.getReadAtMethod(), request, response -> pageOf(response, client));
+        PastStateServiceGrpc.getReadAtMethod(), request, response -> pageOf(response, client));
   }
 
   private Page<Entry> pageOf(ReadAtResponse response, AsyncKvClient client) {

@@ -1,0 +1,46 @@
+//! The result of a two-phase commit step, with the details that [`TxnStepResult`] cannot hold because
+//! it is a released type.
+
+use super::{Outcome, QuotaFindings, TxnStepResult};
+use crate::util::time::Timestamp;
+
+/// The result of a two-phase commit step.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DetailedStep {
+    /// The result.
+    pub result: TxnStepResult,
+    /// What a Prepare has found out about full tenants. The Commit must carry these findings.
+    pub findings: QuotaFindings,
+    /// For a Prepare, the earliest history time that the transaction may get. For a Commit or a
+    /// Settle, the time of the committed transaction. Needs cluster version 7.
+    pub time: Option<Timestamp>,
+}
+
+impl From<TxnStepResult> for DetailedStep {
+    fn from(result: TxnStepResult) -> Self {
+        Self { result, findings: QuotaFindings::default(), time: None }
+    }
+}
+
+impl From<DetailedStep> for Outcome {
+    /// Returns the oldest form that holds the details.
+    fn from(step: DetailedStep) -> Self {
+        if step.findings.is_empty() && step.time.is_none() {
+            return Self::TxnStep(Box::new(step.result));
+        }
+        Self::DetailedStep(Box::new(step))
+    }
+}
+
+impl TryFrom<Outcome> for DetailedStep {
+    type Error = Outcome;
+
+    /// Fails if the shard has rejected the step.
+    fn try_from(outcome: Outcome) -> Result<Self, Outcome> {
+        match outcome {
+            Outcome::TxnStep(result) => Ok((*result).into()),
+            Outcome::DetailedStep(step) => Ok(*step),
+            other => Err(other),
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! The wall time by which a node dates the key history. One wrong clock does not affect it, because it
+//! follows the median of all nodes' clocks.
+
+use std::sync::atomic::Ordering;
+
+use super::Node;
+use crate::cluster::ClusterStateHistoryExt as _;
+use crate::command::{Command, KeyHistoryCommand};
+use crate::util::time::Timestamp;
+
+/// A smaller deviation from the median is ignored, because link delays distort the measurement.
+const DEVIATION_MIN_MS: i64 = 500;
+
+#[easy_ext::ext(NodeClusterTimeExt)]
+pub impl Node {
+    /// Returns the wall time, corrected by the last [`Node::measure_cluster_time`].
+    fn cluster_time(&self) -> Timestamp {
+        let correction_ms = self.clock_correction_ms.load(Ordering::Relaxed);
+        Timestamp::from_millis(
+            self.settings.clock.now().as_millis().saturating_add_signed(correction_ms),
+        )
+    }
+
+    /// Returns the command that reports the time to a shard's history clock, if the shards use theirs.
+    fn history_time_report(&self) -> Option<Command> {
+        let state = self.meta.state().filter(|state| state.key_history().uses_clock())?;
+        let now = state.key_history().times.time_of(self.cluster_time());
+        Some(KeyHistoryCommand::AdvanceClock(now).into())
+    }
+}
+
+impl Node {
+    /// Compares this node's wall clock with those of its peers.
+    pub(crate) fn measure_cluster_time(&self) {
+        let correction_ms = correction_ms(self.settings.transport.clock_offsets_ms());
+        self.clock_correction_ms.store(correction_ms, Ordering::Relaxed);
+    }
+}
+
+/// Of two medians, takes the earlier, because a history clock ignores a slow clock but follows a fast one.
+fn correction_ms(mut offsets_ms: Vec<i64>) -> i64 {
+    offsets_ms.push(0);
+    offsets_ms.sort_unstable();
+
+    let median_ms = offsets_ms[(offsets_ms.len() - 1) / 2];
+    if median_ms.saturating_abs() < DEVIATION_MIN_MS { 0 } else { median_ms }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_node_that_disagrees_with_the_majority_corrects_its_time() {
+        assert_eq!(correction_ms(vec![]), 0);
+        assert_eq!(correction_ms(vec![3, 60_000]), 0);
+        assert_eq!(correction_ms(vec![-3, -60_000]), 0);
+        assert_eq!(correction_ms(vec![60_003, 60_000]), 60_000);
+        assert_eq!(correction_ms(vec![-60_003, -60_000]), -60_000);
+        assert_eq!(correction_ms(vec![60_000]), 0);
+        assert_eq!(correction_ms(vec![-60_000]), -60_000);
+    }
+}

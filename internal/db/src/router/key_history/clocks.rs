@@ -1,0 +1,196 @@
+//! Keeps the shards' history clocks close to real time, and closes past times for reading.
+//!
+//! | Fault | Remedy |
+//! |---|---|
+//! | One node's wall clock is wrong. | The node dates writes by the median of all nodes' clocks (`node/cluster_time.rs`). |
+//! | A history clock is ahead anyway, for example on a single node. | Its leader begins a new epoch. |
+//! | That epoch began on a slow clock, which was then corrected. | The leader revokes the setback. |
+//! | The shard's clock has missed some time, so an expiry would be dated too early. | The leader reports the time. |
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::cluster::history_time::{TimeRecords, epoch_of, wall_of};
+use crate::cluster::{ClusterState, ClusterStateHistoryExt as _};
+use crate::command::{KeyHistoryCommand, Outcome};
+use crate::error::Result;
+use crate::injected_bugs::{self, Bug};
+use crate::node::Node;
+use crate::prelude::*;
+use crate::router::catalogs::shard_deadline;
+use crate::router::{Router, rejection_error, wait};
+use crate::shard::Shard;
+use crate::types::ShardId;
+use crate::util::time::Timestamp;
+
+/// How far a history clock may be ahead of a node's time, in milliseconds. Healthy clocks differ less.
+pub const AHEAD_MAX_MS: u64 = 2_000;
+
+/// The error up to which a shard's estimate of the wall time is left alone, in milliseconds.
+const ESTIMATE_ERROR_MAX_MS: u64 = 1_000;
+
+/// How long a clock must look wrong before the epochs change. By then, a node whose own clock has
+/// jumped has measured those of its peers again.
+const FAULT_DURATION_MIN: Duration = Duration::from_secs(5);
+
+/// What a leader must do about its shard's history clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::router) enum ClockRepair {
+    ReportTime,
+    BeginEpoch,
+    RevokeSetback { jump_ms: u64 },
+}
+
+/// When this node first saw that the clock of a shard needs a change of the epochs.
+#[derive(Default)]
+pub(super) struct ClockFaults(Mutex<BTreeMap<ShardId, Instant>>);
+
+impl ClockFaults {
+    /// Returns the repair that is due in `shard`.
+    pub(super) fn due_repair(
+        &self,
+        shard: &Shard,
+        times: &TimeRecords,
+        now: Timestamp,
+    ) -> Option<ClockRepair> {
+        let repair = diagnose(shard, times, now);
+        let mut faults = self.0.lock();
+        if repair.is_none_or(|repair| repair == ClockRepair::ReportTime) {
+            faults.remove(&shard.id());
+            return repair;
+        }
+
+        let since = faults.entry(shard.id()).or_insert_with(Instant::now);
+        repair.filter(|_| since.elapsed() >= FAULT_DURATION_MIN)
+    }
+
+    /// Forgets the shards that are not in the sorted list `led`.
+    pub(super) fn prune(&self, led: &[ShardId]) {
+        self.0.lock().retain(|shard, _| led.binary_search(shard).is_ok());
+    }
+}
+
+fn diagnose(shard: &Shard, times: &TimeRecords, now: Timestamp) -> Option<ClockRepair> {
+    let epoch = times.current_epoch()?;
+    let replica = shard.open_leader()?;
+    let clock = replica.state().history_clock().unwrap_or_default();
+
+    let estimate = clock.wall_time_at(replica.now());
+    let is_accurate =
+        |it: Timestamp| it.as_millis().abs_diff(now.as_millis()) <= ESTIMATE_ERROR_MAX_MS;
+    let is_ahead = epoch_of(clock.time) > epoch.number
+        || wall_of(clock.time).as_millis() > now.as_millis().saturating_add(AHEAD_MAX_MS);
+
+    // Only a jump over the whole setback shows that the earlier times were right.
+    let setback_ms = epoch.previous_end_ms.saturating_sub(epoch.start_ms);
+    let jump_ms = u64::try_from(clock.forward_jump_ms()).unwrap_or(0);
+    let is_reverted =
+        setback_ms > 0 && jump_ms > AHEAD_MAX_MS && jump_ms + AHEAD_MAX_MS >= setback_ms;
+
+    if epoch_of(clock.time) < epoch.number {
+        Some(ClockRepair::ReportTime)
+    } else if is_ahead && !injected_bugs::is(Bug::FrozenHistoryClock) {
+        Some(ClockRepair::BeginEpoch)
+    } else if !estimate.is_some_and(is_accurate) {
+        Some(ClockRepair::ReportTime)
+    } else {
+        is_reverted.then_some(ClockRepair::RevokeSetback { jump_ms })
+    }
+}
+
+/// Performs `repair` for `shard`, unless the epochs have changed since `seen` was read.
+pub(super) async fn repair(
+    router: &Router,
+    node: &Node,
+    shard: &Shard,
+    repair: ClockRepair,
+    seen: &TimeRecords,
+    deadline: Instant,
+) -> Result<()> {
+    let now = node.cluster_time();
+    let mut latest = advance_clock(shard, seen.time_of(now), deadline).await?;
+    if repair == ClockRepair::ReportTime {
+        return Ok(());
+    }
+
+    // An unavailable shard must not keep the history of the other shards frozen.
+    let clocks = router.advance_clocks(seen.time_of(now), shard_deadline(deadline)).await;
+    latest = clocks.into_iter().flatten().fold(latest, Timestamp::max);
+
+    let change = |times: &mut TimeRecords| match repair {
+        _ if times.current_epoch() != seen.current_epoch() => {}
+        ClockRepair::RevokeSetback { jump_ms } => times.revoke_setback(jump_ms),
+        _ => times.begin_epoch(node.cluster_time().as_millis(), latest),
+    };
+    let transition = |state: &mut ClusterState| {
+        let generation = state.key_history().generation;
+        state.change_history_times(&change);
+        Ok(state.key_history().generation > generation)
+    };
+
+    if node.meta().change(transition).await? {
+        logging::warn!(
+            ?repair,
+            "a wall clock was wrong, so the key history now dates the changes of that period at its end; check the time synchronization of all nodes"
+        );
+    }
+    Ok(())
+}
+
+/// Reports the history time `time` to `shard`, and returns the shard's history clock.
+async fn advance_clock(shard: &Shard, time: Timestamp, deadline: Instant) -> Result<Timestamp> {
+    let ticket = shard.propose_command(KeyHistoryCommand::AdvanceClock(time).into())?;
+    match wait(ticket, deadline).await? {
+        Outcome::HistoryTime(time) => Ok(time),
+        other => Err(rejection_error(other, None)),
+    }
+}
+
+impl Router {
+    async fn advance_clocks(&self, time: Timestamp, deadline: Instant) -> Vec<Result<Timestamp>> {
+        join_all(self.shards().iter().map(|shard| advance_clock(shard, time, deadline))).await
+    }
+
+    /// Raises all history clocks to the history time `now`, and returns the latest clock.
+    pub(super) async fn synchronize_clocks(
+        &self,
+        now: Timestamp,
+        deadline: Instant,
+    ) -> Result<Timestamp> {
+        self.across_switches(async |_| {
+            let mut clocks = self.advance_clocks(now, deadline).await.into_iter();
+            clocks.try_fold(now, |latest, clock| Ok(latest.max(clock?)))
+        })
+        .await
+    }
+}
+
+#[easy_ext::ext(RouterHistoryClocksExt)]
+pub impl Router {
+    /// Ensures that every later change is dated after `cut`, like a closed timestamp in CockroachDB.
+    /// Otherwise a write that is waiting for a lock could still alter the state of that time. `now` is
+    /// the current history time.
+    ///
+    /// # Errors
+    ///
+    /// The error of an unavailable shard, because any shard can be the primary of a transaction.
+    async fn close_history(&self, cut: Timestamp, now: Timestamp, deadline: Instant) -> Result<()> {
+        debug_assert!(cut < now, "closing a future time would date writes in the future");
+
+        // A report from the future belongs to a wrong clock, or to epochs that a restore has replaced.
+        let closed_at = Timestamp::from_millis(self.history_closed_at.load(Ordering::Relaxed));
+        let is_closed = cut < closed_at && closed_at <= now;
+        if is_closed || injected_bugs::is(Bug::UnclosedPastRead) {
+            return Ok(());
+        }
+
+        self.synchronize_clocks(now, deadline).await?;
+        self.history_closed_at.store(now.as_millis(), Ordering::Relaxed);
+        Ok(())
+    }
+}

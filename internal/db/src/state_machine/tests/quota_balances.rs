@@ -1,0 +1,121 @@
+//! Tests that a transaction may free a full tenant, and that no sequence of them makes it grow.
+
+use super::quotas::{ANY, delete, keep_history, set};
+use super::*;
+use crate::cluster::history_time::in_epoch;
+use crate::command::{
+    Attribution, AttributionFields, Commit, DetailedStep, KeyHistoryCommand, Operation,
+    ParticipantResults, decode_outcomes, encode_outcomes,
+};
+use crate::state_machine::quotas::testing::audit;
+
+/// Returns a transaction that stores a value of the given size under each key, or deletes the key.
+fn writes(sizes: &[(&str, Option<usize>)]) -> Txn {
+    let operations = sizes.iter().map(|&(name, bytes)| match bytes {
+        Some(bytes) => {
+            Operation::Put { key: key(name), value: Value::Raw(vec![0; bytes].into()), ttl: None }
+        }
+        None => Operation::Delete { key: key(name) },
+    });
+    Txn { operations: operations.collect(), ..Txn::default() }
+}
+
+fn txn(sizes: &[(&str, Option<usize>)]) -> Command {
+    Change::Txn(Box::new(writes(sizes))).into()
+}
+
+fn rollback(sizes: &[(&str, Option<usize>)]) -> Command {
+    let fields = AttributionFields { is_rollback: true, ..AttributionFields::at(NOW) };
+    Command { attribution: Some(Attribution::new(fields)), ..txn(sizes) }
+}
+
+impl Shard {
+    fn outcome(&self, command: Command) -> Outcome {
+        let outcome = self.apply_with(EntryRules::Version7, &[command]).remove(0);
+        assert_eq!(audit(&*self.engine), Ok(()));
+        assert_eq!(
+            decode_outcomes(&encode_outcomes(std::slice::from_ref(&outcome))),
+            Ok(vec![outcome.clone()])
+        );
+        outcome
+    }
+
+    fn accepts(&self, command: Command) -> bool {
+        !matches!(self.outcome(command), Outcome::OverQuota(_))
+    }
+}
+
+#[test]
+fn transaction_is_accepted_unless_it_raises_the_count_of_a_full_tenant() {
+    let shard = Shard::with_quota(ANY, 2);
+    for name in ["a/1", "a/2", "b/1", "b/2"] {
+        shard.apply(set(name, "1"));
+    }
+
+    let rename = txn(&[("a/3", Some(1)), ("a/1", None)]);
+    assert_eq!(shard.verdicts(std::slice::from_ref(&rename)), "-", "cluster version 6");
+    assert!(!shard.accepts(txn(&[("a/3", Some(1)), ("b/1", None)])), "another tenant");
+    assert!(!shard.accepts(txn(&[("a/3", Some(1)), ("a/missing", None)])));
+    assert!(!shard.accepts(txn(&[("a/3", Some(1)), ("a/4", Some(1)), ("a/1", None)])));
+    assert!(shard.accepts(rename));
+    assert_eq!(shard.usage().keys, 2);
+}
+
+#[test]
+fn delete_in_one_shard_pays_for_a_put_in_another() {
+    let [participant, primary] = ["a/1", "a/2"].map(|name| {
+        let shard = Shard::with_quota(ANY, 1);
+        shard.apply(set(name, "1"));
+        shard
+    });
+    let prepared = participant.outcome(prepare(TxnId(1), writes(&[("a/3", Some(1))])).into());
+    let DetailedStep { findings, .. } = prepared.try_into().expect("is prepared");
+
+    let commit = |id, deleted| {
+        let commit = Commit {
+            id: TxnId(id),
+            age: 1,
+            not_after: NOW,
+            fingerprint: [7; 16],
+            votes: Vec::new(),
+            part: writes(&[(deleted, None)]),
+            rest: ParticipantResults { lists: [vec![None], Vec::new()], ..Default::default() },
+        };
+        Change::TxnStep(Box::new(TxnStep::Commit(commit)), Some(Box::new(findings.clone()))).into()
+    };
+    assert!(!primary.accepts(commit(1, "a/missing")));
+    assert!(primary.accepts(commit(2, "a/2")));
+}
+
+#[test]
+fn undo_works_at_the_byte_limit_and_cannot_be_repeated() {
+    let shard = Shard::with_quota(2_000, ANY);
+    shard.apply(keep_history());
+    assert!(shard.accepts(txn(&[("a/1", Some(700))])));
+    assert!(shard.accepts(txn(&[("a/1", Some(800))])));
+
+    assert!(!shard.accepts(txn(&[("a/1", Some(700))])), "its version outweighs the saving");
+    assert!(shard.accepts(rollback(&[("a/1", Some(700))])));
+    assert!(!shard.accepts(rollback(&[("a/1", Some(800))])));
+    assert!(!shard.accepts(rollback(&[("a/1", Some(700))])), "it would push out old versions");
+
+    assert!(shard.accepts(delete("a/1")));
+    assert!(!shard.accepts(rollback(&[("a/1", Some(700))])));
+}
+
+#[test]
+fn rejection_names_the_history_and_a_purge_frees_the_tenant() {
+    let shard = Shard::with_quota(1_000, ANY);
+    shard.apply(keep_history());
+    shard.apply(KeyHistoryCommand::AdvanceClock(in_epoch(1, NOW)));
+    assert!(shard.accepts(txn(&[("a/1", Some(1_000))])));
+    assert!(shard.accepts(delete("a/1")));
+
+    let Outcome::OverQuota(violation) = shard.outcome(set("a/2", "1")) else { panic!("accepted") };
+    assert_eq!(violation.history_bytes, shard.usage().bytes);
+
+    let purge =
+        KeyHistoryCommand::PurgeKeys { keys: vec![key("a/1")], removed_by: in_epoch(1, NOW) };
+    assert_eq!(shard.outcome(purge.into()), Outcome::PurgedKeys { done: 1, count: 1 });
+    assert_eq!(shard.usage().bytes, 0);
+}
